@@ -5,18 +5,16 @@ import dataclasses
 import functools
 import random
 
-import duckdb
-
-from oracle.engines import Engines, Internal, Refused, Rows
+from oracle.engines import REFERENCE_ERRORS, Engines, Internal, Refused, Rows
 from oracle.expressions import COLUMN
-from oracle.grammar import DUCKDB_SPELLINGS
+from oracle.grammar import NOT_IN_POSTGRES
 from oracle.statements import ALIASED_TABLE, CONDITION, ORDERED, SPLIT, TABLE, Statements
-from oracle.tables import Table, tables
+from oracle.tables import COLUMN_ZONE, Table, tables
 from oracle.tree import Node
 
 # Consecutive seeds share their tables.
 SEEDS_PER_TABLES = 100
-# Every statement is compared with DuckDB. So many in a hundred get each of the other checks too.
+# Every statement is compared with the reference. So many in a hundred get each of the other checks too.
 SECOND_CHECKS = {"": 65, "partition": 5, "no statistics": 5, "no rules": 5, "three nodes": 20}
 # The server cannot switch rules off. But no filter, aggregate or sort moves below a limit, and no rule looks into a list: so conditions are
 # not split, give no join keys and make no outer join inner, and casts and comparisons of columns are not rewritten.
@@ -35,12 +33,19 @@ class Case:
     statement: Node
     tables: dict[str, Table]
     second_check: str
+    # The time zone of the session, if there is one. A connection to the PostgreSQL port always has one.
+    zone: str | None
 
     @staticmethod
-    def of(seed: int) -> "Case":
-        check = random.Random(f"check {seed}").choices(list(SECOND_CHECKS), list(SECOND_CHECKS.values()))[0]
-        statement = Statements(seed).split_statement() if check == "partition" else Statements(seed).statement()
-        return Case(statement, cached_tables(seed // SEEDS_PER_TABLES), check)
+    def of(seed: int, is_postgres: bool = False) -> "Case":
+        rng = random.Random(f"statement {seed}")
+        check = rng.choices(list(SECOND_CHECKS), list(SECOND_CHECKS.values()))[0]
+        zone = rng.choice([COLUMN_ZONE, COLUMN_ZONE, "America/New_York", "UTC", *[None] * (0 if is_postgres else 4)])
+        while True:
+            statements = Statements(rng, is_postgres, has_zone=zone is not None)
+            statement = statements.split_statement() if check == "partition" else statements.statement()
+            if not (is_postgres and NOT_IN_POSTGRES.search(statement.sql())):
+                return Case(statement, cached_tables(seed // SEEDS_PER_TABLES), check, zone)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -80,19 +85,20 @@ def second_check(engines: Engines, case: Case, ours: Rows, notes: list[str]) -> 
 
 def judge(engines: Engines, case: Case) -> Verdict:
     engines.tables = case.tables
+    engines.zone = case.zone
     statement = case.statement
     notes: list[str] = []
     step = ""
     try:
         ours = engines.ours(statement.sql())
         try:
-            right = engines.theirs(statement.sql(DUCKDB_SPELLINGS))
+            right = engines.theirs(statement.sql(engines.spellings))
             if not agree(statement, ours, right):
-                if not agree(statement, ours, engines.theirs(statement.sql(DUCKDB_SPELLINGS), is_optimized=False)):
-                    return Verdict("differed", "DuckDB", f"ours:  {ours}\nright: {right}")
+                if not agree(statement, ours, engines.theirs(statement.sql(engines.spellings), is_optimized=False)):
+                    return Verdict("differed", engines.reference, f"ours:  {ours}\nright: {right}")
                 notes.append("agreed with DuckDB only with its optimizer off")
-        except duckdb.Error as error:
-            notes.append(f"DuckDB refused: {str(error).splitlines()[0]}")
+        except REFERENCE_ERRORS as error:
+            notes.append(f"{engines.reference} refused: {str(error).splitlines()[0]}")
         if case.second_check:
             step = f"{case.second_check}: "
             found, right = second_check(engines, case, ours, notes)

@@ -1,25 +1,30 @@
-"""Our servers and DuckDB, with the same tables."""
+"""Our servers and a reference, DuckDB or PostgreSQL, with the same tables."""
 
 import contextlib
 import dataclasses
+import datetime
+import functools
 import os
 import pathlib
 import re
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import conftest
 import duckdb
+import psycopg
 import pyarrow as pa
 import pyarrow.flight as flight
 from beside_duckdb import plain
 from doors import cluster, rows_of
 from raw_put import field
 
-from oracle.tables import Table
+from oracle.grammar import DUCKDB_SPELLINGS, SQL_TYPES
+from oracle.tables import COLUMN_ZONE, COLUMNS, Table
 
 Rows = list[tuple[Any, ...]]
+REFERENCE_ERRORS = (duckdb.Error, psycopg.Error)
 TABLE_NAME = re.compile(r"\bt\d\b")
 
 
@@ -34,24 +39,54 @@ class Internal(Exception):
 @dataclasses.dataclass(frozen=True)
 class Servers:
     directory: str
-    one_node_uri: str
-    cluster_uri: str
+    # Both have the single node first, and then a node of the cluster.
+    flight_uris: tuple[str, str]
+    postgres_urls: tuple[str, str]
+    # The URL of a real PostgreSQL. With it, statements are in its dialect, and it takes DuckDB's place.
+    reference_url: str = ""
 
 
 @contextlib.contextmanager
 def servers() -> Iterator[Servers]:
     with tempfile.TemporaryDirectory() as directory:
         # The number of cores is that of a plan's partitions, so with a fixed one every machine runs the same plans.
-        flags = ("--source", f"file://{directory}/", "--freshness", "immutable", "--cores", "2")
+        flags = ("--source", f"file://{directory}/", "--freshness", "immutable", "--cores", "2", "--postgres", "127.0.0.1:0")
         with cluster(conftest, 1, *flags, env={}) as one, cluster(conftest, 3, *flags, env={}) as three:
-            yield Servers(directory, one[0].uri, three[0].uri)
+            yield Servers(directory, (one[0].uri, three[0].uri), (one[0].postgres, three[0].postgres))
+
+
+def comparable(rows: Iterable[tuple[Any, ...]]) -> Rows:
+    """Instants are converted to UTC, because Python takes a repeated local time for unequal to any time in another zone."""
+    return [plain([cell.astimezone(datetime.UTC) if isinstance(cell, datetime.datetime) and cell.tzinfo else cell for cell in row]) for row in rows]
+
+
+def connect(uri: str, zone: str | None) -> flight.FlightClient:
+    """A client whose session has a time zone, or one without a session."""
+    cookies: list[str] = []
+
+    class Call(flight.ClientMiddleware):  # type: ignore[misc]
+        def sending_headers(self) -> dict[str, list[str]]:
+            return {"cookie": cookies[-1:]}
+
+        def received_headers(self, headers: dict[str, list[str]]) -> None:
+            cookies.extend(headers.get("set-cookie", []))
+
+    class Calls(flight.ClientMiddlewareFactory):  # type: ignore[misc]
+        def start_call(self, info: object) -> Call:
+            return Call()
+
+    if not zone:
+        return flight.connect(uri)
+    client = flight.connect(uri, middleware=[Calls()])
+    list(client.do_action(("SetSessionOptions", field(1, field(1, "TimeZone") + field(2, field(1, zone))))))
+    return client
 
 
 def execute(client: flight.FlightClient, sql: str) -> Rows:
     """The server takes Flight SQL's command as a ticket, which saves the round trip that plans the statement."""
     ticket = field(1, "type.googleapis.com/arrow.flight.protocol.sql.CommandStatementQuery") + field(2, field(1, sql))
     try:
-        return list(map(plain, rows_of(client.do_get(flight.Ticket(ticket), flight.FlightCallOptions(timeout=60)).read_all())))
+        return comparable(rows_of(client.do_get(flight.Ticket(ticket), flight.FlightCallOptions(timeout=60)).read_all()))
     except flight.FlightUnavailableError as error:
         raise RuntimeError(f"a server was lost during: {sql}") from error
     except (flight.FlightError, pa.ArrowException) as error:
@@ -61,13 +96,17 @@ def execute(client: flight.FlightClient, sql: str) -> Rows:
 
 
 class Engines:
-    """Runs statements on `tables`. An engine gets a table when a statement first names it. One thread of each process may use this."""
+    """Runs statements on `tables`, in `zone`. An engine gets a table when a statement first names it. One thread of each process may use this."""
+
+    reference = "DuckDB"
+    spellings = DUCKDB_SPELLINGS
 
     def __init__(self, servers: Servers) -> None:
-        self.directory = servers.directory
-        self.clients = {False: flight.connect(servers.one_node_uri), True: flight.connect(servers.cluster_uri)}
+        self.servers = servers
+        self.connect = functools.cache(connect)
         self.duck = duckdb.connect(config={"threads": 1, "default_null_order": "nulls_last_on_asc_first_on_desc"})
         self.tables: dict[str, Table] = {}
+        self.zone: str | None = None
         self.loaded: dict[str, Table] = {}
 
     def stale(self, sql: str, suffix: str) -> Iterator[tuple[str, Table]]:
@@ -77,16 +116,18 @@ class Engines:
                 yield name + suffix, self.tables[name]
                 self.loaded[name + suffix] = self.tables[name]
 
+    def query(self, sql: str, is_cluster: bool) -> Rows:
+        return execute(self.connect(self.servers.flight_uris[is_cluster], self.zone), sql)
+
     def ours(self, sql: str, has_statistics: bool = True, is_cluster: bool = False) -> Rows:
-        client = self.clients[is_cluster]
         # Processes share the servers.
         suffix = f"_{os.getpid()}_{has_statistics:d}{is_cluster:d}"
         for name, table in self.stale(sql, suffix):
-            directory = pathlib.Path(tempfile.mkdtemp(dir=self.directory))
+            directory = pathlib.Path(tempfile.mkdtemp(dir=self.servers.directory))
             table.write(directory, has_statistics)
-            execute(client, f"CREATE OR REPLACE EXTERNAL TABLE {name} STORED AS PARQUET LOCATION 'file://{directory}/'")
+            execute(self.connect(self.servers.flight_uris[is_cluster], None), f"CREATE OR REPLACE EXTERNAL TABLE {name} STORED AS PARQUET LOCATION 'file://{directory}/'")
         try:
-            return execute(client, TABLE_NAME.sub(rf"\g<0>{suffix}", sql))
+            return self.query(TABLE_NAME.sub(rf"\g<0>{suffix}", sql), is_cluster)
         except (Refused, Internal) as error:
             error.args = (str(error).replace(suffix, ""),)
             raise
@@ -97,7 +138,9 @@ class Engines:
             # From memory: DuckDB's own pruning of Parquet overlooks NaN.
             self.duck.from_arrow(table.rows).create(name)
         if is_optimized:
-            return list(map(plain, self.duck.execute(sql).fetchall()))
+            # Without a session, we compute in the zone of the column.
+            self.duck.execute(f"SET TimeZone = '{self.zone or COLUMN_ZONE}'")
+            return comparable(rows_of(self.duck.sql(sql).to_arrow_table()))
         self.duck.execute("PRAGMA disable_optimizer")
         try:
             return self.theirs(sql)
@@ -107,6 +150,44 @@ class Engines:
     def accepts(self, sql: str) -> bool:
         try:
             self.theirs(sql)
-        except duckdb.Error:
+        except REFERENCE_ERRORS:
             return False
         return True
+
+
+class PostgresEngines(Engines):
+    """Sends the same text to our PostgreSQL port and to a real PostgreSQL."""
+
+    reference = "PostgreSQL"
+    spellings = {}
+
+    def __init__(self, servers: Servers) -> None:
+        super().__init__(servers)
+        urls = [*servers.postgres_urls, servers.reference_url]
+        *self.ports, self.real = (psycopg.connect(url, autocommit=True, prepare_threshold=None, options="-c statement_timeout=60s -c jit=off") for url in urls)
+
+    def fetch(self, connection: psycopg.Connection[tuple[Any, ...]], sql: str) -> Rows:
+        connection.execute(f"SET TimeZone = '{self.zone}'")
+        return comparable(connection.execute(sql).fetchall())
+
+    def query(self, sql: str, is_cluster: bool) -> Rows:
+        try:
+            return self.fetch(self.ports[is_cluster], sql)
+        except psycopg.Error as error:
+            if self.ports[is_cluster].closed:
+                raise RuntimeError(f"a server was lost during: {sql}") from error
+            is_internal = isinstance(error, psycopg.errors.InternalError_ | psycopg.errors.QueryCanceled)
+            raise (Internal if is_internal else Refused)(" ".join(str(error).split())) from error
+
+    def theirs(self, sql: str, is_optimized: bool = True) -> Rows:
+        columns = ", ".join(f"{name} {'INTEGER' if arrow == pa.int32() else SQL_TYPES[type]}" for name, (type, arrow) in COLUMNS.items())
+        for name, table in self.stale(sql, ""):
+            self.real.execute(f"DROP TABLE IF EXISTS {name}; CREATE TEMPORARY TABLE {name} ({columns})")
+            with self.real.cursor().copy(f"COPY {name} FROM STDIN") as copy:
+                for row in rows_of(table.rows.select(list(COLUMNS))):
+                    copy.write_row(row)
+        return self.fetch(self.real, sql)
+
+
+def engines_of(servers: Servers) -> Engines:
+    return PostgresEngines(servers) if servers.reference_url else Engines(servers)

@@ -8,6 +8,8 @@ from oracle.tables import VALUES
 from oracle.tree import ABSENT, HOLE, Node, listed, node
 
 COLUMN = "{relation}.{column}"
+# A column without its relation, or an alias of the select list.
+NAME = "{name}"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -32,8 +34,10 @@ class Scope:
 
 
 class Expressions:
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, is_postgres: bool, has_zone: bool) -> None:
         self.rng = rng
+        self.is_postgres = is_postgres
+        self.templates = {type: each + grammar.IN_SESSION_ZONE.get(type, []) * has_zone for type, each in grammar.EXPRESSIONS.items()}
 
     def chance(self, share: float) -> bool:
         return self.rng.random() < share
@@ -72,14 +76,14 @@ class Expressions:
         if scope.allows_subqueries and (subquery := self.subquery(type, scope)):
             return subquery
         if depth > 0:
-            templates = grammar.OF_ANY_TYPE if self.chance(0.06 if type == "bool" else 0.3) else grammar.EXPRESSIONS[type]
+            templates = grammar.OF_ANY_TYPE if self.chance(0.06 if type == "bool" else 0.3) else self.templates[type]
             return self.fill(type, templates, scope, self.rng.randrange(depth))
         values = [value for value in (scope.outer if scope.outer and self.chance(0.2) else scope.values) if value.type == type]
         return self.rng.choice(values) if values and self.chance(0.95) else self.constant(type)
 
-    def key(self, scope: Scope) -> Node:
+    def key(self, scope: Scope, computed_share: float = 0.25) -> Node:
         """A value to group or sort by. It is no constant, which could be taken for a position."""
-        key = self.expression(self.type_in(scope), scope, int(self.chance(0.25)))
+        key = self.expression(self.type_in(scope), scope, int(self.chance(computed_share)))
         return key if any(part in scope.values for part in key.walk()) else self.rng.choice(scope.values)
 
     def ordering(self, keys: list[Node]) -> Node:
@@ -106,8 +110,13 @@ class Expressions:
         partition = node("clause", "PARTITION BY {} ", self.key(scope)) if self.chance(0.6) else ABSENT
         key = self.key(scope)
         call = self.aggregate(type, scope, is_window=True)
-        frames = grammar.PEER_FRAMES + [grammar.OFFSET_FRAMES.get(key.type, "")] * 2
-        if row_key:
+        frames = grammar.PEER_FRAMES
+        if key.type in grammar.OFFSETS and self.chance(0.5):
+            # PostgreSQL takes no number as the offset from a date.
+            offset = self.rng.choice(grammar.OFFSETS[key.type][: 1 if self.is_postgres else None])
+            frames = [frame.format(offset) for frame in grammar.OFFSET_FRAMES]
+            row_key = []
+        elif row_key:
             frames = grammar.ROW_FRAMES
             if self.chance(0.4):
                 call = self.fill(type, grammar.POSITIONS_OF_ANY_TYPE + grammar.POSITIONS.get(type, []), scope)

@@ -4,21 +4,29 @@ In a template, `{int}` is an expression of that type and `{=int}` a constant. `{
 `{a|b}` is one of these words, and other holes are in `WORDS`. Nothing shows the sign of a zero: either zero may stand for a group.
 """
 
+import re
 from typing import Any
 
+from oracle.tables import COLUMN_ZONE
 from oracle.tree import Node
 
-SQL_TYPES = {"int": "BIGINT", "float": "DOUBLE", "real": "REAL", "decimal": "DECIMAL(9, 2)", "text": "VARCHAR", "bool": "BOOLEAN"}
-SQL_TYPES |= {"date": "DATE", "timestamp": "TIMESTAMP", "time": "TIME"}
+SQL_TYPES = {"int": "BIGINT", "float": "DOUBLE PRECISION", "real": "REAL", "decimal": "DECIMAL(9, 2)", "text": "VARCHAR", "bool": "BOOLEAN"}
+SQL_TYPES |= {"date": "DATE", "timestamp": "TIMESTAMP", "instant": "TIMESTAMPTZ", "time": "TIME"}
 WORDS = {
     "compare": "=|<>|<|<=|>|>=",
     "not": "|NOT ",
     "unit": "year|quarter|month|week|day|hour|minute",
+    "fraction": "0.1|0.05|1.15|100.0|-0.7",
+    "rate": "0.15|1.075|0.1|0.07",
+    "span": "1 day|1 day|24 hours|90 minutes|1 month|7 days",
+    "zone": f"{COLUMN_ZONE}|America/New_York|Asia/Kolkata|UTC",
     "direction": "|| DESC| DESC| NULLS FIRST| DESC NULLS LAST",
 }
 
 # Ranks are unsigned, and their quotient would be a decimal.
 QUOTIENT = "(CAST({int} AS BIGINT) / nullif(CAST({int} AS BIGINT), 0))"
+CENTS = "CAST({decimal} * {100.0|1.15|0.7} AS BIGINT)"
+ELAPSED = "extract(epoch FROM {instant} - {instant})"
 ROW_IN = "(({a}, {b}) {not}IN ({query}))"
 ITEMS_FILTERED = "len(list_filter({relation}.ls, item -> item.k > 1))"
 ITEMS_TRANSFORMED = "list_transform({relation}.ls, item -> item.p.x + item.k)[1]"
@@ -32,13 +40,20 @@ DUCKDB_SPELLINGS = {
     "round({decimal}, 1)": "CAST(round({0}, 1) AS DECIMAL(38, 2))",
     "TRY_CAST({float} AS INTEGER)": "TRY_CAST(trunc({0}) AS INTEGER)",
     "CAST({decimal} AS BIGINT)": "CAST(trunc({0}) AS BIGINT)",
+    CENTS: "CAST(trunc({0} * {1}) AS BIGINT)",
+    ELAPSED: "(epoch({0}) - epoch({1}))",
     "({date} {+|-} INTERVAL '{1 day|1 month|1 year}')": "CAST({0} {1} INTERVAL '{2}' AS DATE)",
     ITEMS_FILTERED: "len(list_filter({0}.ls, lambda item: item.k > 1))",
     ITEMS_TRANSFORMED: "list_transform({0}.ls, lambda item: item.p.x + item.k)[1]",
     # No difference, but DuckDB refuses it with a correlated subquery. This is the standard's definition.
-    ROW_IN: "({2}CASE WHEN EXISTS (FROM ({3}) z WHERE {0} = z.c0 AND {1} = z.c1) THEN TRUE"
-    " WHEN NOT EXISTS (FROM ({3}) z WHERE ({0} = z.c0 AND {1} = z.c1) IS NULL) THEN FALSE END)",
+    ROW_IN: "({2}CASE WHEN EXISTS (FROM ({3}) z(z0, z1) WHERE {0} = z0 AND {1} = z1) THEN TRUE"
+    " WHEN NOT EXISTS (FROM ({3}) z(z0, z1) WHERE ({0} = z0 AND {1} = z1) IS NULL) THEN FALSE END)",
 }
+# PostgreSQL and our port get the same text. A statement with syntax or a function that PostgreSQL lacks is drawn again.
+NOT_IN_POSTGRES = re.compile(
+    r"QUALIFY|SEMI|ANTI|ASOF|IGNORE NULLS|TRY_CAST|INTERVAL \(|(?<!NULL) AS BOOLEAN"
+    r"|\b(isnan|year|month|day|dayofweek|quarter|date_diff|last_day|first|last|range|unnest)\("
+)
 
 # Uses of a relation's nested columns that are more than a path to a leaf.
 OF_NESTED = {
@@ -85,6 +100,8 @@ EXPRESSIONS = {
         "({int} {compare} {float})",
         "({int} {compare} {1.5|2.0|-0.5|3000000000})",
         "({decimal} {compare} {1.5|0.251|2|-2.499})",
+        "({decimal} * {rate} {compare} {decimal} * {rate})",
+        "({decimal} + 0.1 + 0.2 {compare} {decimal} + 0.3)",
         "({date} {compare} {timestamp})",
         "({text} {not}{LIKE|ILIKE} '{a%|%b|_|%|a_|A%|1%|}')",
         "starts_with({text}, {text})",
@@ -101,11 +118,13 @@ EXPRESSIONS = {
         "TRY_CAST({text} AS INTEGER)",
         "TRY_CAST({float} AS INTEGER)",
         "CAST({decimal} AS BIGINT)",
+        CENTS,
         "CAST({bool} AS INTEGER)",
         "length({text})",
         "({date} - {date})",
         "{year|month|day|dayofweek|quarter}({date})",
         "extract({year|month|day|hour|minute} FROM {timestamp})",
+        "extract({month|day|hour|dow} FROM {instant})",
         "date_diff('{year|month|day|hour}', {timestamp}, {timestamp})",
     ],
     "float": [
@@ -114,9 +133,11 @@ EXPRESSIONS = {
         "({float} / {2|-4})",
         "(- {float})",
         "{abs|floor|ceil|round|trunc}({float})",
-        "CAST({int} AS DOUBLE)",
-        "CAST({real} AS DOUBLE)",
-        "CAST({decimal} AS DOUBLE)",
+        "CAST({int} AS DOUBLE PRECISION)",
+        "CAST({real} AS DOUBLE PRECISION)",
+        "CAST({decimal} AS DOUBLE PRECISION)",
+        "({decimal} * CAST('{0.5|1.25}' AS DOUBLE PRECISION))",
+        ELAPSED,
     ],
     "real": ["(- {real})", "abs({real})"],
     "decimal": [
@@ -125,6 +146,12 @@ EXPRESSIONS = {
         # No scale is above 2: beside a sum, which has 38 digits there, DuckDB would round it.
         "CAST({decimal} * {=decimal} AS DECIMAL(18, 2))",
         "CAST({decimal} / {3|7} AS DECIMAL(18, 2))",
+        "({decimal} {+|-|%} {fraction})",
+        "({fraction} {+|-} {decimal})",
+        "round({decimal} * {rate}, 2)",
+        "round({decimal} * (1 - {rate}), 2)",
+        "{coalesce|greatest|least}({decimal}, {fraction})",
+        "CASE WHEN {bool} THEN {fraction} ELSE {decimal} END",
         "(- {decimal})",
         "{abs|floor|ceil|round}({decimal})",
         "round({decimal}, 1)",
@@ -141,10 +168,37 @@ EXPRESSIONS = {
         "CAST({int} AS VARCHAR)",
         "CAST({date} AS VARCHAR)",
     ],
-    "date": ["CAST({timestamp} AS DATE)", "({date} {+|-} INTERVAL '{1 day|1 month|1 year}')", "({date} {+|-} {1|30})", "last_day({date})"],
-    "timestamp": ["CAST({date} AS TIMESTAMP)", "date_trunc('{unit}', {timestamp})", "({timestamp} {+|-} INTERVAL '{5 hours|1 day|1 month}')"],
+    "date": [
+        "CAST({timestamp} AS DATE)",
+        "CAST({instant} AS DATE)",
+        "({date} {+|-} INTERVAL '{1 day|1 month|1 year}')",
+        "({date} {+|-} {1|30})",
+        "last_day({date})",
+    ],
+    "timestamp": [
+        "CAST({date} AS TIMESTAMP)",
+        "date_trunc('{unit}', {timestamp})",
+        "({timestamp} {+|-} INTERVAL '{5 hours|1 day|1 month|1 month 1 day}')",
+        "({date} {+|-} {int} % 50 * INTERVAL '{span}')",
+        "({timestamp} {+|-} INTERVAL ({int} % 50) {HOUR|DAY|MONTH})",
+        "CAST({instant} AT TIME ZONE '{zone}' AS TIMESTAMP)",
+    ],
+    "instant": [
+        *["({instant} {+|-} INTERVAL '{span}')"] * 2,
+        "({instant} {+|-} {int} % 50 * INTERVAL '{span}')",
+        "date_trunc('{month|week|day}', {instant})",
+        f"({{timestamp}} AT TIME ZONE '{COLUMN_ZONE}')",
+    ],
     "time": ["CAST({timestamp} AS TIME)"],
 }
+# Without a session's zone, these would be in other zones than the column's, which is the only one that DuckDB is told.
+IN_SESSION_ZONE = {
+    "bool": ["({instant} {compare} {timestamp})", "({instant} {compare} {date})"],
+    "timestamp": ["CAST({instant} AS TIMESTAMP)"],
+    "instant": ["({timestamp} AT TIME ZONE '{zone}')", "CAST({timestamp} AS TIMESTAMPTZ)", "CAST({date} AS TIMESTAMPTZ)"],
+}
+# The length and the step of a series.
+SERIES = [("3 days", "1 day"), ("60 hours", "1 day"), ("4 months", "1 month"), ("2 days", "12 hours"), ("2 hours", "30 minutes"), ("0 days", "1 day")]
 
 # Aggregates that also serve as window functions.
 AGGREGATES_OF_ANY_TYPE = ["{min|max}({T})"]
@@ -159,9 +213,19 @@ DISTINCT_AGGREGATES = {"int": ["count(DISTINCT {U})", "sum(DISTINCT {int})"], "f
 # Window functions and frames that treat peers alike, and those that need a total order.
 RANKS = {"int": ["{rank|dense_rank}()"], "float": ["{percent_rank|cume_dist}()"]}
 PEER_FRAMES = ["", "RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", "GROUPS BETWEEN {1 PRECEDING|CURRENT ROW} AND {CURRENT ROW|1 FOLLOWING}"]
-OFFSET_FRAMES = {
-    **dict.fromkeys(["int", "decimal"], "RANGE BETWEEN {2|1} PRECEDING AND {1 PRECEDING|CURRENT ROW|2 FOLLOWING}"),
-    **dict.fromkeys(["date", "timestamp"], "RANGE BETWEEN INTERVAL '1 day' PRECEDING AND {CURRENT ROW|INTERVAL '1 day' FOLLOWING}"),
+OFFSET_FRAMES = [
+    "RANGE {0} PRECEDING",
+    "RANGE BETWEEN {0} PRECEDING AND {0} FOLLOWING",
+    "RANGE BETWEEN UNBOUNDED PRECEDING AND {0} PRECEDING",
+    "RANGE BETWEEN CURRENT ROW AND {0} FOLLOWING",
+    "RANGE BETWEEN {0} FOLLOWING AND UNBOUNDED FOLLOWING",
+]
+OFFSETS = {
+    "int": ["{0|1|2}"],
+    **dict.fromkeys(["decimal", "float"], ["{1|2|0.25|1.5}"]),
+    **dict.fromkeys(["timestamp", "instant"], ["INTERVAL '{span}'"]),
+    "date": ["INTERVAL '{span}'", "{1|30}"],
+    "time": ["INTERVAL '{3 hours|9 hours}'"],
 }
 POSITIONS_OF_ANY_TYPE = ["{lag|lead}({T})", "{lag|lead}(({T}) IGNORE NULLS)", "{lag|lead}({T}, {0|1|2}, {=T})"]
 POSITIONS = {"int": ["row_number()", "row_number()", "ntile({2|3})"]}
@@ -173,6 +237,9 @@ ROW_FRAMES = [
 
 
 def constant(type: str, value: Any) -> Node:
+    if type == "instant":
+        # Only its local time is written, which may be skipped or repeated.
+        return Node(type, f"({constant('timestamp', value and value.replace(tzinfo=None)).sql()} AT TIME ZONE '{COLUMN_ZONE}')")
     if value is None:
         return Node(type, f"CAST(NULL AS {SQL_TYPES[type]})")
     if type in ("int", "bool"):

@@ -7,15 +7,15 @@ import multiprocessing
 from collections.abc import Iterable, Iterator
 
 from oracle.checks import SEEDS_PER_TABLES, Case, Verdict, judge
-from oracle.engines import Engines, Servers
+from oracle.engines import Servers, engines_of
 from oracle.shrink import gist
 
 OUTCOMES = ["returned rows", "were empty", "were refused", "differed", "ended in INTERNAL"]
 
 
 def judge_seeds(servers: Servers, seeds: Iterable[int]) -> list[tuple[int, Verdict]]:
-    engines = Engines(servers)
-    return [(seed, judge(engines, Case.of(seed))) for seed in seeds]
+    engines = engines_of(servers)
+    return [(seed, judge(engines, Case.of(seed, bool(servers.reference_url)))) for seed in seeds]
 
 
 def verdicts(servers: Servers, seeds: range, processes: int) -> Iterator[tuple[int, Verdict]]:

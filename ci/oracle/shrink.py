@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from oracle.checks import Case, Verdict, judge
 from oracle.engines import TABLE_NAME, Engines
-from oracle.grammar import DUCKDB_SPELLINGS, constant
+from oracle.grammar import constant
 from oracle.tables import VALUES
 from oracle.tree import ABSENT, Node
 
@@ -47,9 +47,10 @@ def smaller_cases(case: Case) -> Iterator[tuple[object, Case]]:
 
 
 def is_valid(engines: Engines, case: Case) -> bool:
-    """A replacement can leave a column without its table. DuckDB finds that out at a fraction of our cost."""
+    """A replacement can leave a column without its table. The reference finds that out at a fraction of our cost."""
     engines.tables = case.tables
-    return engines.accepts(case.statement.sql(DUCKDB_SPELLINGS))
+    engines.zone = case.zone
+    return engines.accepts(case.statement.sql(engines.spellings))
 
 
 def shrink(engines: Engines, case: Case, verdict: Verdict) -> tuple[Case, Verdict]:
@@ -70,7 +71,7 @@ def shrink(engines: Engines, case: Case, verdict: Verdict) -> tuple[Case, Verdic
 def describe(case: Case, verdict: Verdict) -> str:
     """The statement, the columns that it names, and what went wrong."""
     sql = case.statement.sql()
-    lines = [f"{verdict.outcome} ({verdict.cause})", sql]
+    lines = [f"{verdict.outcome} ({verdict.cause})", f"SET TimeZone = '{case.zone}'; {sql}" if case.zone else sql]
     words = set(re.findall(r"\w+", sql))
     for name in sorted(set(TABLE_NAME.findall(sql))):
         table = case.tables[name]

@@ -2,9 +2,10 @@
 
 import dataclasses
 import random
+from collections.abc import Sequence
 
-from oracle.expressions import COLUMN, Expressions, Scope
-from oracle.grammar import OF_NESTED, ROW_IN, WITH_NESTED
+from oracle.expressions import COLUMN, NAME, Expressions, Scope
+from oracle.grammar import OF_NESTED, ROW_IN, SERIES, WITH_NESTED
 from oracle.tables import COLUMNS, NESTED, leaves
 from oracle.tree import ABSENT, Node, listed, node
 
@@ -15,7 +16,8 @@ CONDITION = "{condition}"
 SPLIT = " WHERE {split}"
 ORDERED = "{query} ORDER BY {keys}{limit}"
 
-TYPES = [type for type, _ in COLUMNS.values()] + ["int"] * 3
+ALIASES = "aefghijlmopq"
+TYPES = [type for type, _ in COLUMNS.values()] + ["int"] * 3 + ["decimal", "instant"]
 STRUCTS = {"st": NESTED["st"], "st.p": NESTED["st"]["p"], "ls": NESTED["ls"][0]}
 
 
@@ -31,14 +33,18 @@ def query_type(types: list[str]) -> str:
     return f"query of {', '.join(types)}"
 
 
+def extended(scope: Scope, values: list[Node]) -> Scope:
+    return dataclasses.replace(scope, values=(*scope.values, *values))
+
+
 class Statements(Expressions):
-    def __init__(self, seed: int) -> None:
-        super().__init__(random.Random(f"statement {seed}"))
+    def __init__(self, rng: random.Random, is_postgres: bool, has_zone: bool) -> None:
+        super().__init__(rng, is_postgres, has_zone)
         # How many more joins, subqueries and set operations the statement may have. Planning them takes most of a run's time.
         self.budget = self.rng.choices([0, 1, 2, 3], [30, 45, 20, 5])[0]
         self.subquery_share = self.rng.choice([0, 0.15, 0.5])
         self.common_table: list[str] = []
-        self.has_nested = self.chance(0.35)
+        self.has_nested = not is_postgres and self.chance(0.35)
 
     def spend(self, share: float) -> bool:
         is_spent = self.budget > 0 and self.chance(share)
@@ -65,29 +71,34 @@ class Statements(Expressions):
         return node("", "SELECT {} FROM {}{}", self.items(types, source.scope.local()), source.tree, condition)
 
     def query(self, types: list[str], scope: Scope, order_share: float = 0.12) -> Node:
-        keys = [Node("", str(at + 1)) for at in range(len(types))]
+        keys = [Node("", self.rng.choice([str(at + 1), f"c{at}"])) for at in range(len(types))]
         self.rng.shuffle(keys)
         if self.spend(0.1):
             operator = self.fill("", ["{UNION|UNION|INTERSECT|EXCEPT}{| ALL}"], scope)
             query = node(query_type(types), "({}) {} ({})", self.query(types, scope), operator, self.query(types, scope))
         else:
             query, sortable = self.select(types, scope)
-            if sortable and self.chance(0.5):
-                keys.insert(0, self.key(sortable))
+            if sortable.values and self.chance(0.5):
+                keys.insert(0, self.key(sortable, 0.5))
+                order_share *= 3 if any(part.template == NAME for part in keys[0].walk()) else 1
         if not self.chance(order_share):
             return query
         limit = self.fill("clause", ["", " LIMIT {1|2|3|5}", " LIMIT {1|2|4}", " LIMIT {0|1|3|3} OFFSET {1|2}", " OFFSET 1"], scope)
         return node(query.type, ORDERED, query, self.ordering(keys), limit)
 
-    def select(self, types: list[str], outer: Scope) -> tuple[Node, Scope | None]:
+    def select(self, types: list[str], outer: Scope) -> tuple[Node, Scope]:
         """A `SELECT`, and what it can be sorted by beside its items."""
         source = self.joins(types, outer)
         scope = source.scope
-        where = self.where(scope)
         rest = Node("", "")
-        form = self.rng.choices(["plain", "distinct", "grouped", "total", "window"], [50, 7, 20, 8, 15])[0]
-        if form in ("grouped", "total"):
-            rest, scope = self.grouping(types, scope, has_keys=form == "grouped")
+        form = self.rng.choices(["plain", "distinct", "grouped", "total", "window"], [45, 7, 20, 8, 20])[0]
+        is_grouped = form in ("grouped", "total")
+        # The columns of a subquery have the same names as the aliases, but other types.
+        may_reuse = not self.is_postgres and not any(".c" in value.sql() for value in scope.values + scope.outer)
+        aliases = [node(type, NAME, f"c{at}") for at, type in enumerate(types)] if may_reuse and self.chance(0.2) else []
+        where = self.where(extended(scope, aliases * 4 if form in ("plain", "distinct") else []))
+        if is_grouped:
+            rest, scope = self.grouping(types, scope, aliases, has_keys=form == "grouped")
         elif form == "window":
             # Two functions could number equal rows differently, so only one depends on the position.
             windows = [self.window(type, scope, source.row_key if at == 0 and self.chance(0.6) else []) for at, type in enumerate(types[:2])]
@@ -101,10 +112,17 @@ class Statements(Expressions):
                 rank, bound = self.fill("", ["{rank|dense_rank}()"], scope), self.fill("", ["{= 1|<= 2}"], scope)
                 rest = node("clause", " QUALIFY {} OVER ({}) {}", rank, over, bound)
         template = "SELECT DISTINCT {} FROM {}{}{}" if form == "distinct" else "SELECT {} FROM {}{}{}"
-        return node(query_type(types), template, self.items(types, scope), source.tree, where, rest), scope if form == "plain" else None
+        sortable = scope.values if form == "plain" or is_grouped else ()
+        if not self.is_postgres:
+            # In an expression of `ORDER BY`, outside aggregates, we take a name for the alias, and DuckDB takes it for the column.
+            aggregates = sortable[: len(types) * is_grouped]
+            sortable = tuple(value for value in sortable if value in aggregates or all(part.template != NAME for part in value.walk()))
+        return node(query_type(types), template, self.items(types, scope, aliases), source.tree, where, rest), dataclasses.replace(scope, values=sortable)
 
-    def items(self, types: list[str], scope: Scope) -> Node:
-        return listed([node("", f"{{}} AS c{at}", self.expression(type, scope, self.rng.choice([0, 0, 0, 1, 2]))) for at, type in enumerate(types)])
+    def items(self, types: list[str], scope: Scope, aliases: Sequence[Node] = ()) -> Node:
+        """A select list. Each item may use the `aliases` of those before it."""
+        items = [self.expression(type, extended(scope, [*aliases[:at]] * 4), self.rng.choice([0, 0, 0, 1, 2])) for at, type in enumerate(types)]
+        return listed([node("", f"{{}} AS c{at}", item) for at, item in enumerate(items)])
 
     def condition(self, scope: Scope) -> Node:
         if self.chance(0.4):
@@ -128,7 +146,7 @@ class Statements(Expressions):
             return node("clause", " WHERE {}", self.match(scope.values, scope.outer, scope))
         return node("clause", " WHERE {}", self.condition(scope)) if self.chance(0.45) else ABSENT
 
-    def grouping(self, types: list[str], scope: Scope, has_keys: bool) -> tuple[Node, Scope]:
+    def grouping(self, types: list[str], scope: Scope, aliases: list[Node], has_keys: bool) -> tuple[Node, Scope]:
         """`GROUP BY` and `HAVING`, and the scope above them."""
         values = [self.aggregate(type, scope) for type in types]
         group_by = Node("", "")
@@ -145,12 +163,12 @@ class Statements(Expressions):
                 group_by = node("", " GROUP BY {}{}", common, self.rng.choice(forms))
                 values.append(node("int", "grouping({})", listed(keys)))
         scope = dataclasses.replace(scope, values=tuple(values))
-        having = node("clause", " HAVING {}", self.condition(scope)) if self.chance(0.25) else ABSENT
+        having = node("clause", " HAVING {}", self.condition(extended(scope, aliases))) if self.chance(0.25) else ABSENT
         return node("", "{}{}", group_by, having), scope
 
     def source(self, wanted: list[str], scope: Scope, lateral: Scope | None = None) -> Relation:
         """One relation, under a name that `scope` does not have. Subqueries that are not correlated use the same names again."""
-        alias = next(name for name in "aefghijlmopq" if name not in scope.names)
+        alias = next(name for name in ALIASES if name not in scope.names)
         types = list(dict.fromkeys(["int", *wanted, self.rng.choice(TYPES)]))
         columns = {f"c{at}": type for at, type in enumerate(types)}
         if lateral:
@@ -163,6 +181,9 @@ class Statements(Expressions):
         elif self.chance(0.03):
             rows = listed([node("", "({})", listed([self.constant(type) for type in types])) for _ in range(3)])
             tree = node("from", f"(VALUES {{}}) AS {alias}({', '.join(columns)})", rows)
+        elif self.chance(0.06):
+            columns = {"c0": self.rng.choice(["int", "timestamp", "instant", "instant"])}
+            tree = node("from", "{} AS {}(c0)", self.series(columns["c0"]), alias)
         elif self.has_nested and self.chance(0.3):
             query, struct = self.rng.choice(list(WITH_NESTED.items()))
             tree = node("from", f"({query}) AS {{}}", self.rng.choice(["t1", "t2"]), alias)
@@ -177,6 +198,47 @@ class Statements(Expressions):
             values += self.rng.sample(self.accesses(alias), 12)
         return Relation(tree, Scope(tuple(values), scope.outer, scope.names | {alias}), values[:1] if "id" in columns else values)
 
+    def series(self, type: str) -> Node:
+        """A relation of one column: a series between constants, or the items of a list for each row of a table."""
+        is_list = self.chance(0.4)
+        start = Node("", {"int": "k", "timestamp": "ts", "instant": "tz"}[type]) if is_list else self.constant(type)
+        sign = self.rng.choice(["", "", "-"])
+        template = "({}{})" if type == "int" else "INTERVAL '{}{}'"
+        length, step = (template.format(sign, each) for each in self.rng.choice([("4", "1"), ("4", "2"), ("5", "3")] if type == "int" else SERIES))
+        call = node("", f"{{}}({{}}, {{}} + {length}, {step})", self.rng.choice(["generate_series", "range"]), start, start)
+        return node("", "(SELECT {} FROM t3)" if self.is_postgres else "(SELECT unnest({}) FROM t3)", call) if is_list else call
+
+    def merged(self, wanted: list[str], outer: Scope) -> Relation:
+        """Up to three relations, joined by `USING` or `NATURAL`. Only the keys share names, so no column needs its relation.
+
+        The first columns have the names and types of the select list, whose aliases therefore shadow them.
+        """
+        types = {f"c{at}": type for at, type in enumerate([*wanted, "int", self.rng.choice(TYPES)])}
+        keys = self.rng.sample(list(types), self.rng.choice([1, 1, 2]))
+        aliases = [name for name in ALIASES if name not in outer.names][: self.rng.choice([1, 2, 2, 2, 3])]
+        owners = {name: self.rng.choice(aliases) for name in types}
+        values = [node(type, NAME, name) for name, type in types.items()] * 2
+        # These are the columns of `*`, in order.
+        star: list[str] = []
+        for alias in aliases:
+            names = [name for name in self.rng.sample(list(types), len(types)) if name in keys or owners[name] == alias]
+            items = [f"{self.rng.choice([column for column, (type, _) in COLUMNS.items() if type == types[name]])} AS {name}" for name in names]
+            side = node("", f"(SELECT {', '.join(items)} FROM {{}}) AS {alias}", self.rng.choice(["t1", "t2", "t3"]))
+            values += [node(types[name], COLUMN, alias, name) for name in names]
+            if not star:
+                tree = side
+            else:
+                is_natural = self.chance(0.35)
+                join = "{} NATURAL {} JOIN {}" if is_natural else f"{{}} {{}} JOIN {{}} USING ({', '.join(keys)})"
+                tree = node("", join, tree, self.rng.choice(["INNER", "LEFT", "RIGHT", "FULL"]), side)
+                if self.is_postgres:
+                    star = ([name for name in star if name in keys] if is_natural else keys) + star
+            star = list(dict.fromkeys(star + names))
+        if self.chance(0.25):
+            tree = node("", f"(SELECT * FROM {{}}) AS {aliases[0]}({', '.join(types)})", tree)
+            values = [node(types[name], COLUMN, aliases[0], f"c{at}") for at, name in enumerate(star)]
+        return Relation(tree, Scope(tuple(values), outer.outer, outer.names | set(aliases)), list(dict.fromkeys(values)))
+
     def accesses(self, relation: str) -> list[Node]:
         """The values within a table's nested columns."""
         item = f"ls[{self.rng.choice([1, 1, 2, -1])}]"
@@ -184,6 +246,8 @@ class Statements(Expressions):
         return paths + [node(type, template, relation) for template, type in OF_NESTED.items()]
 
     def joins(self, wanted: list[str], outer: Scope) -> Relation:
+        if self.chance(0.15):
+            return self.merged(wanted, outer)
         left = self.source(wanted, outer)
         while self.spend(0.25 if self.subquery_share else 0.8):
             kind = self.rng.choices(["INNER", "LEFT", "RIGHT", "FULL", "CROSS", "SEMI", "ANTI", "LATERAL", "ASOF"], [8, 8, 3, 4, 2, 2, 2, 5, 1])[0]

@@ -14,6 +14,11 @@ import pyarrow.parquet as pq
 
 # Fractions are multiples of 1/4, so that sums of floats do not depend on their order.
 FLOATS = [1.5, 0.0, -0.0, 1.0, 2.0, -2.5, 120.25, math.nan, math.inf, -math.inf]
+# In 2024, Cairo skips the first hour of 26 April and repeats the last of 31 October. New York skips 02:00 on 10 March and repeats 01:00 on 3 November.
+COLUMN_ZONE = "Africa/Cairo"
+TIMESTAMPS = ["2024-02-29", "2024-02-29 20:00", "2024-03-01 09:00", "2023-12-31 23:59:59.5", "1969-12-31 12:00", "2024-04-26 00:30", "2024-11-03 01:30"]
+INSTANTS = ["04-25 00:30+02", "04-26 00:30+02", "04-27 00:00+03", "03-26 00:00+02", "10-30 23:30+03", "10-31 23:30+03", "10-31 23:30+02", "11-01 23:30+02"]
+INSTANTS += ["03-09 02:30-05", "03-10 03:30-04", "11-03 01:30-04", "11-04 01:30-05"]
 VALUES: dict[str, list[Any]] = {
     "int": [1, 0, 1, 2, 2, 3, 5, -1, -7, 120, 4000],
     "float": FLOATS,
@@ -21,8 +26,9 @@ VALUES: dict[str, list[Any]] = {
     "decimal": [Decimal(text) for text in ["1.00", "0.00", "0.25", "1.50", "2.00", "-2.50", "120.75"]],
     "text": ["a", "", "A", "ab", "b", "a%", "é", "2", "10", "-1", "longer than twelve bytes"],
     "bool": [True, False],
-    "date": [date(2024, 2, 29), date(2024, 3, 1), date(2023, 12, 31), date(2024, 1, 31), date(1969, 12, 31)],
-    "timestamp": [datetime.fromisoformat(text) for text in ["2024-02-29", "2024-02-29 20:00", "2024-03-01 09:00", "2023-12-31 23:59:59.5", "1969-12-31 12:00"]],
+    "date": [date(2024, 2, 29), date(2024, 3, 1), date(2023, 12, 31), date(2024, 1, 31), date(1969, 12, 31), date(2024, 4, 26)],
+    "timestamp": [datetime.fromisoformat(text) for text in TIMESTAMPS],
+    "instant": [datetime.fromisoformat(f"2024-{text}") for text in INSTANTS],
     "time": [time(9), time(0), time(12), time(20), time(23, 59, 59, 500_000)],
 }
 # Each column's type in the grammar and in Arrow. `id` is unique and never NULL.
@@ -37,6 +43,7 @@ COLUMNS = {
     "b": ("bool", pa.bool_()),
     "dt": ("date", pa.date32()),
     "ts": ("timestamp", pa.timestamp("us")),
+    "tz": ("instant", pa.timestamp("us", COLUMN_ZONE)),
     "tm": ("time", pa.time64("us")),
 }
 # Their leaves are named as the columns of their types. A dict is a struct, and a list has one item.

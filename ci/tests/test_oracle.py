@@ -1,8 +1,10 @@
 """Generated statements have the right rows, and the oracle in ci/oracle notices when they do not."""
 
 import collections
+import dataclasses
 
 import pytest
+from beside_postgres import postgres
 
 from oracle.checks import SECOND_CHECKS, Case, judge
 from oracle.engines import Engines, servers
@@ -18,16 +20,29 @@ def started():
         yield started
 
 
-@pytest.mark.quick("0")
-@pytest.mark.seconds(30)
-@pytest.mark.parametrize("first", SEEDS[::100])
-def test_generated_statements_have_the_right_rows(started, first):
-    judged = judge_seeds(started, SEEDS[first : first + 100])
-    failures = [f"seed {seed} {describe(Case.of(seed), verdict)}" for seed, verdict in judged if verdict.is_failure]
+def check_seeds(started, seeds):
+    judged = judge_seeds(started, seeds)
+    failures = [f"seed {seed} {describe(Case.of(seed, bool(started.reference_url)), verdict)}" for seed, verdict in judged if verdict.is_failure]
     assert not failures, "\n\n".join(failures)
     assert sum(verdict.outcome == "returned rows" for _, verdict in judged) > len(judged) / 2, summary(judged)
     notes = collections.Counter(note for _, verdict in judged for note in verdict.notes)
     assert min(notes[note] for note in ["ran in stages", *(f"passed the check '{check}'" for check in SECOND_CHECKS if check)]) >= 1, summary(judged)
+    assert sum(count for note, count in notes.items() if " refused: " in note) < len(judged) / 5, summary(judged)
+
+
+@pytest.mark.quick("0")
+@pytest.mark.seconds(30)
+@pytest.mark.parametrize("first", SEEDS[::100])
+def test_generated_statements_have_the_right_rows(started, first):
+    check_seeds(started, SEEDS[first : first + 100])
+
+
+@pytest.mark.quick("0")
+@pytest.mark.seconds(15)
+@pytest.mark.parametrize("first", SEEDS[::60])
+def test_generated_statements_have_the_rows_of_postgres(started, first):
+    with postgres() as url:
+        check_seeds(dataclasses.replace(started, reference_url=url), SEEDS[first : first + 60])
 
 
 def test_a_wrong_answer_is_found_and_shrunk(started):
