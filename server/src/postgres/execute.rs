@@ -12,11 +12,10 @@ use super::command::Command;
 use super::connection::{Connection, ENTRY_BYTES};
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, Result};
 use super::rows::{self, Formats, Rows};
-use super::settings::READ_ONLY;
 use crate::access::Caller;
 use crate::flight::RequestBytes;
 use crate::request::Response;
-use crate::sql::Handle;
+use crate::sql::{Assignment, Handle, SessionStatement, Snapshots};
 
 /// Portals and cursors of one connection.
 const MAX_PORTALS: usize = 1_000;
@@ -33,8 +32,12 @@ pub(super) struct Portal {
     rows: Option<Rows>,
     /// It outlives a transaction that commits.
     is_held: bool,
+    /// A held cursor may have to start over on them after its transaction.
+    snapshots: Option<Snapshots>,
     /// Its transaction has not ended yet.
     is_new: bool,
+    /// The rows that a suspended `FETCH` has yet to send. Its portal and its cursor share the allocation.
+    unsent: Option<Arc<u64>>,
     _bytes: RequestBytes,
 }
 
@@ -47,7 +50,9 @@ impl Portal {
             described: None,
             rows: None,
             is_held: false,
+            snapshots: None,
             is_new: true,
+            unsent: None,
             _bytes: bytes,
         }
     }
@@ -96,7 +101,10 @@ impl Connection {
 
     pub(super) fn check_not_failed(&self, command: &Command) -> Result<()> {
         if self.session.status == TransactionStatus::Error
-            && !matches!(command, Command::End { .. } | Command::RollbackTo(_) | Command::Empty)
+            && !matches!(
+                command,
+                Command::Session(SessionStatement::End { .. } | SessionStatement::RollbackTo(_)) | Command::Empty
+            )
         {
             return Err(Failure::new("25P02", "current transaction is aborted, commands ignored until end of transaction block"));
         }
@@ -131,7 +139,7 @@ impl Connection {
     }
 
     async fn start_query(&mut self, sql: &str, text: &str) -> Result<Rows> {
-        let caller = self.session.reader(&self.registration.port.access)?;
+        let caller = self.session.reader(&self.registration.port, false)?;
         let response = self.response(caller.clone(), text).start(Handle::of(sql)).await?;
         Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"))
     }
@@ -210,40 +218,62 @@ impl Connection {
                 cursor.formats = Formats(vec![is_binary.into()]);
                 cursor.is_held = is_held;
                 self.start(&mut cursor).await?;
+                cursor.snapshots.clone_from(&self.session.snapshots);
                 self.add_portal(name, cursor)?;
                 "DECLARE CURSOR".to_owned()
             }
             Command::Fetch { name, count, is_move } => {
                 let mut cursor = self.take_portal(&name)?;
-                self.start(&mut cursor).await?;
-                let rows = cursor.rows.as_mut().ok_or_else(|| no_cursor(&name))?;
-                let formats = if is_simple { &cursor.formats } else { &portal.formats };
-                if is_simple && !is_move {
-                    rows::describe(&rows.schema, &rows.types, formats, &mut self.writer)?;
+                let count = self.fetch(portal, &mut cursor, count, limit, is_move, is_simple).await?;
+                self.portals.insert(name.clone(), cursor);
+                if portal.unsent.is_some() {
+                    portal.command = Command::Fetch { name, count: None, is_move };
+                    return Ok(None);
                 }
-                let limit = count.unwrap_or(u64::MAX);
-                let count = if is_move {
-                    rows.skip(limit, &mut self.writer).await?
-                } else {
-                    rows.send(limit, formats, &mut self.writer).await?
-                };
-                self.portals.insert(name, cursor);
                 format!("{} {count}", if is_move { "MOVE" } else { "FETCH" })
             }
-            command => self.change_session(command)?.to_owned(),
+            command => self.change_connection(command)?.to_owned(),
         };
         Ok(Some(tag))
     }
 
-    fn change_session(&mut self, command: Command) -> Result<&'static str> {
-        let session = &mut self.session;
-        Ok(match command {
-            Command::Set { name, value, is_local } => session.settings.set(&name, value.as_deref(), is_local).map(|()| "SET")?,
-            Command::Reset(Some(name)) => session.settings.set(&name, None, false).map(|()| "RESET")?,
-            Command::Reset(None) => {
-                session.settings.reset_all();
-                "RESET"
+    /// Sends or skips `count` rows of a cursor, and returns how many there were. The portal is suspended after `limit` rows.
+    async fn fetch(
+        &mut self,
+        portal: &mut Portal,
+        cursor: &mut Portal,
+        count: Option<u64>,
+        limit: Option<u64>,
+        is_move: bool,
+        is_simple: bool,
+    ) -> Result<u64> {
+        self.start(cursor).await?;
+        let rows = cursor.rows.as_mut().ok_or_else(|| Failure::new("55000", "the cursor's statement returns no rows"))?;
+        let count = match (portal.unsent.take(), cursor.unsent.take()) {
+            (Some(own), Some(last)) if Arc::ptr_eq(&own, &last) => *own,
+            (Some(_), _) => return Err(Failure::new("55000", "the cursor has moved past the rows of this FETCH")),
+            // In PostgreSQL, a cursor moves by the whole count of a `FETCH`, however few of its rows the client takes.
+            (None, abandoned) => {
+                rows.skip(abandoned.map_or(0, |unsent| *unsent), &mut self.writer).await?;
+                count.unwrap_or(u64::MAX)
             }
+        };
+        if is_move {
+            return rows.skip(count, &mut self.writer).await;
+        }
+        let formats = if is_simple { &cursor.formats } else { &portal.formats };
+        if is_simple {
+            rows::describe(&rows.schema, &rows.types, formats, &mut self.writer)?;
+        }
+        let sent = rows.send(count.min(limit.unwrap_or(u64::MAX)), formats, &mut self.writer).await?;
+        portal.unsent = (Some(sent) == limit).then(|| Arc::new(count - sent));
+        cursor.unsent.clone_from(&portal.unsent);
+        Ok(sent)
+    }
+
+    fn change_connection(&mut self, command: Command) -> Result<&'static str> {
+        Ok(match command {
+            Command::Session(statement) => self.change_session(statement)?,
             Command::Close(Some(name)) => self.take_portal(&name).map(|_| "CLOSE CURSOR")?,
             Command::Close(None) => {
                 self.portals.clear();
@@ -258,36 +288,48 @@ impl Connection {
                 "DEALLOCATE ALL"
             }
             Command::DiscardAll => {
-                session.settings.reset_all();
+                self.session.settings.reset_all();
                 self.statements.retain(|name, _| name.is_empty());
                 self.portals.clear();
                 "DISCARD ALL"
             }
-            Command::Begin { is_read_only } => {
-                if std::mem::replace(&mut session.status, TransactionStatus::Transaction) != TransactionStatus::Idle {
+            Command::Nothing(tag) => tag,
+            _ => "",
+        })
+    }
+
+    fn change_session(&mut self, statement: SessionStatement) -> Result<&'static str> {
+        let session = &mut self.session;
+        Ok(match statement {
+            SessionStatement::Set(assignments) => assignments.into_iter().try_for_each(|set| session.set(set)).map(|()| "SET")?,
+            SessionStatement::Reset(Some(name)) => {
+                session.set(Assignment { name, value: None, is_local: false }).map(|()| "RESET")?
+            }
+            SessionStatement::Reset(None) => {
+                session.settings.reset_all();
+                "RESET"
+            }
+            SessionStatement::Begin(modes) => {
+                if session.status != TransactionStatus::Idle {
                     self.writer.warn("25001", "there is already a transaction in progress")?;
                 }
-                is_read_only
-                    .map(|is_on| session.settings.set(READ_ONLY, Some(&is_on.to_string()), true))
-                    .transpose()
-                    .map(|_| "BEGIN")?
+                session.begin(modes).map(|()| "BEGIN")?
             }
-            Command::End { is_commit, is_chained } => {
+            SessionStatement::End { is_commit, is_chained } => {
                 if session.status == TransactionStatus::Idle {
                     self.writer.warn("25P01", "there is no transaction in progress")?;
                 }
                 let is_commit = is_commit && session.status != TransactionStatus::Error;
+                let chained = is_chained.then(|| session.settings.modes());
                 self.end_transaction(is_commit)?;
-                if is_chained {
-                    self.session.status = TransactionStatus::Transaction;
+                if let Some(modes) = chained {
+                    self.session.begin(modes)?;
                 }
                 if is_commit { "COMMIT" } else { "ROLLBACK" }
             }
-            Command::Savepoint(name) => session.save(name, RequestBytes::new(&self.budget)).map(|()| "SAVEPOINT")?,
-            Command::Release(name) => session.leave(&name, false).map(|()| "RELEASE")?,
-            Command::RollbackTo(name) => session.leave(&name, true).map(|()| "ROLLBACK")?,
-            Command::Nothing(tag) => tag,
-            _ => "",
+            SessionStatement::Savepoint(name) => session.save(name, RequestBytes::new(&self.budget)).map(|()| "SAVEPOINT")?,
+            SessionStatement::Release(name) => session.leave(&name, false).map(|()| "RELEASE")?,
+            SessionStatement::RollbackTo(name) => session.leave(&name, true).map(|()| "ROLLBACK")?,
         })
     }
 }

@@ -13,8 +13,9 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use datafusion::execution::SessionState;
 use flightcache_base::caller::{Caller, Need};
-use flightcache_datafusion::identifiers::KeywordsAreCalls;
-use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
+use flightcache_datafusion::{CachedTable, to_datafusion};
+use flightcache_frontend::identifiers::KeywordsAreCalls;
+use flightcache_frontend::time_travel;
 use flightcache_macros::async_impl;
 use flightcache_postgres::SCHEMA_SEPARATOR;
 use flightcache_postgres::catalog::{Listing, PG_CATALOG};
@@ -28,6 +29,7 @@ use super::files::FileChoice;
 use super::granted::GrantedView;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
+use super::snapshots::Snapshots;
 use super::state::{SessionStates, Spilling};
 use super::system::{SYSTEM_SCHEMA, SystemView};
 use super::views::NameResolver;
@@ -410,7 +412,13 @@ impl StatementSchema {
                 self.cache.caller().misses(name);
                 Ok(None)
             }
-            None => self.tables.find(name, self.cache.caller()).map_err(to_datafusion),
+            None => {
+                let found = self.tables.find(name, self.cache.caller()).map_err(to_datafusion)?;
+                if let Some((found, snapshots)) = found.as_ref().zip(Snapshots::of(self.cache.caller())) {
+                    snapshots.check_name(found).map_err(to_datafusion)?;
+                }
+                Ok(found)
+            }
         }
     }
 

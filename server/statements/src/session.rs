@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use arrow::datatypes::{Schema, SchemaRef};
@@ -29,10 +30,9 @@ use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
 use super::local::LocalCache;
 use super::plan::{Opening, PlannedStatement, Query, StatementRequest, may_depend_on_files};
-use super::settings::{TIME_ZONE, set_option};
 use super::stages::Stages;
 use super::state::SessionStates;
-use super::statement::{SessionStatement, Statement};
+use super::statement::Statement;
 use super::statement_registry::{StatementRegistry, listed_text};
 use super::supervisor::Supervisor;
 use super::views::NameResolver;
@@ -53,6 +53,8 @@ pub struct Sql {
     pub(super) connections: Arc<ConnectionRegistry>,
     pub(super) redeemed: RedeemedTickets,
     pub(super) arrivals: Arrivals,
+    /// Bytes of the snapshots that all transactions keep.
+    pub(super) snapshot_bytes: Arc<AtomicU64>,
     pub(super) config: SqlConfig,
 }
 
@@ -98,6 +100,7 @@ impl Sql {
             connections: Arc::default(),
             redeemed: RedeemedTickets::default(),
             arrivals: Arrivals::default(),
+            snapshot_bytes: Arc::default(),
             config,
         }))
     }
@@ -279,14 +282,11 @@ impl Sql {
                 StatementRequest::Change(change) => {
                     sql.check(&change, &caller)?;
                     // Clients read the session of a flight at once, but that of its stream only at the end, if at all.
-                    if to_run && caller.session().is_some() {
-                        match &change {
-                            Statement::Session(SessionStatement::SetTimeZone(zone)) => {
-                                set_option(&caller, TIME_ZONE, zone.as_deref())?;
-                            }
-                            Statement::Session(SessionStatement::ResetAll) => set_option(&caller, TIME_ZONE, None)?,
-                            _ => {}
-                        }
+                    if let Statement::Session(statement) = &change
+                        && to_run
+                        && caller.session().is_some()
+                    {
+                        statement.set_time_zone(&caller)?;
                     }
                     let empty = Arc::new(Schema::empty());
                     return Ok(PreparedStatement {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, ScalarValue, internal_err, plan_datafusion_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_datafusion_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
@@ -15,10 +15,11 @@ use datafusion::logical_expr::{
     ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, cast};
 use crate::forms::Form;
+use crate::json::Mark;
 use crate::type_names::type_name;
 
 /// Makes the expression that stands for a call, from its coerced arguments. The result is cast to the call's type.
@@ -44,6 +45,8 @@ pub(crate) struct Function {
     pub(crate) is_lazy: bool,
     /// Another type of the result than the form's, if constant arguments ask for one.
     pub(crate) type_by_constants: Option<TypeByConstants>,
+    /// The result is JSON of this kind.
+    pub(crate) mark: Option<Mark>,
 }
 
 impl Function {
@@ -53,7 +56,17 @@ impl Function {
         description: &'static str,
         forms: &'static [Form],
     ) -> Self {
-        Self { names, parameters, description, forms, rewrite: None, kernel: None, is_lazy: false, type_by_constants: None }
+        Self {
+            names,
+            parameters,
+            description,
+            forms,
+            rewrite: None,
+            kernel: None,
+            is_lazy: false,
+            type_by_constants: None,
+            mark: None,
+        }
     }
 
     pub(crate) const fn rewrite(self, rewrite: Rewrite) -> Self {
@@ -66,6 +79,10 @@ impl Function {
 
     pub(crate) const fn type_by_constants(self, choose: TypeByConstants) -> Self {
         Self { type_by_constants: Some(choose), ..self }
+    }
+
+    pub(crate) const fn marked(self, mark: Mark) -> Self {
+        Self { mark: Some(mark), ..self }
     }
 
     pub(crate) const fn lazy(self) -> Self {
@@ -97,6 +114,7 @@ pub(crate) struct Call<'a> {
     pub(crate) name: &'static str,
     pub(crate) args: Vec<Expr>,
     pub(crate) types: &'a [DataType],
+    pub(crate) schema: &'a DFSchema,
 }
 
 impl Call<'_> {
@@ -183,7 +201,8 @@ impl ScalarUDFImpl for Registered {
         let types: Vec<DataType> = call.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         let of_form = self.return_type(&types)?;
         let chosen = self.function.type_by_constants.and_then(|choose| choose(call.scalar_arguments));
-        Ok(Arc::new(Field::new(self.name(), chosen.unwrap_or(of_form), true)))
+        let field = Field::new(self.name(), chosen.unwrap_or(of_form), true);
+        Ok(Arc::new(self.function.mark.iter().fold(field, |field, mark| mark.on(field))))
     }
 
     fn short_circuits(&self) -> bool {
@@ -194,7 +213,7 @@ impl ScalarUDFImpl for Registered {
         let Some(rewrite) = self.function.rewrite else { return Ok(ExprSimplifyResult::Original(args)) };
         let types = args.iter().map(|arg| context.get_data_type(arg)).collect::<Result<Vec<_>>>()?;
         let (_, result) = self.resolve(&types)?;
-        match rewrite(Call { name: self.function.names[0], args, types: &types })? {
+        match rewrite(Call { name: self.function.names[0], args, types: &types, schema: context.schema() })? {
             ExprSimplifyResult::Simplified(expr) => {
                 let coerced = ExprSimplifier::new(context.clone()).coerce(expr, context.schema())?;
                 becomes(coerced.cast_to(&result, context.schema())?)

@@ -11,13 +11,17 @@
 mod aggregates;
 mod arguments;
 mod arrows;
+mod buckets;
 mod corrections;
 mod format;
 mod forms;
 mod function;
-mod json;
+pub mod json;
+mod list_casts;
+mod operators;
 mod printf;
 mod regexp;
+mod regexp_position;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -29,6 +33,8 @@ mod variant;
 use std::sync::Arc;
 
 pub use aggregates::Expansion;
+#[doc(hidden)]
+pub use arrows::make_lambdas;
 pub use arrows::{bind_arrows, bind_arrows_of_expr, bind_arrows_of_statement};
 pub use corrections::{Corrections, Operators};
 use datafusion::common::Result;
@@ -47,7 +53,7 @@ pub use variant::{VariantPlanner, Variants, rewrite_variants};
 
 use self::function::Function;
 
-const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 14] = [
+const SCALAR_FUNCTIONS: &[(DocSection, &[Function])] = &[
     (DOC_SECTION_DATETIME, time::parts::NUMBERS),
     (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::zone::clock::PARTS),
@@ -59,9 +65,13 @@ const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 14] = [
     (DOC_SECTION_STRING, text::FUNCTIONS),
     (DOC_SECTION_STRING, printf::FUNCTIONS),
     (DOC_SECTION_REGEX, regexp::FUNCTIONS),
+    (DOC_SECTION_REGEX, &[regexp_position::POSITION]),
+    (DOC_SECTION_MATH, buckets::FUNCTIONS),
     (DOC_SECTION_CONDITIONAL, values::CHOICES),
     (DOC_SECTION_MATH, values::NUMBERS),
-    (DOC_SECTION_OTHER, json::FUNCTIONS),
+    (DOC_SECTION_OTHER, json::TABLES[0]),
+    (DOC_SECTION_OTHER, json::TABLES[1]),
+    (DOC_SECTION_OTHER, json::TABLES[2]),
 ];
 
 /// The query that answers `SHOW FUNCTIONS`; a `WHERE` may follow it. `DataFusion`'s own omits each function that states no example of
@@ -84,7 +94,7 @@ pub const SHOW_FUNCTIONS: &str = "SELECT * FROM (
 pub fn register(state: &mut SessionState) -> Result<()> {
     variant::register(state)?;
     for (section, functions) in SCALAR_FUNCTIONS {
-        for function in functions {
+        for function in *functions {
             state.register_udf(function.udf(section.clone()))?;
         }
     }

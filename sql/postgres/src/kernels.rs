@@ -13,8 +13,9 @@ use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use flightcache_datafusion::calendar::scale_interval;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
+use crate::catalog::oid_of_function;
 use crate::names::{quote_literal, quote_name, split_names};
 use crate::patterns;
 use crate::types::{INTERVAL, Scalar, Type};
@@ -36,6 +37,10 @@ pub(crate) static ROUND: LazyLock<ScalarUDF> = LazyLock::new(|| {
             cast(&arguments[0], &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even),
         ))
     })
+});
+/// `(regproc)`: its OID, as text.
+pub(crate) static FUNCTION_OID: LazyLock<ScalarUDF> = LazyLock::new(|| {
+    text_function("_pg_function_oid", Volatility::Immutable, |name| Ok(name[0].map(|name| oid_of_function(name).to_string())))
 });
 
 type OfTexts = fn(&[Option<&str>]) -> Result<Option<String>>;
@@ -67,6 +72,12 @@ pub fn register(state: &mut SessionState) -> Result<()> {
     let of_texts = TEXT_FUNCTIONS.map(|(name, compute)| text_function(name, Volatility::Immutable, compute));
     let lists = [
         list_function("_pg_regexp_match", patterns::groups),
+        function(
+            "_pg_regexp_matches",
+            Some(DataType::new_list(DataType::new_list(DataType::Utf8, true), true)),
+            Volatility::Immutable,
+            all_matches,
+        ),
         list_function("_pg_parse_ident", |arguments, (): &mut ()| {
             Ok(arguments[0].map(|name| split_names(name, '.').into_iter().map(Some).collect()))
         }),
@@ -77,8 +88,11 @@ pub fn register(state: &mut SessionState) -> Result<()> {
         Volatility::Immutable,
         crate::planner::overlaps,
     )))?;
-    for function in
-        [&CONVERT, &TO_JSON, &SCALE, &ROUND].map(|function| ScalarUDF::clone(function)).into_iter().chain(of_texts).chain(lists)
+    for function in [&CONVERT, &TO_JSON, &SCALE, &ROUND, &FUNCTION_OID]
+        .map(|function| ScalarUDF::clone(function))
+        .into_iter()
+        .chain(of_texts)
+        .chain(lists)
     {
         state.register_udf(Arc::new(function))?;
     }
@@ -106,6 +120,21 @@ fn list_function<Kept: Default + 'static>(name: &'static str, compute: ListOfTex
         lists.extend(for_rows(arguments, |row| compute(row, &mut kept))?);
         Ok(Arc::new(lists.finish()))
     })
+}
+
+fn all_matches(arguments: &[ArrayRef], _: &[FieldRef]) -> Result<ArrayRef> {
+    let mut last = None;
+    let mut size = 0;
+    let mut lists = ListBuilder::new(ListBuilder::new(StringBuilder::new()));
+    for_rows(arguments, |row| {
+        let matches = patterns::matches(row, &mut last)?;
+        // The builders would panic when their offsets overflow.
+        size += matches.iter().flatten().map(|group| 1 + group.as_ref().map_or(0, String::len)).sum::<usize>();
+        i32::try_from(size).map_err(|_| exec_datafusion_err!("regexp_matches would return more than 2 GiB for one batch"))?;
+        lists.append_value(matches.into_iter().map(Some));
+        Ok(())
+    })?;
+    Ok(Arc::new(lists.finish()))
 }
 
 fn for_rows<T>(arguments: &[ArrayRef], mut compute: impl FnMut(&[Option<&str>]) -> Result<T>) -> Result<Vec<T>> {

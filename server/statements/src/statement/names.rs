@@ -5,7 +5,7 @@ use datafusion::sql::parser::CreateExternalTable;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
 use datafusion::sql::sqlparser::tokenizer::Token;
-use flightcache_datafusion::time_travel;
+use flightcache_frontend::time_travel;
 use flightcache_proto::action::WarmRule;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, TableDefinition, ViewDefinition, name_in_schema};
@@ -108,7 +108,7 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<Name
     if is_postgres {
         view.set_postgres();
     }
-    if words.has_parameter() {
+    if words.has_parameter(is_postgres) {
         return Err(Error::invalid("a view's query takes no parameters"));
     }
     Ok(NameChange::Create { name, schema, definition: Definition::View(view), if_not_exists, or_replace })

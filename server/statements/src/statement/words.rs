@@ -67,7 +67,7 @@ impl<'a> Words<'a> {
         match self.next_token()? {
             Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_ascii_lowercase()),
             Token::Word(word) => Some(word.value.clone()),
-            Token::SingleQuotedString(text) => Some(text.clone()),
+            Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => Some(text.clone()),
             _ => None,
         }
     }
@@ -117,8 +117,9 @@ impl<'a> Words<'a> {
         sql.get(offset(sql, self.rest.first()?.span.start)..offset(sql, self.rest.last()?.span.end))
     }
 
-    pub(super) fn has_parameter(self) -> bool {
-        self.rest.iter().any(|token| matches!(token.token, Token::Placeholder(_)))
+    /// To `PostgreSQL`, `?` is an operator.
+    pub(super) fn has_parameter(self, is_postgres: bool) -> bool {
+        self.rest.iter().any(|token| matches!(&token.token, Token::Placeholder(name) if !is_postgres || name != "?"))
     }
 }
 

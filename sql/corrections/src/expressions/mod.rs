@@ -5,6 +5,7 @@
 //! ```
 //!
 //! `simplifier.rs` does so in each pass of the optimizer, and so also sees the joins and aggregates that other rules have made.
+//! `volatile.rs` keeps the simplifier from copying a random operand.
 //! `division.rs`, `types.rs` and `calls.rs` act before that, on types and on single functions.
 
 mod calls;
@@ -15,20 +16,22 @@ mod operands;
 mod shields;
 mod simplifier;
 mod types;
+mod volatile;
 
 use std::sync::Arc;
 
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::ScalarUDF;
-use flightcache_datafusion::markers::Marker;
+use flightcache_frontend::markers::Marker;
 
 pub use self::division::WidenDividends;
 pub(crate) use self::floats::is_interval;
 pub use self::simplifier::{GuardedSimplifier, OrientFilters, simplify_filter};
 pub use self::types::ChooseTypes;
 
-/// The replacements of a session's faulty functions, and the markers.
+/// The replacements of a session's faulty functions, and the functions that corrections put into plans.
 pub(crate) fn functions(state: &SessionState) -> Vec<Arc<ScalarUDF>> {
     let markers = [Marker::Opaque, Marker::Canonical, Marker::Dividend].map(Marker::function);
-    state.scalar_functions().values().filter_map(calls::replacement).chain(markers).collect()
+    let once = [volatile::Once::Between, volatile::Once::Coalesce].map(volatile::Once::function);
+    state.scalar_functions().values().filter_map(calls::replacement).chain(markers).chain(once).collect()
 }

@@ -11,16 +11,23 @@
 //! | `ALL ((q) UNION (r))` | `ALL (WITH "flightcache.query" AS (SELECT 1) (q) UNION (r))`, which the parser takes for a subquery |
 //! | `LATERAL UNNEST(l)` | `UNNEST(l)`, which is lateral anyway |
 //! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
+//! | `x IN list`, `FILTER (a)` | a custom operator, `FILTER (WHERE a)` |
+//! | `PIVOT`, `UNPIVOT` | see `pivot.rs` |
 //! | `INTERVAL (3) DAY` | `INTERVAL (+3) DAY`. The parser would take the 3 for a precision |
 //!
 //! Tokens keep their locations, so errors still point into the user's text.
 
+mod operators;
+mod pivot;
 mod queries;
 mod sample;
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+pub use self::operators::{IN_LIST, NOT_IN_LIST};
+pub(crate) use self::pivot::{PIVOT_MARKER, UNPIVOT_MARKER};
 
 /// The parser refuses far less. The bound keeps the moving of tokens linear.
 const MAX_LEVELS: usize = 256;
@@ -39,7 +46,13 @@ pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
 /// The tokens of statements, with the dialect's own forms spelled as standard SQL. Call it before parsing.
 pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     join_digit_groups(&mut tokens);
-    queries::standard_queries(with_signed_counts(tokens))
+    pivot::standard_pivots(&mut tokens)?;
+    queries::standard_queries(standard_expressions(tokens))
+}
+
+/// The part of [`standard_tokens`] that a lone expression needs too.
+pub(crate) fn standard_expressions(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    operators::standard_operators(with_signed_counts(tokens))
 }
 
 /// Turns `INTERVAL (3) DAY` into `INTERVAL (+3) DAY`.
@@ -60,6 +73,27 @@ fn with_signed_counts(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         }
     }
     signed
+}
+
+/// Turns each `?` after an operand into `jsonb`'s operator `?`, `?|` or `?&`. It may have been numbered as a parameter.
+pub fn question_operators(tokens: &mut Vec<TokenWithSpan>) {
+    use Keyword as K;
+    let mut follows_operand = false;
+    for TokenWithSpan { token, span } in tokens.iter_mut().filter(|token| !matches!(token.token, Token::Whitespace(_))) {
+        if follows_operand && matches!(token, Token::Placeholder(_)) && span.end.column == span.start.column + 1 {
+            *token = Token::Question;
+        }
+        follows_operand =
+            ends_operand(token) && !matches!(keyword(token), K::LIMIT | K::OFFSET | K::INTERVAL | K::FOR | K::ESCAPE);
+    }
+    tokens.dedup_by(|next, first| {
+        first.token = match (&first.token, &next.token) {
+            (Token::Question, Token::Pipe) => Token::QuestionPipe,
+            (Token::Question, Token::Ampersand) => Token::QuestionAnd,
+            _ => return false,
+        };
+        true
+    });
 }
 
 /// Turns `1` and `_000` into `1000`.

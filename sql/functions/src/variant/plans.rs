@@ -1,4 +1,4 @@
-//! The analyzer rule that rewrites a statement's variants, from its tables upwards.
+//! The analyzer rule that rewrites a statement's variants, from its tables upwards. It also gives each `jsonb` its sort key.
 
 use std::sync::Arc;
 
@@ -10,17 +10,18 @@ use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Aggregate, DescribeTable, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Union, Values, lit,
+    Aggregate, DescribeTable, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Union, Unnest, Values, lit,
 };
 use datafusion::optimizer::AnalyzerRule;
-use flightcache_datafusion::stand_in::stand_in;
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::stand_in::stand_in;
 use flightcache_piece::map_children;
 use flightcache_variant::{Target, holds_variant, is_variant};
 
 use super::calls::has_call;
 use super::expressions::{Rewriter, make};
 use super::marks::VariantTypes;
+use crate::json::{self, Mark};
 use crate::time::zone::DECLARED_INSTANTS;
 
 #[derive(Debug)]
@@ -41,6 +42,7 @@ impl AnalyzerRule for Variants {
             if node.inputs().is_empty() {
                 types.add(node.schema().fields());
             }
+            is_called |= node.schema().fields().iter().any(|field| Mark::of(field) == Some(Mark::Jsonb));
             node.apply_expressions_dyn(|expr| {
                 is_called |= has_call(expr)?;
                 Ok(TreeNodeRecursion::Continue)
@@ -61,8 +63,9 @@ impl AnalyzerRule for Variants {
 fn rewrite(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
     use LogicalPlan as P;
     let mut node = match node {
+        P::Unnest(unnest) => return with_jsonb_items(unnest),
         P::Union(union) => return unify(union, rewriter.types),
-        P::Distinct(Distinct::All(input)) if columns(input.schema()).iter().any(|column| rewriter.holds_variant(column)) => {
+        P::Distinct(Distinct::All(input)) if columns(input.schema()).iter().any(|column| rewriter.needs_key(column)) => {
             let keys = columns(input.schema());
             return rewrite(P::Aggregate(Aggregate::try_new(input, keys, Vec::new())?), rewriter);
         }
@@ -84,7 +87,7 @@ fn rewrite(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
                 join.join_constraint = JoinConstraint::On;
             }
         }
-        P::Aggregate(aggregate) if aggregate.group_expr.iter().any(|key| rewriter.holds_variant(key)) => {
+        P::Aggregate(aggregate) if aggregate.group_expr.iter().any(|key| rewriter.needs_key(key)) => {
             return grouped_by_keys(aggregate, rewriter);
         }
         _ => {}
@@ -111,6 +114,24 @@ fn with_expressions(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<Logica
     Ok(rewritten?.data)
 }
 
+/// Marks the items of a list of `jsonb` again, after they are unnested.
+fn with_jsonb_items(unnest: Unnest) -> Result<LogicalPlan> {
+    let holds_jsonb = |at: &usize| match unnest.input.schema().field(*at).data_type() {
+        DataType::List(item) => Mark::of(item) == Some(Mark::Jsonb) && unnest.list_type_columns.iter().any(|list| list.0 == *at),
+        _ => false,
+    };
+    let is_jsonb: Vec<bool> = unnest.dependency_indices.iter().map(holds_jsonb).collect();
+    let node = LogicalPlan::Unnest(unnest).recompute_schema()?;
+    if !is_jsonb.contains(&true) {
+        return Ok(node);
+    }
+    let values = node.schema().columns().into_iter().zip(is_jsonb).map(|(column, is_jsonb)| {
+        let value = Expr::Column(column.clone());
+        Ok(if is_jsonb { json::call("_jsonb", vec![value])?.alias_qualified(column.relation, column.name) } else { value })
+    });
+    Projection::try_new(values.collect::<Result<_>>()?, Arc::new(node)).map(LogicalPlan::Projection)
+}
+
 fn columns(schema: &DFSchema) -> Vec<Expr> {
     schema.columns().into_iter().map(Expr::Column).collect()
 }
@@ -120,11 +141,11 @@ fn grouped_by_keys(aggregate: &Aggregate, rewriter: &Rewriter<'_>) -> Result<Log
     let mut keys = aggregate.group_expr.clone();
     let mut calls = aggregate.aggr_expr.clone();
     for (at, (key, Column { relation, name, .. })) in keys.iter_mut().zip(aggregate.schema.columns()).enumerate() {
-        if rewriter.holds_variant(key) {
+        if rewriter.needs_key(key) {
             let mut value = key.clone();
             rewriter.key(key)?;
             *key = std::mem::take(key).alias(format!("__variant_key_{at}"));
-            make(&mut value, Target::VARIANT)?;
+            rewriter.unify(std::iter::once(&mut value))?;
             calls.push(first_value_udaf().call(vec![value]).alias_qualified(relation, name));
         }
     }

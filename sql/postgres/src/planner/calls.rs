@@ -2,6 +2,7 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
 use datafusion::functions::expr_fn::{floor, nullif};
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::logical_expr::binary::type_union_resolution;
@@ -9,6 +10,7 @@ use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, WindowFunctionDefinition, cast, lit};
 use flightcache_datafusion::calendar::offset_of_abbreviation;
 use flightcache_datafusion::checked::sum_udaf;
+use flightcache_dialect::walk::ExprWalks as _;
 
 use super::{Place, as_interval, text};
 use crate::kernels::{ROUND, SCALE};
@@ -18,7 +20,7 @@ use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 /// The functions that get a hook.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
     ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count \
-    regexp_instr _pg_overlaps";
+    regexp_instr width_bucket _pg_overlaps array_agg first_value last_value nth_value age";
 
 /// The functions whose arguments meet in one type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
@@ -31,6 +33,17 @@ impl Place<'_> {
             Expr::ScalarFunction(call) => return self.scalar_call(call.clone()),
             // The planner names a call by an alias so.
             Expr::Alias(alias) => return self.call(std::mem::take(&mut alias.expr)),
+            // A list of quantiles has become one call for each fraction.
+            Expr::Case(_) => {
+                let each = |part| {
+                    if let Expr::AggregateFunction(_) = part {
+                        self.call(part).map(Transformed::yes)
+                    } else {
+                        Ok(Transformed::no(part))
+                    }
+                };
+                return Ok(call.transform_up_dyn(each)?.data);
+            }
             _ => return Ok(call),
         };
         let first = arguments.first().map_or(DataType::Null, |first| self.data_type(first));
@@ -76,7 +89,14 @@ impl Place<'_> {
             ("cardinality" | "array_position" | "array_ndims" | "regexp_count" | "regexp_instr", _) => {
                 cast(func.call(args), DataType::Int32)
             }
+            ("width_bucket", [_, _]) if text(&args[1]).is_some() => {
+                let scalar = self.field(&args[0]).map_or(Scalar::Text, |field| Type::of_field(&field).scalar);
+                args[1] = self.cast(std::mem::take(&mut args[1]), Type { scalar, is_array: true })?;
+                func.call(args)
+            }
             ("_pg_overlaps", _) => func.call(self.periods(args)?),
+            // All rows of the catalog are new, so tools that ask for the age of a transaction read them again.
+            ("age", [_, transaction]) if transaction.is_integer() => cast(args.swap_remove(1) * lit(0), DataType::Int32),
             ("timezone", [_, time]) => {
                 if *time == DataType::Date32 || text(&args[1]).is_some() {
                     args[1] = self.cast(std::mem::take(&mut args[1]), Scalar::Timestamptz.into())?;

@@ -4,18 +4,24 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::{greatest, left, round};
 use datafusion::logical_expr::expr::Cast;
-use datafusion::logical_expr::{Expr, cast, lit};
-use flightcache_datafusion::error::{Because as _, Cause};
-use flightcache_datafusion::schema::JSON;
+use datafusion::logical_expr::utils::find_aggregate_exprs;
+use datafusion::logical_expr::{Expr, cast, lit, when};
+use flightcache_frontend::error::{Because as _, Cause};
+use flightcache_frontend::schema::JSON;
+use flightcache_functions::json::{self, Mark};
 use flightcache_variant::is_variant;
 
 use super::{Place, as_interval, text};
-use crate::kernels::{CONVERT, ROUND, TO_JSON};
+use crate::catalog::REGPROC;
+use crate::kernels::{CONVERT, FUNCTION_OID, ROUND};
 use crate::types::{Scalar, TIMESTAMP, Type};
 use crate::values;
 
 impl Place<'_> {
     pub(super) fn cast(&self, expr: Expr, to: Type) -> Result<Expr> {
+        if to == Scalar::Jsonb.into() {
+            return self.cast_to_jsonb(expr);
+        }
         if let Some(text) = text(&expr) {
             return Ok(self.literal(values::parse(text, to, self.zone)?, to));
         }
@@ -25,6 +31,7 @@ impl Place<'_> {
         let from_type = self.field(&expr).map(|field| Type::of_field(&field));
         Ok(match (expr, to.scalar) {
             (Expr::Literal(ScalarValue::Null, _), _) => self.null(to)?,
+            (expr, _) if to.is_number() && self.is_regproc(&expr) => native(FUNCTION_OID.call(vec![expr])),
             // No decimal is NaN or infinite.
             (Expr::Literal(ScalarValue::Float64(Some(number)), _), Scalar::Numeric) if !number.is_finite() => lit(number),
             (Expr::Literal(ScalarValue::Int64(Some(number)), _), Scalar::Int4) if !to.is_array => {
@@ -35,8 +42,9 @@ impl Place<'_> {
             }
             (Expr::ScalarFunction(mut list), scalar) if to.is_array && list.name() == "make_array" && !list.args.is_empty() => {
                 list.args = list.args.into_iter().map(|item| self.cast(item, scalar.into())).collect::<Result<_>>()?;
-                Expr::ScalarFunction(list)
+                self.keep_mark(Expr::ScalarFunction(list))?
             }
+            (expr, Scalar::Json) if self.mark(&expr) == Some(Mark::Jsonb) => json::call("_json", vec![expr])?,
             (expr, _) if from_type == Some(to) && !from.is_integer() => expr,
             (expr, _) if to.is_array && !from.is_string() => native(expr),
             (expr, _) if to.is_text() && (from.is_string() || from.is_integer() || from == DataType::Boolean) => native(expr),
@@ -70,7 +78,7 @@ impl Place<'_> {
 
     /// Whether an expression is a variant, or JSON that is taken from one and cast to JSON. A later rule folds such casts into
     /// one path.
-    fn is_of_variant(&self, expr: &Expr, to: Type) -> bool {
+    pub(super) fn is_of_variant(&self, expr: &Expr, to: Type) -> bool {
         let is_json = to == Scalar::Json.into();
         match expr {
             Expr::Cast(cast) => is_json && cast.field.extension_type_name() == Some(JSON) && self.is_of_variant(&cast.expr, to),
@@ -81,8 +89,16 @@ impl Place<'_> {
         }
     }
 
-    /// Reads a string constant as the type of the operand that it meets.
+    fn is_regproc(&self, expr: &Expr) -> bool {
+        matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..))
+            && self.field(expr).is_some_and(|field| field.metadata().contains_key(REGPROC))
+    }
+
+    /// Reads a string constant as the type of the operand that it meets, and a `regproc` beside an integer as its OID.
     pub(super) fn read_as(&self, operand: &mut Expr, other: &Expr) -> Result<()> {
+        if self.is_regproc(operand) && self.data_type(other).is_integer() {
+            *operand = self.cast(std::mem::take(operand), Scalar::Oid.into())?;
+        }
         let Some(field) = text(operand).and_then(|_| self.field(other)) else { return Ok(()) };
         let of_type = Type::of_field(&field);
         // The engine compares nanoseconds with all digits of a text.
@@ -112,8 +128,19 @@ impl Place<'_> {
         Ok(())
     }
 
+    /// Values that get one common type are `real` beside a `real`. No operator decides that, so they do not become doubles.
+    fn meet_as_reals(&self, operands: &mut [&mut Expr]) {
+        let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
+        if types.contains(&DataType::Float32) && !types.contains(&DataType::Float64) {
+            for (operand, _) in operands.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_decimal()) {
+                **operand = cast(std::mem::take(operand), DataType::Float32);
+            }
+        }
+    }
+
     /// Beside an interval, a difference of times keeps its days.
     fn meet_in_result(&self, operands: &mut [&mut Expr]) -> Result<()> {
+        self.meet_as_reals(operands);
         self.meet(operands)?;
         let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
         if types.iter().any(|data_type| matches!(data_type, DataType::Interval(_))) {
@@ -128,7 +155,15 @@ impl Place<'_> {
 
     pub(super) fn unify(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
-            Expr::InList(list) => self.meet(&mut std::iter::once(&mut *list.expr).chain(&mut list.list).collect::<Vec<_>>())?,
+            Expr::InList(list) => {
+                // Several constants are an array of the common type. Any other item is compared by itself.
+                let mut constants: Vec<_> = list.list.iter_mut().filter(|item| !item.any_column_refs()).collect();
+                if constants.len() > 1 {
+                    constants.push(&mut list.expr);
+                    self.meet_as_reals(&mut constants);
+                }
+                self.meet(&mut std::iter::once(&mut *list.expr).chain(&mut list.list).collect::<Vec<_>>())?;
+            }
             Expr::Between(between) => self.meet(&mut [&mut between.expr, &mut between.low, &mut between.high])?,
             Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
             Expr::ScalarFunction(call) => self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?,
@@ -167,9 +202,10 @@ impl Place<'_> {
     pub(super) fn form(&self, expr: Expr, form: &str) -> Result<Expr> {
         let from = self.data_type(&expr);
         Ok(match form {
-            "json" if self.is_of_variant(&expr, Scalar::Json.into()) => self.cast(expr, Scalar::Json.into())?,
-            "json" => TO_JSON.call(vec![expr, self.null(Scalar::Json.into())?, lit(&**self.zone)]),
-            "document" if from.is_nested() => self.form(expr, "json")?,
+            "json" => self.to_json(expr)?,
+            "json array" => self.json_array(expr)?,
+            "row" => self.row(expr),
+            "document" => self.document(expr)?,
             // Unlike a cast, the output of a boolean is `t`.
             "output" if from == DataType::Boolean => left(cast(expr, DataType::Utf8), lit(1)),
             "output" => self.cast(expr, Scalar::Text.into())?,
@@ -177,7 +213,16 @@ impl Place<'_> {
             "index" if from.is_signed_integer() && !matches!(expr, Expr::Literal(ScalarValue::Int64(Some(0..)), _)) => {
                 greatest(vec![cast(expr, DataType::Int64), lit(0_i64)])
             }
-            "type name" => lit(self.field(&expr).map(|field| Type::of_field(&field).to_string()).unwrap_or_default()),
+            "type name" => {
+                let name = self.field(&expr).map(|field| Type::of_field(&field).to_string()).unwrap_or_default();
+                let name = lit(if self.mark(&expr) == Some(Mark::Jsonb) { "jsonb" } else { &name });
+                // An aggregate stays in the statement, which then has one row for each group.
+                if find_aggregate_exprs([&expr]).is_empty() {
+                    name
+                } else {
+                    when(expr.is_null(), name.clone()).otherwise(name)?
+                }
+            }
             // What is rounded to the places of a `numeric`.
             "digits" if from.is_floating() || text(&expr).is_some() => self.cast(expr, Scalar::Numeric.into())?,
             _ => expr,

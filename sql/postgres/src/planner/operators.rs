@@ -22,6 +22,9 @@ impl Place<'_> {
         &self,
         RawBinaryExpr { op, mut left, mut right }: RawBinaryExpr,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if let Some(planned) = self.json_operator(&op, &mut left, &mut right)? {
+            return Ok(PlannerResult::Planned(planned));
+        }
         match op {
             Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq | Op::Modulo => self.meet(&mut [&mut left, &mut right])?,
             Op::PGExp => return self.call(power(left, right)).map(PlannerResult::Planned),
@@ -93,12 +96,14 @@ impl Place<'_> {
         if text(&array).is_some() || matches!(array, Expr::Placeholder(_) | Expr::Literal(ScalarValue::Null, _)) {
             array = self.cast(array, Type { scalar: item, is_array: true })?;
         }
-        let items = match array {
+        let mut items = match array {
             Expr::Literal(ScalarValue::List(list), _) if list.is_valid(0) => {
                 let items = list.value(0);
                 (0..items.len()).map(|row| ScalarValue::try_from_array(&items, row).map(lit)).collect::<Result<Vec<_>>>()?
             }
             Expr::ScalarFunction(list) if list.name() == "make_array" => list.args,
+            // This cast only marks the items as JSON.
+            Expr::Cast(list) if item == Scalar::Json => return self.among(value, *list.expr),
             array if self.data_type(&array).is_null() => return self.null(Scalar::Bool.into()),
             array => {
                 if let DataType::List(item) = self.data_type(&array) {
@@ -111,6 +116,7 @@ impl Place<'_> {
                 return Ok(array_has(array, value).or(has_null.and(self.null(Scalar::Bool.into())?)));
             }
         };
-        if items.is_empty() { Ok(lit(false)) } else { self.unify(value.in_list(items, false)) }
+        self.meet(&mut std::iter::once(&mut value).chain(&mut items).collect::<Vec<_>>())?;
+        Ok(if items.is_empty() { lit(false) } else { value.in_list(items, false) })
     }
 }

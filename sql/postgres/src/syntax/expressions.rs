@@ -5,10 +5,10 @@ use datafusion::sql::sqlparser::ast::{
     FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, Subscript, TypedString, UnaryOperator, Value,
     WindowFrameBound, WindowSpec, WindowType,
 };
-use flightcache_dialect::nodes::{binary, call, normalized, take_expr};
+use flightcache_dialect::nodes::{binary, call, call_of, normalized, take_expr};
 
 use super::functions::arguments;
-use crate::planner::{AMONG, AS, CALL, CAST, CHOICES, HOOKED, UNIFY};
+use crate::planner::{AMONG, ARROW, AS, CALL, CAST, CHOICES, HOOKED, LONG_ARROW, UNIFY};
 use crate::types::{Scalar, Type};
 
 pub(super) fn string(text: &str) -> Expr {
@@ -27,7 +27,7 @@ fn hooked(expr: &mut Expr, name: &str) {
     *expr = hook(take_expr(expr), name, Expr::value(Value::Null));
 }
 
-fn cast_to(expr: Expr, to: impl Into<Type>) -> Expr {
+pub(super) fn cast_to(expr: Expr, to: impl Into<Type>) -> Expr {
     hook(expr, CAST, string(&to.into().name()))
 }
 
@@ -43,19 +43,6 @@ pub(super) fn narrow(expr: &mut Expr) {
     }
     if matches!(number, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits.parse::<i32>().is_ok())) {
         *expr = cast_to(take_expr(expr), Scalar::Int4);
-    }
-}
-
-/// `-x ^ 2` is `(-x) ^ 2`.
-pub(super) fn bind_sign(expr: &mut Expr) {
-    let Expr::UnaryOp { op: UnaryOperator::Minus, expr: power } = expr else { return };
-    if matches!(**power, Expr::BinaryOp { op: Op::PGExp, .. }) {
-        *expr = take_expr(power);
-        let mut base = expr;
-        while let Expr::BinaryOp { left, op: Op::PGExp, .. } = base {
-            base = left;
-        }
-        *base = nested(Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take_expr(base)) });
     }
 }
 
@@ -79,10 +66,6 @@ pub(super) fn unhook_frame(window: &mut WindowSpec) {
             });
         }
     }
-}
-
-fn is_value(expr: &Expr) -> bool {
-    if let Expr::Nested(inner) = expr { is_value(inner) } else { matches!(expr, Expr::Value(_)) }
 }
 
 fn pass_through(function: &str, expr: &mut Expr) {
@@ -166,12 +149,12 @@ pub(super) fn rewrite(expr: &mut Expr) {
                 Op::PGRegexMatch | Op::PGRegexIMatch | Op::PGRegexNotMatch | Op::PGRegexNotIMatch => {
                     pass_through("_pg_regex", right);
                 }
-                // Before anything but a constant, `->` may be a lambda's.
-                Op::Arrow if is_value(right) => {
-                    in_form("document", left);
-                    *expr = cast_to(take_expr(expr), Scalar::Json);
+                Op::Arrow => *expr = hook(take_expr(left), ARROW, take_expr(right)),
+                Op::LongArrow => *expr = hook(take_expr(left), LONG_ARROW, take_expr(right)),
+                Op::PGOverlap => {
+                    *expr = call("array_has_any", [take_expr(left), take_expr(right)]);
+                    hooked(expr, UNIFY);
                 }
-                Op::LongArrow => in_form("document", left),
                 _ => {}
             }
         }
@@ -191,6 +174,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             hooked(expr, CALL);
         }
         Expr::CompoundFieldAccess { access_chain, .. } => {
+            let is_item = matches!(access_chain.last(), Some(AccessExpr::Subscript(Subscript::Index { .. })));
             for step in access_chain {
                 match step {
                     AccessExpr::Subscript(Subscript::Index { index }) => in_form("index", index),
@@ -199,6 +183,9 @@ pub(super) fn rewrite(expr: &mut Expr) {
                     }
                     AccessExpr::Dot(_) => {}
                 }
+            }
+            if is_item {
+                hooked(expr, CALL);
             }
         }
         Expr::AnyOp { left, compare_op: Op::Eq, right, .. } if !matches!(**right, Expr::Subquery(_)) => {
@@ -261,7 +248,7 @@ fn cast(inner: &mut Expr, data_type: &DataType) -> Option<Expr> {
 }
 
 /// The functions whose second argument is a regular expression.
-const TAKE_REGEX: &str = "regexp_like regexp_match regexp_count regexp_instr regexp_replace regexp_split_to_array";
+const TAKE_REGEX: &str = "regexp_like regexp_match regexp_matches regexp_count regexp_instr regexp_replace regexp_split_to_array";
 
 fn function(expr: &mut Expr) {
     let Expr::Function(function) = expr else { return };
@@ -286,18 +273,19 @@ fn function(expr: &mut Expr) {
         }
         ("concat" | "concat_ws", values) => values.iter_mut().for_each(|value| in_form("output", value)),
         ("regexp_match", _) => rename(function, "_pg_regexp_match"),
+        ("regexp_matches", _) => {
+            rename(function, "_pg_regexp_matches");
+            pass_through("unnest", expr);
+        }
+        // The engine's fifth argument is the flags, which are text.
+        ("regexp_instr", all @ [_, _, _, _, _, ..]) if all.len() > 6 || !super::functions::is_pattern(all[4]) => {
+            let defaults = [string(""), Expr::value(Value::Number("0".to_owned(), false))].into_iter().skip(all.len() - 5);
+            let all = all.iter_mut().map(|argument| take_expr(argument)).chain(defaults).collect();
+            *expr = cast_to(call_of("_regexp_instr", all), Scalar::Int4);
+        }
         ("regexp_replace", [_, _, replacement, ..]) => pass_through("_pg_replacement", replacement),
         ("sha256", _) => *expr = call("decode", [take_expr(expr), string("hex")]),
         ("encode", [_, form]) if form.to_string().to_ascii_lowercase().contains("'base64'") => pass_through("_pg_base64", expr),
-        ("json_agg" | "jsonb_agg", _) => {
-            rename(function, "array_agg");
-            in_form("json", expr);
-        }
-        (_, [document, ..]) if name.starts_with("json_extract") || is_among("json_array_length") => in_form("document", document),
-        ("json_build_object" | "jsonb_build_object", _) => {
-            rename(function, "named_struct");
-            in_form("json", expr);
-        }
         ("generate_series", _) => *expr = call("unnest", [take_expr(expr)]),
         ("percentile_disc" | "mode", _) => {
             if let ([key], FunctionArguments::List(list)) = (&mut function.within_group[..], &mut function.args)

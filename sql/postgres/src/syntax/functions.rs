@@ -4,11 +4,12 @@ use std::ops::ControlFlow;
 
 use datafusion::common::{Result, not_impl_err, plan_err};
 use datafusion::sql::sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator,
+    AccessExpr, Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator,
     FunctionArguments, Ident, Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+pub(super) use flightcache_dialect::nodes::arguments;
 use flightcache_dialect::nodes::{binary, normalized, take_expr};
 use flightcache_dialect::walk::visit_expressions_mut;
 
@@ -33,14 +34,34 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("pg_terminate_backend", 2, "_pg_signal_backend($1::int, 'terminate')::bool"),
     ("version", 0, "'PostgreSQL ' || current_setting('server_version')"),
     ("pg_client_encoding getdatabaseencoding pg_encoding_to_char", ANY, "'UTF8'"),
-    ("pg_is_in_recovery pg_is_other_temp_schema", ANY, "false"),
+    ("pg_postmaster_start_time pg_conf_load_time", 0, "$started::timestamptz"),
+    ("txid_current pg_current_xact_id", 0, "extract(epoch FROM now())::int8"),
+    ("pg_is_in_recovery pg_is_wal_replay_paused pg_is_other_temp_schema", ANY, "false"),
     ("pg_my_temp_schema", 0, "0"),
     // No lock can be held.
     ("pg_advisory_unlock_all", 0, "''"),
+    ("pg_blocking_pids", 1, "'{}'::int[]"),
     // The catalog shows what the caller may read, and nothing has a comment, a default or a known size.
     ("has_table_privilege has_any_column_privilege", 2, "$1::regclass IS NOT NULL AND $2 ~* 'select'"),
     ("has_table_privilege has_any_column_privilege", 3, "$2::regclass IS NOT NULL AND $3 ~* 'select'"),
     ("has_column_privilege has_schema_privilege has_database_privilege", ANY, "$last ~* 'select|usage|connect'"),
+    ("pg_has_role", 2, "$1::text IN ('10', current_user)"),
+    ("pg_has_role", 3, "$1::text IN ('10', current_user) AND $2::text IN ('10', current_user)"),
+    // Without these rights on a schema, a dump would revoke them from `public` where it is restored.
+    (
+        "acldefault",
+        2,
+        "CASE WHEN $1 = 'n' THEN ARRAY[format('%I=UC/%I', user, user), format('=U/%I', user)] ELSE '{}'::text[] END",
+    ),
+    // No privilege is listed, so it has no rows.
+    (
+        "aclexplode",
+        1,
+        "unnest(ARRAY[named_struct('grantor', 0, 'grantee', 0, 'privilege_type', '', 'is_grantable', false)][1:0])",
+    ),
+    ("pg_stat_get_numscans", 1, "0::int8"),
+    ("pg_get_ruledef pg_get_functiondef pg_get_function_arguments pg_get_function_identity_arguments", ANY, "NULL::text"),
+    ("pg_get_function_result pg_get_statisticsobjdef pg_get_partition_constraintdef pg_relation_filepath", ANY, "NULL::text"),
     ("obj_description col_description shobj_description pg_get_expr pg_get_constraintdef pg_get_indexdef", ANY, "NULL::text"),
     ("pg_get_serial_sequence pg_get_partkeydef pg_get_triggerdef pg_tablespace_location", ANY, "NULL::text"),
     (
@@ -59,7 +80,14 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     // Text and JSON
     ("quote_ident", 1, "_pg_quote_ident($1)"),
     ("quote_literal", 1, "_pg_quote_literal($1::text)"),
-    ("to_json to_jsonb row_to_json array_to_json", 1, "_pg_as($1, 'json')"),
+    ("to_json row_to_json array_to_json", 1, "_pg_as($1, 'json')"),
+    ("to_jsonb", 1, "_pg_as($1, 'json')::jsonb"),
+    ("jsonb_array_length", 1, "cardinality(_json_rows($1::jsonb, 'jsonb_array_length'))"),
+    (
+        "json_typeof jsonb_typeof",
+        1,
+        "lower(regexp_replace(replace(json_type(_pg_as($1, 'document')), 'VARCHAR', 'string'), 'U?BIGINT|DOUBLE', 'number'))",
+    ),
     ("parse_ident", 1, "_pg_parse_ident($1)"),
     // Arrays
     ("array_length array_upper", 2, "nullif(list_length($1, $2)::int, 0)"),
@@ -82,11 +110,11 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
 ];
 
 /// The engine's functions of these names mean something else.
-const REFUSED: [(&str, &str); 2] = [("regexp_matches", "regexp_match, or the operator ~"), ("array_dims", "array_length")];
+const REFUSED: [(&str, &str); 1] = [("array_dims", "array_length")];
 
-/// `json #> path`, with the path as a JSON pointer.
+/// The path of `json #> path` as a JSON pointer.
 const JSON_PATH: &str =
-    "($1, list_to_string(list_transform($2::text[], step -> '/' || replace(replace(step, '~', '~0'), '/', '~1')), ''))";
+    "list_to_string(list_transform($2::text[], step -> '/' || replace(replace(step, '~', '~0'), '/', '~1')), '')";
 
 /// The most items of an array that `ANY` and `ALL` are spelled out for.
 const MAX_SPELLED_ITEMS: usize = 100;
@@ -102,14 +130,6 @@ const REFERENCES: [(&str, &str, &str); 3] = [
 pub(super) fn is_keyword(name: &Ident) -> bool {
     name.quote_style.is_none()
         && ["current_schema", "current_role"].iter().any(|keyword| name.value.eq_ignore_ascii_case(keyword))
-}
-
-pub(super) fn arguments(call: &mut Function) -> Vec<&mut Expr> {
-    let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
-    list.args
-        .iter_mut()
-        .filter_map(|argument| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument { Some(expr) } else { None })
-        .collect()
 }
 
 /// The result is in brackets, so that the walk visits all of it.
@@ -157,15 +177,18 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             return Ok(());
         }
         Expr::BinaryOp { left, op: op @ (BinaryOperator::HashArrow | BinaryOperator::HashLongArrow), right } => {
-            let (function, cast) =
-                if *op == BinaryOperator::HashArrow { ("json_extract", "::json") } else { ("json_extract_string", "") };
-            *expr = filled(&format!("{function}{JSON_PATH}{cast}"), &[take_expr(left), take_expr(right)], scope)?;
+            let arrow = if *op == BinaryOperator::HashArrow { "->" } else { "->>" };
+            *expr = filled(&format!("$1 {arrow} {JSON_PATH}"), &[take_expr(left), take_expr(right)], scope)?;
             return Ok(());
         }
         Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right } => match (pair(left), pair(right)) {
             (Some(left), Some(right)) => ("_pg_overlaps($1, $2, $3, $4)", left.into_iter().chain(right).collect()),
             _ => return plan_err!("OVERLAPS takes two pairs, as in (start, end) OVERLAPS (start, length)"),
         },
+        // pg_dump tells array types by their first character.
+        Expr::CompoundFieldAccess { root, access_chain } if is_first_of_type_name(root, access_chain) => {
+            ("left($1, 1)", vec![&mut **root])
+        }
         Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }
             if is_pattern(pattern) =>
         {
@@ -249,7 +272,11 @@ pub(super) fn spell_out(expr: &mut Expr) {
     }
 }
 
-fn is_pattern(expr: &Expr) -> bool {
+fn is_first_of_type_name(root: &Expr, steps: &[AccessExpr]) -> bool {
+    matches!((root, steps), (Expr::Identifier(name), [step]) if name.value == "typname" && step.to_string() == "[0]")
+}
+
+pub(super) fn is_pattern(expr: &Expr) -> bool {
     match expr {
         Expr::Nested(inner) => is_pattern(inner),
         Expr::Value(value) => value.value.clone().into_string().is_some(),
@@ -300,6 +327,7 @@ fn filled(template: &str, arguments: &[Expr], scope: &Scope) -> Result<Expr> {
                     elem: scope.search_path.iter().map(|schema| string(schema)).collect(),
                     named: true,
                 })),
+                "$started" => Some(string(&crate::STARTED.to_rfc3339())),
                 "$last" => arguments.last().cloned(),
                 position => position[1..].parse::<usize>().ok().and_then(|position| arguments.get(position - 1).cloned()),
             };

@@ -3,12 +3,15 @@
 //!
 //! 1. On the way down, columns get their names (`columns.rs`), and functions that stand for expressions are expanded (`functions.rs`).
 //! 2. On the way up, tables are qualified (`tables.rs`), expressions get their hooks (`expressions.rs`), and queries of the catalog's empty
-//!    tables become empty (`empty.rs`).
+//!    tables become empty (`empty.rs`). The catalog's other tables get `xmin` and `tableoid` (`system_columns.rs`).
 
 mod columns;
 mod empty;
 mod expressions;
 mod functions;
+mod json;
+mod matches;
+mod system_columns;
 mod tables;
 
 use std::ops::ControlFlow;
@@ -85,12 +88,14 @@ impl VisitorMut for Rewriter<'_> {
         if let SetExpr::Values(values) = &mut *query.body {
             values.rows.iter_mut().flat_map(|row| row.iter_mut()).for_each(expressions::narrow);
         }
-        query.order_by.take_if(|_| empty::is_empty(&query.body));
+        system_columns::in_sort_keys(query);
+        empty::simplify_query(query, self.state);
         ControlFlow::Continue(())
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
         columns::name(select, &mut None);
+        json::name_columns(select);
         for item in &mut select.projection {
             if let SelectItem::ExprWithAlias { expr, .. } = item {
                 functions::show_name(expr);
@@ -111,27 +116,34 @@ impl VisitorMut for Rewriter<'_> {
             }
         }
         select.from.iter_mut().flat_map(|tables| &mut tables.joins).for_each(tables::join_receive_functions);
-        empty::simplify(select, self.state);
+        empty::simplify(select, self.state, &[]);
+        system_columns::in_select(select);
         ControlFlow::Continue(())
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> Flow {
+        matches::in_from(table);
         flow(self.select_scalar(table))
     }
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> Flow {
         self.table(table);
-        ControlFlow::Continue(())
+        flow(flightcache_dialect::unnest_json(table, json::rows))
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
+        if let Expr::Function(call) = expr {
+            // Each arrow that remains is JSON's.
+            flightcache_functions::make_lambdas(call);
+            json::name_rows(call);
+        }
         functions::spell_out(expr);
-        expressions::bind_sign(expr);
+        matches::in_subquery(expr);
         flow(functions::expand(expr, self.scope))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         expressions::rewrite(expr);
-        ControlFlow::Continue(())
+        flow(json::rewrite(expr))
     }
 }

@@ -19,8 +19,10 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_base::opaque::Opaque;
-use flightcache_datafusion::{check_type_argument, exact_literals, keep_digits_of_expr, to_datafusion};
+use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::walk::visit_expressions;
+use flightcache_frontend::check_type_argument;
+use flightcache_frontend::literals::{WrittenNumbers, exact_literals, keep_digits_of_expr};
 use flightcache_pipeline::Profile;
 use flightcache_proto::{Error, Result};
 
@@ -52,10 +54,6 @@ impl Default for Planner {
 }
 
 impl Planner {
-    pub(super) fn sql_expr(&self, sql: &str) -> Result<SqlExpr, DataFusionError> {
-        self.state.sql_to_expr(sql, &self.state.config_options().sql_parser.dialect)
-    }
-
     /// Resolves the names of a SQL expression. An unquoted name finds a column of any letter case, if there is only one.
     pub(super) fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
         flightcache_functions::bind_arrows_of_expr(&mut expr);
@@ -64,9 +62,11 @@ impl Planner {
         if let ControlFlow::Break(error) = checked {
             return Err(to_datafusion(error));
         }
-        flightcache_datafusion::identifiers::spell_as_in(&mut expr, schema.fields());
+        flightcache_frontend::identifiers::spell_as_in(&mut expr, schema.fields());
         keep_digits_of_expr(&mut expr);
-        let mut expr = self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)?;
+        let numbers = WrittenNumbers::new(&expr);
+        let expr = self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)?;
+        let mut expr = numbers.settle_filter(expr, schema)?;
         for rewrite in self.state.analyzer().function_rewrites() {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, self.state.config_options()))?.data;
         }

@@ -1,0 +1,106 @@
+//! One attempt at planning a statement: its syntax tree is rewritten, and then planned.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, TableReference};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{DescribeTable, LogicalPlan};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{DescribeAlias, Statement as Sql};
+use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::{ColumnNames, WithFileNames, keep_inner_order};
+
+use crate::error::is_about_repeated_name;
+use crate::literals::{WrittenNumbers, make_printable};
+use crate::null_structs::unnest_by_access;
+use crate::wide_selects;
+
+/// An extension of a session's configuration: rewrites of the syntax tree that [`plan_statement`](super::plan_statement) applies, in order.
+/// A change to the statement that it is given would be lost when it parses the text again.
+#[derive(Debug)]
+pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);
+
+/// An extension of a session's configuration: the rewrite of another dialect. It comes before all others.
+#[allow(clippy::type_complexity)] // It has no other use.
+pub struct DialectRewrite(pub Box<dyn Fn(&mut Statement, &SessionState) -> Result<()> + Send + Sync>);
+
+/// An extension of a session's configuration: how its tables give `read_parquet` the names of their files.
+#[derive(Debug)]
+pub struct FileNames(pub WithFileNames);
+
+fn with_file_names(state: &SessionState) -> WithFileNames {
+    state.config().get_extension::<FileNames>().map_or(|_, _| None, |names| names.0)
+}
+
+fn rewrite_dialect(state: &SessionState, statement: &mut Statement) -> Result<()> {
+    super::paths::rewrite_statement(statement, state);
+    state.config().get_extension::<DialectRewrite>().map_or(Ok(()), |rewrite| rewrite.0(statement, state))
+}
+
+/// Plans a statement. If two columns have one name, it plans what `parse_again` returns, with other names for them.
+pub(super) async fn plan(
+    state: &SessionState,
+    statement: Statement,
+    parse_again: impl FnOnce() -> Result<Statement>,
+) -> Result<LogicalPlan> {
+    match plan_with(state, statement, ColumnNames::AsWritten).await {
+        Err(error) if is_about_repeated_name(&error) => {
+            let statement = parse_again().map_err(|_| error)?;
+            plan_with(state, statement, ColumnNames::Unique).await
+        }
+        planned => planned,
+    }
+}
+
+/// The tables that planning opens, those of `read_parquet` included.
+#[doc(hidden)]
+pub fn tables(state: &SessionState, mut statement: Statement) -> Result<Vec<TableReference>> {
+    rewrite_dialect(state, &mut statement)?;
+    flightcache_dialect::rewrite(state, &mut statement, ColumnNames::AsWritten, with_file_names(state))?;
+    state.resolve_table_references(&statement)
+}
+
+async fn plan_with(state: &SessionState, mut statement: Statement, names: ColumnNames) -> Result<LogicalPlan> {
+    rewrite_dialect(state, &mut statement)?;
+    if let Some(rewrites) = state.config().get_extension::<SyntaxRewrites>() {
+        rewrites.0.iter().try_for_each(|rewrite| rewrite(&mut statement))?;
+    }
+    let numbers = WrittenNumbers::of_statement(&statement, state);
+    let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names(state))?;
+    let is_described = take_described(&mut statement);
+    let plan = wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?;
+    check_sort_keys(&plan)?;
+    let mut plan = numbers.settle_plan(keep_inner_order(unnest_by_access(plan, state)?)?)?;
+    make_printable(&mut plan, state.config_options())?;
+    if is_described {
+        let output_schema = Arc::new(LogicalPlan::describe_schema().try_into()?);
+        plan = LogicalPlan::DescribeTable(DescribeTable { schema: Arc::clone(plan.schema().inner()), output_schema });
+    }
+    Ok(plan)
+}
+
+/// Replaces `DESCRIBE query` by its query, and returns whether it did. The planner would describe types that are not settled.
+fn take_described(statement: &mut Statement) -> bool {
+    let Statement::Statement(sql) = statement else { return false };
+    let Sql::Explain { describe_alias: DescribeAlias::Describe | DescribeAlias::Desc, statement: query, .. } = &**sql else {
+        return false;
+    };
+    matches!(**query, Sql::Query(_)).then(|| query.clone()).map(|query| *sql = query).is_some()
+}
+
+/// The planner does not check a key such as `t.fare`. It would fail when the plan runs, too late for another spelling.
+fn check_sort_keys(plan: &LogicalPlan) -> Result<()> {
+    let checked = plan.apply_with_subqueries_dyn(|node| {
+        if let LogicalPlan::Sort(sort) = node {
+            for column in sort.expr.iter().flat_map(|key| key.expr.column_refs()) {
+                // Beside an unknown key, the planner does not add the known ones to the sort's input either.
+                if !sort.input.exists_dyn(|below| Ok(below.schema().has_column(column)))? {
+                    sort.input.schema().index_of_column(column)?;
+                }
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    checked.map(drop)
+}
