@@ -191,7 +191,7 @@ EXPRESSIONS = {
     ],
     "time": ["CAST({timestamp} AS TIME)"],
 }
-# Without a session's zone, these would be in other zones than the column's, which is the only one that DuckDB is told.
+# These need a session. Without one, we compute them in UTC or in the named zone, while DuckDB is set to the column's zone.
 IN_SESSION_ZONE = {
     "bool": ["({instant} {compare} {timestamp})", "({instant} {compare} {date})"],
     "timestamp": ["CAST({instant} AS TIMESTAMP)"],

@@ -37,12 +37,12 @@ def test_generated_statements_have_the_right_rows(started, first):
     check_seeds(started, SEEDS[first : first + 100])
 
 
-@pytest.mark.quick("0")
-@pytest.mark.seconds(15)
-@pytest.mark.parametrize("first", SEEDS[::60])
-def test_generated_statements_have_the_rows_of_postgres(started, first):
+@pytest.mark.quick("0-40")
+@pytest.mark.seconds(35)
+@pytest.mark.parametrize(("first", "end"), [(0, 40), (40, 170), (170, 300)])
+def test_generated_statements_have_the_rows_of_postgres(started, first, end):
     with postgres() as url:
-        check_seeds(dataclasses.replace(started, reference_url=url), SEEDS[first : first + 60])
+        check_seeds(dataclasses.replace(started, reference_url=url), SEEDS[first:end])
 
 
 def test_a_wrong_answer_is_found_and_shrunk(started):
