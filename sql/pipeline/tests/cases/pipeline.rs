@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::common::Result;
+use datafusion::datasource::MemTable;
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{DdlStatement, LogicalPlan};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
 use datafusion::sql::sqlparser::parser::ParserError;
@@ -61,9 +62,12 @@ impl Pipeline {
         let dialect: &dyn Dialect = if self.is_postgres { &PostgreSqlDialect {} } else { &GenericDialect {} };
         let statement = time_travel::parse_statements(tokens, dialect)?.pop_front().unwrap();
         let plan = identifiers::plan_statement(&state, statement, sql).await?;
-        if matches!(plan, LogicalPlan::Ddl(_)) {
-            return SessionContext::from(state).execute_logical_plan(plan).await?.collect().await;
-        }
+        let (plan, new_table) = match plan {
+            // `DataFusion` would analyse the query twice, and refuse batches that are more nullable than its first plan.
+            LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) => (Arc::unwrap_or_clone(table.input), Some(table.name)),
+            LogicalPlan::Ddl(_) => return SessionContext::from(state).execute_logical_plan(plan).await?.collect().await,
+            plan => (plan, None),
+        };
         let plan = flightcache_pipeline::with_distinct_calls(parameters::bind(plan, None)?.plan, |_| false)?;
         let plan = match plan {
             LogicalPlan::Explain(_) => plan,
@@ -72,7 +76,13 @@ impl Pipeline {
         let plan = flightcache_pipeline::optimize(plan, &state).await?;
         let operators = flightcache_operators::sort_once(state.query_planner().create_physical_plan(&plan, &state).await?)?;
         let operators = flightcache_operators::substitute(operators, &|_| false)?;
-        datafusion::physical_plan::collect(operators, state.task_ctx()).await
+        let batches = datafusion::physical_plan::collect(operators, state.task_ctx()).await?;
+        let Some(name) = new_table else { return Ok(batches) };
+        let schema = plan.schema().inner();
+        let batches = batches.iter().map(|batch| RecordBatch::try_new(Arc::clone(schema), batch.columns().to_vec()));
+        let table = MemTable::try_new(Arc::clone(schema), vec![batches.collect::<Result<_, _>>()?])?;
+        SessionContext::from(state).register_table(name, Arc::new(table))?;
+        Ok(Vec::new())
     }
 
     /// Writes values as the `PostgreSQL` port sends them.
