@@ -10,6 +10,7 @@ use arrow::compute::{binary, cast, is_null, nullif};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue, not_impl_err};
 use datafusion::functions::math;
+use datafusion::functions_nested::array_has::array_has_udf;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
@@ -17,6 +18,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ExpressionPlacement, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
     Signature, TypeSignature,
 };
+use flightcache_frontend::literals::{item_type, with_items};
 
 use crate::calendar;
 
@@ -31,11 +33,34 @@ pub fn amended(built_in: Arc<ScalarUDF>, invoke: Invoke, may_simplify: fn(&[Expr
 /// The types to which arguments are cast that `DataFusion`'s function refuses.
 type MoreTypes = fn(&[DataType]) -> Option<Vec<DataType>>;
 
-/// `built_in`, which also takes the types that `more_types` accepts.
+/// A function, amended or not, which also takes the types that `more_types` accepts.
 #[doc(hidden)]
-pub fn with_more_types(built_in: Arc<ScalarUDF>, more_types: MoreTypes) -> Arc<ScalarUDF> {
-    let more_types = Some((Signature::user_defined(built_in.signature().volatility), more_types));
-    Arc::new(Amended { built_in, invoke: ScalarUDF::invoke_with_args, may_simplify: |_| true, more_types }.into())
+pub fn with_more_types(function: Arc<ScalarUDF>, more_types: MoreTypes) -> Arc<ScalarUDF> {
+    let more_types = Some((Signature::user_defined(function.signature().volatility), more_types));
+    let amended = match function.inner().downcast_ref::<Amended>() {
+        Some(amended) => Amended { built_in: Arc::clone(&amended.built_in), more_types, ..*amended },
+        None => Amended { built_in: function, invoke: ScalarUDF::invoke_with_args, may_simplify: |_| true, more_types },
+    };
+    Arc::new(amended.into())
+}
+
+/// Lets decimals meet floats in a function of lists. The planner has to accept the call before literals become decimals.
+#[doc(hidden)]
+pub fn items_as_doubles(types: &[DataType]) -> Option<Vec<DataType>> {
+    let has = |is_it: fn(&DataType) -> bool| types.iter().map(item_type).any(is_it);
+    let as_double = |of: &DataType| if item_type(of).is_decimal() { with_items(of, &DataType::Float64) } else { of.clone() };
+    (has(DataType::is_decimal) && has(DataType::is_floating) && types.iter().any(DataType::is_nested))
+        .then(|| types.iter().map(as_double).collect())
+}
+
+/// `list_contains`. `DataFusion`'s becomes `IN`, which is NULL if it finds nothing in a list with a NULL.
+#[doc(hidden)]
+pub fn list_contains() -> Arc<ScalarUDF> {
+    let has_only_values = |arguments: &[Expr]| {
+        matches!(arguments.first().and_then(Expr::as_literal), Some(ScalarValue::List(list))
+            if !list.values().is_empty() && list.values().logical_null_count() == 0)
+    };
+    with_more_types(amended(array_has_udf(), ScalarUDF::invoke_with_args, has_only_values), items_as_doubles)
 }
 
 /// `log`, which is whole for a power of its base. `DataFusion` divides natural logarithms, so `log(1000)` is less than 3.
@@ -171,14 +196,14 @@ impl ScalarUDFImpl for Amended {
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
         let Some((_, more_types)) = &self.more_types else { return self.built_in.coerce_types(types) };
-        if let Some(coerced) = more_types(types) {
-            return Ok(coerced);
-        }
-        if self.built_in.signature().type_signature == TypeSignature::UserDefined {
-            return self.built_in.coerce_types(types);
-        }
-        let fields: Vec<FieldRef> = types.iter().map(|given| Field::new("", given.clone(), true).into()).collect();
-        Ok(fields_with_udf(&fields, &*self.built_in)?.iter().map(|field| field.data_type().clone()).collect())
+        let coerce = |types: &[DataType]| {
+            if self.built_in.signature().type_signature == TypeSignature::UserDefined {
+                return self.built_in.coerce_types(types);
+            }
+            let fields: Vec<FieldRef> = types.iter().map(|given| Field::new("", given.clone(), true).into()).collect();
+            Ok(fields_with_udf(&fields, &*self.built_in)?.iter().map(|field| field.data_type().clone()).collect())
+        };
+        more_types(types).map_or_else(|| coerce(types), |more| coerce(&more).or(Ok(more)))
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {

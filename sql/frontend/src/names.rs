@@ -3,9 +3,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::DFSchema;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
 use flightcache_dialect::repeated_name;
 use flightcache_dialect::walk::PlanWalks as _;
 
@@ -58,7 +59,7 @@ fn tables(plan: &LogicalPlan) -> Vec<String> {
 /// Whether a column was named in the statement.
 fn is_given(plan: &LogicalPlan, column: usize) -> bool {
     match plan {
-        LogicalPlan::Projection(projection) => match &projection.expr[column] {
+        LogicalPlan::Projection(projection) => match before_narrowing(&projection.expr[column], projection.input.schema()) {
             Expr::Alias(_) => true,
             Expr::Column(of_input) => match projection.input.schema().index_of_column(of_input) {
                 Ok(at) => is_given(&projection.input, at),
@@ -79,6 +80,15 @@ fn is_given(plan: &LogicalPlan, column: usize) -> bool {
         LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => false,
         _ => true,
     }
+}
+
+/// Looks through the cast with which `literals/operands/` returns a column of 256 bits as a double, under the same name.
+fn before_narrowing<'a>(expr: &'a Expr, input: &DFSchema) -> &'a Expr {
+    let value = if let Expr::Alias(alias) = expr { &alias.expr } else { expr };
+    let Expr::Cast(cast) = value else { return expr };
+    let is_narrowed = cast.expr.try_as_col().is_some_and(|column| column.name == expr.qualified_name().1)
+        && matches!(cast.expr.get_type(input), Ok(DataType::Decimal256(..)));
+    if is_narrowed { &cast.expr } else { expr }
 }
 
 fn is_subquery(plan: &LogicalPlan) -> bool {
@@ -104,6 +114,24 @@ mod tests {
     use datafusion::prelude::SessionContext;
 
     use super::*;
+
+    #[tokio::test]
+    async fn decimals_that_are_returned_as_doubles_keep_their_names() {
+        let state = SessionContext::new().state();
+        let wide = "SELECT w * 1.5 FROM (VALUES (1::DECIMAL(38, 18))) o(w)";
+        for (sql, name) in [
+            (wide.to_owned(), "w * Float64(1.5)"),
+            (format!("SELECT * FROM ({wide}) q"), "w * Float64(1.5)"),
+            (format!("SELECT * FROM ({wide}) q ORDER BY 1 LIMIT 1"), "w * Float64(1.5)"),
+            (format!("{wide} UNION ALL SELECT 1.5"), "o.w * Float64(1.5)"),
+            (format!("{wide} UNION ALL SELECT 1::DECIMAL(38, 0)"), "o.w * Float64(1.5)"),
+        ] {
+            let statement = state.sql_to_statement(&sql, &state.config_options().sql_parser.dialect).unwrap();
+            let plan = crate::identifiers::plan_statement(&state, statement, &sql).await.unwrap();
+            let plan = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {}).unwrap();
+            assert_eq!(answer_schema(&plan).field(0).name(), name, "{sql}");
+        }
+    }
 
     #[tokio::test]
     async fn names_are_those_of_the_statement() {

@@ -143,7 +143,7 @@ impl FunctionRewrite for Corrections {
                 return plan_err!("reverse takes text: use list_reverse for a list");
             }
             Expr::ScalarFunction(call) => corrected(call, schema),
-            other => list_casts::of_split_text(other, schema),
+            other => list_casts::of_split_text(other, schema).or_else(|| list_casts::of_printed_list(other, schema)),
         };
         Ok(corrected.map(|corrected| stand_in(&expr, corrected)).map_or(Transformed::no(expr), Transformed::yes))
     }

@@ -1,11 +1,13 @@
-//! Casts of text such as `[1, 2]` to a list. Arrow would make the whole text the only item.
+//! Casts between lists and text such as `[1, 2]`. Arrow would make the whole text one item, and write nothing for a NULL.
 //!
 //! The text is split into a list of texts, and Arrow casts the items. It is JSON, or a list as `DuckDB` writes it.
 
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, ListArray};
+use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field};
+use datafusion::common::format::DEFAULT_FORMAT_OPTIONS;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, TryCast, lit};
 use flightcache_frontend::error::{Because as _, Cause};
@@ -27,6 +29,19 @@ pub(crate) const SPLIT: Function = Function::new(
     let is_try = arguments.integers(2)?.get(0) == Some(1);
     split(arguments, &arguments.texts(0)?, arguments.rows, arguments.array(1).data_type(), is_try)
 });
+
+pub(crate) const PRINT: Function = Function::new(&["_print_list"], "list", "A list as text.", &[Of(&[List], Gives::Text)])
+    .kernel(|arguments| {
+        let format_options = DEFAULT_FORMAT_OPTIONS.with_null("NULL");
+        Ok(cast_with_options(arguments.array(0), &DataType::Utf8, &CastOptions { safe: false, format_options })?)
+    });
+
+/// The same cast of the list's text; `None` unless a list is cast to text.
+pub(crate) fn of_printed_list(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    let (Expr::Cast(Cast { expr: list, field }) | Expr::TryCast(TryCast { expr: list, field })) = expr else { return None };
+    (field.data_type().is_string() && list.get_type(schema).is_ok_and(|from| item_type(&from).is_some()))
+        .then(|| Expr::Cast(Cast { expr: PRINT.call(vec![Expr::clone(list)]).into(), field: Arc::clone(field) }))
+}
 
 /// The same cast of a list of texts; `None` unless text is cast to a list.
 pub(crate) fn of_split_text(cast: &Expr, schema: &DFSchema) -> Option<Expr> {

@@ -1,18 +1,23 @@
-//! The operators `//`, `IN list` and `&&`, as others that scans know.
+//! The operators `//`, `IN list`, `&&`, and `||` without text, as others that scans know.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::functions::expr_fn::contains;
-use datafusion::functions_nested::expr_fn::{array_has, array_has_any, map_keys};
+use datafusion::functions_nested::expr_fn::{array_has_any, map_keys};
 use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
+use flightcache_datafusion::amended::list_contains;
 use flightcache_dialect::{IN_LIST, NOT_IN_LIST};
 
 use crate::forms::plain;
 
 pub(crate) fn plan(RawBinaryExpr { op, left, right }: RawBinaryExpr, schema: &DFSchema) -> PlannerResult<RawBinaryExpr> {
     let type_of = |operand: &Expr| operand.get_type(schema).map_or(DataType::Null, |of| plain(&of).clone());
+    let is_printed = |operand: &Expr| {
+        let of = type_of(operand);
+        of.is_primitive() || of == DataType::Boolean
+    };
     PlannerResult::Planned(match &op {
         // `/` truncates already, except that a `BIGINT UNSIGNED` and a signed integer would meet as decimals.
         BinaryOperator::DuckIntegerDivide => match (type_of(&left), type_of(&right), right.as_literal()) {
@@ -24,10 +29,13 @@ pub(crate) fn plan(RawBinaryExpr { op, left, right }: RawBinaryExpr, schema: &DF
         BinaryOperator::Custom(name) if name == IN_LIST || name == NOT_IN_LIST => {
             let test = match type_of(&right) {
                 text if text.is_string() => contains(right, left),
-                DataType::Map(..) => array_has(map_keys(right), left),
-                _ => array_has(right, left),
+                DataType::Map(..) => list_contains().call(vec![map_keys(right), left]),
+                _ => list_contains().call(vec![right, left]),
             };
             if name == IN_LIST { test } else { !test }
+        }
+        BinaryOperator::StringConcat if is_printed(&right) && is_printed(&left) => {
+            binary_expr(cast(left, DataType::Utf8), Operator::StringConcat, cast(right, DataType::Utf8))
         }
         BinaryOperator::PGOverlap => array_has_any(left, right),
         _ => return PlannerResult::Original(RawBinaryExpr { op, left, right }),

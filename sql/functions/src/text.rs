@@ -61,6 +61,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     Function::new(&["md5"], "text or blob", "The MD5 hash, in hexadecimal digits.", HASH).kernel(hash::<Md5>),
     Function::new(&["sha256"], "text or blob", "The SHA-256 hash, in hexadecimal digits.", HASH).kernel(hash::<Sha256>),
     crate::list_casts::SPLIT,
+    crate::list_casts::PRINT,
     Function::new(&["list_value"], "value, …", "A list of the values.", &[Computed(of_items)])
         .rewrite(|call| becomes(make_array(call.args))),
     Function::new(&["list_reverse_sort", "array_reverse_sort"], "list", "The list in descending order.", &[Of(&[List], Like(0))])

@@ -8,8 +8,10 @@ use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::utils::list_ndims;
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::binary::type_union_resolution;
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF};
-use flightcache_datafusion::amended::{amended, built_in, functions_of_scans, log, null_of_null, with_more_types};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF};
+use flightcache_datafusion::amended::{
+    amended, built_in, functions_of_scans, items_as_doubles, list_contains, log, null_of_null, with_more_types,
+};
 
 /// The function that takes the place of one of `DataFusion`'s, if it needs one.
 pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
@@ -18,12 +20,13 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
     }
     let built_in = Arc::clone(function);
     Some(match function.name() {
-        // It becomes `IN`, which is NULL if it finds nothing in a list with a NULL.
-        "array_has" => amended(built_in, ScalarUDF::invoke_with_args, |arguments| arguments.first().is_some_and(has_only_values)),
+        "array_has" => list_contains(),
+        "array_position" | "array_positions" | "array_remove" | "array_remove_n" | "array_remove_all" | "array_replace"
+        | "array_replace_n" | "array_replace_all" => with_more_types(built_in, items_as_doubles),
         "array_has_all" | "array_has_any" => amended(built_in, null_of_null_list, |_| true),
-        "array_resize" => amended(built_in, with_checked_size, |_| true),
+        "array_resize" => with_more_types(amended(built_in, with_checked_size, |_| true), items_as_doubles),
         "regexp_replace" => amended(built_in, without_empty_flags, |_| true),
-        "array_append" | "array_prepend" => amended(built_in, with_empty_null_lists, |_| true),
+        "array_append" | "array_prepend" => with_more_types(amended(built_in, with_empty_null_lists, |_| true), items_as_doubles),
         "array_concat" => amended(built_in, with_equal_lists, |_| true),
         "make_array" | "find_in_set" => amended(built_in, as_declared, |_| true),
         "map_extract" => amended(built_in, null_of_null, |_| true),
@@ -51,10 +54,6 @@ pub(super) fn plain(data_type: &DataType) -> &DataType {
 
 pub(super) fn is_blob(data_type: &DataType) -> bool {
     plain(data_type).is_binary()
-}
-
-fn has_only_values(list: &Expr) -> bool {
-    matches!(list.as_literal(), Some(ScalarValue::List(list)) if !list.values().is_empty() && list.values().logical_null_count() == 0)
 }
 
 /// `DataFusion` overlooks NULL lists if all lists of the second argument are empty.

@@ -5,11 +5,11 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
 use datafusion::functions::expr_fn::{concat, encode, octet_length, regexp_replace, substr, substring};
-use datafusion::functions_nested::array_has::array_has_udf;
 use datafusion::functions_nested::expr_fn::{array_empty, array_position};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable as _, TryCast, cast, lit};
+use flightcache_datafusion::amended::list_contains;
 use flightcache_frontend::markers::Marker;
 use flightcache_frontend::stand_in::stand_in;
 
@@ -48,6 +48,7 @@ impl FunctionRewrite for ChooseTypes {
                     expr = equals_any(std::mem::take(value), std::mem::take(list), schema)?;
                     true
                 }
+                ("coalesce" | "greatest" | "least", values) => complete_times(&mut values.iter_mut().collect::<Vec<_>>(), schema),
                 // For `a.b`, `[a]` and `a || b` the planner calls `DataFusion`'s own function, whatever the session has under that name.
                 _ => replacement(&call.func).map(|amended| call.func = amended).is_some(),
             },
@@ -111,8 +112,7 @@ fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
         list => {
             let null = || lit(ScalarValue::Boolean(None));
             let has_null = array_position(list.clone(), lit(ScalarValue::Null), lit(1_i64)).is_not_null();
-            let function = array_has_udf();
-            let is_found = replacement(&function).unwrap_or(function).call(vec![list.clone(), value]);
+            let is_found = list_contains().call(vec![list.clone(), value]);
             is_found.or(has_null.and(null())).and(!array_empty(list))
         }
     })
@@ -143,6 +143,13 @@ fn add_seconds(text: &mut Expr, schema: &DFSchema) -> bool {
     true
 }
 
+/// Completes the texts that coercion will cast, because they meet a date or a timestamp.
+fn complete_times(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
+    let is_time = |of: DataType| matches!(plain(&of), DataType::Timestamp(..) | DataType::Date32 | DataType::Date64);
+    operands.iter().any(|operand| operand.get_type(schema).is_ok_and(is_time))
+        && operands.iter_mut().fold(false, |is_changed, operand| add_seconds(operand, schema) | is_changed)
+}
+
 /// The result has the operand's type, in which 9.9 cannot be rounded up. The marker says that it is widened.
 fn make_room_to_round_up(number: &mut Expr, schema: &DFSchema) -> bool {
     let Ok(DataType::Decimal128(precision @ ..DECIMAL128_MAX_PRECISION, scale @ 1..)) = number.get_type(schema) else {
@@ -170,7 +177,7 @@ fn compared(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
     let has_floats = |operand: &Expr| {
         is_float(operand) && contains(operand, |part| matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) && is_float(part))
     };
-    let mut is_changed = unify_times(operands, schema);
+    let mut is_changed = unify_times(operands, schema) | complete_times(operands, schema);
     if operands.iter().any(|operand| has_floats(operand)) {
         for operand in operands.iter_mut().filter(|operand| operand.get_type(schema).is_ok_and(|of| of.is_decimal())) {
             convert(operand, DataType::Float64);

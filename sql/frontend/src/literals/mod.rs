@@ -43,7 +43,7 @@ pub use decimals::{keep_digits, keep_digits_of_expr};
 pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
 pub(crate) use explain::make_printable;
 pub use instants::is_utc;
-pub use operands::WrittenNumbers;
+pub use operands::{WrittenNumbers, item_type, with_items};
 pub use plan::{ExactLiterals, with_exact_literals};
 
 /// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.

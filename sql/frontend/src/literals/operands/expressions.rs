@@ -17,7 +17,7 @@ use crate::stand_in::stand_in;
 const RANKS: [&str; 4] = ["row_number", "rank", "dense_rank", "ntile"];
 
 /// The functions that get a decimal even if the planner took it for a double.
-const TAKE_DECIMALS: &str = "abs round trunc floor ceil ceiling sign typeof arrow_typeof to_char concat concat_ws \
+const TAKE_DECIMALS: &str = "round trunc floor ceil ceiling sign typeof arrow_typeof to_char concat concat_ws \
     sum avg min max count first_value last_value nth_value any_value arg_max arg_min array_agg lag lead";
 
 impl Pass<'_> {
@@ -74,7 +74,14 @@ impl Pass<'_> {
                     self.operand(test, false)?;
                     self.choose(values.iter_mut().collect(), as_decimal)
                 }
-                ("make_array", items) => self.choose(items.iter_mut().collect(), false).map(|_| self.typed(expr)),
+                ("make_array", items) => {
+                    let Operand { whole, places, has_written_items, .. } = self.list(items)?;
+                    Ok(Operand { whole, places, has_written_items, ..self.typed(expr) })
+                }
+                ("abs", [value]) => {
+                    let operand = self.operand(value, as_decimal)?;
+                    Ok(if operand.is_followed() { operand } else { self.typed(expr) })
+                }
                 _ => self.call(expr),
             },
             Expr::ScalarSubquery(subquery) => self.subquery(subquery, None),
@@ -241,14 +248,24 @@ impl Pass<'_> {
             if name == "to_char" {
                 self.make_exact(&mut child, &mut operand)?;
             }
-            // An average of 256 bits has few places.
-            if operands.len() < arguments && (!takes_decimals || name == "avg" && operand.is_wide()) {
-                Self::restore_double(&mut child, &mut operand);
-            }
             operands.push(operand);
             Ok(Transformed::yes(child))
         });
         *expr = rewritten?.data;
+        if let Expr::ScalarFunction(call) = expr {
+            self.meet_items(&name, &mut call.args, &mut operands)?;
+        }
+        let mut own = operands.iter_mut().take(arguments);
+        let restored = std::mem::take(expr).map_children(|mut child| {
+            // An average of 256 bits has few places, and few clients read a list of such decimals.
+            let is_restored =
+                |operand: &&mut Operand| !takes_decimals || matches!(&*name, "avg" | "array_agg") && operand.is_wide();
+            if let Some(operand) = own.next().filter(is_restored) {
+                Self::restore_double(&mut child, operand);
+            }
+            Ok(Transformed::yes(child))
+        });
+        *expr = restored?.data;
         let typed = self.typed(expr);
         Ok(match operands.first().filter(|_| takes_decimals) {
             _ if operands.iter().any(|operand| operand.kind == Kind::Open) => Operand { kind: Kind::Open, ..typed },

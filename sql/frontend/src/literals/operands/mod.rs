@@ -10,9 +10,10 @@
 //! A value that the planner took for a double never overflows as a decimal. Beyond 38 digits it is computed in 256 bits, and is
 //! returned as a double. It also becomes a double again for any function that is not known to take decimals.
 //!
-//! `expressions.rs` rewrites one expression, and `plans.rs` follows columns through a plan.
+//! `expressions.rs` rewrites one expression, `lists.rs` the items of lists, and `plans.rs` follows columns through a plan.
 
 mod expressions;
+mod lists;
 mod plans;
 
 use std::collections::HashMap;
@@ -27,6 +28,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, Value};
 use flightcache_dialect::walk::{SyntaxNode, visit_expressions};
 
+pub use self::lists::{item_type, with_items};
 use super::decimals::decimal;
 use crate::error::{Because as _, Cause};
 
@@ -124,13 +126,6 @@ enum Kind {
     Open,
 }
 
-impl Kind {
-    /// Whether a column's type says less than its kind.
-    fn is_followed(self) -> bool {
-        (Self::Rank..=Self::Exact).contains(&self) || self == Self::Open
-    }
-}
-
 #[derive(Clone, Debug)]
 struct Operand {
     kind: Kind,
@@ -138,6 +133,8 @@ struct Operand {
     /// The digits before the point that its sources allow. The type of a sum or a product of a few prices has many more.
     whole: i16,
     places: i16,
+    /// It is a list of [`Kind::Written`] items, whose digits are those above.
+    has_written_items: bool,
 }
 
 impl Operand {
@@ -157,7 +154,12 @@ impl Operand {
             T::Date32 | T::Date64 | T::Time32(_) | T::Time64(_) | T::Timestamp(..) => (Kind::Time, 0, 0),
             _ => (Kind::Other, 0, 0),
         };
-        Self { kind, data_type: data_type.clone(), whole, places }
+        Self { kind, data_type: data_type.clone(), whole, places, has_written_items: false }
+    }
+
+    /// Whether a column's type says less than this.
+    fn is_followed(&self) -> bool {
+        (Kind::Rank..=Kind::Exact).contains(&self.kind) || self.kind == Kind::Open || self.has_written_items
     }
 
     fn is_wide(&self) -> bool {
@@ -185,6 +187,7 @@ impl Operand {
         let mut common = greatest.cloned().unwrap_or_else(|| Self::of_type(&DataType::Null));
         common.whole = operands.iter().map(|operand| operand.whole).max().unwrap_or(0);
         common.places = operands.iter().map(|operand| operand.places).max().unwrap_or(0);
+        common.has_written_items &= operands.iter().all(|operand| operand.has_written_items);
         if !matches!(common.kind, Kind::Decimal | Kind::Exact) {
             let has_decimal = has(Kind::Decimal) || has(Kind::Exact);
             return Ok((common.clone(), common.kind == Kind::Float && has_decimal));

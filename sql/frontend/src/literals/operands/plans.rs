@@ -11,7 +11,10 @@ use flightcache_dialect::walk::{PlanWalks as _, with_stack};
 
 use super::super::plan::{visible_columns, with_type};
 use super::expressions::converted;
-use super::{Columns, Kind, Operand, Pass};
+use super::{Columns, Kind, NARROW_DIGITS, Operand, Pass};
+
+/// The places of the decimal as which `DataFusion` reads a double.
+const PLACES_OF_DOUBLE: i16 = 15;
 
 impl Pass<'_> {
     /// Rewrites a plan whose rows are returned. Few clients read decimals of 256 bits.
@@ -65,6 +68,17 @@ impl Pass<'_> {
                 let columns = renamed.collect();
                 (P::SubqueryAlias(alias), columns)
             }
+            P::Unnest(unnest) => {
+                let known: Columns = inputs.into_iter().flatten().collect();
+                let columns = unnest.schema.iter().zip(&unnest.dependency_indices).filter_map(|((table, field), &at)| {
+                    let operand = column_at(unnest.input.schema(), &known, at);
+                    let is_item = operand.has_written_items && field.data_type().is_floating();
+                    let operand = if is_item { operand.item() } else { operand };
+                    operand.is_followed().then(|| (Column::from((table, field)), operand))
+                });
+                let columns = columns.collect();
+                (P::Unnest(unnest), columns)
+            }
             plan => {
                 self.scopes.push((visible_columns(&plan), inputs.into_iter().flatten().collect()));
                 let rewritten = if let P::Values(values) = plan { self.values(values) } else { self.expressions(plan) };
@@ -99,7 +113,7 @@ impl Pass<'_> {
             let name = names.save(&expr);
             let operand = self.operand(&mut expr, false)?;
             let expr = if self.is_changed { name.restore(expr) } else { expr };
-            if makes_columns && operand.kind.is_followed() {
+            if makes_columns && operand.is_followed() {
                 let (table, name) = expr.qualified_name();
                 columns.insert(Column::new(table, name), operand);
             }
@@ -154,7 +168,17 @@ impl Pass<'_> {
         let schemas: Vec<DFSchemaRef> = union.inputs.iter().map(|input| Arc::clone(input.schema())).collect();
         for at in 0..union.schema.fields().len() {
             let operands: Vec<_> = schemas.iter().zip(inputs).map(|(schema, known)| column_at(schema, known, at)).collect();
-            let (common, is_converted) = Operand::common(&operands)?;
+            let (mut common, is_converted) = Operand::common(&operands)?;
+            // A union with a decimal stays one, and needs no more room than with a double.
+            let decimals = || operands.iter().filter(|operand| operand.kind == Kind::Decimal);
+            if common.is_wide()
+                && !decimals().any(Operand::is_wide)
+                && let Some(places) = decimals().map(|decimal| decimal.places).max()
+            {
+                common.places = common.places.min(places.max(PLACES_OF_DOUBLE));
+                common.whole = NARROW_DIGITS - common.places;
+                common.data_type = common.decimal_type(false);
+            }
             // A difference of ranks has changed its type.
             if is_converted || common.kind == Kind::Rank && common.data_type != *union.schema.field(at).data_type() {
                 for input in &mut union.inputs {
@@ -163,7 +187,7 @@ impl Pass<'_> {
                 union.schema = Arc::new(with_type(&union.schema, at, &common.data_type)?);
                 self.is_changed = true;
             }
-            if common.kind.is_followed() {
+            if common.is_followed() {
                 columns.insert(Column::from(union.schema.qualified_field(at)), common);
             }
         }
