@@ -9,9 +9,11 @@ use datafusion::common::Result;
 use datafusion::execution::SessionStateDefaults;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
-    LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitMut, VisitorMut,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
+    FunctionArguments, Ident, LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitMut,
+    VisitorMut,
 };
+use flightcache_dialect::nodes;
 use flightcache_dialect::walk::visit_mut;
 
 use crate::variant::AS_JSON;
@@ -52,6 +54,7 @@ impl VisitorMut for Arrows {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         crate::time::intervals::multiply_unit(expr);
+        crate::time::intervals::cast_text(expr);
         match expr {
             Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => *expr = call("power", [take(left), take(right)]),
             Expr::Cast { expr: value, data_type: data_type @ (DataType::JSON | DataType::JSONB), .. } => {
@@ -61,6 +64,12 @@ impl VisitorMut for Arrows {
                     **value = Expr::BinaryOp { left: Box::new(take(value)), op, right: Box::new(Expr::value(Value::Null)) };
                 }
             }
+            Expr::Cast {
+                kind: CastKind::Cast | CastKind::DoubleColon,
+                expr: value,
+                data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(item, None)),
+                ..
+            } if **item == DataType::JSON => *expr = nodes::call("_json_list", [take(value)]),
             other => crate::corrections::respell(other),
         }
         ControlFlow::Continue(())

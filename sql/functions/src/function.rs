@@ -168,8 +168,9 @@ impl Registered {
     fn resolve(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         self.function.forms.iter().find_map(|form| form.resolve(types)).ok_or_else(|| {
             let given: Vec<String> = types.iter().map(type_name).collect();
-            let usage = &self.documentation.syntax_example;
-            plan_datafusion_err!("{} does not take ({}). It is called as {usage}", self.name(), given.join(", "))
+            // A function that the planner calls in place of another has that name after an underscore.
+            let [name, usage] = [self.name(), &self.documentation.syntax_example].map(|text| text.trim_start_matches('_'));
+            plan_datafusion_err!("{name} does not take ({}). It is called as {usage}", given.join(", "))
                 .because(Cause::UnknownFunction)
         })
     }

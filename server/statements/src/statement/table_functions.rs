@@ -34,7 +34,7 @@ impl Visitor for ConstantArguments {
         };
         // That dialect makes a subquery or `UNNEST` of all others.
         let is_of_engine = name.to_string().to_lowercase().contains(long_values::FUNCTION);
-        if self.0 == Grammar::Postgres && matches!(table, TableFactor::Table { .. }) && !is_of_engine {
+        if self.0 == Grammar::Postgres && !is_of_engine {
             return ControlFlow::Continue(());
         }
         // The dialect checks the arguments of its own functions, such as `read_parquet`, and makes `UNNEST` of a series.

@@ -71,11 +71,12 @@ fn check(call: &mut WindowFunction, input: &Arc<LogicalPlan>, config: &ConfigOpt
     let mut units = frame.units;
     if units == WindowFrameUnits::Range {
         let mut types = order_by.iter().filter_map(|key| key.expr.get_type(input.schema()).ok());
-        let Some(key) = types.find(|key| !has_ranges(key)) else {
+        let has_offset = |bound: &WindowFrameBound| !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow;
+        let has_offset = has_offset(&frame.start_bound) || has_offset(&frame.end_bound);
+        let Some(key) = types.find(|key| !has_ranges(key, has_offset)) else {
             return order_by.first_mut().map_or(Ok(false), |key| range_keys::widen(&mut key.expr, frame, input, config));
         };
-        let has_offset = |bound: &WindowFrameBound| !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow;
-        if has_offset(&frame.start_bound) || has_offset(&frame.end_bound) {
+        if has_offset {
             return not_impl_err!(
                 "RANGE with an offset is not supported for a key of type {key}: order by a number or a timestamp"
             );
@@ -87,10 +88,12 @@ fn check(call: &mut WindowFunction, input: &Arc<LogicalPlan>, config: &ConfigOpt
     Ok(std::mem::replace(frame, checked) != *frame)
 }
 
-fn has_ranges(key: &DataType) -> bool {
+fn has_ranges(key: &DataType, has_offset: bool) -> bool {
     use DataType as T;
     match key {
-        T::Dictionary(_, values) => has_ranges(values),
+        T::Dictionary(_, values) => has_ranges(values, has_offset),
+        // With an offset, the key becomes a number.
+        T::Time32(_) | T::Time64(_) => has_offset,
         _ => {
             key.is_numeric() || key.is_string() || matches!(key, T::Null | T::Boolean | T::Date32 | T::Date64 | T::Timestamp(..))
         }

@@ -32,12 +32,28 @@ pub(super) fn widen(key: &mut Expr, frame: &mut WindowFrame, input: &Arc<Logical
     let wide = match key_type {
         DataType::Date32 | DataType::Date64 => for_times(offsets, None, None)?,
         DataType::Timestamp(unit, zone) => for_times(offsets, Some(*unit), zone.as_deref())?,
+        DataType::Time32(_) | DataType::Time64(_) => {
+            offsets.into_iter().try_for_each(count_nanoseconds)?;
+            *key = cast(std::mem::take(key), DataType::Time64(TimeUnit::Nanosecond));
+            Some(DataType::Int64)
+        }
         _ => for_numbers(&offsets, key_type),
     };
     if let Some(wide) = wide {
         *key = cast(std::mem::take(key), wide);
     }
     Ok(true)
+}
+
+/// A frame over times of day ends at midnight. Days are refused, as `DuckDB` counts them and `PostgreSQL` ignores them.
+fn count_nanoseconds(offset: &mut String) -> Result<()> {
+    const DAY_NS: i64 = 86_400_000_000_000;
+    let interval = parse_interval_month_day_nano(offset)?;
+    if offset.parse::<f64>().is_ok() || interval.months != 0 || interval.days != 0 || interval.nanoseconds < 0 {
+        return plan_err!("the offset {offset} of RANGE over a TIME must be hours, minutes or seconds, and not negative");
+    }
+    *offset = interval.nanoseconds.min(DAY_NS).to_string();
+    Ok(())
 }
 
 /// A date has no `unit`. Only there may an offset be a number, which counts days.

@@ -26,6 +26,15 @@ pub const IF_VOLATILE: &str = "_if_volatile";
 
 impl Rewriter<'_> {
     pub(super) fn rewrite_query(&mut self, query: &mut Query) -> Result<()> {
+        if let Some(Fetch { quantity, .. }) = &mut query.fetch
+            && quantity.as_ref().is_some_and(|count| count.to_string().trim_matches('"') == crate::tokens::COUNT_MARKER)
+            && let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause
+        {
+            *quantity = limit.take();
+            if offset.is_none() {
+                query.limit_clause = None;
+            }
+        }
         let Some(fetch) = query.fetch.take_if(|fetch| fetch.with_ties && !fetch.percent) else {
             return self.rewrite_clauses(query);
         };

@@ -9,6 +9,7 @@
 //! | `t ASOF LEFT JOIN u` | `t CROSS JOIN (SELECT 1) AS "flightcache.asof" LEFT JOIN u` |
 //! | `x AS MATERIALIZED (q)` | `x AS (q), "flightcache.materialized" AS (SELECT 1)` |
 //! | `ALL ((q) UNION (r))` | `ALL (WITH "flightcache.query" AS (SELECT 1) (q) UNION (r))`, which the parser takes for a subquery |
+//! | `FETCH FIRST (n) ROWS` | `LIMIT (n) FETCH FIRST "flightcache.count" ROWS`. The parser takes only a literal there |
 //! | `LATERAL UNNEST(l)` | `UNNEST(l)`, which is lateral anyway |
 //! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
 //! | `x IN list`, `FILTER (a)` | a custom operator, `FILTER (WHERE a)` |
@@ -42,6 +43,8 @@ pub(crate) const ASOF_ALIAS: &str = "flightcache.asof";
 pub const MATERIALIZED_ALIAS: &str = "flightcache.materialized";
 /// The name of a common table expression that only shows where a subquery begins.
 pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
+/// The count of a `FETCH` whose expression stands in `LIMIT`.
+pub(crate) const COUNT_MARKER: &str = "flightcache.count";
 
 /// The tokens of statements, with the dialect's own forms spelled as standard SQL. Call it before parsing.
 pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {

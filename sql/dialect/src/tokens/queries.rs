@@ -11,8 +11,8 @@ use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
 use super::sample::standard_sample;
 use super::{
-    ASOF_ALIAS, MATERIALIZED_ALIAS, MAX_LEVELS, QUERY_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS, ahead, begins_clause, begins_query,
-    ends_operand, is_word, keyword, spelled,
+    ASOF_ALIAS, COUNT_MARKER, MATERIALIZED_ALIAS, MAX_LEVELS, QUERY_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS, ahead, begins_clause,
+    begins_query, ends_operand, is_word, keyword, spelled,
 };
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -44,6 +44,8 @@ struct Level {
     is_materialized: bool,
     /// Where the level begins, if it does so with a parenthesis. The parser takes that for an expression.
     leading_parenthesis: Option<usize>,
+    /// The count of `FETCH` is being read, and is no literal.
+    is_in_count: bool,
 }
 
 struct Copier {
@@ -218,6 +220,15 @@ impl Copier {
                 return Ok(());
             }
         }
+        if word == K::FETCH && has_computed_count(self.rest.as_slice()) {
+            self.skip(1);
+            self.copy.extend(spelled("LIMIT", token.span));
+            self.level.is_in_count = true;
+            return Ok(());
+        }
+        if matches!(word, K::ROW | K::ROWS) && std::mem::take(&mut self.level.is_in_count) {
+            self.copy.extend(spelled(&format!("FETCH FIRST \"{COUNT_MARKER}\""), token.span));
+        }
         self.copy.push(token);
         Ok(())
     }
@@ -271,6 +282,13 @@ impl Copier {
             self.copy.extend(spelled(&format!(") AS \"{SUMMARIZE_ALIAS}\""), span));
         }
     }
+}
+
+/// Whether the count after `FETCH` is in parentheses or a cast. The `PostgreSQL` port writes its parameters so.
+fn has_computed_count(rest: &[TokenWithSpan]) -> bool {
+    let [first, count, next] = ahead(rest).take(3).collect::<Vec<_>>()[..] else { return false };
+    matches!(keyword(first), K::FIRST | K::NEXT)
+        && (*count == Token::LParen || keyword(count) == K::CAST || *next == Token::DoubleColon)
 }
 
 /// How many words such as `ALL` and `BY NAME` follow a set operator. `None` if no query follows them: the word is no set operator.

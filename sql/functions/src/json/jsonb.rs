@@ -41,6 +41,9 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["_jsonb_concat"], "json, json", "The operator ||.", &[Of(&[Text, Text], Gives::Text)])
         .marked(Mark::Jsonb)
         .kernel(concat),
+    Function::new(&["_jsonb_delete"], "json, keys", "The operator - of keys.", &[Of(&[Text, List], Gives::Text)])
+        .marked(Mark::Jsonb)
+        .kernel(delete),
     Function::new(&["_jsonb_nullif"], "json, json", "nullif, by value.", &[Of(&[Text, Text], Gives::Text)])
         .marked(Mark::Jsonb)
         .kernel(|arguments| {
@@ -173,6 +176,24 @@ fn concat(arguments: &Arguments) -> Result<ArrayRef> {
         let are_objects = both.iter().all(|json| json.starts_with('{'));
         let parts = both.into_iter().flat_map(|json| if are_objects || json.starts_with('[') { parts(json) } else { vec![json] });
         *text += &normal(&join(if are_objects { OBJECT } else { ARRAY }, parts))?;
+        Ok(true)
+    })
+}
+
+/// An object loses the members with these keys, and an array these strings.
+fn delete(arguments: &Arguments) -> Result<ArrayRef> {
+    let documents = normalized(arguments, 0)?;
+    let lists = cast(arguments.array(1), &DataType::new_list(DataType::Utf8, true))?;
+    let lists = lists.as_list::<i32>();
+    arguments.write(|row, text| {
+        let (Some(json), Some(at)) = (documents.get(row), position(lists, row)) else { return Ok(false) };
+        let (layout, width) = match json.bytes().next() {
+            Some(b'{') => (OBJECT, 2),
+            Some(b'[') => (ARRAY, 1),
+            _ => return exec_err!("cannot delete from the scalar {json:.100}").because(Cause::InvalidArgument),
+        };
+        let keys: Vec<String> = lists.value(at).as_string::<i32>().iter().flatten().map(quoted).collect();
+        *text += &join(layout, parts(json).chunks(width).filter(|entry| !keys.iter().any(|key| key == entry[0])).flatten());
         Ok(true)
     })
 }

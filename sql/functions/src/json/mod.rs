@@ -64,6 +64,7 @@ const FUNCTIONS: &[Function] = &[
     EXTRACT,
     EXTRACT_STRING,
     rows::ROWS,
+    rows::LIST,
     // The arrows of `PostgreSQL` keep a value's spaces and digits.
     Function::new(&["_json_at"], "json, path", "The operator ->.", &with_path(Gives::Text)).marked(Mark::Json).kernel(values),
     Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text))

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, ListArray, StringBuilder, StructArray};
+use arrow::array::{Array as _, ArrayRef, ListArray, ListBuilder, StringBuilder, StructArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::common::{Result, exec_err};
 use flightcache_dialect::JSON_ROWS;
 use flightcache_frontend::error::{Because as _, Cause};
 
-use super::text::{members, parts, plain};
+use super::text::{members, minify, parts, plain};
 use super::{Mark, documents, type_of};
 use crate::arguments::Arguments;
 use crate::forms::Form::Of;
@@ -22,6 +22,27 @@ pub(super) const ROWS: Function =
     Function::new(&[JSON_ROWS], "json, 'function'", "JSON as rows.", &[Of(&[Text, Text], Gives::Texts)])
         .type_by_constants(|constants| Some(DataType::new_list(DataType::Struct(columns(constants[1]?.try_as_str()??)), true)))
         .kernel(rows);
+
+pub(super) const LIST: Function =
+    Function::new(&["_json_list"], "json", "The cast to a list of JSON.", &[Of(&[Text], Gives::Texts)]).kernel(list);
+
+/// As in `DuckDB`, `null` becomes NULL.
+fn list(arguments: &Arguments) -> Result<ArrayRef> {
+    let documents = documents(arguments, 0)?;
+    let mut lists = ListBuilder::new(StringBuilder::new());
+    for json in (0..arguments.rows).map(|row| documents.get(row).filter(|json| *json != "null")) {
+        if let Some(json) = json.filter(|json| !json.starts_with('[')) {
+            return exec_err!("the cast to JSON[] takes an array, not {json:.100}").because(Cause::InvalidArgument);
+        }
+        for item in json.into_iter().flat_map(parts) {
+            let mut text = String::new();
+            minify(item, &mut text)?;
+            if text == "null" { lists.values().append_null() } else { arguments.append(lists.values(), &text)? }
+        }
+        lists.append(json.is_some());
+    }
+    Ok(Arc::new(lists.finish()))
+}
 
 fn columns(function: &str) -> Fields {
     let text = |name| Field::new(name, DataType::Utf8, true);

@@ -55,6 +55,16 @@ pub(crate) fn scaled(RawBinaryExpr { op, left, right }: &RawBinaryExpr, schema: 
     Some(SCALE.call(if *op == BinaryOperator::Multiply { vec![span, number, lit(1.0)] } else { vec![span, lit(1.0), number] }))
 }
 
+/// Makes `INTERVAL (text)` a cast.
+pub(crate) fn cast_text(expr: &mut SqlExpr) {
+    if let SqlExpr::Interval(SqlInterval { value, leading_field: None, .. }) = expr
+        && matches!(**value, SqlExpr::Nested(_))
+    {
+        let (text, data_type) = (Box::new(take_expr(value)), SqlType::Interval { fields: None, precision: None });
+        *expr = SqlExpr::Cast { kind: CastKind::Cast, expr: text, data_type, array: false, format: None };
+    }
+}
+
 /// Makes `INTERVAL (n) DAY` a multiple of one day. As in `DuckDB`, only seconds and smaller units keep a fraction.
 pub(crate) fn multiply_unit(expr: &mut SqlExpr) {
     use DateTimeField as Unit;

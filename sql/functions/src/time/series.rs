@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray as _, Int64Array, ListArray};
+use arrow::array::{Array, ArrayRef, AsArray as _, Decimal128Array, Int64Array, ListArray};
 use arrow::buffer::OffsetBuffer;
-use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, IntervalMonthDayNanoType, Schema, TimeUnit};
+use arrow::datatypes::{DataType, Decimal128Type, Field, IntervalMonthDayNano, IntervalMonthDayNanoType, Schema, TimeUnit};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue, exec_err, resources_datafusion_err};
@@ -29,13 +29,12 @@ use crate::forms::{INTERVAL, Resolved, plain};
 use crate::function::Function;
 
 const PARAMETERS: &str = "[start, ]stop[, step]";
-const LIST: &[Form] = &[Computed(of_integers), Computed(of_dates), Computed(of_timestamps)];
-const ROWS: &[Form] = &[Computed(of_integers), Computed(of_timestamps)];
+const LIST: &[Form] = &[Computed(of_integers), Computed(of_decimals), Computed(of_dates), Computed(of_timestamps)];
+const ROWS: &[Form] = &[Computed(of_integers), Computed(of_decimals), Computed(of_timestamps)];
 
 pub(crate) const FUNCTIONS: &[Function] = &[
-    Function::new(&["generate_series"], PARAMETERS, "A list of integers, dates or timestamps, up to `stop`.", LIST)
-        .kernel(series),
-    Function::new(&["range"], PARAMETERS, "A list of integers, dates or timestamps before `stop`.", LIST).kernel(series),
+    Function::new(&["generate_series"], PARAMETERS, "A list of numbers, dates or timestamps, up to `stop`.", LIST).kernel(series),
+    Function::new(&["range"], PARAMETERS, "A list of numbers, dates or timestamps before `stop`.", LIST).kernel(series),
     Function::new(&["_generate_series"], PARAMETERS, "The rows of `generate_series` in FROM.", ROWS).kernel(series),
     Function::new(&["_range"], PARAMETERS, "The rows of `range` in FROM.", ROWS).kernel(series),
 ];
@@ -43,6 +42,15 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 fn of_integers(given: &[DataType]) -> Resolved {
     let is_taken = (1..=3).contains(&given.len()) && given.iter().map(plain).all(|of| of.is_integer() || of.is_null());
     is_taken.then(|| (vec![DataType::Int64; given.len()], DataType::new_list(DataType::Int64, true)))
+}
+
+fn of_decimals(given: &[DataType]) -> Resolved {
+    let scale = |of: &DataType| match *plain(of) {
+        DataType::Decimal32(_, scale) | DataType::Decimal64(_, scale) | DataType::Decimal128(_, scale) => Some(scale),
+        ref other => (other.is_integer() || other.is_null()).then_some(0),
+    };
+    let item = DataType::Decimal128(38, given.iter().try_fold(0, |most, of| Some(scale(of)?.max(most)))?);
+    (2..=3).contains(&given.len()).then(|| (vec![item.clone(); given.len()], DataType::new_list(item, true)))
 }
 
 fn of_dates(given: &[DataType]) -> Resolved {
@@ -72,6 +80,9 @@ fn includes_stop(function: &str) -> bool {
 
 fn series(arguments: &Arguments) -> Result<ArrayRef> {
     let item = arguments.array(0).data_type();
+    if let DataType::Decimal128(_, scale) = item {
+        return decimal_series(arguments, 10_i128.saturating_pow(scale.unsigned_abs().into()));
+    }
     let constant = |value| Integers::new(&Int64Array::from(vec![value]));
     let starts = if arguments.count() == 1 { constant(0)? } else { arguments.integers(0)? };
     let stops = arguments.integers(usize::from(arguments.count() > 1))?;
@@ -81,7 +92,7 @@ fn series(arguments: &Arguments) -> Result<ArrayRef> {
         for row in 0..arguments.rows {
             lists.push(starts.get(row), stops.get(row), steps.get(row).map(|step| move |at| Some(at + i128::from(step))))?;
         }
-        return lists.finish(item);
+        return lists.finish(item, Int64Array::from);
     }
     let zone = zone_of(item)?;
     let tick_ns = i128::from(tick_ns(item)?);
@@ -95,21 +106,36 @@ fn series(arguments: &Arguments) -> Result<ArrayRef> {
         let next = step.map(|step| move |at| Some(add_interval(zone, at * tick_ns, step, 1)? / tick_ns));
         lists.push(starts.get(row), stops.get(row), next)?;
     }
-    lists.finish(item)
+    lists.finish(item, Int64Array::from)
 }
 
-/// Builds a list for each row, of integers or of the counts that store times.
-struct Lists {
+/// `one` is the count that stores the default step.
+fn decimal_series(arguments: &Arguments, one: i128) -> Result<ArrayRef> {
+    let item = arguments.array(0).data_type();
+    let mut lists = Lists { function: arguments.name, values: Vec::new(), lengths: Vec::new() };
+    for row in 0..arguments.rows {
+        let count = |at| {
+            let counts = arguments.array(at).as_primitive::<Decimal128Type>();
+            position(counts, row).map(|at| counts.value(at))
+        };
+        let step = if arguments.count() == 3 { count(2) } else { Some(one) };
+        lists.push(count(0), count(1), step.map(|step| move |at: i128| Some(at.saturating_add(step))))?;
+    }
+    lists.finish(item, |counts| Decimal128Array::from(counts).with_data_type(item.clone()))
+}
+
+/// Builds a list for each row, of integers or of the counts that store decimals and times.
+struct Lists<T> {
     function: &'static str,
-    values: Vec<i64>,
+    values: Vec<T>,
     /// `None` for a NULL list.
     lengths: Vec<Option<usize>>,
 }
 
-impl Lists {
+impl<T: Into<i128> + TryFrom<i128>> Lists<T> {
     /// `next` returns `None` beyond the calendar, where the series ends.
-    fn push(&mut self, start: Option<i64>, stop: Option<i64>, next: Option<impl Fn(i128) -> Option<i128>>) -> Result<()> {
-        let (Some(mut value), Some(stop), Some(next)) = (start.map(i128::from), stop.map(i128::from), next) else {
+    fn push(&mut self, start: Option<T>, stop: Option<T>, next: Option<impl Fn(i128) -> Option<i128>>) -> Result<()> {
+        let (Some(mut value), Some(stop), Some(next)) = (start.map(T::into), stop.map(T::into), next) else {
             self.lengths.push(None);
             return Ok(());
         };
@@ -123,11 +149,12 @@ impl Lists {
         let too_long = || resources_datafusion_err!("the list of {function} is too long: give it constant bounds in FROM");
         // Lists have 32-bit offsets. The estimate is exact unless steps differ in their length.
         let before = self.values.len();
-        let estimate = ((last - value) / first_step + 1).max(0);
-        i32::try_from(estimate + before as i128).map_err(|_| too_long())?;
+        let estimate = last.checked_sub(value).and_then(|span| span.checked_div(first_step)).ok_or_else(too_long)?;
+        let estimate = estimate.saturating_add(1).max(0);
+        i32::try_from(estimate.saturating_add(before as i128)).map_err(|_| too_long())?;
         self.values.try_reserve(estimate as usize).map_err(|_| too_long())?;
-        while (last - value) * direction >= 0 {
-            self.values.push(value as i64);
+        while last.cmp(&value) as i128 * direction >= 0 {
+            self.values.extend(T::try_from(value).ok());
             match next(value) {
                 Some(after) if (after - value).signum() == direction => value = after,
                 Some(_) => return stalled().because(Cause::InvalidArgument),
@@ -139,10 +166,10 @@ impl Lists {
         Ok(())
     }
 
-    fn finish(self, item: &DataType) -> Result<ArrayRef> {
+    fn finish<A: Array>(self, item: &DataType, array: impl FnOnce(Vec<T>) -> A) -> Result<ArrayRef> {
         let offsets = OffsetBuffer::from_lengths(self.lengths.iter().map(|length| length.unwrap_or(0)));
         let nulls = self.lengths.iter().map(Option::is_some).collect();
-        let values = cast(&Int64Array::from(self.values), item)?;
+        let values = cast(&array(self.values), item)?;
         Ok(Arc::new(ListArray::try_new(Arc::new(Field::new_list_field(item.clone(), true)), offsets, values, Some(nulls))?))
     }
 }

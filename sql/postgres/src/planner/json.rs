@@ -126,6 +126,16 @@ impl Place<'_> {
                 let keys = self.cast(std::mem::take(right), Type { scalar: Scalar::Text, is_array: true })?;
                 call("_jsonb_has", vec![jsonb(left)?, keys, lit(i32::from(*op == Op::QuestionAnd))])
             }
+            Op::Minus if self.mark(left) == Some(Mark::Jsonb) => match std::mem::take(right) {
+                keys if self.is_array(&keys) => call("_jsonb_delete", vec![jsonb(left)?, keys]),
+                key if self.data_type(&key).is_numeric() || self.mark(&key).is_some() => {
+                    not_impl_err!("the operator - of jsonb takes a key or an array of keys")
+                }
+                key => {
+                    let key = self.cast(key, Scalar::Text.into())?;
+                    call("_jsonb_delete", vec![jsonb(left)?, when(key.clone().is_not_null(), make_array(vec![key])).end()?])
+                }
+            },
             // Beside a constant, only `jsonb` is merged. Beside text, both are text.
             Op::StringConcat => match marks() {
                 [Some(_), Some(_)] => call("_jsonb_concat", vec![jsonb(left)?, jsonb(right)?]),

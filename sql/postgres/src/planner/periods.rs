@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, BooleanArray};
-use arrow::datatypes::{DataType, FieldRef, Int64Type};
+use arrow::datatypes::{DataType, FieldRef, Int64Type, TimeUnit};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::Expr;
 
@@ -31,18 +31,33 @@ impl Place<'_> {
     }
 }
 
+/// Points of one type may still differ in their unit, and 64 bits of the finest do not hold them all.
+fn nanoseconds(points: &ArrayRef) -> Result<Vec<Option<i128>>> {
+    let tick_ns = match points.data_type() {
+        DataType::Dictionary(_, values) => return nanoseconds(&arrow::compute::cast(points, values)?),
+        DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit) => match unit {
+            TimeUnit::Second => 1_000_000_000,
+            TimeUnit::Millisecond => 1_000_000,
+            TimeUnit::Microsecond => 1_000,
+            TimeUnit::Nanosecond => 1,
+        },
+        _ => return plan_err!("OVERLAPS takes dates, times or timestamps"),
+    };
+    let ticks = arrow::compute::cast(points, &DataType::Int64)?;
+    Ok(ticks.as_primitive::<Int64Type>().iter().map(|ticks| Some(i128::from(ticks?) * tick_ns)).collect())
+}
+
 /// A period has its start but not its end, unless the two are equal. Its points may be in either order. If one is NULL, the
 /// other is the start, and the result is NULL where it depends on the end.
 pub(crate) fn overlaps(points: &[ArrayRef], _: &[FieldRef]) -> Result<ArrayRef> {
-    let counts = points.iter().map(|points| Ok(arrow::compute::cast(points, &DataType::Int64)?)).collect::<Result<Vec<_>>>()?;
+    let counts = points.iter().map(nanoseconds).collect::<Result<Vec<_>>>()?;
     let [a, b, c, d] = &counts[..] else { return plan_err!("OVERLAPS takes two pairs") };
     let period = |points| match points {
-        (Some(one), Some(other)) => Some((i64::min(one, other), Some(i64::max(one, other)))),
+        (Some(one), Some(other)) => Some((i128::min(one, other), Some(i128::max(one, other)))),
         (one, other) => Some((one.or(other)?, None)),
     };
-    let [left, right] = [(a, b), (c, d)]
-        .map(|(starts, ends)| starts.as_primitive::<Int64Type>().iter().zip(ends.as_primitive::<Int64Type>()).map(period));
-    let overlaps = |(left, right): (Option<(i64, Option<i64>)>, _)| {
+    let [left, right] = [(a, b), (c, d)].map(|(starts, ends)| starts.iter().copied().zip(ends.iter().copied()).map(period));
+    let overlaps = |(left, right): (Option<(i128, Option<i128>)>, _)| {
         let (earlier, later) = (left?.min(right?), left?.max(right?));
         if earlier.0 < later.0 && later.0 < earlier.1? {
             return Some(true);

@@ -33,18 +33,13 @@ pub(super) fn in_subquery(expr: &mut Expr) {
 
 /// Turns `FROM regexp_matches(s, p)` into the `UNNEST` of all matches.
 pub(super) fn in_from(table: &mut TableFactor) {
-    let (name, args, alias, with_ordinality) = match table {
-        TableFactor::Table { name, args: Some(list), alias, with_ordinality, .. } => {
-            (name, &mut list.args, alias, *with_ordinality)
-        }
-        TableFactor::Function { name, args, alias, with_ordinality, .. } => (name, args, alias, *with_ordinality),
-        _ => return,
-    };
+    let TableFactor::Table { name, args: Some(list), alias, with_ordinality, .. } = table else { return };
+    let with_ordinality = *with_ordinality;
     strip_catalog(name);
     if !name.to_string().eq_ignore_ascii_case("regexp_matches") {
         return;
     }
-    let values = args.iter_mut().enumerate().filter_map(|(at, argument)| match argument {
+    let values = list.args.iter_mut().enumerate().filter_map(|(at, argument)| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(pattern)) if at == 1 => Some(call("_pg_regex", [take_expr(pattern)])),
         FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Some(take_expr(value)),
         _ => None,

@@ -122,6 +122,7 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> Flow {
+        tables::drop_lateral(table);
         matches::in_from(table);
         flow(self.select_scalar(table))
     }

@@ -3,7 +3,7 @@
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName,
-    Select, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
+    Select, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -49,6 +49,23 @@ pub(super) fn join_receive_functions(join: &mut Join) {
     {
         *name = vec![quoted(PG_CATALOG), quoted(catalog::RECEIVE_FUNCTIONS)].into();
     }
+}
+
+/// A function in `FROM` sees the tables before it, with or without the word `LATERAL`.
+pub(super) fn drop_lateral(table: &mut TableFactor) {
+    let TableFactor::Function { lateral: _, name, args, with_ordinality, alias } = table else { return };
+    *table = TableFactor::Table {
+        name: name.clone(),
+        alias: alias.take(),
+        args: Some(TableFunctionArgs { args: std::mem::take(args), settings: None }),
+        with_ordinality: *with_ordinality,
+        with_hints: Vec::new(),
+        version: None,
+        partitions: Vec::new(),
+        json_path: None,
+        sample: None,
+        index_hints: Vec::new(),
+    };
 }
 
 fn alias_of(name: Ident) -> TableAlias {

@@ -53,6 +53,13 @@ fn is_converted(mut time: &Expr, schema: &DFSchema, inputs: &[&LogicalPlan]) -> 
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus | Operator::Minus, .. }) => Some(&**left),
             Expr::ScalarFunction(call) => call.args.iter().find(is_zoned),
             Expr::AggregateFunction(call) => call.params.args.first(),
+            Expr::WindowFunction(call) => call.params.args.first(),
+            Expr::Case(case) => {
+                case.when_then_expr.iter().map(|(_, then)| &**then).chain(case.else_expr.as_deref()).find(is_zoned)
+            }
+            Expr::ScalarSubquery(query) => {
+                return query.subquery.schema().columns().iter().any(|column| is_converted_column(column, &query.subquery));
+            }
             _ => None,
         };
         let Some(operand) = operand else { return false };
@@ -66,6 +73,9 @@ fn is_converted_column(column: &Column, plan: &LogicalPlan) -> bool {
     let expr = match plan {
         LogicalPlan::Projection(projection) => projection.expr.get(at),
         LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.iter().chain(&aggregate.aggr_expr).nth(at),
+        LogicalPlan::Window(window) if let Some(at) = at.checked_sub(window.input.schema().fields().len()) => {
+            window.window_expr.get(at)
+        }
         LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) | LogicalPlan::Distinct(Distinct::All(_)) => {
             return is_converted_column(&inputs[0].schema().qualified_field(at).into(), inputs[0]);
         }
