@@ -9,7 +9,7 @@ use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider as _, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider, TableProvider};
 use datafusion::common::{ParamValues, Result, TableReference, plan_err};
 use datafusion::execution::context::{SQLOptions, SessionState};
-use datafusion::logical_expr::TableType;
+use datafusion::logical_expr::{DdlStatement, LogicalPlan, TableType};
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
@@ -126,8 +126,15 @@ impl Engine {
         in_catalogs.add_named(&named);
         in_catalogs.register(&mut state, &self.tables.client)?;
         let plan = identifiers::plan_statement(&state, statement, sql).await?;
-        let plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
+        let mut plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
+        // `DataFusion` would analyse and optimise the query twice, and then mix up the columns that each pass has added.
+        if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) = &mut plan
+            && (table.or_replace || !self.session.table_exist(table.name.clone())?)
+        {
+            let rows = DataFrame::new(state, LogicalPlan::clone(&table.input)).cache().await?;
+            table.input = Arc::new(rows.into_unoptimized_plan());
+        }
         self.session.execute_logical_plan(plan).await
     }
 }

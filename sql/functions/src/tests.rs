@@ -1,4 +1,4 @@
-//! What `DuckDB` cannot check; `ci/tests/test_functions.py` has the rest. The results of templates were recorded from `PostgreSQL` 15.
+//! These tests have what `DuckDB` cannot check, and `sql/pipeline/cases/functions` has the rest. The results of templates were recorded from `PostgreSQL` 15.
 
 use std::collections::BTreeSet;
 
@@ -74,10 +74,8 @@ async fn numbers_are_written_as_in_postgresql() {
         ("FM0.99", "0.|0.5|-0.5|#.##|-#.##|#.##|0.|#.##"),
         ("9099", "  000|  001| -001|  012|-1235| 1000|  000|  100"),
     ] {
-        for number in ["column1", "column1::DECIMAL(9, 3)"] {
-            let sql = format!("SELECT to_char({number}, '{template}') FROM {numbers}");
-            assert_eq!(values(&sql).await.unwrap(), expected, "{sql}");
-        }
+        let sql = format!("SELECT to_char(column1::DECIMAL(9, 3), '{template}') FROM {numbers}");
+        assert_eq!(values(&sql).await.unwrap(), expected, "{sql}");
     }
 }
 

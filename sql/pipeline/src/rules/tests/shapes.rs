@@ -57,7 +57,7 @@ async fn semi_joins_go_where_they_cost_least() {
     let selective = "SELECT c_country, o_state FROM customers, orders WHERE c_id = o_customer \
         AND o_id IN (SELECT s_order FROM sales WHERE s_item = 7)";
     assert_eq!(shape_of(selective).await, "((RightSemi s o) c)");
-    let expensive = "SELECT o_state FROM customers, orders WHERE c_id = o_customer AND c_id < 100 \
+    let expensive = "SELECT o_state FROM customers, orders WHERE c_id = o_customer AND c_country = 1 \
         AND NOT EXISTS (SELECT 1 FROM sales WHERE s_order = o_id)";
     assert_eq!(shape_of(expensive).await, "(LeftAnti (c o) s)");
 }
