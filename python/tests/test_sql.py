@@ -93,6 +93,14 @@ def test_views_yes_writing_no(cache, url, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+def test_a_table_of_the_session_is_made_of_a_query_with_common_expressions(server):
+    with flightcache.connect(server.uri) as cache:
+        cache.sql("CREATE TABLE texts AS FROM (VALUES (4, '2024-02-29 10:30')) AS v(id, s)")
+        cache.sql("CREATE TABLE times AS SELECT id % 3 AS g, id % 3 + 1 AS h, s::TIMESTAMP::DATE AS day, s::TIMESTAMP::TIME AS clock FROM texts")
+        cache.sql("CREATE TABLE IF NOT EXISTS times AS SELECT 1")
+        assert pa.table(cache.sql("FROM times")).to_pylist() == [{"g": 1, "h": 2, "day": datetime.date(2024, 2, 29), "clock": datetime.time(10, 30)}]
+
+
 def test_globs_and_prefixes(s3, cache, table):
     for year, half in [(2023, table.slice(0, 20_000)), (2024, table.slice(20_000))]:
         s3.put(f"python/parts/year={year}/rows.parquet", parquet(half))
