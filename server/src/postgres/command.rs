@@ -71,6 +71,7 @@ impl Command {
                 })
             }),
             "LOCK" if is_weakest_lock(words) => return Ok(Self::Nothing("LOCK TABLE")),
+            "LOCK" => return Err(Failure::new(NOT_SUPPORTED, "LOCK is supported only IN ACCESS SHARE MODE")),
             "UNLISTEN" => words.token().map(|_| Self::Nothing("UNLISTEN")),
             "FETCH" | "MOVE" => fetch(&mut words, first == "MOVE")?,
             "USE" => {
