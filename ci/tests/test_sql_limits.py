@@ -13,7 +13,7 @@ from guarded import descriptor
 ROWS, COLUMNS = 3_000, 100
 FIRST_DAY = datetime.date(1900, 1, 1)
 # An unoptimised build takes minutes for the longer lists.
-LENGTHS = [4_000, pytest.param(100_000, marks=pytest.mark.slow)]
+LENGTHS = [4_000, pytest.param(100_000, marks=[pytest.mark.slow, pytest.mark.long])]
 
 
 def day(number):

@@ -8,6 +8,7 @@ import adbc_driver_flightsql.dbapi as adbc
 import pyarrow as pa
 import pytest
 from beside_duckdb import pair
+from putting import metric
 
 UTC = datetime.UTC
 # Around the changes of Berlin, New York and Lord Howe in 2024, and a new year.
@@ -107,7 +108,7 @@ def test_other_nodes_compute_in_the_zone(tmp_path):
     with in_sessions(tmp_path, 3) as both:
         set_zone(both, "Europe/Berlin")
         assert not (found := differences(both)), found
-        assert both.servers[1].act("stats")[0]["stage_tasks"] > 0
+        assert metric(both.servers[1], "stage_tasks_total") > 0
 
 
 def test_where_duckdb_differs_results_are_postgresqls(both):

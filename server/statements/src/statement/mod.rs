@@ -73,7 +73,7 @@ impl Statement {
         if let Some(show) = show::parse(words) {
             return Ok(Self::Show(show?));
         }
-        if let Some(change) = names::parse(words, sql).or_else(|| grants::parse(words)).or_else(|| warm::parse(words)) {
+        if let Some(change) = names::parse(words, sql, grammar).or_else(|| grants::parse(words)).or_else(|| warm::parse(words)) {
             return Ok(Self::Name(change?));
         }
         if write::is_write(words) {

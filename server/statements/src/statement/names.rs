@@ -12,6 +12,7 @@ use flightcache_table::{NameKind, TableDefinition, ViewDefinition, name_in_schem
 
 use super::super::error::from_datafusion;
 use super::super::{CATALOG, SCHEMA};
+use super::Grammar;
 use super::grants::GrantChange;
 use super::words::{Words, expected};
 
@@ -64,10 +65,10 @@ impl NameChange {
 }
 
 /// Reads `CREATE VIEW` and `DROP`. `None` if the statement is of another kind.
-pub(super) fn parse(mut words: Words<'_>, sql: &str) -> Option<Result<NameChange>> {
+pub(super) fn parse(mut words: Words<'_>, sql: &str, grammar: Grammar) -> Option<Result<NameChange>> {
     let or_replace = words.take("CREATE OR REPLACE VIEW");
     if or_replace || words.take("CREATE VIEW") {
-        return Some(create_view(words, or_replace, sql));
+        return Some(create_view(words, or_replace, sql, grammar));
     }
     let kind = [NameKind::Table, NameKind::View].into_iter().find(|kind| words.take(&format!("DROP {}", kind.keyword())))?;
     let if_exists = words.take("IF EXISTS");
@@ -77,7 +78,7 @@ pub(super) fn parse(mut words: Words<'_>, sql: &str) -> Option<Result<NameChange
     Some(name.and_then(|name| own_name(&name)).map(|name| NameChange::Drop { kind, name, if_exists, must_be_unused }))
 }
 
-fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<NameChange> {
+fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Grammar) -> Result<NameChange> {
     let other_form = || expected("CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)] AS query");
     let if_not_exists = words.take("IF NOT EXISTS");
     if or_replace && if_not_exists {
@@ -108,7 +109,7 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<Name
     if is_postgres {
         view.set_postgres();
     }
-    if words.has_parameter(is_postgres) {
+    if words.has_parameter(is_postgres || grammar == Grammar::Postgres) {
         return Err(Error::invalid("a view's query takes no parameters"));
     }
     Ok(NameChange::Create { name, schema, definition: Definition::View(view), if_not_exists, or_replace })
