@@ -49,7 +49,7 @@ pub struct Setting {
     pub default: Option<&'static str>,
     /// Its value on the other doors. It is empty if they lack the setting.
     pub(super) value: &'static str,
-    /// What to do there in place of changing it.
+    /// An error gives this advice to whoever tries to change it there.
     advice: &'static str,
 }
 

@@ -27,7 +27,7 @@ const CAPACITY_SHARE: u64 = 4;
 /// Estimated bytes of an entry, beside its texts and its listing.
 const ENTRY_BYTES: usize = 512;
 
-/// What one transaction keeps. Clones share it, and the door holds one for as long as a statement may need it.
+/// One transaction keeps its tables in this. Clones share it, and the door holds one for as long as a statement may need it.
 #[doc(hidden)]
 #[derive(Clone)]
 pub struct Snapshots {

@@ -15,7 +15,7 @@ pub struct KeptTable {
 }
 
 enum KeptFiles {
-    /// With the version of a single object. A listing states those of its files.
+    /// The version is that of a single object. A listing states those of its files.
     Directory(Directory, Option<Version>),
     Versioned(PinnedState),
 }

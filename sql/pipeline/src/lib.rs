@@ -34,7 +34,7 @@ use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 
 pub use self::rules::{OperatorMemory, PREDICATE, StepBound, optimize, optimize_joins, with_distinct_calls};
 
-/// What a session plans.
+/// A profile says what a session plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
     /// The server's statements, in both dialects. `spills` is for those that do not fit memory.

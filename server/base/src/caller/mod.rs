@@ -41,7 +41,7 @@ pub struct Caller {
     /// The transactions of the request's connection.
     transactions: Option<Arc<Transactions>>,
     session: Option<Arc<Session>>,
-    /// What the request's transaction keeps of its tables. Only SQL knows its type.
+    /// The request's transaction keeps its tables here. Only SQL knows their type.
     snapshots: Option<Arc<dyn Any + Send + Sync>>,
     login: Option<Arc<Login>>,
     /// The role whose rights apply within a granted view.

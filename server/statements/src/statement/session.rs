@@ -89,7 +89,7 @@ fn malformed(form: &str) -> CausedError {
     expected(form).because(Cause::Syntax)
 }
 
-/// What `read` makes of the words, if it takes them all.
+/// Returns the result of `read`, if it takes all the words.
 fn whole<'a, T>(mut words: Words<'a>, read: impl FnOnce(&mut Words<'a>) -> Option<T>) -> Option<T> {
     read(&mut words).filter(|_| words.is_empty())
 }

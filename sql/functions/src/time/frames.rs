@@ -68,7 +68,7 @@ struct CalendarFrame {
     /// The key's type, with the zone in which days are counted.
     key: DataType,
     order: SortOptions,
-    /// For the start and the end: an offset, and the sign with which it is added. `None` is unbounded.
+    /// The start and the end each have an offset, and the sign with which it is added. `None` is unbounded.
     bounds: [Option<(IntervalMonthDayNano, i32)>; 2],
     signature: Signature,
 }
