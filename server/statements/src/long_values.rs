@@ -7,7 +7,8 @@
 //! 2. That table function plans them in pieces, each as a `VALUES` of its own, and keeps only their arrays.
 //! 3. Each column is cast to the common type of its pieces, by the rule that `VALUES` applies to rows.
 //!
-//! No upstream issue is known. A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` plans values compactly.
+//! No upstream issue is known. A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` plans values
+//! compactly.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The server's sessions of the pipeline, with its limits and the functions that know the caller. They are built once, and each statement gets a copy.
+//! The server's sessions of the pipeline, with its limits and the functions that know the caller. They are built once, and each
+//! statement gets a copy.
 
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 //!  plan --subqueries/--> joins --analyzer and optimizer, with expressions/--> --physical planner, with operators/--> operators
 //! ```
 //!
-//! `flightcache_pipeline` gives each rule its place. Each correction has a test in that crate's `faults/`, which fails once `DataFusion` has
-//! lost the fault and names the code to delete.
+//! `flightcache_pipeline` gives each rule its place. Each correction has a test in that crate's `faults/`, which fails once
+//! `DataFusion` has lost the fault and names the code to delete.
 
 mod expressions;
 mod operators;
@@ -23,7 +23,8 @@ pub use self::operators::{
 pub use self::repeated::{CorrectedPlanner, RepeatedPlanner, mark_repeated, prefix_repeated};
 pub use self::subqueries::UnnestSubqueries;
 
-/// Replaces a session's faulty functions, and adds those that the rules call. Call it after the session has all its other functions.
+/// Replaces a session's faulty functions, and adds those that the rules call. Call it after the session has all its other
+/// functions.
 ///
 /// Returns the rule that needs to know its aggregates.
 pub fn register(state: &mut SessionState) -> Result<CorrectCalls> {

@@ -5,8 +5,8 @@
 //!         --literals/: constants get the types of what they meet--> plan for the analyzer
 //! ```
 //!
-//! Reading order: [`time_travel::parse_statements`], [`identifiers::plan_statement`], [`literals`], then [`error`], which says what
-//! `DataFusion`'s errors mean. `flightcache_datafusion` re-exports the parts that it has released.
+//! Reading order: [`time_travel::parse_statements`], [`identifiers::plan_statement`], [`literals`], then [`error`], which says
+//! what `DataFusion`'s errors mean. `flightcache_datafusion` re-exports the parts that it has released.
 
 mod conflicts;
 pub mod error;

@@ -1,4 +1,5 @@
-//! These tests have what `DuckDB` cannot check, and `sql/pipeline/cases/functions` has the rest. The results of templates were recorded from `PostgreSQL` 15.
+//! These tests have what `DuckDB` cannot check, and `sql/pipeline/cases/functions` has the rest. The results of templates were
+//! recorded from `PostgreSQL` 15.
 
 use std::collections::BTreeSet;
 

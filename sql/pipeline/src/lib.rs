@@ -1,15 +1,17 @@
 //! The way from SQL to a plan. Every session of the server and of the Python package is built here, by one [`Profile`].
 //!
 //! ```text
-//!  text --parser--> syntax tree --rewrites--> --planner, with its hooks--> plan --analyzer--> --optimizer--> --physical rules--> operators
+//!  text --parser--> syntax tree --rewrites--> --planner, with its hooks--> plan
+//!       --analyzer--> --optimizer--> --physical rules--> operators
 //! ```
 //!
 //! **`order.rs` lists every hook and rule in the order in which it runs.** The crates below this one only define them.
 //!
-//! A statement is planned in a copy of a session. Its time zone, and then the `PostgreSQL` dialect, each add a rewrite and a last hook to that
-//! copy: [`flightcache_functions::set_time_zone`], [`flightcache_postgres::use_dialect`].
+//! A statement is planned in a copy of a session. Its time zone, and then the `PostgreSQL` dialect, each add a rewrite and a last
+//! hook to that copy: [`flightcache_functions::set_time_zone`], [`flightcache_postgres::use_dialect`].
 //!
-//! The `.slt` files in `cases/` say what statements mean. The tests in `faults/` say when a workaround for a library can be deleted.
+//! The `.slt` files in `cases/` say what statements mean. The tests in `faults/` say when a workaround for a library can be
+//! deleted.
 
 pub mod barrier;
 #[cfg(test)]

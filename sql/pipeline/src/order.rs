@@ -1,6 +1,7 @@
 //! Every hook and rule, in the order in which a statement meets it. A condition names the profiles that have it.
 //!
-//! `DataFusion`'s rules are named by their types, so one that is renamed does not compile. `tests.rs` fails if it gains or moves one.
+//! `DataFusion`'s rules are named by their types, so one that is renamed does not compile. `tests.rs` fails if it gains or moves
+//! one.
 
 use std::sync::Arc;
 

@@ -7,7 +7,8 @@
 //! Coalesces and broadcasts need no drain: one operator reads all of their partitions, and drops them together.
 //!
 //! Upstream, <https://github.com/datafusion-contrib/datafusion-distributed/pull/482> describes such a deadlock. It was closed without a merge.
-//! A test in `sql/pipeline/src/faults/other_crates.rs` fails with a new version of the library: try that version without this module.
+//! A test in `sql/pipeline/src/faults/other_crates.rs` fails with a new version of the library: try that version without this
+//! module.
 
 use std::fmt;
 use std::pin::Pin;

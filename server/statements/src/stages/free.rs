@@ -8,7 +8,8 @@
 //!   So the threads of jobs hand their garbage over before they park: [`share_garbage`].
 //!
 //! Upstream, <https://github.com/datafusion-contrib/datafusion-distributed/issues/551> asks for control over that cache.
-//! A test in `sql/pipeline/src/faults/other_crates.rs` fails with a new version of the library: try that version without this module.
+//! A test in `sql/pipeline/src/faults/other_crates.rs` fails with a new version of the library: try that version without this
+//! module.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};

@@ -32,7 +32,7 @@ impl Visitor for ConstantArguments {
             TableFactor::Function { name, args, .. } => (name, args),
             _ => return ControlFlow::Continue(()),
         };
-        // That dialect makes a subquery or `UNNEST` of all others.
+        // The PostgreSQL dialect rewrites every other table function to a subquery or an `UNNEST`.
         let is_of_engine = name.to_string().to_lowercase().contains(long_values::FUNCTION);
         if self.0 == Grammar::Postgres && !is_of_engine {
             return ControlFlow::Continue(());

@@ -121,7 +121,8 @@ fn input_schema(plan: &LogicalPlan) -> Result<DFSchemaRef> {
     })
 }
 
-/// Takes the place of the rule `push_down_filter`, which moves literals into comparisons and then merges those. See `operands::orient`.
+/// Takes the place of the rule `push_down_filter`, which moves literals into comparisons and then merges those. See
+/// `operands::orient`.
 #[derive(Debug)]
 pub struct OrientFilters(pub Rule);
 

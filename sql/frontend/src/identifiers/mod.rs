@@ -92,7 +92,8 @@ pub fn table_spelling<'a>(
 /// Where the planner finds no column for an unquoted name, that word is spelled as the one column that matches, and the statement is planned
 /// again. The planner's own errors say which name and which columns, so scopes are those of SQL. Each round quotes at least one word.
 ///
-/// A statement that uses a column without a common type fails with that conflict. Long numbers [keep their digits](crate::literals::keep_digits).
+/// A statement that uses a column without a common type fails with that conflict. Long numbers
+/// [keep their digits](crate::literals::keep_digits).
 pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql: &str) -> Result<LogicalPlan> {
     if has_doubles(state) && may_have_long_number(sql) {
         keep_digits_of_statement(&mut statement);

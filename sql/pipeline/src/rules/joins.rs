@@ -17,7 +17,8 @@ use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties as _, ReplaceChildrenOptions};
 
-/// Makes joins yield after some batches. By itself a plan yields where it reads, and a join may make a thousand batches of one input batch.
+/// Makes joins yield after some batches. By itself a plan yields where it reads, and a join may make a thousand batches of one
+/// input batch.
 #[derive(Debug)]
 pub(crate) struct YieldInJoins;
 
@@ -40,7 +41,8 @@ impl PhysicalOptimizerRule for YieldInJoins {
     }
 }
 
-/// Hides limits from the planner of stages. It would move a limit on a join's left side behind the broadcast, where each node keeps other rows.
+/// Hides limits from the planner of stages. It would move a limit on a join's left side behind the broadcast, where each node
+/// keeps other rows.
 #[derive(Debug)]
 pub(crate) struct HideLimitsFromStages;
 
@@ -65,8 +67,8 @@ fn make_cooperative(plan: Arc<dyn ExecutionPlan>, is_chosen: fn(&dyn ExecutionPl
     .data()
 }
 
-/// Gives a nested loop join its right side as one partition, if it emits left rows by whether they matched. Once it spills, each partition
-/// knows only its own matches, and would emit the same left rows again.
+/// Gives a nested loop join its right side as one partition, if it emits left rows by whether they matched. Once it spills, each
+/// partition knows only its own matches, and would emit the same left rows again.
 #[derive(Debug)]
 pub(crate) struct CoalesceNestedLoopInput;
 

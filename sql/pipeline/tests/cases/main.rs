@@ -1,4 +1,5 @@
-//! Runs each `.slt` file of `cases/` as one test. Those of `cases/postgres/` are in `PostgreSQL`'s dialect. docs/testing.md has more.
+//! Runs each `.slt` file of `cases/` as one test. Those of `cases/postgres/` are in `PostgreSQL`'s dialect. docs/testing.md has
+//! more.
 //!
 //! | variable | meaning |
 //! |---|---|
