@@ -27,6 +27,8 @@ pub enum Path {
     NarrowAccumulator,
     /// An accumulator saw each pair of group and value once.
     DistinctPairs,
+    /// A minimum or maximum of floats was computed on integers of the same order.
+    FloatExtreme,
 }
 
 /// A set of [`Path`]s.

@@ -48,6 +48,11 @@ impl Task {
         work()
     }
 
+    /// Adds one to a counter that `EXPLAIN ANALYZE` shows.
+    pub(crate) fn count(&self, name: &'static str) {
+        MetricBuilder::new(&self.metrics).counter(name, self.partition).add(1);
+    }
+
     /// The operator's only input, without the accounting that `DataFusion`'s algorithm needs.
     fn source(&self) -> &Plan {
         let input = self.original.children()[0];
@@ -75,7 +80,7 @@ impl Task {
 
     /// The output of `DataFusion`'s algorithm for these rows.
     pub(crate) fn hand_over(&self, rows: Batches) -> Result<Batches> {
-        MetricBuilder::new(&self.metrics).counter("handed_over", self.partition).add(1);
+        self.count("handed_over");
         let mut input: Plan =
             Arc::new(RemainingRows { properties: Arc::clone(self.source().properties()), rows: Some(rows).into() });
         let child = self.original.children()[0];

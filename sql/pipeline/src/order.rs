@@ -109,6 +109,7 @@ pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<Lo
         df::push_down_limit::PushDownLimit::new(),
         Around(corrections::OrientFilters(push_down_filter), logical::push_filter),
         Around(df::single_distinct_to_groupby::SingleDistinctToGroupBy::new(), logical::group_by_distinct_argument),
+        rules::GroupDistinctValues => matches!(profile, Profile::Server { spills: true, .. }),
         Around(df::eliminate_group_by_constant::EliminateGroupByConstant::new(), logical::drop_dependent_keys),
         df::common_subexpr_eliminate::CommonSubexprEliminate::new(),
         df::extract_leaf_expressions::ExtractLeafExpressions::new(),

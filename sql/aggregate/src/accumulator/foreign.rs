@@ -7,8 +7,8 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
-use datafusion::physical_expr::GroupsAccumulatorAdapter;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use flightcache_operators::groups_accumulator;
 
 use super::targets::Targets;
 use crate::expression::{NodeId, Step};
@@ -25,13 +25,10 @@ pub(crate) enum Foreign {
 
 impl Foreign {
     pub(crate) fn new(aggregate: &Arc<AggregateFunctionExpr>, is_grouped: bool) -> Result<Self> {
-        Ok(if !is_grouped {
-            Self::Ungrouped(aggregate.create_accumulator()?)
-        } else if aggregate.groups_accumulator_supported() {
-            Self::Grouped(aggregate.create_groups_accumulator()?)
+        Ok(if is_grouped {
+            Self::Grouped(groups_accumulator(aggregate)?)
         } else {
-            let aggregate = Arc::clone(aggregate);
-            Self::Grouped(Box::new(GroupsAccumulatorAdapter::new(move || aggregate.create_accumulator())))
+            Self::Ungrouped(aggregate.create_accumulator()?)
         })
     }
 

@@ -8,6 +8,7 @@
 //! no hash table (`dense.rs`).
 
 mod dense;
+mod distinct;
 mod ranks;
 
 use std::ops::Range;
@@ -17,7 +18,6 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
-use datafusion::physical_expr::GroupsAccumulatorAdapter;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::aggregates::{
@@ -26,6 +26,7 @@ use datafusion::physical_plan::aggregates::{
 use datafusion::physical_plan::{ExecutionPlan as _, InputOrderMode};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+pub use self::distinct::groups_accumulator;
 use self::ranks::RankedGroups;
 use crate::keys::KeyTable;
 use crate::shortcuts::with_shortcuts;
@@ -99,16 +100,9 @@ impl Aggregate {
     }
 
     fn groups(&self) -> Result<Groups> {
-        let accumulator = |Function { planned, .. }: &Function| -> Result<Box<dyn GroupsAccumulator>> {
-            if planned.groups_accumulator_supported() {
-                return planned.create_groups_accumulator();
-            }
-            let planned = Arc::clone(planned);
-            Ok(Box::new(GroupsAccumulatorAdapter::new(move || planned.create_accumulator())))
-        };
         Ok(Groups {
             table: KeyTable::new(&self.key_types),
-            accumulators: self.functions.iter().map(accumulator).collect::<Result<_>>()?,
+            accumulators: self.functions.iter().map(|function| groups_accumulator(&function.planned)).collect::<Result<_>>()?,
             rows: 0,
         })
     }
@@ -231,6 +225,7 @@ impl Aggregate {
             let ranked;
             (input, ranked) = dense::ranked(input, &budget).await?;
             if let Some(ranked) = ranked {
+                task.count("dense_merges");
                 return Ok(self.merged_by_rank(ranked, input, &task).await?.inspect(move |_| _ = &budget).boxed());
             }
         }

@@ -6,6 +6,7 @@
 //! ```
 
 mod build_sides;
+mod distinct_groups;
 mod estimate;
 mod full_sorts;
 mod join_order;
@@ -29,6 +30,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 
 pub(crate) use self::build_sides::JoinPlanner;
+pub(crate) use self::distinct_groups::GroupDistinctValues;
 pub(crate) use self::full_sorts::FullSorts;
 pub(crate) use self::join_order::ReorderJoins;
 pub(crate) use self::joins::{CoalesceNestedLoopInput, HideLimitsFromStages, YieldInJoins};

@@ -1,0 +1,65 @@
+"""Aggregates with many groups or distinct values, and the extremes of floats, have DuckDB's rows."""
+
+import itertools
+import math
+
+import numpy as np
+import pyarrow as pa
+import pytest
+from beside_duckdb import pair
+
+ROWS = 120_000
+SPECIAL = [math.nan, -math.nan, math.inf, -math.inf, -1.5, None]
+
+
+def tables():
+    ids = np.arange(ROWS)
+    words = pa.array([f"a word that is too long for a view: {number}" for number in range(50_000)])
+    many = {"id": ids, "k": ids * 7 % 30_000, "a": words.take(pa.array(ids * 11 % 49_999, mask=ids % 13 == 0)), "b": words.take(ids % 7)}
+    # Each group has three of the values, in one of their orders. Its rows are in one row group for `near`, and in three files for `far`.
+    triples = list(itertools.product(SPECIAL, repeat=3))
+    near = {"k": np.arange(3 * len(triples)) // 3, "x": [x for triple in triples for x in triple]}
+    far = {"k": np.arange(3 * len(triples)) % len(triples), "x": [x for column in zip(*triples, strict=True) for x in column]}
+    return {"many": many, "near": near, "far": far}
+
+
+@pytest.fixture(scope="module")
+def both(tmp_path_factory):
+    with pair(tmp_path_factory.mktemp("groups"), tables(), row_group_rows=20_000) as both:
+        yield both
+
+
+def analyzed(both, sql):
+    return both.ours(f"EXPLAIN ANALYZE {sql}")[-1][-1]
+
+
+@pytest.mark.parametrize("table", ["near", "far"])
+def test_nan_is_the_greatest_float_in_any_order(both, table):
+    extremes = "min(x), max(x), min(x::REAL), max(x::REAL), max(x) FILTER (WHERE x < 0)"
+    both.check(f"SELECT k, {extremes} FROM {table} GROUP BY k")
+    both.check(f"SELECT k % 6, {extremes} FROM {table} GROUP BY 1")
+    both.check(f"SELECT {extremes} FROM {table}")
+
+
+@pytest.mark.parametrize(("key", "is_dense"), [("k - 500", True), ("nullif(k, 3)", True), ("k * 1000003", False)])
+def test_dense_keys_are_merged_without_hashing(both, key, is_dense):
+    sql = f"SELECT count(*), sum(key * n) FROM (SELECT {key} AS key, count(*) AS n FROM many GROUP BY 1) AS g"
+    both.check(sql)
+    assert ("dense_merges=" in analyzed(both, sql)) == is_dense
+
+
+def test_distinct_counts_of_many_groups_are_small(tmp_path):
+    counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many GROUP BY k"
+    sql = f"SELECT a, b, count(*), sum(k) FROM ({counts}) AS g GROUP BY a, b"
+    with pair(tmp_path, tables(), flags=("--sql-memory", "128MiB", "--sql-spill", "0"), row_group_rows=20_000) as both:
+        both.check(sql)
+        plan = analyzed(both, sql)
+        assert "count(DISTINCT" in plan and "handed_over" not in plan, plan
+
+
+@pytest.mark.parametrize("keys", ["", "k % 2,"])
+def test_distinct_values_that_do_not_fit_memory_spill(tmp_path, keys):
+    calls = "count(DISTINCT repeat(a || id, 12)), count(DISTINCT b), sum(DISTINCT k) FILTER (WHERE id < 99), count(a), avg(id), min(b)"
+    sql = f"SELECT {keys} {calls} FROM many GROUP BY ALL"
+    with pair(tmp_path, tables(), flags=("--sql-memory", "48MiB"), row_group_rows=20_000) as both:
+        both.check(sql)
