@@ -11,7 +11,7 @@
 //! | `join/` | that table, or a direct one | nothing: it fails as a hash join does, and the statement is planned again |
 //!
 //! Aggregates, joins and `row_by_row.rs` evaluate some expressions by `shortcuts.rs`. All copy rows by `gather.rs`.
-//! `top_rows.rs` and `compact_batches.rs` are operators of their own, which physical rules put into a plan.
+//! `top_rows/` and `compact_batches.rs` are operators of their own, which physical rules put into a plan.
 //!
 //! Reading order: `substitute`, `task`, `keys/`, then any operator.
 

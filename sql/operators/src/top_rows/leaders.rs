@@ -1,0 +1,102 @@
+//! The least words of each partition, which tell the rows that can still be wanted.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, BooleanArray, RecordBatch};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::Schema;
+use datafusion::common::Result;
+
+use super::TopRows;
+use crate::MAX_ROWS;
+use crate::compact_batches::own;
+use crate::keys::KeyTable;
+use crate::sort::words::words;
+
+/// The table may have so many more places than it has seen rows. Beyond that, most partitions keep all their rows.
+const SPARE_PLACES: usize = 1 << 20;
+
+/// The least words of each partition so far.
+pub(super) struct Leaders {
+    rows: TopRows,
+    /// `None` if all rows are one partition.
+    partitions: Option<KeyTable>,
+    /// For each partition, one for each place, ascending.
+    words: Vec<u64>,
+    seen_rows: usize,
+}
+
+/// Rows that may still be wanted, and their partitions.
+pub(super) struct Candidates {
+    pub(super) batch: RecordBatch,
+    pub(super) partitions: Vec<u32>,
+}
+
+impl Leaders {
+    pub(super) fn new(rows: TopRows, schema: &Schema) -> Self {
+        let partitions = rows.partition_types(schema).filter(|types| !types.is_empty()).map(|types| KeyTable::new(&types));
+        Self { rows, partitions, words: Vec::new(), seen_rows: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.partitions.as_ref().map_or(0, KeyTable::bytes) + self.words.capacity() * size_of::<u64>()
+    }
+
+    pub(super) fn is_worthwhile(&self) -> bool {
+        self.words.len() <= (self.seen_rows + SPARE_PLACES).min(MAX_ROWS)
+    }
+
+    /// For each row, a word that is less for a row that comes earlier.
+    pub(super) fn words(&self, batch: &RecordBatch) -> Result<Vec<u64>> {
+        let key = batch.column(self.rows.key);
+        let mut words = words(key)?;
+        if self.rows.options.descending {
+            for word in &mut words {
+                *word = !*word;
+            }
+        }
+        let of_null = if self.rows.options.nulls_first { 0 } else { u64::MAX };
+        for (word, is_valid) in words.iter_mut().zip(key.nulls().into_iter().flatten()) {
+            *word = if is_valid { *word } else { of_null };
+        }
+        Ok(words)
+    }
+
+    pub(super) fn add(&mut self, batch: &RecordBatch) -> Result<Candidates> {
+        let TopRows { places, is_dense, .. } = self.rows;
+        let keys: Vec<ArrayRef> = self.rows.partition.iter().map(|&column| Arc::clone(batch.column(column))).collect();
+        let mut partitions = self.partitions.as_mut().map_or_else(|| Ok(vec![0; batch.num_rows()]), |table| table.add(&keys))?;
+        self.words.resize(self.partitions.as_ref().map_or(1, KeyTable::len) * places, u64::MAX);
+        self.seen_rows += batch.num_rows();
+        let words = self.words(batch)?;
+        // This also brings the partitions' words into the processor's caches.
+        let leading = self.leading(&partitions, &words);
+        for row in leading.values().set_indices() {
+            let least = &mut self.words[partitions[row] as usize * places..][..places];
+            let word = words[row];
+            if word < least[places - 1] && !(is_dense && least.contains(&word)) {
+                let mut place = places - 1;
+                while place > 0 && least[place - 1] > word {
+                    least[place] = least[place - 1];
+                    place -= 1;
+                }
+                least[place] = word;
+            }
+        }
+        let leading = self.leading(&partitions, &words);
+        // Copying most rows would cost more than it frees.
+        if leading.true_count() > batch.num_rows() / 2 {
+            return Ok(Candidates { batch: own(batch)?, partitions });
+        }
+        partitions = leading.values().set_indices().map(|row| partitions[row]).collect();
+        Ok(Candidates { batch: own(&filter_record_batch(batch, &leading)?)?, partitions })
+    }
+
+    /// The rows that have fewer rows before them than there are places.
+    pub(super) fn leading(&self, partitions: &[u32], words: &[u64]) -> BooleanArray {
+        let places = self.rows.places;
+        BooleanBuffer::collect_bool(words.len(), |row| words[row] <= self.words[partitions[row] as usize * places + places - 1])
+            .into()
+    }
+}

@@ -1,0 +1,104 @@
+//! Finds the windows whose rank a filter bounds.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
+use datafusion::physical_expr::split_conjunction;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+
+use super::{TopRows, TopRowsExec};
+use crate::window::{sorted_calls, window_function};
+use crate::{Expr, Plan};
+
+/// Puts a [`TopRowsExec`] below each window whose rank a filter bounds.
+#[derive(Debug)]
+pub struct KeepTopRows;
+
+impl PhysicalOptimizerRule for KeepTopRows {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        plan.transform_up(|plan| {
+            let Some(filter) = plan.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(plan)) };
+            let mut bounds = split_conjunction(filter.predicate()).into_iter().filter_map(upper_bound);
+            match bounds.find_map(|(column, places)| below_window(filter.input(), column, places)) {
+                Some(input) => replace_children_if_necessary(plan, vec![input]).map(Transformed::yes),
+                None => Ok(Transformed::no(plan)),
+            }
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "keep_top_rows"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+fn column_of(expr: &Expr) -> Option<usize> {
+    expr.downcast_ref::<Column>().map(Column::index)
+}
+
+/// The column that a condition bounds, and its greatest value. The simplifier has put the constant on the right.
+fn upper_bound(condition: &Expr) -> Option<(usize, usize)> {
+    let comparison = condition.downcast_ref::<BinaryExpr>()?;
+    let &ScalarValue::UInt64(Some(bound)) = comparison.right().downcast_ref::<Literal>()?.value() else { return None };
+    let greatest = match comparison.op() {
+        Operator::Eq | Operator::LtEq => bound,
+        Operator::Lt => bound.checked_sub(1)?,
+        _ => return None,
+    };
+    Some((column_of(comparison.left())?, greatest.try_into().ok()?))
+}
+
+fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
+    replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
+}
+
+/// The plan with a [`TopRowsExec`], if `column` is the rank of a window at its top.
+fn below_window(plan: &Plan, column: usize, places: usize) -> Option<Plan> {
+    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+        return with_input(plan, below_window(projection.input(), column_of(&projection.expr()[column].expr)?, places)?);
+    }
+    let calls = sorted_calls(&**plan)?;
+    let input = plan.children()[0];
+    let bounded = calls.get(column.checked_sub(input.schema().fields().len())?)?;
+    let key = bounded.order_by().first()?;
+    let name =
+        |call: &Arc<dyn datafusion::physical_expr::window::WindowExpr>| Some(window_function(&**call)?.fun().name().to_owned());
+    // Other functions may look at the rows that come later.
+    let is_rank = |call| {
+        matches!(name(call).as_deref(), Some("row_number" | "rank" | "dense_rank")) && call.order_by().first() == Some(key)
+    };
+    let rows = TopRows {
+        partition: bounded.partition_by().iter().map(column_of).collect::<Option<_>>()?,
+        key: column_of(&key.expr)?,
+        options: key.options,
+        places,
+        is_dense: name(bounded)? == "dense_rank",
+    };
+    with_input(plan, below_sort(input, rows, false).filter(|_| calls.iter().all(is_rank))?)
+}
+
+/// Rows that need no sort are left alone: the window streams them.
+fn below_sort(plan: &Plan, rows: TopRows, has_passed_sort: bool) -> Option<Plan> {
+    let is_sort = plan.is::<SortExec>();
+    let only_moves_rows =
+        is_sort || plan.is::<SortPreservingMergeExec>() || plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>();
+    if only_moves_rows && plan.fetch().is_none() {
+        return with_input(plan, below_sort(plan.children()[0], rows, has_passed_sort || is_sort)?);
+    }
+    Some(Arc::new(TopRowsExec::try_new(Arc::clone(plan), rows).ok().filter(|_| has_passed_sort)?))
+}
