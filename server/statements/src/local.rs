@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::Hasher;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -11,6 +11,7 @@ use datafusion::common::DataFusionError;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::error::{from_datafusion, labelled};
+use flightcache_datafusion::top::Top;
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
 use flightcache_engine::engine::Engine;
 use flightcache_engine::plan::{Described, FileFilter, NeededFiles, OpenTable, ScanPlan, TableDescription};
@@ -303,6 +304,26 @@ impl Cache for LocalCache {
     }
 
     fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
+        self.batches(share, None, figures)
+    }
+
+    fn read_top(
+        &self,
+        share: Share,
+        top: Arc<Top>,
+        figures: SharedScanStats,
+    ) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
+        self.batches(share, Some(top), figures)
+    }
+}
+
+impl LocalCache {
+    fn batches(
+        &self,
+        share: Share,
+        top: Option<Arc<Top>>,
+        figures: SharedScanStats,
+    ) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         let cache = self.clone();
         let part = Arc::new(self.meter.part());
         let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default() };
@@ -310,7 +331,10 @@ impl Cache for LocalCache {
             let meter = Arc::clone(&counted.meter);
             let plan = cache.plan(share, &meter).await?;
             figures.set(counted.tell());
-            let mut batches = pin!(cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners));
+            let mut batches = match top {
+                Some(top) => cache.engine.scanner().top_rows(plan, top, meter).boxed(),
+                None => cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners).boxed(),
+            };
             while let Some(batch) = batches.next().await {
                 // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
                 let Batch { rows, held: _held } = batch?;

@@ -13,7 +13,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::error::to_datafusion;
 use crate::snapshot::TableSnapshot;
+use crate::top::Top;
 
+type PlanBatches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
 type RowsByPartition = BoxFuture<'static, Result<Option<(RecordBatch, Vec<u64>)>>>;
 
 /// A cache, wherever it is.
@@ -67,6 +69,12 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     #[doc(hidden)]
     fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         self.read(share, figures).map_err(to_datafusion).boxed()
+    }
+
+    /// [`Cache::read_in_plan`] for a sort, which needs only the `top` rows. Others may come too.
+    #[doc(hidden)]
+    fn read_top(&self, share: Share, _top: Arc<Top>, figures: SharedScanStats) -> PlanBatches {
+        self.read_in_plan(share, figures)
     }
 }
 

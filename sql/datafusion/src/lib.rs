@@ -43,6 +43,8 @@ pub mod spread;
 mod statement_snapshots;
 pub mod statistics;
 mod table;
+#[doc(hidden)]
+pub mod top;
 
 pub use cache::{Cache, SharedScanStats};
 #[doc(hidden)]

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
@@ -17,17 +17,22 @@ use flightcache_proto::action::TableObject;
 use crate::opener::{ObjectRun, row_groups_of};
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
+use crate::top::with_top_scan;
 
 /// A scan of fewer files stays as it is, so that idle partitions can take over single files.
 const MIN_FILES: usize = 8;
 /// A run has at most so many objects, whose footers its plan holds.
-const MAX_RUN_OBJECTS: usize = 64;
+pub(crate) const MAX_RUN_OBJECTS: usize = 64;
 /// A run ends once its objects have so many bytes. An idle partition can take over only whole runs.
 const MAX_RUN_BYTES: u64 = 128 << 20;
 
-/// Packs the files of a plan's scans into runs. Apply it last: the plan can be run, but neither optimised nor sent to another node.
+/// Packs the files of a plan's scans into runs, and has scans below a sort with a limit read only the [top rows](crate::top).
+/// Apply it last: the plan can be run, but neither optimised nor sent to another node.
 pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    plan.transform_up(|plan| {
+    plan.transform_down(|plan| {
+        if let Some(plan) = with_top_scan(&plan) {
+            return Ok(Transformed::new(plan, true, TreeNodeRecursion::Jump));
+        }
         let packed = plan.downcast_ref::<DataSourceExec>().zip(cached_scan(&*plan)).and_then(|(exec, (config, source))| {
             if !may_pack(config, source) {
                 return None;
@@ -43,15 +48,19 @@ pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
 
 /// False for scans that decide object by object what to read, or that name each row's file.
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
-    let names_file = |expr: &Arc<dyn PhysicalExpr>| {
-        Ok(expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == "input_file_name"))
-    };
     config.file_groups.iter().map(FileGroup::len).sum::<usize>() >= MIN_FILES
         && config.limit.is_none()
         && source.routed.is_none()
         && source.dynamic.is_empty()
         && (source.join_filters.is_empty() || source.aggregate.is_some())
-        && !source.projection.source.iter().any(|projected| projected.expr.exists(names_file).unwrap_or(true))
+        && !names_files(source)
+}
+
+pub(crate) fn names_files(source: &CachedSource) -> bool {
+    let names_file = |expr: &Arc<dyn PhysicalExpr>| {
+        Ok(expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == "input_file_name"))
+    };
+    source.projection.source.iter().any(|projected| projected.expr.exists(names_file).unwrap_or(true))
 }
 
 /// The files of one partition as runs of about equal length. Each run is named after its first file.

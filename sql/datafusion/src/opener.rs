@@ -1,6 +1,7 @@
 //! What is asked of the cache, and when.
 
 mod run;
+mod top;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -21,12 +22,14 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 pub(crate) use self::run::ObjectRun;
+pub(crate) use self::top::TopFiles;
 use crate::cache::{Cache, SharedScanStats};
 use crate::error::to_datafusion;
 use crate::join_keys::{ScanFilter, conditions_for};
 use crate::order::ReadOrder;
 use crate::predicate::HintOptions;
 use crate::snapshot::TableSnapshot;
+use crate::top::Top;
 use crate::{predicate, prune};
 
 /// Row groups of one request, while dynamic filters keep changing: the next request takes what they are by then.
@@ -45,6 +48,7 @@ pub(crate) struct Opener {
     pub(crate) aggregation: Option<Vec<u8>>,
     /// How to read row groups, if not as they are.
     pub(crate) order: Option<ReadOrder>,
+    pub(crate) top: Option<Arc<Top>>,
     pub(crate) exact: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) join_filters: Vec<ScanFilter>,
@@ -77,6 +81,9 @@ impl FileOpener for Opener {
     fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
         if let Some(run) = file.extension::<ObjectRun>() {
             return Ok(run.open(self));
+        }
+        if let Some(files) = file.extension::<TopFiles>() {
+            return Ok(files.open(self));
         }
         let Some(object) = file.extension::<Arc<TableObject>>() else {
             return internal_err!("{}: a file of another table", file.path());
@@ -162,7 +169,11 @@ impl Opener {
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
         let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
-        let batches = cache.read_in_plan(share, stats).map(Some).chain(futures::stream::once(async { None }));
+        let batches = match &self.top {
+            Some(top) => cache.read_top(share, Arc::clone(top), stats),
+            None => cache.read_in_plan(share, stats),
+        };
+        let batches = batches.map(Some).chain(futures::stream::once(async { None }));
         let batches = batches.filter_map(move |batch| {
             metrics.update();
             let Some(batch) = batch else {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, BooleanArray, UInt64Array, new_null_array};
-use arrow::compute::concat;
+use arrow::compute::{SortOptions, concat, nullif};
 use flightcache_table::ColumnSource;
 use parquet::file::metadata::RowGroupMetaData;
 
@@ -133,4 +133,22 @@ impl<'a> Candidates<'a> {
         };
         ColumnFacts { bounds: join(|bounds| &bounds.0).zip(join(|bounds| &bounds.1)), null_counts: Some(null_counts.finish()) }
     }
+}
+
+/// For row groups of files, a value of a column that none of their rows comes before in SQL's order. NULL where none is known.
+pub(crate) fn first_values(
+    files: &[(Arc<Footer>, &[ColumnSource], Vec<u32>)],
+    column: usize,
+    order: SortOptions,
+) -> Option<ArrayRef> {
+    let files: Vec<_> =
+        files.iter().map(|(footer, sources, row_groups)| FileCandidates { footer, row_groups, sources, cached: None }).collect();
+    let candidates = Candidates::new(&files);
+    let facts = candidates.facts(column);
+    let (least, greatest) = facts.bounds.clone()?;
+    let first = if order.descending { nullif(&greatest, &candidates.may_hide_nan(column)).ok()? } else { least };
+    if !order.nulls_first {
+        return Some(first);
+    }
+    nullif(&first, &facts.null_counts.as_ref()?.iter().map(|nulls| Some(nulls != Some(0))).collect()).ok()
 }

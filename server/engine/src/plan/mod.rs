@@ -47,6 +47,7 @@ use flightcache_tiers::memory::Memory;
 use tokio::sync::mpsc;
 
 pub(crate) use self::aggregate::Aggregate;
+pub(crate) use self::candidates::first_values;
 pub use self::describe::Described;
 pub(crate) use self::describe::TableParts;
 pub use self::file_types::Reading;

@@ -4,6 +4,7 @@
 //!  ScanPlan --execution.rs: starts over after an overwrite--+--stream.rs--> units, opened ahead of the reader and answered in order
 //!                                                           +--rows.rs--> single rows, if the request names row numbers
 //!                                                           +--aggregate.rs--> states of a partial aggregate over stream.rs
+//!                                                           +--top/--> the first rows of an order
 //!  each unit --owners.rs--> read at its owner, or here: selection.rs finds the rows (filter.rs), then row_group.rs reads the answer's columns
 //!  masks (selection.rs) and states (reused_states.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
 //! ```
@@ -21,6 +22,7 @@ mod row_group;
 mod rows;
 mod selection;
 mod stream;
+mod top;
 mod unit_reader;
 
 use std::any::Any;

@@ -65,6 +65,12 @@ impl<'a> PlannedUnit<'a> {
         self.key(ResultKind::States, aggregate)
     }
 
+    /// The key of the first rows by `columns`, of those that match the filter without its hints.
+    pub(super) fn top_key(self, order: &Digest, columns: &[usize]) -> Option<ResultKey> {
+        self.conjuncts().all(|conjunct| conjunct.is_hint() || conjunct.canonical().is_some()).then_some(())?;
+        self.key(ResultKind::States, self.with_sources(order, columns)?)
+    }
+
     /// Completes a key with the rows that the result is of.
     fn key(self, kind: ResultKind, mut key: KeyWriter) -> Option<ResultKey> {
         let object = self.object.footer.id.as_ref()?;

@@ -140,10 +140,22 @@ impl Scanner {
         group: RowGroupRef,
         delivery: Delivery,
     ) -> Result<OpenRowGroup, CausedError> {
+        let selected = self.selected_rows(&plan, object, &group).await?;
+        self.open_selected(plan, object, group, selected, delivery).await
+    }
+
+    /// Loads the answer's columns for some rows of a row group.
+    pub(super) async fn open_selected(
+        self: Arc<Self>,
+        plan: Arc<ScanPlan>,
+        object: usize,
+        group: RowGroupRef,
+        mut rest: Selected,
+        delivery: Delivery,
+    ) -> Result<OpenRowGroup, CausedError> {
         let Delivery { max_set_bytes, takes_slices } = delivery;
         let rows = group.rows();
         let sources = &plan.objects[object].columns;
-        let mut rest = self.selected_rows(&plan, object, &group).await?;
         if rest.rows.is_empty() {
             return Ok(OpenRowGroup::NoMatch);
         }

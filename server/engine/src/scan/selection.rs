@@ -36,6 +36,10 @@ pub(super) struct Selected {
 }
 
 impl Selected {
+    pub(super) fn only(rows: Selection) -> Self {
+        Self { rows, unfiltered: None }
+    }
+
     pub(super) fn is_finished(&self) -> bool {
         self.rows.is_empty() && self.unfiltered.as_ref().is_none_or(|rest| rest.rows.is_empty())
     }
@@ -70,7 +74,7 @@ impl Scanner {
     ) -> Result<Selected> {
         group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
         let columns: Vec<usize> = conjuncts.iter().flat_map(|conjunct| conjunct.columns()).copied().collect();
-        let mut selected = Selected { rows: Selection::all(0), unfiltered: None };
+        let mut selected = Selected::only(Selection::all(0));
         if self.store.needs_windows(group, &unit.object.file_columns(&columns), 0) {
             selected.unfiltered = Some(self.unfiltered(&conjuncts, unit, unit.live(), group).await?);
             self.select_more(&mut selected, unit, group).await?;

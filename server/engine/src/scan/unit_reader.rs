@@ -35,7 +35,7 @@ pub(super) struct UnitReader {
     pub(super) scanner: Arc<Scanner>,
     pub(super) plan: Arc<ScanPlan>,
     pub(super) meter: Arc<ScanMeter>,
-    request: u64,
+    pub(super) request: u64,
     record: Option<Arc<RequestRecord>>,
 }
 
@@ -84,6 +84,11 @@ impl UnitReader {
         BegunUnit { record: self.line(unit), run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
     }
 
+    /// Begins a unit whose neighbours are not read.
+    pub(super) fn begin_alone(&self, unit: Unit) -> BegunUnit {
+        BegunUnit { record: self.line(unit), run: None }
+    }
+
     fn line(&self, unit: Unit) -> Option<Arc<RowGroupRecord>> {
         self.record.as_ref().map(|record| record.row_group(&self.plan.objects[unit.object].footer.traced(unit.row_group)))
     }
@@ -119,11 +124,11 @@ impl UnitReader {
     }
 
     /// Counts the reads that a reused result has saved a unit.
-    fn count_unopened(&self, unit: Unit, demand: &Demand) {
+    pub(super) fn count_unopened(&self, unit: Unit, demand: &Demand) {
         self.scanner.store.count_reuse(&Tally::new(&self.meter), self.line(unit).as_deref(), demand);
     }
 
-    fn planned(&self, unit: Unit) -> PlannedUnit<'_> {
+    pub(super) fn planned(&self, unit: Unit) -> PlannedUnit<'_> {
         PlannedUnit { plan: &self.plan, object: &self.plan.objects[unit.object], row_group: self.plan.row_group(unit) }
     }
 }

@@ -40,6 +40,7 @@ impl ResidentChunk {
             is_settled: AtomicBool::new(false),
             growth_bytes: 0.into(),
             history: PageHistory::default(),
+            float_bounds: std::sync::OnceLock::new(),
             _viewed: None,
             _blocks: Vec::new(),
         }

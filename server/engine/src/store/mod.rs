@@ -13,6 +13,7 @@ mod chunk_set;
 mod columns;
 mod encode;
 mod fields;
+mod float_bounds;
 mod kept;
 mod load;
 mod on_disk;
@@ -28,8 +29,8 @@ mod traced;
 mod whole_objects;
 mod written;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -48,6 +49,7 @@ use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::chunk_set::ChunkSet;
+use self::float_bounds::FloatBounds;
 use self::kept::Kept;
 pub(crate) use self::pages::WantedRows;
 use self::pages::{Block, PageHistory};
@@ -124,6 +126,7 @@ pub(crate) struct ResidentChunk {
     /// It is larger once encoded, and there was no room for that. It is tried again when it may grow by so many bytes.
     growth_bytes: AtomicU64,
     history: PageHistory,
+    float_bounds: OnceLock<Option<FloatBounds>>,
     /// The chunk whose memory it shares, if it is a view of a field.
     _viewed: Option<PinnedChunk>,
     /// The blocks whose memory it shares, if it is a window.

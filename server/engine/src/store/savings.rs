@@ -72,6 +72,11 @@ impl Tally {
         self.lock().demand.clone()
     }
 
+    /// Goes on from another tally of the same request, so that the bytes of its demand do not count again.
+    pub(crate) fn continue_from(&self, demand: &Demand) {
+        self.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
+    }
+
     /// Notes reads that the store serves for this row group, here or through another node.
     pub(super) fn fetched(&self, reads: StoreReads) {
         self.lock().fetched += reads;

@@ -41,6 +41,7 @@ use crate::opener::Opener;
 use crate::order::ReadOrder;
 use crate::predicate::write_for;
 use crate::snapshot::TableSnapshot;
+use crate::top::Top;
 
 /// What a plan reads from a table: under `DataFusion`'s own `DataSourceExec`.
 #[derive(Clone, Debug)]
@@ -63,6 +64,8 @@ pub struct CachedSource {
     pub(crate) aggregate: Option<Arc<PushedAggregate>>,
     /// How to read row groups, if not as they are.
     pub(crate) order: Option<ReadOrder>,
+    /// The only rows that the sort above needs.
+    top: Option<Arc<Top>>,
     metrics: ExecutionPlanMetricsSet,
 }
 
@@ -85,6 +88,7 @@ impl CachedSource {
             join_filters: Vec::new(),
             aggregate: None,
             order: None,
+            top: None,
             metrics: ExecutionPlanMetricsSet::new(),
         }
     }
@@ -122,6 +126,10 @@ impl CachedSource {
             metrics: ExecutionPlanMetricsSet::new(),
             ..self.clone()
         }
+    }
+
+    pub(crate) fn of_top(&self, top: Arc<Top>) -> Self {
+        Self { top: Some(top), order: None, ..self.clone() }
     }
 
     /// The rows that it reads of its table, and whether it has dynamic filters. `None` if it reads the files of a native plan.
@@ -204,6 +212,7 @@ impl FileSource for CachedSource {
             columns,
             schema,
             order: self.order.clone(),
+            top: self.top.clone(),
             aggregation: self.aggregate.as_ref().map(|pushed| pushed.aggregation.clone()),
             exact: self.exact.clone(),
             dynamic: self.dynamic.clone(),
@@ -248,7 +257,7 @@ impl FileSource for CachedSource {
         let order = self.order.as_ref().map(|order| format!("read={order}"));
         let keys: Vec<_> = self.join_filters.iter().map(ToString::to_string).collect();
         let keys = (!keys.is_empty()).then(|| format!("join_keys=[{}]", keys.join(", ")));
-        for extra in [aggregate, filter, keys, order].into_iter().flatten() {
+        for extra in [aggregate, filter, keys, order, self.top.as_ref().map(ToString::to_string)].into_iter().flatten() {
             match format {
                 DisplayFormatType::Default | DisplayFormatType::Verbose => write!(f, ", {extra}")?,
                 DisplayFormatType::TreeRender => writeln!(f, "{extra}")?,

@@ -152,6 +152,7 @@ impl RoutedOpener {
             columns,
             schema,
             aggregation,
+            top: None,
             order: self.source.order.clone(),
             // A filter that is evaluated above, or here, needs more rows than come out of it.
             limit: self.limit.filter(|_| filters.dynamic.is_empty() && filters.here.is_empty()),

@@ -1,0 +1,89 @@
+"""ORDER BY … LIMIT at the scan: it has DuckDB's rows, skips row groups, and reuses their first rows."""
+
+import random
+import re
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from beside_duckdb import pair
+from doors import until
+from test_operators import KEYS, analyzed, order, table
+
+ROWS, GROUP_ROWS = 12_000, 1_000
+
+
+def events():
+    chance = np.random.default_rng(3)
+    # Only the fifth row group has a NaN, whose sign is set.
+    rising = np.where(np.arange(ROWS) == 4_321, -np.nan, np.arange(ROWS) / 4)
+    zeros = pa.array(chance.choice([0.0, -0.0, np.nan, -np.nan, -1.0], ROWS), pa.float32(), mask=chance.random(ROWS) < 0.001)
+    return table(1, ROWS).append_column("nth", [np.arange(ROWS)]).append_column("rising", [rising]).append_column("zeros", zeros)
+
+
+@pytest.fixture(scope="module")
+def on(tmp_path_factory):
+    with pair(tmp_path_factory.mktemp("on"), {"t": events()}, 1, ["--capacity", "256MiB"], GROUP_ROWS) as both:
+        yield both
+
+
+@pytest.fixture(scope="module")
+def off(tmp_path_factory):
+    with pair(tmp_path_factory.mktemp("off"), {"t": events()}, 1, ["--capacity", "256MiB", "--reuse", "off"], GROUP_ROWS) as both:
+        yield both
+
+
+def counters(both, sql, *names):
+    both.check(sql, ordered=True)
+    plan = analyzed(both, sql)
+    assert "top=" in plan, plan
+    return [int(re.search(rf"\b{name}=(\d+)", plan)[1]) for name in names]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_random_orders(on, off, seed):
+    chance = random.Random(seed)
+    for _ in range(6):
+        keys = order(chance, [*chance.sample([*KEYS, "x", "nth", "rising", "zeros"], chance.choice([1, 2, 3])), "id"])
+        for condition in ["true", "few = 5 AND nth > 2500", "few = 5 AND nth > 3500", "long LIKE '%77'"]:
+            limit = chance.choice(["1", "7", "40", "30 OFFSET 600"])
+            chance.choice([on, on, off]).check(f"SELECT id, long, list FROM t WHERE {condition} ORDER BY {keys} LIMIT {limit}", ordered=True)
+
+
+def test_ties_do_not_depend_on_the_cache(on, off):
+    for condition in ["nth >= 7000", "nth >= 3000", "true"]:
+        sql = f"SELECT id FROM t WHERE {condition} ORDER BY few NULLS LAST LIMIT 9"
+        assert on.ours(sql) == off.ours(sql)
+
+
+def test_the_latest_rows_are_read_of_one_row_group(off):
+    assert counters(off, "SELECT * FROM t ORDER BY nth DESC LIMIT 100", "row_groups", "row_groups_pruned") == [1, 11]
+
+
+def test_other_columns_are_read_for_the_winners_only(off):
+    hit, missed = counters(off, "SELECT id, long, day FROM t ORDER BY id LIMIT 1", "chunks_hit", "chunks_missed")
+    assert hit + missed == 1 + 3
+
+
+def test_cached_floats_have_true_bounds(off):
+    until(lambda: counters(off, "SELECT nth FROM t ORDER BY rising DESC LIMIT 5", "row_groups_pruned")[0] >= 9, "chunks are encoded")
+
+
+def test_a_window_slides_and_a_smaller_limit_of_other_columns_follows(on):
+    on.check("SELECT id FROM t WHERE nth >= 1500 AND flag ORDER BY narrow, id LIMIT 100", ordered=True)
+    plan = analyzed(on, "SELECT long FROM t WHERE flag AND nth >= 2500 ORDER BY narrow, id LIMIT 10")
+    assert "states_reused=9," in plan, plan
+    on.check("SELECT long FROM t WHERE flag AND nth >= 2500 ORDER BY narrow, id LIMIT 10", ordered=True)
+
+
+def test_later_runs_of_files_are_ruled_out_and_cut_no_result_short(on, tmp_path_factory):
+    directory = next(tmp_path_factory.getbasetemp().glob("on[0-9]")) / "many"
+    directory.mkdir()
+    for file in range(70):
+        pq.write_table(pa.table({"n": [file, file + 100 * (file in (66, 69)), 1000 - file]}), directory / f"{file}.parquet")
+    many = f"'file://{directory}/'"
+    assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3") == [(0,), (0,), (1,)]
+    assert "row_groups_ruled_out=6" in analyzed(on, f"SELECT n FROM {many} ORDER BY n LIMIT 3")
+    assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 135") == [(68,), (68,), (69,)]
+    assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 138") == [(166,), (169,), (931,)]

@@ -1,0 +1,83 @@
+//! The first rows of an order so far. Keys are compared as bytes, in Arrow's row format.
+
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _};
+use arrow::compute::SortOptions;
+use arrow::datatypes::{DataType, Float32Type, Float64Type};
+use arrow::error::ArrowError;
+use arrow::row::{RowConverter, Rows, SortField};
+
+/// One key of the order.
+pub(super) struct SortKey {
+    /// An index into the plan's table.
+    pub(super) column: usize,
+    pub(super) options: SortOptions,
+    converter: RowConverter,
+}
+
+impl SortKey {
+    pub(super) fn new(column: usize, data_type: &DataType, options: SortOptions) -> Result<Self, ArrowError> {
+        Ok(Self { column, options, converter: RowConverter::new(vec![SortField::new_with_options(data_type.clone(), options)])? })
+    }
+
+    /// No value's bytes begin with those of another. So the bytes of several keys can be joined, and keep their order.
+    pub(super) fn encode(&self, values: ArrayRef) -> Result<Rows, ArrowError> {
+        self.converter.convert_columns(&[canonical(values)])
+    }
+}
+
+/// Gives floats one zero and one NaN, which Arrow then orders as SQL does.
+pub(super) fn canonical(values: ArrayRef) -> ArrayRef {
+    let single = |value: f32| if value.is_nan() { f32::NAN } else { value + 0.0 };
+    let double = |value: f64| if value.is_nan() { f64::NAN } else { value + 0.0 };
+    match values.data_type() {
+        DataType::Float32 => Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(single)),
+        DataType::Float64 => Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(double)),
+        _ => values,
+    }
+}
+
+/// A row's keys, its unit's place in the plan, and its number in the row group. The last two break ties, so the result does not
+/// depend on which row groups were cached, or on the order in which they were read.
+pub(super) type Leader = (Box<[u8]>, usize, usize);
+
+pub(super) struct Leaders {
+    places: usize,
+    /// The last row is on top.
+    heap: BinaryHeap<Leader>,
+    key_bytes: usize,
+}
+
+impl Leaders {
+    pub(super) fn new(places: usize) -> Self {
+        Self { places, heap: BinaryHeap::new(), key_bytes: 0 }
+    }
+
+    /// Whether a row would get a place.
+    pub(super) fn admits(&self, keys: &[u8], unit: usize, row: usize) -> bool {
+        self.heap.len() < self.places || self.heap.peek().is_some_and(|last| (keys, unit, row) < (&last.0, last.1, last.2))
+    }
+
+    /// Returns whether the row got a place.
+    pub(super) fn add(&mut self, keys: &[u8], unit: usize, row: usize) -> bool {
+        if !self.admits(keys, unit, row) {
+            return false;
+        }
+        if self.heap.len() == self.places {
+            self.key_bytes -= self.heap.pop().map_or(0, |last| last.0.len());
+        }
+        self.key_bytes += keys.len();
+        self.heap.push((keys.into(), unit, row));
+        true
+    }
+
+    pub(super) fn weight_bytes(&self) -> u64 {
+        (self.key_bytes + self.heap.capacity() * size_of::<Leader>()) as u64
+    }
+
+    pub(super) fn into_sorted(self) -> Vec<Leader> {
+        self.heap.into_sorted_vec()
+    }
+}

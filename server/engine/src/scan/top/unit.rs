@@ -1,0 +1,111 @@
+//! The first rows of one unit: from the cache of results, or computed.
+//!
+//! A result has row numbers and keys, so all projections share it. It is complete: neither a hint nor the rows of other units
+//! ever narrow it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use flightcache_base::telemetry::meter::add_time;
+use flightcache_piece::Chunk;
+use flightcache_proto::Populate;
+use flightcache_proto::cause::Result;
+use flightcache_tiers::memory::Charge;
+
+use super::TopScan;
+use super::first_rows::KeyChunks;
+use super::leaders::{Leader, Leaders};
+use crate::plan::{Unit, panicked};
+use crate::reuse::{Kept, Publisher, ResultKind, Reuse};
+use crate::scan::unit_reader::BegunUnit;
+use crate::store::{Demand, RowGroupRef};
+
+/// Encoded keys of up to so many rows are searched on the async thread, which takes under a millisecond.
+const MAX_INLINE_ROWS: usize = 256 << 10;
+
+/// A row group's first rows in their order, and what their computation asked for.
+pub(super) type FirstRows = (Vec<Leader>, Demand);
+
+impl TopScan {
+    /// The cached first rows of a unit, which may be more than are wanted. Needs neither its footer nor a task.
+    pub(super) fn cached(&self, unit: Unit) -> Option<Kept<FirstRows>> {
+        let planned = self.reader.planned(unit);
+        let results = &self.reader.scanner.results;
+        let kept =
+            self.sizes.iter().find_map(|(_, order)| results.get(&planned.top_key(order, &self.columns)?, self.reader.request))?;
+        self.count_reuse(unit, &kept);
+        self.reader.count_unopened(unit, &kept.1);
+        Some(kept)
+    }
+
+    fn count_reuse(&self, unit: Unit, kept: &Kept<FirstRows>) {
+        self.reader.meter.row_groups.fetch_add(1, Ordering::Relaxed);
+        self.reader.scanner.results.count_reuse(ResultKind::States, &self.reader.meter);
+        if kept.mark_reused() {
+            self.reader.scanner.settle_inputs(self.reader.planned(unit), &self.columns);
+        }
+    }
+
+    /// Computes and publishes the first rows of a unit, unless another request is doing so. Run it in a task of its own.
+    pub(super) async fn compute(self: Arc<Self>, unit: Unit, begun: BegunUnit) -> Result<(FirstRows, Charge)> {
+        let scanner = &self.reader.scanner;
+        let group = self.reader.open(unit, begun).await?;
+        let size = self.sizes.first().filter(|_| group.populate == Populate::Auto);
+        let found = match size.and_then(|(_, order)| self.reader.planned(unit).top_key(order, &self.columns)) {
+            Some(key) => scanner.results.look_up::<FirstRows>(&key, group.request).await,
+            None => Reuse::Compute(Publisher::unwanted()),
+        };
+        let publisher = match found {
+            Reuse::Hit(kept) => {
+                self.count_reuse(unit, &kept);
+                scanner.store.count_reuse(&group.tally, group.record.as_deref(), &kept.1);
+                let weight_bytes = kept.0.iter().map(|leader| size_of::<Leader>() + leader.0.len()).sum::<usize>();
+                return Ok((FirstRows::clone(&kept), scanner.store.memory().charge(weight_bytes as u64)));
+            }
+            Reuse::Compute(publisher) => publisher,
+        };
+        let places = size.filter(|_| publisher.is_wanted()).map_or(self.rows, |(places, _)| *places);
+        let leaders = self.search(unit, &group, places).await?;
+        let demand = group.tally.demand();
+        let weight_bytes = leaders.weight_bytes() + demand.weight_bytes();
+        let first = (leaders.into_sorted(), demand);
+        if publisher.is_wanted() {
+            publisher.publish(first.clone(), weight_bytes);
+        }
+        Ok((first, scanner.store.memory().charge(weight_bytes)))
+    }
+
+    async fn search(self: &Arc<Self>, unit: Unit, group: &RowGroupRef, places: usize) -> Result<Leaders> {
+        let scanner = &self.reader.scanner;
+        let planned = self.reader.planned(unit);
+        let files = planned.object.file_columns(&self.columns);
+        let is_narrow = files.iter().all(|&column| group.footer.field(column).data_type().is_primitive());
+        let exact = planned.conjuncts().filter(|conjunct| !conjunct.is_hint()).cloned().collect();
+        let mut selected = scanner.rows_matching(planned, exact, group).await?;
+        let mut leaders = Leaders::new(places);
+        while !selected.rows.is_empty() {
+            let (chunks, rows) = scanner.store.chunks_of_rows(group, &files, &[], &selected.rows).await?;
+            let window = selected.rows.split_front(rows);
+            let is_quick = is_narrow && rows <= MAX_INLINE_ROWS && chunks.iter().all(|chunk| matches!(**chunk, Chunk::Pieces(_)));
+            let chunks = files.iter().copied().zip(chunks).collect();
+            let scan = Arc::clone(self);
+            let own = group.clone();
+            let offer = move || {
+                let started = Instant::now();
+                let sources = &scan.reader.plan.objects[unit.object].columns;
+                KeyChunks { keys: &scan.keys, sources, group: &own, chunks }.offer(window, places, &mut leaders)?;
+                add_time(&own.meter.decode_us, started.elapsed());
+                Ok(leaders)
+            };
+            leaders = if is_quick {
+                offer()
+            } else {
+                let offered = scanner.store.compute(group.meter.payer(), offer).await;
+                offered.unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), "finding the top rows", panic)))
+            }?;
+            scanner.select_more(&mut selected, planned, group).await?;
+        }
+        Ok(leaders)
+    }
+}

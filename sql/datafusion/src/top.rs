@@ -1,0 +1,116 @@
+//! Tells a scan that only the first rows of an order are wanted. The sort stays above it, and puts them in order.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::compute::SortOptions;
+use arrow::datatypes::DataType;
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::{ExecutionPlan, Partitioning};
+
+use crate::markers::{Marker, unhidden};
+use crate::object_runs::names_files;
+use crate::opener::TopFiles;
+use crate::order::ReadOrder;
+use crate::spread::cached_scan;
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// For a greater limit, the sort's own filter is faster than finding so many rows in each row group.
+pub const MAX_TOP_ROWS: usize = 1 << 10;
+
+/// The first rows of an order. Floats are ordered as [`Marker::Canonical`] makes them.
+#[derive(Debug)]
+pub struct Top {
+    /// Each key is a column that the scan returns.
+    pub keys: Vec<(String, SortOptions)>,
+    pub rows: usize,
+}
+
+impl fmt::Display for Top {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys: Vec<String> = self.keys.iter().map(|(column, options)| format!("{column} {options}")).collect();
+        write!(f, "top={} by [{}]", self.rows, keys.join(", "))
+    }
+}
+
+/// A sort key as a column of some operator's output.
+#[derive(Clone, Copy)]
+struct Key {
+    column: usize,
+    options: SortOptions,
+    is_canonical: bool,
+}
+
+impl Key {
+    /// The same key over the input of `expr`, which computes it. `None` unless that returns a column.
+    fn through(self, expr: &Arc<dyn PhysicalExpr>) -> Option<Self> {
+        let expr = unhidden(Arc::clone(expr));
+        match Marker::of_physical(&expr) {
+            Some((Marker::Canonical, inner)) => Self { is_canonical: true, ..self }.through(inner),
+            Some((Marker::Opaque, inner)) => self.through(inner),
+            _ => Some(Self { column: expr.downcast_ref::<Column>()?.index(), ..self }),
+        }
+    }
+
+    fn supports(self, data_type: &DataType) -> bool {
+        match data_type {
+            DataType::Float32 | DataType::Float64 => self.is_canonical,
+            DataType::Float16 | DataType::Interval(_) => false,
+            _ => data_type.is_primitive() || data_type.is_string() || data_type.is_binary() || *data_type == DataType::Boolean,
+        }
+    }
+}
+
+/// The plan with a scan of the top rows, if it is a sort with a limit by columns of a scan in this process.
+pub(crate) fn with_top_scan(plan: &Plan) -> Option<Plan> {
+    let sort = plan.downcast_ref::<SortExec>()?;
+    let rows = sort.fetch().filter(|rows| (1..=MAX_TOP_ROWS).contains(rows))?;
+    let keys = sort.expr().iter().map(|key| Key { column: 0, options: key.options, is_canonical: false }.through(&key.expr));
+    let input = top_scan(sort.input(), &keys.collect::<Option<Vec<_>>>()?, rows)?;
+    replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
+}
+
+/// The result has one partition, since any partition of a scan may get all of its rows. The cache reads in parallel by itself.
+fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
+    let deals_batches = |spread: &RepartitionExec| matches!(spread.partitioning(), Partitioning::RoundRobinBatch(_));
+    if plan.fetch().is_some() {
+        return None;
+    }
+    if plan.is::<CoalescePartitionsExec>() || plan.downcast_ref().is_some_and(deals_batches) {
+        return top_scan(plan.children()[0], keys, rows);
+    }
+    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+        let keys: Vec<Key> = keys.iter().map(|key| key.through(&projection.expr()[key.column].expr)).collect::<Option<_>>()?;
+        return replace_children_if_necessary(Arc::clone(plan), vec![top_scan(projection.input(), &keys, rows)?]).ok();
+    }
+    let (config, source) = cached_scan(&**plan)?;
+    let is_plain = source.routed.is_none() && source.aggregate.is_none() && source.join_filters.is_empty();
+    if !is_plain || !source.cache.is_in_process() || config.output_partitioning.is_some() || names_files(source) {
+        return None;
+    }
+    let table = &source.table.schema;
+    let named = |key: &Key| {
+        let key = key.through(&source.projection.source.as_ref().get(key.column)?.expr)?;
+        let field = table.fields().get(key.column).filter(|field| key.supports(field.data_type()))?;
+        Some((field.name().clone(), key.options))
+    };
+    let top = Arc::new(Top { keys: keys.iter().map(named).collect::<Option<_>>()?, rows });
+    let order = ReadOrder::By { column: top.keys[0].0.clone(), descending: top.keys[0].1.descending };
+    let files = order.files(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect(), table);
+    let all = PartitionedFile { range: None, statistics: None, ..files.first()?.clone() };
+    let mut config = FileScanConfig::clone(config);
+    config.file_groups = vec![FileGroup::new(vec![all.with_extension(TopFiles(files.into()))])];
+    config.output_ordering.clear();
+    config.file_source = Arc::new(source.of_top(top));
+    Some(DataSourceExec::from_data_source(config))
+}
