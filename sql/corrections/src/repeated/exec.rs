@@ -1,12 +1,12 @@
 //! The operator above each copy of a repeated plan.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result, internal_err};
-use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
@@ -14,20 +14,38 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, execute_stream};
 use flightcache_piece::{compact, held_bytes};
 use futures::future::{BoxFuture, Shared};
-use futures::{FutureExt as _, TryStreamExt as _};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+
+/// Rows that need not be shared take at most this part of the memory pool.
+const POOL_SHARE: usize = 4;
 
 /// The rows of a repeated plan. The copy that is executed first computes them from its own input; the other inputs never run.
 ///
 /// Any waiting copy drives that computation, so one that is dropped or paused holds up no other. An error reaches all of them. The computation and
 /// the rows end with the last operator of the plan.
-#[derive(Default)]
-pub(super) struct SharedRows(OnceLock<Shared<BoxFuture<'static, Computed>>>);
+///
+/// If the rows outgrow their memory and need not be shared, the first copy takes those so far and reads on, and the others run their own inputs.
+pub(super) struct SharedRows {
+    computed: OnceLock<Shared<BoxFuture<'static, Computed>>>,
+    must_share: bool,
+}
+
+impl SharedRows {
+    pub(super) fn new(must_share: bool) -> Self {
+        Self { computed: OnceLock::new(), must_share }
+    }
+}
 
 type Computed = Result<Arc<Rows>, Arc<DataFusionError>>;
 
-struct Rows {
-    batches: Vec<RecordBatch>,
-    reservation: MemoryReservation,
+enum Rows {
+    Whole {
+        batches: Vec<RecordBatch>,
+        _reservation: MemoryReservation,
+    },
+    /// All rows, for the first copy. The lock is held only to take them.
+    TooLarge(Mutex<Option<BoxStream<'static, Result<RecordBatch>>>>),
 }
 
 /// Lets no filter, limit or order through to its input, since that serves all copies.
@@ -47,21 +65,31 @@ impl RepeatedExec {
     }
 }
 
-async fn compute(input: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<Arc<Rows>> {
-    let mut rows = Rows { batches: Vec::new(), reservation: MemoryConsumer::new("RepeatedExec").register(context.memory_pool()) };
-    let mut batches = execute_stream(input, context)?;
-    while let Some(batch) = batches.try_next().await? {
+async fn compute(input: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>, must_share: bool) -> Result<Rows> {
+    let reservation = MemoryConsumer::new("RepeatedExec").register(context.memory_pool());
+    let max_bytes = match context.memory_pool().memory_limit() {
+        MemoryLimit::Finite(bytes) => bytes / POOL_SHARE,
+        MemoryLimit::Infinite | MemoryLimit::Unknown => usize::MAX,
+    };
+    let mut batches = Vec::new();
+    let mut input = execute_stream(input, context)?;
+    while let Some(batch) = input.try_next().await? {
         // A scan's batch is a slice of a cached chunk, and would keep all of it.
-        let columns = batch.columns().iter().cloned().map(compact).collect();
-        let batch = RecordBatch::try_new_with_options(
-            batch.schema(),
-            columns,
-            &RecordBatchOptions::new().with_row_count(Some(batch.num_rows())),
-        )?;
-        rows.reservation.try_grow(held_bytes(batch.columns()))?;
-        rows.batches.push(batch);
+        let columns: Vec<_> = batch.columns().iter().cloned().map(compact).collect();
+        let reserved = reservation.try_grow(held_bytes(&columns));
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        batches.push(RecordBatch::try_new_with_options(batch.schema(), columns, &options)?);
+        if must_share {
+            reserved?;
+        } else if reserved.is_err() || reservation.size() > max_bytes {
+            let release = move |batch: RecordBatch| {
+                reservation.shrink(held_bytes(batch.columns()).min(reservation.size()));
+                Ok(batch)
+            };
+            return Ok(Rows::TooLarge(Some(stream::iter(batches).map(release).chain(input).boxed()).into()));
+        }
     }
-    Ok(Arc::new(rows))
+    Ok(Rows::Whole { batches, _reservation: reservation })
 }
 
 impl fmt::Debug for RepeatedExec {
@@ -108,12 +136,23 @@ impl ExecutionPlan for RepeatedExec {
     }
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let computation = || compute(Arc::clone(&self.input), context).map(|rows| rows.map_err(Arc::new)).boxed().shared();
-        let rows = self.rows.0.get_or_init(computation).clone();
+        let mut is_first = false;
+        let computation = || {
+            is_first = true;
+            let rows = compute(Arc::clone(&self.input), Arc::clone(&context), self.rows.must_share);
+            rows.map(|rows| rows.map(Arc::new).map_err(Arc::new)).boxed().shared()
+        };
+        let rows = self.rows.computed.get_or_init(computation).clone();
+        let input = Arc::clone(&self.input);
         let batches = async_stream::try_stream! {
             let rows = rows.await.map_err(DataFusionError::Shared)?;
-            for batch in &rows.batches {
-                yield batch.clone();
+            let kept = match &*rows {
+                Rows::Whole { batches, .. } => Some(stream::iter(batches.clone()).map(Ok).boxed()),
+                Rows::TooLarge(kept) => kept.lock().unwrap_or_else(PoisonError::into_inner).take_if(|_| is_first),
+            };
+            let mut batches = if let Some(kept) = kept { kept } else { execute_stream(input, context)?.boxed() };
+            while let Some(batch) = batches.try_next().await? {
+                yield batch;
             }
         };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))

@@ -20,21 +20,25 @@ use flightcache_macros::async_impl;
 use self::exec::{RepeatedExec, SharedRows};
 
 /// Marks a copy of an optimised plan. All copies of one name share their rows, which are held in memory until the statement ends.
+/// If the rows do not fit, each copy computes its own.
 pub fn mark_repeated(name: String, input: LogicalPlan) -> LogicalPlan {
-    LogicalPlan::Extension(Extension { node: Arc::new(Repeated { name, input }) })
+    Repeated { name, input, must_share: false }.into_plan()
 }
 
 /// Marks a copy of a plan that is yet to be optimised. The limit stops conditions without columns, which the optimizer would move into one copy.
 pub(crate) fn repeat(name: String, input: LogicalPlan) -> LogicalPlan {
-    LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input: Arc::new(mark_repeated(name, input)) })
+    let input = Arc::new(Repeated { name, input, must_share: true }.into_plan());
+    LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input })
 }
 
 /// Gives the marked copies in a plan other names, before it becomes part of a plan that was analysed without it.
 pub fn prefix_repeated(plan: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
     let renamed = plan.transform_up_with_subqueries_dyn(|node| {
         let marked = if let LogicalPlan::Extension(marked) = &node { marked.node.as_any().downcast_ref() } else { None };
-        let Some(Repeated { name, input }) = marked else { return Ok(Transformed::no(node)) };
-        Ok(Transformed::yes(mark_repeated(format!("{prefix}{name}"), input.clone())))
+        let Some(Repeated { name, input, must_share }) = marked else { return Ok(Transformed::no(node)) };
+        Ok(Transformed::yes(
+            Repeated { name: format!("{prefix}{name}"), input: input.clone(), must_share: *must_share }.into_plan(),
+        ))
     });
     Ok(renamed?.data)
 }
@@ -59,8 +63,9 @@ impl ExtensionPlanner for RepeatedPlanner {
         _: &dyn Session,
         _: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        Ok(node.as_any().downcast_ref::<Repeated>().zip(inputs.first()).map(|(Repeated { name, .. }, input)| {
-            let rows = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default());
+        Ok(node.as_any().downcast_ref::<Repeated>().zip(inputs.first()).map(|(Repeated { name, must_share, .. }, input)| {
+            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let rows = Arc::clone(known.entry(name.clone()).or_insert_with(|| Arc::new(SharedRows::new(*must_share))));
             Arc::new(RepeatedExec::new(name.clone(), Arc::clone(input), rows)) as _
         }))
     }
@@ -83,6 +88,14 @@ impl QueryPlanner for CorrectedPlanner {
 struct Repeated {
     name: String,
     input: LogicalPlan,
+    /// The copies' rows may differ, so the statement fails if the shared ones do not fit memory.
+    must_share: bool,
+}
+
+impl Repeated {
+    fn into_plan(self) -> LogicalPlan {
+        LogicalPlan::Extension(Extension { node: Arc::new(self) })
+    }
 }
 
 impl UserDefinedLogicalNodeCore for Repeated {
@@ -108,7 +121,7 @@ impl UserDefinedLogicalNodeCore for Repeated {
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
         match <[_; 1]>::try_from(inputs) {
-            Ok([input]) => Ok(Self { name: self.name.clone(), input }),
+            Ok([input]) => Ok(Self { name: self.name.clone(), input, must_share: self.must_share }),
             Err(inputs) => internal_err!("{} inputs for one repeated plan", inputs.len()),
         }
     }

@@ -49,15 +49,16 @@ impl QueryPlanner for JoinPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let mut extensions: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> =
             vec![Arc::new(RepeatedPlanner::default()), Arc::new(BarrierPlanner)];
-        if !super::has_join(plan)? {
-            return DefaultPhysicalPlanner::with_extension_planners(extensions).create_physical_plan(plan, session).await;
-        }
         // Shared rows stay in one process, and in memory.
         let may_share = !self.is_cluster && session.config_options().optimizer.prefer_hash_join;
         let repeated = if may_share { RepeatedPlans::of(plan)? } else { RepeatedPlans::default() };
+        let plan = repeated.mark(plan.clone())?.data;
+        if !super::has_join(&plan)? {
+            return DefaultPhysicalPlanner::with_extension_planners(extensions).create_physical_plan(&plan, session).await;
+        }
         let partitions = session.config().target_partitions();
         let mut chooser = Chooser { is_cluster: self.is_cluster, partitions, table_bytes: Vec::new() };
-        let (chosen, _) = chooser.choose(repeated.mark(plan.clone())?.data)?;
+        let (chosen, _) = chooser.choose(plan)?;
         let budget = JoinBudget::new(session.config(), chooser.table_bytes.into_iter().map(|bytes| bytes as f64));
         extensions.push(Arc::new(ApplyChoices(budget)));
         DefaultPhysicalPlanner::with_extension_planners(extensions).create_physical_plan(&chosen, session).await

@@ -1,0 +1,179 @@
+//! Makes one plan of two that have the same rows and other columns (after Bruno et al., "Computation Reuse via Fusion in Amazon Athena", 2022).
+//!
+//! The optimizer prunes each copy of a common table expression to the columns that its reader needs. `SELECT k, sum(a) … GROUP BY k` and
+//! `SELECT k, max(b) … GROUP BY k` become `SELECT k, sum(a), max(b) … GROUP BY k` here, if their tables, filters and joins are the same.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use datafusion::common::Column;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::logical_expr::{
+    Aggregate, Expr, Filter, Join, LogicalPlan, Projection, SubqueryAlias, TableScanBuilder, TableSource, Window,
+    build_join_schema,
+};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+/// A plan with the columns of two. Those of the first keep their names.
+pub(super) struct Fused {
+    pub(super) plan: LogicalPlan,
+    /// The names that the columns of the second have in `plan`.
+    pub(super) names: Names,
+}
+
+#[derive(Default)]
+pub(super) struct Names(HashMap<Column, Column>);
+
+impl Names {
+    /// An expression of the second plan over the fused one. A subquery is refused, since its equality goes by the names of tables.
+    pub(super) fn apply(&self, expr: &Expr) -> Option<Expr> {
+        let mut is_known = true;
+        let renamed = expr.clone().transform_up_dyn(|part| {
+            let name = part.try_as_col().map(|column| self.0.get(column));
+            is_known &= name != Some(None);
+            is_known &= !matches!(part, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_));
+            Ok(name.flatten().map_or(Transformed::no(part), |name| Transformed::yes(name.clone().into())))
+        });
+        Some(renamed.ok()?.data).filter(|_| is_known)
+    }
+
+    /// Adds those of the second plan's expressions that the first lacks, and returns the position of each.
+    fn add(&self, first: &mut Vec<Expr>, second: &[Expr]) -> Option<Vec<usize>> {
+        let position = |expr: &Expr| {
+            let expr = self.apply(expr)?;
+            let value = expr.clone().unalias();
+            Some(first.iter().position(|known| known.clone().unalias() == value).unwrap_or_else(|| {
+                first.push(expr);
+                first.len() - 1
+            }))
+        };
+        second.iter().map(position).collect()
+    }
+}
+
+impl Fused {
+    /// The last columns of `second` are at these positions of `plan`. Their types are compared, since constants in two time zones are equal.
+    fn new(
+        plan: LogicalPlan,
+        second: &LogicalPlan,
+        positions: impl DoubleEndedIterator<Item = usize>,
+        mut names: Names,
+    ) -> Option<Self> {
+        for (at, own) in positions.rev().zip((0..second.schema().fields().len()).rev()) {
+            let [fused, own] = [plan.schema().qualified_field(at), second.schema().qualified_field(own)];
+            (fused.1.data_type() == own.1.data_type()).then_some(())?;
+            names.0.insert(own.into(), fused.into());
+        }
+        Some(Self { plan, names })
+    }
+}
+
+/// `None` if the plans may differ in their rows, or the names of their columns conflict.
+pub(super) fn fuse(first: &LogicalPlan, second: &LogicalPlan) -> Option<Fused> {
+    let all = 0..second.schema().fields().len();
+    // The equality of plans takes tables by their names, which table functions share.
+    if first == second && sources(first).iter().zip(&sources(second)).all(|(a, b)| Arc::ptr_eq(a, b)) {
+        return Fused::new(first.clone(), second, all, Names::default());
+    }
+    match (first, second) {
+        (LogicalPlan::Projection(_), _) | (_, LogicalPlan::Projection(_)) => {
+            let (mut exprs, a) = as_projection(first);
+            let (wanted, b) = as_projection(second);
+            let input = fuse(a, b)?;
+            let positions = input.names.add(&mut exprs, &wanted)?;
+            let plan = LogicalPlan::Projection(Projection::try_new(exprs, input.plan.into()).ok()?);
+            Fused::new(plan, second, positions.into_iter(), Names::default())
+        }
+        (LogicalPlan::TableScan(a), LogicalPlan::TableScan(b)) => {
+            (Arc::ptr_eq(&a.source, &b.source) && a.filters == b.filters && a.fetch == b.fetch).then_some(())?;
+            let wanted = b.projection.as_ref()?;
+            let columns: BTreeSet<usize> = a.projection.as_ref()?.iter().chain(wanted).copied().collect();
+            let scan = TableScanBuilder::from(a.clone()).with_projection(Some(columns.iter().copied().collect())).build().ok()?;
+            let positions = wanted.iter().map(|column| columns.range(..column).count());
+            Fused::new(LogicalPlan::TableScan(scan), second, positions, Names::default())
+        }
+        (LogicalPlan::SubqueryAlias(a), LogicalPlan::SubqueryAlias(b)) => {
+            let Fused { plan, names } = fuse(&a.input, &b.input)?;
+            let input = Arc::new(plan);
+            let position = |column: &Column| input.schema().maybe_index_of_column(names.0.get(column)?);
+            let positions: Vec<usize> = b.input.schema().columns().iter().map(position).collect::<Option<_>>()?;
+            // An alias puts a projection in between to rename columns of the same name.
+            let alias =
+                SubqueryAlias::try_new(Arc::clone(&input), a.alias.clone()).ok().filter(|new| Arc::ptr_eq(&new.input, &input))?;
+            Fused::new(LogicalPlan::SubqueryAlias(alias), second, positions.into_iter(), Names::default())
+        }
+        (LogicalPlan::Filter(a), LogicalPlan::Filter(b)) => {
+            let Fused { plan, names } = fuse(&a.input, &b.input)?;
+            let predicate = names.apply(&b.predicate).filter(|predicate| *predicate == a.predicate)?;
+            Some(Fused { plan: LogicalPlan::Filter(Filter::try_new(predicate, plan.into()).ok()?), names })
+        }
+        (LogicalPlan::Join(a), LogicalPlan::Join(b)) => fuse_joins(a, b),
+        (LogicalPlan::Aggregate(a), LogicalPlan::Aggregate(b)) => {
+            let input = fuse(&a.input, &b.input)?;
+            let mut keys = a.group_expr.clone();
+            let has_same_keys = input.names.add(&mut keys, &b.group_expr)?.into_iter().eq(0..a.group_expr.len());
+            let mut calls = a.aggr_expr.clone();
+            let positions = input.names.add(&mut calls, &b.aggr_expr)?;
+            // Two orders in one aggregate may conflict.
+            let is_ordered =
+                |call: &Expr| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if !call.params.order_by.is_empty());
+            (has_same_keys && !calls[a.aggr_expr.len()..].iter().any(is_ordered)).then_some(())?;
+            let key_columns = all.len() - positions.len();
+            let plan = LogicalPlan::Aggregate(Aggregate::try_new(input.plan.into(), keys, calls).ok()?);
+            let positions = (0..key_columns).chain(positions.into_iter().map(|at| key_columns + at));
+            Fused::new(plan, second, positions, Names::default())
+        }
+        (LogicalPlan::Window(a), LogicalPlan::Window(b)) => {
+            let input = fuse(&a.input, &b.input)?;
+            let mut calls = a.window_expr.clone();
+            let positions = input.names.add(&mut calls, &b.window_expr)?;
+            let order = |call: &Expr| match call.clone().unalias() {
+                Expr::WindowFunction(call) => Some((call.params.partition_by, call.params.order_by)),
+                _ => None,
+            };
+            calls[a.window_expr.len()..]
+                .iter()
+                .all(|call| order(call).is_some() && order(call) == order(&calls[0]))
+                .then_some(())?;
+            let input_columns = input.plan.schema().fields().len();
+            let plan = LogicalPlan::Window(Window::try_new(calls, input.plan.into()).ok()?);
+            Fused::new(plan, second, positions.into_iter().map(|at| input_columns + at), input.names)
+        }
+        _ => None,
+    }
+}
+
+fn fuse_joins(a: &Join, b: &Join) -> Option<Fused> {
+    let kind = |join: &Join| (join.join_type, join.null_equality, join.null_aware, join.filter.is_some());
+    (kind(a) == kind(b)).then_some(())?;
+    let left = fuse(&a.left, &b.left)?;
+    let right = fuse(&a.right, &b.right)?;
+    let on = b.on.iter().map(|(l, r)| left.names.apply(l).zip(right.names.apply(r))).collect::<Option<Vec<_>>>()?;
+    // The sides of a semi join may have columns of the same name.
+    left.plan.schema().join(right.plan.schema()).ok()?;
+    b.left.schema().join(b.right.schema()).ok()?;
+    let names = Names(left.names.0.into_iter().chain(right.names.0).collect());
+    (on == a.on && b.filter.as_ref().and_then(|filter| names.apply(filter)) == a.filter).then_some(())?;
+    let schema = build_join_schema(left.plan.schema(), right.plan.schema(), &a.join_type).ok()?.into();
+    Some(Fused { plan: LogicalPlan::Join(Join { left: left.plan.into(), right: right.plan.into(), schema, ..a.clone() }), names })
+}
+
+/// The expressions and the input of a projection. Any other plan is the projection of all its columns.
+fn as_projection(plan: &LogicalPlan) -> (Vec<Expr>, &LogicalPlan) {
+    match plan {
+        LogicalPlan::Projection(projection) => (projection.expr.clone(), &projection.input),
+        _ => (plan.schema().columns().into_iter().map(Expr::Column).collect(), plan),
+    }
+}
+
+fn sources(plan: &LogicalPlan) -> Vec<Arc<dyn TableSource>> {
+    let mut sources = Vec::new();
+    // The closure never fails.
+    let _ = plan.apply_with_subqueries_dyn(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            sources.push(Arc::clone(&scan.source));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    sources
+}

@@ -1,0 +1,120 @@
+//! Computes an aggregate or a window once if a statement has it several times.
+//!
+//! `DataFusion` copies a common table expression to each place that names it. Copies that still have the same rows after optimisation are
+//! fused into one plan (`fuse.rs`), whose rows they share. Nothing is kept beyond the statement.
+
+mod fuse;
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Column, Result};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
+use flightcache_corrections::mark_repeated;
+
+use self::fuse::fuse;
+use super::estimate::estimate;
+
+/// Less work is done again: shared rows take no filters from above.
+const MIN_WORK_ROWS: f64 = 50_000.0;
+/// The keys of a join's side with so many times fewer rows are likely to spare the other side most of its work.
+const NARROWING_FACTOR: f64 = 8.0;
+/// Bounds the comparisons.
+const MAX_CANDIDATES: usize = 64;
+
+/// The plans that a statement has more than once, each with the columns of all its copies.
+#[derive(Default)]
+pub(super) struct RepeatedPlans(Vec<LogicalPlan>);
+
+impl RepeatedPlans {
+    pub(super) fn of(plan: &LogicalPlan) -> Result<Self> {
+        let mut seen: Vec<(LogicalPlan, usize)> = Vec::new();
+        let visit = |node: &LogicalPlan| {
+            // Its operators run again in each iteration.
+            if matches!(node, LogicalPlan::RecursiveQuery(_)) || seen.len() > MAX_CANDIDATES {
+                return Ok(TreeNodeRecursion::Stop);
+            }
+            if is_candidate(node) {
+                for (other, copies) in &mut seen {
+                    if let Some(fused) = fuse(other, node).filter(|fused| !is_volatile(&fused.plan)) {
+                        *other = fused.plan;
+                        *copies += 1;
+                        // Its inputs were counted with the first copy.
+                        return Ok(TreeNodeRecursion::Jump);
+                    }
+                }
+                seen.push((node.clone(), 1));
+            }
+            Ok(TreeNodeRecursion::Continue)
+        };
+        if plan.apply_with_subqueries(visit)? == TreeNodeRecursion::Stop {
+            return Ok(Self::default());
+        }
+        let repeated = seen.into_iter().filter(|(shared, copies)| *copies > 1 && is_worth_sharing(shared, plan));
+        Ok(Self(repeated.map(|(shared, _)| shared).collect()))
+    }
+
+    /// Replaces each copy by its columns of the shared plan.
+    pub(super) fn mark(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        if self.0.is_empty() {
+            return Ok(Transformed::no(plan));
+        }
+        let mark_inputs = |plan: LogicalPlan| {
+            plan.map_subqueries(|plan| self.mark(plan))?.transform_data(|plan| plan.map_children(|plan| self.mark(plan)))
+        };
+        let copy = self.0.iter().enumerate().find_map(|(number, shared)| Some((number, columns_in(shared, &plan)?)));
+        let Some((number, columns)) = copy else { return mark_inputs(plan) };
+        let shared = mark_repeated(format!("number={number}"), mark_inputs(self.0[number].clone())?.data);
+        let projection = Projection::try_new_with_schema(columns, shared.into(), Arc::clone(plan.schema()))?;
+        Ok(Transformed::yes(LogicalPlan::Projection(projection)))
+    }
+}
+
+fn is_candidate(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_))
+}
+
+/// The columns of `copy` over `shared`, if that has the same rows and all these columns.
+fn columns_in(shared: &LogicalPlan, copy: &LogicalPlan) -> Option<Vec<Expr>> {
+    let fused =
+        is_candidate(copy).then(|| fuse(shared, copy))?.filter(|fused| fused.plan.schema().iter().eq(shared.schema().iter()))?;
+    let column = |column: Column| Some(fused.names.apply(&column.clone().into())?.alias_qualified(column.relation, column.name));
+    copy.schema().columns().into_iter().map(column).collect()
+}
+
+fn is_volatile(plan: &LogicalPlan) -> bool {
+    let until_volatile = |node: &LogicalPlan| {
+        node.apply_expressions(|expr| Ok(if expr.is_volatile() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }))
+    };
+    !plan.apply_with_subqueries(until_volatile).is_ok_and(|end| end != TreeNodeRecursion::Stop)
+}
+
+/// Estimates of groups are often far too high, so the size of the result does not count. Copies whose rows do not fit memory run by themselves.
+fn is_worth_sharing(shared: &LogicalPlan, statement: &LogicalPlan) -> bool {
+    let output = estimate(shared);
+    output.is_known && output.work.max(output.rows) >= MIN_WORK_ROWS && is_computed_in_full(shared, statement)
+}
+
+/// Whether `plan` has a copy of `shared` that neither a join's keys nor a filter of ranks is likely to cut short.
+fn is_computed_in_full(shared: &LogicalPlan, plan: &LogicalPlan) -> bool {
+    let is_in = |plan: &LogicalPlan| is_computed_in_full(shared, plan);
+    let filters_ranks = |predicate: &Expr, input: &LogicalPlan| {
+        let LogicalPlan::Window(window) = input else { return false };
+        let is_rank = |call: &Expr| matches!(call.clone().unalias(), Expr::WindowFunction(call) if matches!(call.fun.name(), "row_number" | "rank" | "dense_rank"));
+        window.window_expr.iter().all(is_rank)
+            && predicate.column_refs().iter().any(|column| !window.input.schema().has_column(column))
+    };
+    let in_inputs = match plan {
+        _ if columns_in(shared, plan).is_some() => true,
+        LogicalPlan::Filter(filter) if filters_ranks(&filter.predicate, &filter.input) => {
+            filter.input.inputs().into_iter().any(is_in)
+        }
+        LogicalPlan::Join(join) if !join.on.is_empty() => [(&join.left, &join.right), (&join.right, &join.left)]
+            .into_iter()
+            .any(|(side, other)| is_in(side) && estimate(side).rows <= NARROWING_FACTOR * estimate(other).rows),
+        _ => plan.inputs().into_iter().any(is_in),
+    };
+    let until_found =
+        |subquery: &LogicalPlan| Ok(if is_in(subquery) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    in_inputs || plan.apply_subqueries(until_found).is_ok_and(|end| end == TreeNodeRecursion::Stop)
+}
