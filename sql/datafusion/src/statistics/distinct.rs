@@ -10,7 +10,8 @@ const STEPS: usize = 26;
 
 /// Adds up the parts of a column, in their order.
 ///
-/// 1. A part whose range does not overlap that of the part before it has new values, and begins a new *run*.
+/// 1. A part whose range does not overlap that of the part before it has new values, and begins a new *run*. A range that has
+///    moved by a third of its width counts as a third of a run, as with dates of shipping in the order of sales.
 /// 2. The parts of a run are random samples of the same values. How often a part repeats its values tells how many there are.
 ///
 /// Ten row groups of 100,000 rows with 63,000 distinct values each thus have 630,000 if they are sorted, and otherwise 100,000.
@@ -42,7 +43,8 @@ impl DistinctCount {
             // Sorted parts may share the value at which they meet.
             this != last && (this.0 >= last.1 || this.1 <= last.0)
         });
-        self.runs += f64::from(is_apart || self.parts == 0.0);
+        let moved = || bounds.as_ref().zip(self.last_bounds.as_ref()).and_then(|(this, last)| moved_share(this, last));
+        self.runs += if is_apart || self.parts == 0.0 { 1.0 } else { moved().unwrap_or(0.0) };
         self.last_bounds = bounds;
         let distinct = distinct.clamp(1, values) as f64;
         let values = values as f64;
@@ -69,6 +71,13 @@ impl DistinctCount {
         let possible = min.get_value().zip(max.get_value()).and_then(|(min, max)| values_between(min, max));
         Precision::Inexact((estimate.round() as u64).min(possible.unwrap_or(u64::MAX)) as usize)
     }
+}
+
+/// The share of its width by which both ends of a range have moved in one direction.
+fn moved_share((min, max): &(ScalarValue, ScalarValue), (last_min, last_max): &(ScalarValue, ScalarValue)) -> Option<f64> {
+    let distance = |a, b| values_between(a, b).map(|values| values - 1);
+    let moved = distance(min, last_min)?.min(distance(max, last_max)?);
+    ((min > last_min) == (max > last_max)).then_some((moved as f64 / values_between(min, max)? as f64).min(1.0))
 }
 
 /// How many integers, dates or decimals lie between two, both included. For other types, 1 if the two are equal.
@@ -141,6 +150,7 @@ mod tests {
         let wide = |_| (0, i64::MAX);
         assert_eq!(estimate(63_000, |part| (part * 1_000_000, (part + 1) * 1_000_000)), 630_000, "sorted");
         assert_eq!(estimate(63_212, wide).div_ceil(1_000), 100, "samples of 100,000 values");
+        assert_eq!(estimate(200, |part| (part * 100, part * 100 + 199)), 1_100, "ranges that overlap by half");
         assert_eq!(estimate(7, wide), 7, "every part has all values");
         assert_eq!(estimate(100_000, wide), 1_000_000, "unique");
         assert_eq!(estimate(100_000, |_| (1, 200_000)), 200_000, "no more than the range has");

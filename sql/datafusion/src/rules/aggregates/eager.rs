@@ -7,10 +7,14 @@
 //! 3. The join pairs each row of states with the rows of `d` that each of the group's rows would have met.
 //! 4. The final aggregate merges the states. Those that met two rows are merged twice, as the rows would have counted twice.
 //!
+//! If the scan's rows make too many groups, they may still be aggregated between two joins: above the one with a table of days, say, and below
+//! those with a few small tables. The later joins and the keys of their tables then cost once for each group.
+//!
 //! The states are `DataFusion`'s own, so no aggregate is rewritten and no result changes its type.
 
 use std::sync::Arc;
 
+use arrow::datatypes::Schema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{JoinSide, JoinType, Result};
@@ -33,6 +37,8 @@ use super::{Expr, Plan};
 
 /// Rows for each state that have to be known. A join's filter reaches the scan either way, and removes rows and groups alike.
 const MIN_REDUCTION: f64 = 4.0;
+/// The same above a join, which may have removed most of the rows.
+const MIN_JOINED_REDUCTION: f64 = 32.0;
 /// Rows of a request below which a join costs less than one more operator.
 const MIN_ROWS: f64 = 1_000.0;
 
@@ -45,8 +51,8 @@ pub struct EagerAggregation;
 
 impl PhysicalOptimizerRule for EagerAggregation {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        let eager = Eager { partitions: config.execution.target_partitions };
-        let rewrite = |node: Plan| match eager.input_of_final(&node) {
+        let ways = [false, true].map(|between_joins| Eager { partitions: config.execution.target_partitions, between_joins });
+        let rewrite = |node: Plan| match ways.iter().find_map(|eager| eager.input_of_final(&node)) {
             Some(states) => {
                 let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
                 node.replace_children(vec![states], options).map(Transformed::yes)
@@ -67,6 +73,8 @@ impl PhysicalOptimizerRule for EagerAggregation {
 
 struct Eager {
     partitions: usize,
+    /// The partial aggregate may stay above a join.
+    between_joins: bool,
 }
 
 impl Eager {
@@ -110,6 +118,15 @@ impl Eager {
         below(grouping).or_else(|| by_cases(grouping, &rows.schema(), &below))
     }
 
+    /// The output of `grouping` over `rows`, where a join has left the columns of one scan that it reads.
+    fn above_join(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
+        (self.between_joins && !grouping.keys.is_empty() && ScanRows::of(rows).is_none()).then_some(())?;
+        let (scan, over_table) = traced(grouping, rows)?;
+        let estimator = Estimator::new(&scan, self.partitions)?;
+        let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_JOINED_REDUCTION;
+        (pays && estimator.is_in_range(&over_table)).then(|| Some(Arc::new(grouping.partial(Arc::clone(rows))?) as Plan))?
+    }
+
     fn below_filter(&self, grouping: &Grouping, filter: &FilterExec) -> Option<Plan> {
         let schema = filter.input().schema();
         let kept = filter.projection().as_ref().map(|kept| kept.iter().map(|&index| column(&schema, index)).collect());
@@ -130,14 +147,9 @@ impl Eager {
         let (is_padded, has_other) = role(*join.join_type(), is_left)?;
         let (input, other) = if is_left { (join.left(), join.right()) } else { (join.right(), join.left()) };
         let schema = input.schema();
-        let (_, mut origins) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
-        if let Some(kept) = &join.projection {
-            origins = kept.iter().map(|&index| origins[index].clone()).collect();
-        }
+        let origins = origins(join);
         let is_of_input = |expr: &Expr| collect_columns(expr).iter().all(|column| origins[column.index()].side == side);
-        // The columns of the other side are never inlined.
-        let of_origin = |origin: &ColumnIndex| if origin.side == side { column(&schema, origin.index) } else { lit(false) };
-        let to_input: Vec<Expr> = origins.iter().map(of_origin).collect();
+        let to_input = columns_of_side(&origins, side, &schema);
         grouping.operands().all(is_of_input).then_some(())?;
         let measures = grouping.by(&FinerKeys::default()).inlined(&to_input)?;
         measures.operands().all(|operand| cannot_fail(operand, &schema)).then_some(())?;
@@ -177,7 +189,8 @@ impl Eager {
         let keys: Vec<Expr> =
             grouping.keys.iter().map(|(key, _)| key_over(&mut finer, key, input_at, other_at)).collect::<Option<_>>()?;
 
-        let states = self.states(&measures.by(&finer), input)?;
+        let finer_grouping = measures.by(&finer);
+        let states = self.states(&finer_grouping, input).or_else(|| self.above_join(&finer_grouping, input))?;
         let children = if is_left { vec![states, Arc::clone(other)] } else { vec![Arc::clone(other), states] };
         let builder = join.builder().reset_state().with_on(on).with_filter(filter).with_projection(None);
         let joined = builder.with_new_children(children).ok()?.build_exec().ok()?;
@@ -191,6 +204,35 @@ impl Eager {
         }
         grouping.projected(keys, states, joined)
     }
+}
+
+/// Where each output column of a join comes from.
+fn origins(join: &HashJoinExec) -> Vec<ColumnIndex> {
+    let (_, all) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
+    join.projection.as_ref().map_or_else(|| all.clone(), |kept| kept.iter().map(|&index| all[index].clone()).collect())
+}
+
+/// The scan below joins that has all columns of a grouping, and the grouping over its table's columns.
+fn traced<'a>(grouping: &Grouping, rows: &'a Plan) -> Option<(ScanRows<'a>, Grouping)> {
+    if let Some(scan) = ScanRows::of(rows) {
+        return grouping.inlined(&scan.columns).map(|over_table| (scan, over_table));
+    }
+    if let Some(projection) = rows.downcast_ref::<ProjectionExec>() {
+        return traced(&grouping.inlined(&projection.projection_expr().expr_iter().collect::<Vec<_>>())?, projection.input());
+    }
+    let join = rows.downcast_ref::<HashJoinExec>()?;
+    let origins = origins(join);
+    let read = grouping.columns();
+    let side = origins[*read.first()?].side;
+    let input = if side == JoinSide::Left { join.left() } else { join.right() };
+    let (is_padded, _) = role(*join.join_type(), side == JoinSide::Left)?;
+    (!is_padded && read.iter().all(|&column| origins[column].side == side)).then_some(())?;
+    traced(&grouping.inlined(&columns_of_side(&origins, side, &input.schema()))?, input)
+}
+
+/// A join's output columns over its input on `side`. Those of the other side are never inlined.
+fn columns_of_side(origins: &[ColumnIndex], side: JoinSide, input: &Schema) -> Vec<Expr> {
+    origins.iter().map(|origin| if origin.side == side { column(input, origin.index) } else { lit(false) }).collect()
 }
 
 /// Whether a join pads an input with NULLs, and whether it returns the other's columns. `None` unless it returns the input's rows.
