@@ -149,6 +149,8 @@ def test_more_random_statements(served, kind):
     ("SELECT id FROM u QUALIFY rank() OVER (PARTITION BY day ORDER BY seen) <= 2", "TopRowsExec"),
     ("SELECT sparse, count(*) FROM t GROUP BY 1", "aggr=[count(Int64(1))], algorithm=batched_hash"),
     ("SELECT t.id FROM t JOIN u USING (sparse)", "algorithm=batched_hash"),
+    ("SELECT t.id FROM t JOIN u USING (narrow)", "direct_table="),
+    ("SELECT t.id FROM t JOIN u ON t.day = CAST(u.seen AS DATE) AND t.seen < u.seen + INTERVAL '1 day'", "interval_shortcut="),
 ])
 def test_the_operators_are_used(served, sql, shown):
     assert shown in analyzed(served(1), sql)
@@ -165,16 +167,22 @@ def test_a_value_that_a_window_repeats_is_not_held_for_all_rows(tmp_path):
         assert both.ours(f"SELECT sum(octet_length(f)) FROM (SELECT first_value(w) OVER (ORDER BY id) AS f FROM ({wide}))") == [(120_000 * 6_000,)]
 
 
-@pytest.mark.parametrize("expression", [
-    "CAST(seen - INTERVAL '7000 days 1 second' AS DATE)",
-    "CASE WHEN short = 'a' THEN narrow WHEN flag THEN 7 END",
-    "CASE WHEN short = 'abcdefgé' OR short = '' THEN money ELSE -money END",
-    "CASE WHEN CASE WHEN flag THEN x ELSE half END > 0 THEN t.id ELSE few END",
-    "CASE WHEN few = 0 THEN 0 WHEN long = 'twelve bytes' THEN 1 ELSE 1000 % few END",
+@pytest.mark.parametrize(("expression", "shortcut"), [
+    ("CAST(seen - INTERVAL '7000 days 1 second' AS DATE)", "day"),
+    ("CASE WHEN short = 'a' THEN narrow WHEN flag THEN 7 END", "case"),
+    ("CASE WHEN short = 'abcdefgé' OR short = '' THEN money ELSE -money END", "text"),
+    ("CASE WHEN CASE WHEN flag THEN x ELSE half END > 0 THEN t.id ELSE few END", "case"),
+    ("CASE WHEN few = 0 THEN 0 WHEN long = 'twelve bytes' THEN 1 ELSE 1000 % few END", "text"),
+    ("CASE WHEN flag THEN narrow + t.id > 9000 WHEN few < 5 THEN x > 0 END", "case"),
+    # These sums overflow only in rows that do not ask for them.
+    ("CASE WHEN sparse < 0 THEN sparse + 9223372036854775807 ELSE 0 END", "case"),
+    ("CASE WHEN sparse > 0 AND sparse - 9223372036854775807 < -1 THEN 1 END", "case"),
 ])
-def test_expressions_with_shortcuts(served, expression):
+def test_expressions_with_shortcuts(served, expression, shortcut):
     # The join keeps the scan from evaluating them.
-    served(1).check(f"SELECT t.id, {expression} FROM (SELECT id FROM u) AS ids LEFT JOIN t USING (id)")
+    sql = f"SELECT t.id, {expression} FROM (SELECT id FROM u) AS ids LEFT JOIN t USING (id)"
+    served(1).check(sql)
+    assert f"{shortcut}_shortcut=" in analyzed(served(1), sql)
 
 
 @pytest.mark.parametrize("sql", [

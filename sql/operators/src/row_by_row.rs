@@ -61,6 +61,13 @@ impl Algorithm for RowByRow {
         "shortcuts"
     }
 
+    fn expressions(&self) -> Vec<&Expr> {
+        match self {
+            Self::Filter(condition, _) => vec![condition],
+            Self::Projection(exprs) => exprs.iter().collect(),
+        }
+    }
+
     fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
         let input = task.input()?;
         let is_filter = matches!(*self, Self::Filter(..));

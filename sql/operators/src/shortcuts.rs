@@ -4,12 +4,13 @@
 //! |---|---|---|
 //! | a timestamp as a date | makes a calendar date of each value | divides |
 //! | a timestamp plus an interval without months | the same | adds a duration |
-//! | `CASE` of columns and constants | filters the rows for each branch, and merges the results | picks from whole columns |
+//! | `CASE` of columns, constants and their sums | filters the rows for each branch, and merges the results | picks from whole columns |
 //! | a string that equals a short constant | calls `memcmp` for each row | compares two integers |
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::{
     Array as _, ArrayData, ArrayRef, AsArray as _, BooleanArray, MAX_INLINE_VIEW_LEN, RecordBatch, make_array, new_null_array,
@@ -17,11 +18,11 @@ use arrow::array::{
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::compute::cast;
 use arrow::datatypes::{ArrowNativeType, DataType, Date32Type, FieldRef, Int64Type, Schema, TimeUnit};
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ColumnarValue, Operator};
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, IsNotNullExpr, IsNullExpr, Literal, lit};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
 use crate::Expr;
 use crate::task::evaluate;
@@ -37,10 +38,28 @@ const MAX_BRANCHES: usize = 8;
 /// An expression with all shortcuts that apply. It is the same one if none does.
 pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
     let rewrite = |expr: Expr| {
-        let shortcut = as_duration(&expr, schema).or_else(|| Some(Arc::new(Shortcut::of(&expr, schema)?)));
-        Ok(shortcut.map_or_else(|| Transformed::no(expr), Transformed::yes))
+        Ok(Shortcut::of(&expr, schema)
+            .map_or_else(|| Transformed::no(expr), |shortcut| Transformed::yes(Arc::new(shortcut) as Expr)))
     };
     Arc::clone(expr).transform_up(rewrite).map_or_else(|_| Arc::clone(expr), |rewritten| rewritten.data)
+}
+
+/// The name of each shortcut in some expressions, as `EXPLAIN ANALYZE` counts it.
+pub(crate) fn shortcut_names<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<&'static str> {
+    let mut names = Vec::new();
+    for expr in exprs {
+        // The closure never fails.
+        let _ = expr.apply(|part| {
+            names.extend(part.downcast_ref::<Shortcut>().map(|shortcut| match shortcut.kernel {
+                Kernel::Day(_) => "day_shortcut",
+                Kernel::Shift => "interval_shortcut",
+                Kernel::Case => "case_shortcut",
+                Kernel::EqualsText(_) => "text_shortcut",
+            }));
+            Ok(TreeNodeRecursion::Continue)
+        });
+    }
+    names
 }
 
 fn constant(expr: &Expr) -> Option<&ScalarValue> {
@@ -69,12 +88,16 @@ fn as_duration(expr: &Expr, schema: &Schema) -> Option<Expr> {
     Some(Arc::new(BinaryExpr::new(Arc::clone(shift.left()), *shift.op(), lit(duration))))
 }
 
-#[derive(Debug, Eq)]
+#[derive(Debug)]
 struct Shortcut {
     /// The expression that it stands for. Its children are the kernel's operands.
     original: Expr,
     kernel: Kernel,
+    /// A branch of `CASE` has failed, perhaps for rows that do not take it. From then on `original` decides.
+    has_failed: AtomicBool,
 }
+
+impl Eq for Shortcut {}
 
 // The kernel follows from the expression.
 impl PartialEq for Shortcut {
@@ -93,6 +116,8 @@ impl Hash for Shortcut {
 enum Kernel {
     /// With so many units in a day.
     Day(i64),
+    /// The expression adds a duration already.
+    Shift,
     /// Its operands are each condition with its value, and then the value of `ELSE` if there is one.
     Case,
     /// With the head of the constant.
@@ -101,6 +126,9 @@ enum Kernel {
 
 impl Shortcut {
     fn of(expr: &Expr, schema: &Schema) -> Option<Self> {
+        if let Some(shift) = as_duration(expr, schema) {
+            return Some(Self { original: shift, kernel: Kernel::Shift, has_failed: false.into() });
+        }
         let kernel = if let Some(cast) = expr.downcast_ref::<CastExpr>() {
             let (_, nanoseconds, is_utc) = timestamp(cast.expr(), schema)?;
             (is_utc && *cast.cast_type() == DataType::Date32).then_some(Kernel::Day(DAY_NANOSECONDS / nanoseconds))
@@ -108,12 +136,12 @@ impl Shortcut {
             let branches = case.when_then_expr();
             let data_type = branches.first()?.1.data_type(schema).ok()?;
             let has_type = |expr: &Expr, wanted: &DataType| expr.data_type(schema).is_ok_and(|found| found == *wanted);
-            // The first condition sees all rows in any case.
-            let qualifies = case.expr().is_none()
+            // The first condition sees all rows in any case. `CASE true WHEN` is the form of `AND` and `OR` with checked arithmetic.
+            let qualifies = case.expr().is_none_or(|base| constant(base) == Some(&true.into()))
                 && branches.len() <= MAX_BRANCHES
-                && data_type.is_numeric()
-                && matches!(data_type.primitive_width(), Some(4 | 8 | 16))
-                && expr.children()[1..].iter().all(|operand| is_harmless(operand, schema))
+                && (data_type == DataType::Boolean
+                    || (data_type.is_numeric() && matches!(data_type.primitive_width(), Some(4 | 8 | 16))))
+                && case_operands(case).skip(1).all(|operand| is_cheap(operand, schema))
                 && branches.iter().all(|(when, then)| has_type(when, &DataType::Boolean) && has_type(then, &data_type))
                 && case.else_expr().is_none_or(|otherwise| has_type(otherwise, &data_type));
             qualifies.then_some(Kernel::Case)
@@ -124,14 +152,20 @@ impl Shortcut {
                 text.len() <= MAX_INLINE_VIEW_LEN as usize && equality.left().data_type(schema).ok()? == DataType::Utf8;
             qualifies.then(|| Kernel::EqualsText(head(text.as_bytes(), text.len())))
         };
-        Some(Self { original: Arc::clone(expr), kernel: kernel? })
+        Some(Self { original: Arc::clone(expr), kernel: kernel?, has_failed: false.into() })
     }
 }
 
-/// Whether an expression is cheap and cannot fail, so that it may be computed for rows that do not ask for it.
-fn is_harmless(expr: &Expr, schema: &Schema) -> bool {
+fn case_operands(case: &CaseExpr) -> impl Iterator<Item = &Expr> {
+    case.when_then_expr().iter().flat_map(|(when, then)| [when, then]).chain(case.else_expr())
+}
+
+/// Whether an expression is cheap and seldom fails, so that it may be computed for rows that do not ask for it.
+fn is_cheap(expr: &Expr, schema: &Schema) -> bool {
     if let Some(shortcut) = expr.downcast_ref::<Shortcut>() {
-        return is_harmless(&shortcut.original, schema);
+        return is_cheap(&shortcut.original, schema)
+            || (shortcut.kernel == Kernel::Case
+                && shortcut.original.children().into_iter().all(|child| is_cheap(child, schema)));
     }
     let compares = |operator: &Operator| {
         use Operator::{And, Eq, Gt, GtEq, Lt, LtEq, NotEq, Or};
@@ -142,13 +176,15 @@ fn is_harmless(expr: &Expr, schema: &Schema) -> bool {
             .data_type(schema)
             .is_ok_and(|from| from.is_signed_integer() && matches!(cast.cast_type(), DataType::Int64 | DataType::Float64))
     };
-    let is_total = expr.is::<Column>()
+    let adds = |call: &ScalarFunctionExpr| matches!(call.name(), "checked_add" | "checked_subtract");
+    let is_known = expr.is::<Column>()
         || expr.is::<Literal>()
         || expr.is::<IsNullExpr>()
         || expr.is::<IsNotNullExpr>()
         || expr.downcast_ref::<BinaryExpr>().is_some_and(|binary| compares(binary.op()))
-        || expr.downcast_ref().is_some_and(widens);
-    is_total && expr.children().into_iter().all(|child| is_harmless(child, schema))
+        || expr.downcast_ref().is_some_and(widens)
+        || expr.downcast_ref().is_some_and(adds);
+    is_known && expr.children().into_iter().all(|child| is_cheap(child, schema))
 }
 
 /// `then` in the rows where a condition is true, and `otherwise` in the others.
@@ -163,6 +199,9 @@ fn choose(condition: &BooleanArray, then: &ArrayRef, otherwise: &ArrayRef) -> Re
     let valid =
         |array: &ArrayRef| array.nulls().map_or_else(|| BooleanBuffer::new_set(array.len()), |nulls| nulls.inner().clone());
     let nulls = NullBuffer::new(&(&is_true & &valid(then)) | &(&!&is_true & &valid(otherwise)));
+    if let (Some(then), Some(otherwise)) = (then.as_boolean_opt(), otherwise.as_boolean_opt()) {
+        return Ok(Arc::new(BooleanArray::new(&(&is_true & then.values()) | &(&!&is_true & otherwise.values()), Some(nulls))));
+    }
     let values = match then.data_type().primitive_width() {
         Some(4) => values::<u32>,
         Some(8) => values::<u64>,
@@ -173,8 +212,17 @@ fn choose(condition: &BooleanArray, then: &ArrayRef, otherwise: &ArrayRef) -> Re
 
 impl PhysicalExpr for Shortcut {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        let count = if self.kernel == Kernel::Case { usize::MAX } else { 1 };
-        let operands = evaluate(self.original.children().into_iter().take(count), batch)?;
+        if self.kernel == Kernel::Shift || self.has_failed.load(Ordering::Relaxed) {
+            return self.original.evaluate(batch);
+        }
+        let operands = match self.original.downcast_ref().map(|case| evaluate(case_operands(case), batch)) {
+            Some(Ok(operands)) => operands,
+            Some(Err(_)) => {
+                self.has_failed.store(true, Ordering::Relaxed);
+                return self.original.evaluate(batch);
+            }
+            None => evaluate(self.original.children().into_iter().take(1), batch)?,
+        };
         Ok(ColumnarValue::Array(match self.kernel {
             Kernel::Day(units) => {
                 let times = cast(&operands[0], &DataType::Int64)?;
@@ -190,6 +238,7 @@ impl PhysicalExpr for Shortcut {
                     _ => times.unary(|time| time.div_euclid(units) as i32),
                 })
             }
+            Kernel::Shift => return self.original.evaluate(batch),
             Kernel::Case => {
                 let branches = operands.chunks_exact(2);
                 let otherwise = branches.remainder().first().cloned();
@@ -215,7 +264,7 @@ impl PhysicalExpr for Shortcut {
 
     fn with_new_children(self: Arc<Self>, children: Vec<Expr>) -> Result<Expr> {
         match <[_; 1]>::try_from(children) {
-            Ok([original]) => Ok(Arc::new(Self { original, kernel: self.kernel })),
+            Ok([original]) => Ok(Arc::new(Self { original, kernel: self.kernel, has_failed: false.into() })),
             Err(children) => internal_err!("{} expressions for one", children.len()),
         }
     }

@@ -16,6 +16,7 @@ use futures::TryStreamExt as _;
 use crate::aggregate::Aggregate;
 use crate::join::HashJoin;
 use crate::row_by_row::RowByRow;
+use crate::shortcuts::shortcut_names;
 use crate::sort::Sort;
 use crate::task::Task;
 use crate::window::Window;
@@ -25,6 +26,11 @@ use crate::{Batches, Expr, Plan};
 pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
     /// As `EXPLAIN ANALYZE` shows it.
     fn name(&self) -> &'static str;
+
+    /// The expressions that it evaluates with [shortcuts](crate::shortcuts).
+    fn expressions(&self) -> Vec<&Expr> {
+        Vec::new()
+    }
 
     fn run(self: Arc<Self>, task: Task) -> Result<Batches>;
 }
@@ -94,8 +100,10 @@ impl ExecutionPlan for SubstituteExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = MetricBuilder::new(&self.metrics).output_rows(partition);
         // Of the stages on other nodes, `EXPLAIN ANALYZE` sees only the metrics.
-        MetricBuilder::new(&self.metrics).counter(self.algorithm.name(), partition).add(1);
         let task = Task::new(Arc::clone(&self.original), partition, context, &self.metrics);
+        for name in shortcut_names(self.algorithm.expressions()).into_iter().chain([self.algorithm.name()]) {
+            task.count(name);
+        }
         let batches = Arc::clone(&self.algorithm).run(task)?.inspect_ok(move |batch| rows.add(batch.num_rows()));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }

@@ -42,6 +42,11 @@ impl Task {
         self.context.session_config().batch_size()
     }
 
+    /// Adds one to a counter of `EXPLAIN ANALYZE`.
+    pub(crate) fn count(&self, name: &'static str) {
+        MetricBuilder::new(&self.metrics).counter(name, self.partition).add(1);
+    }
+
     /// Counts work as the operator's.
     pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
         let _timer = self.compute_time.timer();
@@ -75,7 +80,7 @@ impl Task {
 
     /// The output of `DataFusion`'s algorithm for these rows.
     pub(crate) fn hand_over(&self, rows: Batches) -> Result<Batches> {
-        MetricBuilder::new(&self.metrics).counter("handed_over", self.partition).add(1);
+        self.count("handed_over");
         let mut input: Plan =
             Arc::new(RemainingRows { properties: Arc::clone(self.source().properties()), rows: Some(rows).into() });
         let child = self.original.children()[0];

@@ -273,6 +273,10 @@ impl Algorithm for Aggregate {
         "batched_hash"
     }
 
+    fn expressions(&self) -> Vec<&Expr> {
+        self.functions.iter().flat_map(|function| function.inputs.iter().chain(&function.filter)).chain(&self.keys).collect()
+    }
+
     fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
         let input = task.input()?;
         Ok(if self.is_partial { self.partial(task, input) } else { stream::once(self.merged(task, input)).try_flatten().boxed() })

@@ -126,6 +126,15 @@ impl Algorithm for HashJoin {
         "batched_hash"
     }
 
+    fn expressions(&self) -> Vec<&Expr> {
+        self.join
+            .build_keys
+            .iter()
+            .chain(&self.join.probe_keys)
+            .chain(self.join.filter.as_ref().map(JoinFilter::expression))
+            .collect()
+    }
+
     fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
         let right = task.original.children()[1];
         let building = match &self.shared {
@@ -137,6 +146,9 @@ impl Algorithm for HashJoin {
         let batch_rows = task.batch_rows();
         let batches = async_stream::try_stream! {
             let table = building.await.map_err(DataFusionError::Shared)?;
+            if table.is_direct() {
+                task.count("direct_table");
+            }
             let needs_probe = table.rows.num_rows() > 0 || matches!(join.kind, JoinType::Right | JoinType::RightAnti | JoinType::Full);
             while let Some(batch) = if needs_probe { input.try_next().await? } else { None } {
                 let mut probe = task.timed(|| Probe::new(&join, &table, batch))?;

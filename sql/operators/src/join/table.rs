@@ -126,6 +126,10 @@ impl JoinTable {
         }
     }
 
+    pub(super) fn is_direct(&self) -> bool {
+        matches!(self.index, Index::Direct(_))
+    }
+
     /// Counts a partition out. Returns true for the last one, which then sees the matches of all.
     pub(super) fn is_last_to_end(&self) -> bool {
         self.partitions_left.fetch_sub(1, Ordering::AcqRel) == 1
