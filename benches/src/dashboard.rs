@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!  rows (what the tables hold) → lake (their files: appends, a compaction) ─┐
-//!  panels (statements over a sliding window) ───────────────────────────────┴→ phases (turns, times) → side (who computes)
-//!                                                                                   └→ compare (results of two sides)
+//!  panels, clicks (statements over a sliding window) ───────────────────────┴→ phases (turns, times) → side (who computes)
+//!                                                                                   └→ compare (two results), headlines (ratios)
 //! ```
 
+mod clicks;
 mod compare;
+mod headlines;
 mod lake;
 mod panels;
 mod phases;
@@ -21,10 +23,11 @@ use bytesize::ByteSize;
 use clap::Args;
 use flightcache_server::object::Freshness;
 
+use self::clicks::{CLICK_PANELS, OPENING, SERIES};
 use self::lake::Lake;
 use self::panels::{PANELS, PanelKind, Window};
+pub use self::phases::Phase;
 use self::phases::Run;
-use self::side::Side;
 pub use self::side::SideKind;
 use crate::output::{self, Output};
 use crate::peer::PeerOptions;
@@ -47,6 +50,9 @@ pub struct Options {
     /// Who refreshes the panels. Results are compared with those of the first.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "reuse-on,reuse-off,duckdb,duckdb-tables")]
     pub sides: Vec<SideKind>,
+    /// The phases to run. Their order is fixed.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "one-viewer,compaction,viewers,unrepeated,clicks")]
+    pub phases: Vec<Phase>,
     /// Refreshes for one viewer. One more follows a compaction.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub refreshes: u16,
@@ -104,17 +110,28 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     });
     let mut dashboard = Dashboard { panels: panels.collect(), phases: Vec::new() };
     let mut run = Run::new(lake, sides, options.freshness);
-    run.warm_up().await?;
-    add(&mut dashboard, run.one_viewer(options.refreshes).await?);
-    add(&mut dashboard, run.after_compaction().await?);
-    if options.viewers > 0 {
+    let has = |phase| options.phases.contains(&phase);
+    if options.phases.iter().any(|phase| *phase != Phase::Clicks) {
+        run.warm_up().await?;
+    }
+    if has(Phase::OneViewer) {
+        add(&mut dashboard, run.one_viewer(options.refreshes).await?);
+    }
+    if has(Phase::Compaction) {
+        add(&mut dashboard, run.after_compaction().await?);
+    }
+    if has(Phase::Viewers) && options.viewers > 0 {
         add(&mut dashboard, run.many_viewers(options.viewers.into(), options.viewer_panels.into()).await?);
     }
-    let has_unrepeated = options.unrepeated_rounds > 0 && run.has(SideKind::ReuseOn) && run.has(SideKind::ReuseOff);
-    if has_unrepeated {
+    if has(Phase::Unrepeated) && options.unrepeated_rounds > 0 && run.has(SideKind::ReuseOn) && run.has(SideKind::ReuseOff) {
         add(&mut dashboard, run.nothing_repeats(options.unrepeated_rounds).await?);
     }
-    report.headlines = headlines(&dashboard, &run.sides, has_unrepeated);
+    report.headlines = headlines::of_refreshes(&dashboard, &run.sides);
+    if has(Phase::Clicks) {
+        let clicks = clicks(&mut run, window).await?;
+        report.headlines.extend(headlines::of_clicks(&clicks, &run.sides));
+        report.clicks = Some(clicks);
+    }
     report.headlines.iter().for_each(|line| println!("{line}"));
     report.dashboard = Some(dashboard);
     for side in run.sides {
@@ -129,16 +146,40 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     Err(format!("{} statements failed or differed:\n{}", run.differences.len(), shown.join("\n")).into())
 }
 
+/// Runs all series of clicks. The report has the statements of the opening, over `window`.
+async fn clicks(run: &mut Run, window: Window) -> Result<Dashboard, Box<dyn std::error::Error>> {
+    let panels = CLICK_PANELS.iter().map(|panel| DashboardPanel {
+        name: panel.name.to_owned(),
+        kind: PanelKind::Aggregates.name().to_owned(),
+        sql: panel.statement(window, OPENING),
+    });
+    let mut clicks = Dashboard { panels: panels.collect(), phases: Vec::new() };
+    run.open_click_panels().await?;
+    for (series, steps) in &SERIES {
+        for stage in run.clicks(series, steps).await? {
+            add(&mut clicks, stage);
+        }
+    }
+    let medians = |stage: &DashboardPhase| (stage.name.clone(), stage.sides.iter().map(|side| Some(side.median_ms())).collect());
+    print_table("all panels of a click", &clicks.phases[0], clicks.phases.iter().map(medians).collect());
+    Ok(clicks)
+}
+
 /// Prints a phase, and keeps it.
 fn add(dashboard: &mut Dashboard, phase: DashboardPhase) {
+    print_table(&phase.name, &phase, dashboard.rows(&phase));
+    dashboard.phases.push(phase);
+}
+
+/// Prints rows that have a time for each side of `phase`.
+fn print_table(title: &str, phase: &DashboardPhase, rows: Vec<(String, Vec<Option<f64>>)>) {
     let names = phase.sides.iter().map(|side| side.name.replace(", ", ",\n"));
-    let mut table = output::table(std::iter::once(format!("{}\ntimes in ms", phase.name)).chain(names));
-    for (name, times) in dashboard.rows(&phase) {
+    let mut table = output::table(std::iter::once(format!("{title}\ntimes in ms")).chain(names));
+    for (name, times) in rows {
         let cells = times.into_iter().map(|ms| ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms:.1}")));
         table.add_row(std::iter::once(name).chain(cells));
     }
     println!("{table}");
-    dashboard.phases.push(phase);
 }
 
 fn notes(options: &Options, lake: &Lake) -> Vec<String> {
@@ -160,38 +201,4 @@ fn notes(options: &Options, lake: &Lake) -> Vec<String> {
             options.viewer_panels,
         ),
     ]
-}
-
-/// The servers against the peers for one viewer, and the cost of reuse.
-fn headlines(dashboard: &Dashboard, sides: &[Side], has_unrepeated: bool) -> Vec<String> {
-    let figures = |phase: &DashboardPhase, side: &Side| phase.sides.iter().find(|figures| figures.name == side.name).cloned();
-    let against_peer = |ours: &Side, peer: &Side| {
-        let kind = PanelKind::Aggregates.name();
-        let sum_ms = |side, kind| dashboard.sum_ms(&figures(dashboard.phases.first()?, side)?, kind);
-        Some(format!(
-            "1 viewer, {}: {kind} refresh {:.2} times as fast as with {}, and all panels {:.2} times.",
-            ours.name,
-            sum_ms(peer, Some(kind))? / sum_ms(ours, Some(kind))?,
-            peer.name,
-            sum_ms(peer, None)? / sum_ms(ours, None)?,
-        ))
-    };
-    let cost = |on: &Side| {
-        let off = sides.iter().find(|side| side.kind == SideKind::ReuseOff && side.program == on.program)?;
-        let phase = dashboard.phases.last().filter(|_| has_unrepeated)?;
-        let with = figures(phase, on)?;
-        let without = figures(phase, off)?;
-        Some(format!(
-            "When nothing repeats, {} takes {:+.1} % of the time and {:+.1} % of the CPU time of reuse off.",
-            on.name,
-            (dashboard.sum_ms(&with, None)? / dashboard.sum_ms(&without, None)? - 1.0) * 100.0,
-            (with.cpu_ms / without.cpu_ms - 1.0) * 100.0,
-        ))
-    };
-    let mut lines = Vec::new();
-    for ours in sides.iter().filter(|side| side.is_server()) {
-        lines.extend(sides.iter().filter(|side| side.is_peer()).filter_map(|peer| against_peer(ours, peer)));
-    }
-    lines.extend(sides.iter().filter(|side| side.kind == SideKind::ReuseOn).filter_map(cost));
-    lines
 }

@@ -61,6 +61,9 @@ pub struct Report {
     pub sql: Vec<Sql>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dashboard: Option<Dashboard>,
+    /// The panels that a viewer clicks on. A refresh is one click, and a phase is a part of a series of clicks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clicks: Option<Dashboard>,
 }
 
 /// One trace, replayed against each side.

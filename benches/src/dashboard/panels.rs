@@ -40,7 +40,7 @@ pub(super) struct Tolerance {
 }
 
 /// Sums of floats depend on the order of their terms.
-const EXACT: Tolerance = Tolerance { same_engine: 1e-9, other_engine: 1e-9 };
+pub(super) const EXACT: Tolerance = Tolerance { same_engine: 1e-9, other_engine: 1e-9 };
 /// A `HyperLogLog` does not depend on the order of its rows. `DuckDB`'s has 64 registers, which make a standard error of 13 %.
 const DISTINCT: Tolerance = Tolerance { same_engine: 0.0, other_engine: 0.5 };
 /// A t-digest does depend on it.
@@ -152,11 +152,17 @@ pub(super) struct Window {
     pub(super) without_bytes: Option<i64>,
 }
 
+impl Window {
+    pub(super) fn conditions(self) -> String {
+        let time = |us: i64| timestamp_us_to_datetime(us).unwrap_or_default();
+        let start = time(self.end_us - WINDOW.as_micros() as i64);
+        let more = self.without_bytes.map_or_else(String::new, |bytes| format!(" AND bytes <> {bytes}"));
+        format!("ts >= TIMESTAMP '{start}' AND ts < TIMESTAMP '{}'{more}", time(self.end_us))
+    }
+}
+
 impl Panel {
     pub(super) fn statement(&self, window: Window) -> String {
-        let time = |us: i64| timestamp_us_to_datetime(us).unwrap_or_default();
-        let start = time(window.end_us - WINDOW.as_micros() as i64);
-        let more = window.without_bytes.map_or_else(String::new, |bytes| format!(" AND bytes <> {bytes}"));
-        self.sql.replace("$window", &format!("ts >= TIMESTAMP '{start}' AND ts < TIMESTAMP '{}'{more}", time(window.end_us)))
+        self.sql.replace("$window", &window.conditions())
     }
 }

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use clap::ValueEnum;
 use flightcache_server::object::Freshness;
 use tokio::time::Instant;
 
+use super::clicks::{CLICK_PANELS, Click, OPENING, STAGES};
 use super::compare::difference;
 use super::lake::Lake;
-use super::panels::{PANELS, Window};
+use super::panels::{EXACT, PANELS, Tolerance, Window};
 use super::side::{Side, SideKind};
 use crate::cpu::until_idle;
 use crate::query_result::{QueryResult, SessionResults};
@@ -21,11 +23,29 @@ const VIEWER_OFFSET_US: i64 = 137_003;
 /// Well within the values of `bytes` in every row group.
 const FIRST_WITHOUT_BYTES: i64 = 8_000;
 
+pub(super) const ONE_VIEWER: &str = "1 viewer";
+pub(super) const NOTHING_REPEATS: &str = "nothing repeats";
+
+/// A part of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Phase {
+    /// Refreshes for one viewer, each after a new file.
+    OneViewer,
+    /// One refresh after the newest files were merged.
+    Compaction,
+    /// One refresh for many viewers at once.
+    Viewers,
+    /// Statements that repeat nothing. It needs the sides reuse-on and reuse-off.
+    Unrepeated,
+    /// A viewer of six other panels picks filters and drills.
+    Clicks,
+}
+
 /// What one side took in a phase.
 #[derive(Clone, Default)]
 struct Times {
     /// By panel.
-    panels_ms: [Vec<f64>; PANELS.len()],
+    panels_ms: Vec<Vec<f64>>,
     turns_ms: Vec<f64>,
     cpu: Duration,
 }
@@ -42,8 +62,20 @@ pub(super) struct Run {
     pub(super) differences: Vec<String>,
 }
 
-/// A panel's place in [`PANELS`], and the window that it looks at.
-type Request = (usize, Window);
+/// One statement of a panel.
+struct Request {
+    /// The panel's position in its dashboard.
+    panel: usize,
+    name: &'static str,
+    tolerance: Tolerance,
+    sql: String,
+}
+
+impl Request {
+    fn new(panel: usize, window: Window) -> Self {
+        Self { panel, name: PANELS[panel].name, tolerance: PANELS[panel].tolerance, sql: PANELS[panel].statement(window) }
+    }
+}
 
 impl Run {
     pub(super) fn new(lake: Lake, sides: Vec<Side>, freshness: Freshness) -> Self {
@@ -53,13 +85,13 @@ impl Run {
     /// One refresh that is not timed. It fills the caches, and has the servers encode their chunks.
     pub(super) async fn warm_up(&mut self) -> Result<()> {
         let viewers = self.viewers(1, PANELS.len());
-        self.take_turns("the warm-up", &viewers, |_| true, &mut self.no_times()).await
+        self.take_turns("the warm-up", &viewers, |_| true, &mut self.no_times(PANELS.len())).await
     }
 
     /// Refreshes for one viewer, each after a new file.
     pub(super) async fn one_viewer(&mut self, refreshes: u16) -> Result<DashboardPhase> {
-        let name = "1 viewer";
-        let mut times = self.no_times();
+        let name = ONE_VIEWER;
+        let mut times = self.no_times(PANELS.len());
         for _ in 0..refreshes {
             self.append().await?;
             let viewers = self.viewers(1, PANELS.len());
@@ -77,7 +109,7 @@ impl Run {
     /// One refresh after a new file, for `count` viewers at once who look at `panels` panels each.
     pub(super) async fn many_viewers(&mut self, count: usize, panels: usize) -> Result<DashboardPhase> {
         let name = format!("{count} viewers");
-        let mut times = self.no_times();
+        let mut times = self.no_times(PANELS.len());
         self.append().await?;
         let viewers = self.viewers(count, panels);
         self.take_turns(&name, &viewers, |_| true, &mut times).await?;
@@ -87,24 +119,57 @@ impl Run {
     /// Each statement has a filter of its own, so a server pays for keeping results and gains nothing. Only servers take part. They take
     /// turns panel by panel, since the difference is smaller than the machine's drift.
     pub(super) async fn nothing_repeats(&mut self, rounds: u16) -> Result<DashboardPhase> {
-        let name = "nothing repeats";
-        let mut times = self.no_times();
-        // A reused result is no use of its chunks, so the newest ones may be encoded on one side only.
-        for side in self.sides.iter().filter(|side| side.is_server()) {
-            side.use_chunks().await?;
-            until_idle(|| side.cpu()).await;
-        }
+        let name = NOTHING_REPEATS;
+        let mut times = self.no_times(PANELS.len());
+        self.encode_chunks().await?;
         for round in 0..usize::from(rounds) {
             for panel in 0..PANELS.len() {
                 let window = Window { without_bytes: Some(FIRST_WITHOUT_BYTES + self.windows), ..self.next_window() };
                 self.turns = round + panel;
-                self.take_turns(name, &[vec![(panel, window)]], Side::is_server, &mut times).await?;
+                self.take_turns(name, &[vec![Request::new(panel, window)]], Side::is_server, &mut times).await?;
             }
         }
         for times in &mut times {
             times.turns_ms = times.turns_ms.chunks(PANELS.len()).map(|round| round.iter().sum()).collect();
         }
         Ok(self.phase(name, &times))
+    }
+
+    /// Shows the panels of the clicks without a filter, which is not timed.
+    pub(super) async fn open_click_panels(&mut self) -> Result<()> {
+        self.encode_chunks().await?;
+        self.click("the opening", OPENING, &mut self.no_times(CLICK_PANELS.len())).await
+    }
+
+    /// One series of clicks, as a phase for each of [`STAGES`]. The window slides from click to click, and no file is added.
+    pub(super) async fn clicks(&mut self, series: &str, clicks: &[Click]) -> Result<Vec<DashboardPhase>> {
+        let mut stages = STAGES.map(|stage| (format!("{series}: {stage}"), self.no_times(CLICK_PANELS.len())));
+        for (at, &click) in clicks.iter().enumerate() {
+            let (name, times) = &mut stages[at.min(STAGES.len() - 1)];
+            self.click(name, click, times).await?;
+        }
+        Ok(stages.iter().map(|(name, times)| self.phase(name, times)).collect())
+    }
+
+    async fn click(&mut self, phase: &str, click: Click, times: &mut [Times]) -> Result<()> {
+        let window = self.next_window();
+        let panels = CLICK_PANELS.iter().enumerate();
+        let requests = panels.map(|(at, panel)| Request {
+            panel: at,
+            name: panel.name,
+            tolerance: EXACT,
+            sql: panel.statement(window, click),
+        });
+        self.take_turns(phase, &[requests.collect()], |_| true, times).await
+    }
+
+    /// A reused result is no use of its chunks, so without this the newest ones may be encoded on one side only.
+    async fn encode_chunks(&self) -> Result<()> {
+        for side in self.sides.iter().filter(|side| side.is_server()) {
+            side.use_chunks().await?;
+            until_idle(|| side.cpu()).await;
+        }
+        Ok(())
     }
 
     pub(super) fn has(&self, kind: SideKind) -> bool {
@@ -131,13 +196,13 @@ impl Run {
     fn viewers(&mut self, count: usize, panels: usize) -> Vec<Vec<Request>> {
         let viewer = |at: usize| {
             let window = self.next_window();
-            (at * panels..(at + 1) * panels).map(|panel| (panel % PANELS.len(), window)).collect()
+            (at * panels..(at + 1) * panels).map(|panel| Request::new(panel % PANELS.len(), window)).collect()
         };
         (0..count).map(viewer).collect()
     }
 
-    fn no_times(&self) -> Vec<Times> {
-        vec![Times::default(); self.sides.len()]
+    fn no_times(&self, panels: usize) -> Vec<Times> {
+        vec![Times { panels_ms: vec![Vec::new(); panels], ..Times::default() }; self.sides.len()]
     }
 
     async fn take_turns(
@@ -147,9 +212,9 @@ impl Run {
         takes_part: fn(&Side) -> bool,
         times: &mut [Times],
     ) -> Result<()> {
-        let statement = |&(panel, window): &Request| PANELS[panel].statement(window);
+        let statement = |request: &Request| request.sql.clone();
         let statements: Vec<Vec<String>> = viewers.iter().map(|viewer| viewer.iter().map(statement).collect()).collect();
-        let panels: Vec<usize> = viewers.iter().flatten().map(|(panel, _)| *panel).collect();
+        let requests: Vec<&Request> = viewers.iter().flatten().collect();
         let mut order: Vec<usize> = (0..self.sides.len()).filter(|&at| takes_part(&self.sides[at])).collect();
         let first = self.turns % order.len().max(1);
         order.rotate_left(first);
@@ -160,38 +225,37 @@ impl Run {
             let cpu = side.cpu();
             let SessionResults { results, elapsed } = side.run(&statements).await?;
             // What a server does after its last response counts as its processor time.
-            if side.is_server() && panels.len() > 1 {
+            if side.is_server() && requests.len() > 1 {
                 until_idle(|| side.cpu()).await;
             }
             times[at].cpu += side.cpu().saturating_sub(cpu);
             times[at].turns_ms.push(elapsed.as_secs_f64() * 1e3);
-            for (result, &panel) in results.iter().zip(&panels) {
+            for (result, request) in results.iter().zip(&requests) {
                 match result {
-                    Ok(result) => times[at].panels_ms[panel].push(result.elapsed.as_secs_f64() * 1e3),
-                    Err(error) => self.differences.push(format!("{phase}, {}, {}: {error}", PANELS[panel].name, side.name)),
+                    Ok(result) => times[at].panels_ms[request.panel].push(result.elapsed.as_secs_f64() * 1e3),
+                    Err(error) => self.differences.push(format!("{phase}, {}, {}: {error}", request.name, side.name)),
                 }
             }
             all.push((at, results));
         }
         all.sort_by_key(|(at, _)| *at);
-        for (statement, &panel) in panels.iter().enumerate() {
+        for (statement, request) in requests.iter().enumerate() {
             let results = all.iter().filter_map(|(at, results)| Some((*at, results[statement].as_ref().ok()?)));
-            self.compare(phase, panel, &results.collect::<Vec<_>>())?;
+            self.compare(phase, request, &results.collect::<Vec<_>>())?;
         }
         Ok(())
     }
 
     /// Compares the results of one statement, by side, with that of the first side.
-    fn compare(&mut self, phase: &str, panel: usize, results: &[(usize, &QueryResult)]) -> Result<()> {
+    fn compare(&mut self, phase: &str, request: &Request, results: &[(usize, &QueryResult)]) -> Result<()> {
         let Some(((first, expected), others)) = results.split_first() else { return Ok(()) };
         let first = &self.sides[*first];
-        let panel = &PANELS[panel];
         for (at, found) in others {
             let side = &self.sides[*at];
             let tolerance =
-                if side.is_peer() || first.is_peer() { panel.tolerance.other_engine } else { panel.tolerance.same_engine };
+                if side.is_peer() || first.is_peer() { request.tolerance.other_engine } else { request.tolerance.same_engine };
             if let Some(difference) = difference(found, expected, tolerance)? {
-                self.differences.push(format!("{phase}, {}, {} against {}: {difference}", panel.name, side.name, first.name));
+                self.differences.push(format!("{phase}, {}, {} against {}: {difference}", request.name, side.name, first.name));
             }
         }
         Ok(())

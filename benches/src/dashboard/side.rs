@@ -9,7 +9,9 @@ use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::Client;
 use flightcache::datafusion::without_aggregate_dynamic_filters;
 use flightcache_proto::ScanRequest;
+use flightcache_proto::action::WarmRule;
 use flightcache_server::Settings;
+use flightcache_server::object::Freshness;
 use futures::TryStreamExt as _;
 use futures::future::join_all;
 use object_store::ObjectStore;
@@ -24,6 +26,10 @@ use crate::server_program::{RunningProgram, ServerProgram};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+/// The shortest time between two listings that a warm rule accepts, and its default.
+const MIN_WARM_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_WARM_INTERVAL: Duration = Duration::from_secs(30);
+
 /// A way to run the panels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SideKind {
@@ -31,6 +37,8 @@ pub enum SideKind {
     ReuseOn,
     /// A server that computes everything.
     ReuseOff,
+    /// A server that reuses results, and follows the tables with warm rules. So it lists and loads a new file before the refresh.
+    WarmRule,
     /// `DuckDB` over S3, with all its caches. It is left out if the Python lacks duckdb, duckdb-extension-httpfs or pyarrow.
     Duckdb,
     /// `DuckDB` on its own tables, in memory. Inserts are not timed.
@@ -65,9 +73,9 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
         let side =
             |name: &str, engine| Side { name: name.to_owned(), kind, program: None, engine, timeout: options.peers.timeout };
         match kind {
-            SideKind::ReuseOn | SideKind::ReuseOff => {
-                let reuse = if kind == SideKind::ReuseOn { Reuse::On } else { Reuse::Off };
-                let name = format!("reuse {}", reuse.as_str());
+            SideKind::ReuseOn | SideKind::ReuseOff | SideKind::WarmRule => {
+                let reuse = if kind == SideKind::ReuseOff { Reuse::Off } else { Reuse::On };
+                let name = if kind == SideKind::WarmRule { "warm rule".to_owned() } else { format!("reuse {}", reuse.as_str()) };
                 if options.programs.server_program.is_empty() {
                     sides.push(side(&name, in_this_process(options, reuse, store()).await?));
                 }
@@ -100,6 +108,9 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
     }
     for side in &mut sides {
         side.create_tables(lake).await.map_err(|error| format!("{}: {error}", side.name))?;
+        if side.kind == SideKind::WarmRule {
+            side.keep_warm(options.freshness).await.map_err(|error| format!("{}: {error}", side.name))?;
+        }
     }
     Ok((sides, left_out))
 }
@@ -162,6 +173,24 @@ impl Side {
                 .await?;
         }
         self.use_chunks().await
+    }
+
+    /// Creates the warm rules, and waits for their first turn. They list twice within the staleness bound, so that no statement has to.
+    async fn keep_warm(&self, freshness: Freshness) -> Result<()> {
+        let Some(client) = self.client() else { return Ok(()) };
+        let every = (freshness.listing_ttl() / 2).clamp(MIN_WARM_INTERVAL, MAX_WARM_INTERVAL);
+        for table in ["tenants", "events"] {
+            client.follow(WarmRule { every, ..WarmRule::new(table) }).await?;
+        }
+        let started = Instant::now();
+        while let Some(status) = client.warm_rules().await?.into_iter().find(|status| status.state != "warm") {
+            if status.state != "loading" || started.elapsed() > self.timeout {
+                let cause = status.figures.error.unwrap_or(status.state);
+                return Err(format!("the rule for {} did not become warm: {cause}", status.rule.table).into());
+            }
+            tokio::time::sleep(MIN_WARM_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Has a server use every chunk of the events once. A chunk's first use loads it, and its second use encodes it.

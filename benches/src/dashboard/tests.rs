@@ -81,8 +81,8 @@ fn results_differ_by_values_and_not_by_types() {
     assert!(compare(["b", "a"]).is_some());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn both_servers_have_the_results_of_plain_datafusion_in_every_phase() {
+/// Runs the benchmark, and returns its report and its page.
+async fn report_of(arguments: &str) -> (Report, String) {
     #[derive(Parser)]
     struct Command {
         #[command(flatten)]
@@ -91,12 +91,17 @@ async fn both_servers_have_the_results_of_plain_datafusion_in_every_phase() {
     let directory = tempfile::tempdir().unwrap();
     let json = directory.path().join("report.json");
     let html = directory.path().join("report.html");
-    let arguments = "dashboard --rows 20000 --sides plain,reuse-on,reuse-off --refreshes 1 --viewers 3 --viewer-panels 4 \
-                     --unrepeated-rounds 1 --latency 0s --freshness always";
+    let arguments = format!("dashboard --rows 20000 --latency 0s --freshness always {arguments}");
     let options = Command::parse_from(arguments.split_whitespace()).options;
     run(Options { output: Output { json: Some(json.clone()), html: Some(html.clone()) }, ..options }).await.unwrap();
+    (serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap(), std::fs::read_to_string(html).unwrap())
+}
 
-    let report: Report = serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap();
+#[tokio::test(flavor = "multi_thread")]
+async fn both_servers_have_the_results_of_plain_datafusion_in_every_refresh() {
+    let arguments = "--sides plain,reuse-on,reuse-off --phases one-viewer,compaction,viewers,unrepeated --refreshes 1 --viewers 3 \
+                     --viewer-panels 4 --unrepeated-rounds 1";
+    let (report, html) = report_of(arguments).await;
     let dashboard = report.dashboard.unwrap();
     let phases: Vec<(&str, usize)> = dashboard.phases.iter().map(|phase| (phase.name.as_str(), phase.sides.len())).collect();
     assert_eq!(phases, [("1 viewer", 3), ("1 viewer, after a compaction", 3), ("3 viewers", 3), ("nothing repeats", 2)]);
@@ -105,5 +110,27 @@ async fn both_servers_have_the_results_of_plain_datafusion_in_every_phase() {
     }
     assert_eq!(dashboard.kinds().len(), 4);
     assert!(report.headlines[0].starts_with("When nothing repeats, reuse on takes"), "{:?}", report.headlines);
-    assert!(std::fs::read_to_string(html).unwrap().contains("<h3>nothing repeats</h3>"));
+    assert!(html.contains("<h3>nothing repeats</h3>") && report.clicks.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clicks_have_the_same_results_with_a_warm_rule_and_without_reuse() {
+    let (report, html) = report_of("--sides reuse-off,warm-rule --phases clicks").await;
+    assert!(report.dashboard.unwrap().phases.is_empty());
+    let clicks = report.clicks.unwrap();
+    let counts: Vec<usize> = clicks.phases.iter().map(|stage| stage.sides[1].refreshes_ms.len()).collect();
+    assert_eq!(counts, [1, 1, 5].repeat(SERIES.len()));
+    assert!(report.headlines[0].starts_with("Clicks on a country, warm rule: from the third"), "{:?}", report.headlines);
+    assert!(html.contains("<h3>a drill: later clicks</h3>"));
+}
+
+#[test]
+fn no_click_repeats_an_aggregate_under_the_same_filter() {
+    let window = Window { end_us: 0, without_bytes: None };
+    let mut seen = std::collections::HashSet::new();
+    for click in SERIES.iter().flat_map(|(_, clicks)| clicks).chain([&OPENING]) {
+        for sql in CLICK_PANELS.iter().map(|panel| panel.statement(window, *click)) {
+            assert!(seen.insert(sql.split(" ORDER BY").next().unwrap().to_owned()), "{sql}");
+        }
+    }
 }

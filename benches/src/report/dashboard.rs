@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::curves::distinct;
 use super::units::number;
+use crate::wire::median;
 
 /// The panels, and what they took in each phase.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -41,6 +42,13 @@ pub struct DashboardSide {
     pub cpu_ms: f64,
 }
 
+impl DashboardSide {
+    /// The median time of a refresh.
+    pub fn median_ms(&self) -> f64 {
+        median(self.refreshes_ms.iter().copied())
+    }
+}
+
 impl Dashboard {
     /// The kinds of panels, in their order.
     pub fn kinds(&self) -> Vec<&str> {
@@ -65,10 +73,10 @@ impl Dashboard {
     }
 }
 
-pub(super) fn section(dashboard: &Dashboard) -> Markup {
+pub(super) fn section(title: &str, dashboard: &Dashboard) -> Markup {
     html! {
         section {
-            h2 { "Dashboard" }
+            h2 { (title) }
             p { "Times in ms. A panel's time is the median of its statements; that of a refresh is the mean." }
             @for phase in &dashboard.phases {
                 h3 { (phase.name) }

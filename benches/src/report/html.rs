@@ -35,7 +35,8 @@ pub(super) fn page(report: &Report) -> Rendered {
                     @if !report.loads.is_empty() { (load_section(&report.loads)?) }
                     @if !report.wire.is_empty() { (wire::section(&report.wire)?) }
                     @if !report.sql.is_empty() { (sql::section(&report.sql)?) }
-                    @if let Some(measured) = &report.dashboard { (dashboard::section(measured)) }
+                    @if let Some(measured) = &report.dashboard { (dashboard::section("Dashboard", measured)) }
+                    @if let Some(measured) = &report.clicks { (dashboard::section("Clicks", measured)) }
                     section {
                         h2 { "How it was measured" }
                         pre { code { @for word in report.command.split_inclusive(' ') { span { (word) } } } }
