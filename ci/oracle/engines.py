@@ -60,13 +60,13 @@ def comparable(rows: Iterable[tuple[Any, ...]]) -> Rows:
     return [plain([cell.astimezone(datetime.UTC) if isinstance(cell, datetime.datetime) and cell.tzinfo else cell for cell in row]) for row in rows]
 
 
-def connect(uri: str, zone: str | None) -> flight.FlightClient:
+def connect(uri: str, zone: str | None, token: str = "") -> flight.FlightClient:
     """A client whose session has a time zone, or one without a session."""
     cookies: list[str] = []
 
     class Call(flight.ClientMiddleware):  # type: ignore[misc]
         def sending_headers(self) -> dict[str, list[str]]:
-            return {"cookie": cookies[-1:]}
+            return {"cookie": cookies[-1:], "authorization": [f"Bearer {token}"] if token else []}
 
         def received_headers(self, headers: dict[str, list[str]]) -> None:
             cookies.extend(headers.get("set-cookie", []))
@@ -75,10 +75,9 @@ def connect(uri: str, zone: str | None) -> flight.FlightClient:
         def start_call(self, info: object) -> Call:
             return Call()
 
-    if not zone:
-        return flight.connect(uri)
-    client = flight.connect(uri, middleware=[Calls()])
-    list(client.do_action(("SetSessionOptions", field(1, field(1, "TimeZone") + field(2, field(1, zone))))))
+    client = flight.connect(uri, middleware=[Calls()] if zone or token else [])
+    if zone:
+        list(client.do_action(("SetSessionOptions", field(1, field(1, "TimeZone") + field(2, field(1, zone))))))
     return client
 
 

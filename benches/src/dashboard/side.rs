@@ -175,7 +175,7 @@ impl Side {
         self.use_chunks().await
     }
 
-    /// Creates the warm rules, and waits for their first turn. They list twice within the staleness bound, so that no statement has to.
+    /// Creates the warm rules, and waits for their first turn. They list twice within the staleness bound.
     async fn keep_warm(&self, freshness: Freshness) -> Result<()> {
         let Some(client) = self.client() else { return Ok(()) };
         let every = (freshness.listing_ttl() / 2).clamp(MIN_WARM_INTERVAL, MAX_WARM_INTERVAL);
