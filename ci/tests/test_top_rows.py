@@ -77,13 +77,13 @@ def test_a_window_slides_and_a_smaller_limit_of_other_columns_follows(on):
     on.check("SELECT long FROM t WHERE flag AND nth >= 2500 ORDER BY narrow, id LIMIT 10", ordered=True)
 
 
-def test_later_runs_of_files_are_ruled_out_and_cut_no_result_short(on, tmp_path_factory):
+def test_later_runs_of_files_are_pruned_and_cut_no_result_short(on, tmp_path_factory):
     directory = next(tmp_path_factory.getbasetemp().glob("on[0-9]")) / "many"
     directory.mkdir()
     for file in range(70):
         pq.write_table(pa.table({"n": [file, file + 100 * (file in (66, 69)), 1000 - file]}), directory / f"{file}.parquet")
     many = f"'file://{directory}/'"
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3") == [(0,), (0,), (1,)]
-    assert "row_groups_ruled_out=6" in analyzed(on, f"SELECT n FROM {many} ORDER BY n LIMIT 3")
+    assert "row_groups_pruned=68," in analyzed(on, f"SELECT n FROM {many} ORDER BY n LIMIT 3")
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 135") == [(68,), (68,), (69,)]
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 138") == [(166,), (169,), (931,)]

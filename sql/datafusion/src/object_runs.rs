@@ -22,7 +22,7 @@ use crate::top::with_top_scan;
 /// A scan of fewer files stays as it is, so that idle partitions can take over single files.
 const MIN_FILES: usize = 8;
 /// A run has at most so many objects, whose footers its plan holds.
-pub(crate) const MAX_RUN_OBJECTS: usize = 64;
+const MAX_RUN_OBJECTS: usize = 64;
 /// A run ends once its objects have so many bytes. An idle partition can take over only whole runs.
 const MAX_RUN_BYTES: u64 = 128 << 20;
 
@@ -38,7 +38,7 @@ pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
                 return None;
             }
             let mut config = config.clone();
-            config.file_groups = config.file_groups.iter().map(runs).collect::<Option<_>>()?;
+            config.file_groups = config.file_groups.iter().map(|files| runs(files, MAX_RUN_BYTES)).collect::<Option<_>>()?;
             Some(exec.clone().with_data_source(Arc::new(config)))
         });
         Ok(packed.map_or(Transformed::no(plan), |packed| Transformed::yes(Arc::new(packed) as _)))
@@ -64,14 +64,14 @@ pub(crate) fn names_files(source: &CachedSource) -> bool {
 }
 
 /// The files of one partition as runs of about equal length. Each run is named after its first file.
-fn runs(files: &FileGroup) -> Option<FileGroup> {
+pub(crate) fn runs(files: &FileGroup, max_bytes: u64) -> Option<FileGroup> {
     let run_objects = files.len().div_ceil(files.len().div_ceil(MAX_RUN_OBJECTS).max(1));
     let mut runs: Vec<PartitionedFile> = Vec::new();
     let mut left = files.iter().peekable();
     while let Some(&first) = left.peek() {
         let mut objects = Vec::new();
         let mut bytes = 0_u64;
-        while let Some(file) = left.next_if(|_| objects.len() < run_objects && bytes < MAX_RUN_BYTES) {
+        while let Some(file) = left.next_if(|_| objects.len() < run_objects && bytes < max_bytes) {
             let object = file.extension::<Arc<TableObject>>()?;
             bytes = bytes.saturating_add(file.effective_size());
             objects.push((Arc::clone(object), row_groups_of(file, object)));
@@ -91,7 +91,7 @@ mod tests {
             let object = TableObject { url: at.to_string(), bytes, row_groups: vec![(1, 1)], ..TableObject::default() };
             PartitionedFile::new(at.to_string(), bytes).with_extension(Arc::new(object))
         };
-        let packed = runs(&FileGroup::new((0..files).map(file).collect())).unwrap();
+        let packed = runs(&FileGroup::new((0..files).map(file).collect()), MAX_RUN_BYTES).unwrap();
         let packed: Vec<_> = packed.iter().map(|file| Arc::clone(&file.extension::<ObjectRun>().unwrap().0)).collect();
         let urls = packed.iter().flat_map(|run| run.iter().map(|(object, _)| object.url.clone()));
         assert!(urls.eq((0..files).map(|at| at.to_string())));

@@ -1,7 +1,6 @@
 //! What is asked of the cache, and when.
 
 mod run;
-mod top;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,7 +21,6 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 pub(crate) use self::run::ObjectRun;
-pub(crate) use self::top::TopFiles;
 use crate::cache::{Cache, SharedScanStats};
 use crate::error::to_datafusion;
 use crate::join_keys::{ScanFilter, conditions_for};
@@ -81,9 +79,6 @@ impl FileOpener for Opener {
     fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
         if let Some(run) = file.extension::<ObjectRun>() {
             return Ok(run.open(self));
-        }
-        if let Some(files) = file.extension::<TopFiles>() {
-            return Ok(files.open(self));
         }
         let Some(object) = file.extension::<Arc<TableObject>>() else {
             return internal_err!("{}: a file of another table", file.path());

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
-use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalExpr;
@@ -18,8 +17,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 
 use crate::markers::{Marker, unhidden};
-use crate::object_runs::names_files;
-use crate::opener::TopFiles;
+use crate::object_runs::{names_files, runs};
 use crate::order::ReadOrder;
 use crate::spread::cached_scan;
 
@@ -107,9 +105,9 @@ fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     let top = Arc::new(Top { keys: keys.iter().map(named).collect::<Option<_>>()?, rows });
     let order = ReadOrder::By { column: top.keys[0].0.clone(), descending: top.keys[0].1.descending };
     let files = order.files(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect(), table);
-    let all = PartitionedFile { range: None, statistics: None, ..files.first()?.clone() };
     let mut config = FileScanConfig::clone(config);
-    config.file_groups = vec![FileGroup::new(vec![all.with_extension(TopFiles(files.into()))])];
+    // Each run has top rows of its own. The sort's filter prunes the row groups of later runs.
+    config.file_groups = vec![runs(&FileGroup::new(files), u64::MAX)?];
     config.output_ordering.clear();
     config.file_source = Arc::new(source.of_top(top));
     Some(DataSourceExec::from_data_source(config))

@@ -2,14 +2,10 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use datafusion::common::Result;
 use datafusion::datasource::physical_plan::FileOpenFuture;
-use datafusion::physical_expr::PhysicalExpr;
 use flightcache_proto::ObjectShare;
 use flightcache_proto::action::TableObject;
 use futures::StreamExt as _;
-use futures::stream::BoxStream;
 
 use super::{Opener, ScanMetrics};
 
@@ -20,31 +16,22 @@ pub(crate) struct ObjectRun(pub(crate) Arc<[(Arc<TableObject>, Vec<u32>)]>);
 impl ObjectRun {
     /// The batches of all its objects, in order.
     pub(super) fn open(&self, opener: &Opener) -> FileOpenFuture {
-        let run = self.clone();
+        let run = Arc::clone(&self.0);
         let opener = opener.clone();
         Box::pin(async move {
             let metrics = ScanMetrics::new(&opener.metrics, opener.partition);
             let Some(join_conditions) = opener.join_conditions(None).await else {
-                metrics.row_groups_ruled_out.add(run.0.iter().map(|(_, groups)| groups.len()).sum());
+                metrics.row_groups_ruled_out.add(run.iter().map(|(_, groups)| groups.len()).sum());
                 return Ok(futures::stream::empty().boxed());
             };
-            run.request(&opener, &join_conditions, &metrics)
+            let rows =
+                run.iter().flat_map(|(object, groups)| groups.iter().map(|&group| object.row_groups[group as usize].0)).sum();
+            let objects = run.iter().map(|(object, groups)| ObjectShare {
+                url: object.url.clone(),
+                version: object.version.clone(),
+                row_groups: Some(groups.clone()),
+            });
+            opener.request(&opener.table.url, objects.collect(), rows, &join_conditions, &metrics)
         })
-    }
-
-    pub(super) fn request(
-        &self,
-        opener: &Opener,
-        join_conditions: &[Arc<dyn PhysicalExpr>],
-        metrics: &ScanMetrics,
-    ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-        let rows =
-            self.0.iter().flat_map(|(object, groups)| groups.iter().map(|&group| object.row_groups[group as usize].0)).sum();
-        let objects = self.0.iter().map(|(object, groups)| ObjectShare {
-            url: object.url.clone(),
-            version: object.version.clone(),
-            row_groups: Some(groups.clone()),
-        });
-        opener.request(&opener.table.url, objects.collect(), rows, join_conditions, metrics)
     }
 }
