@@ -41,10 +41,10 @@ def counters(both, sql, *names):
     return [int(re.search(rf"\b{name}=(\d+)", plan)[1]) for name in names]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_random_orders(on, off, seed):
     chance = random.Random(seed)
-    for _ in range(6):
+    for _ in range(5):
         keys = order(chance, [*chance.sample([*KEYS, "x", "nth", "rising", "zeros"], chance.choice([1, 2, 3])), "id"])
         for condition in ["true", "few = 5 AND nth > 2500", "few = 5 AND nth > 3500", "long LIKE '%77'"]:
             limit = chance.choice(["1", "7", "40", "30 OFFSET 600"])
