@@ -309,18 +309,18 @@ impl Cache for LocalCache {
         let batches = async_stream::try_stream! {
             let meter = Arc::clone(&counted.meter);
             let plan = cache.plan(share, &meter).await?;
-            figures.set(counted.tell());
+            counted.show(&figures);
             let mut batches = pin!(cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners));
             while let Some(batch) = batches.next().await {
                 // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
                 let Batch { rows, held: _held } = batch?;
-                figures.set(counted.tell());
+                counted.show(&figures);
                 // Few rows at a time stay in the processor's caches from one operator to the next.
                 for start in (0..rows.num_rows()).step_by(SLICE_ROWS) {
                     yield rows.slice(start, SLICE_ROWS.min(rows.num_rows() - start));
                 }
             }
-            figures.set(counted.tell());
+            counted.show(&figures);
         };
         let batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled));
         RuntimeStream { runtime: self.io.clone(), stream: batches.boxed() }.boxed()
@@ -336,6 +336,11 @@ struct ReadMeter {
 }
 
 impl ReadMeter {
+    fn show(&mut self, figures: &SharedScanStats) {
+        figures.set(self.tell());
+        figures.add_events(self.meter.take_events());
+    }
+
     fn tell(&mut self) -> ScanStats {
         let now = self.meter.snapshot();
         self.whole.add_since(&now, &std::mem::replace(&mut self.told, now));

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder};
 use flightcache_proto::action::{Bounds, SourcesInfo, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share};
 use futures::future::BoxFuture;
@@ -72,14 +73,31 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
 
 /// What serving a share took so far.
 #[derive(Clone, Debug, Default)]
-pub struct SharedScanStats(Arc<Mutex<ScanStats>>);
+pub struct SharedScanStats {
+    stats: Arc<Mutex<ScanStats>>,
+    /// The plan's metrics and the reader's partition.
+    metrics: Option<(ExecutionPlanMetricsSet, usize)>,
+}
 
 impl SharedScanStats {
+    pub(crate) fn of_plan(metrics: &ExecutionPlanMetricsSet, partition: usize) -> Self {
+        Self { stats: Arc::default(), metrics: Some((metrics.clone(), partition)) }
+    }
+
+    /// Adds counts that [`ScanStats`] has no field for to the plan's metrics.
+    #[doc(hidden)]
+    pub fn add_events(&self, events: impl IntoIterator<Item = (&'static str, u64)>) {
+        let Some((metrics, partition)) = &self.metrics else { return };
+        for (name, count) in events {
+            MetricBuilder::new(metrics).counter(name, *partition).add(count as usize);
+        }
+    }
+
     pub fn set(&self, stats: ScanStats) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = stats;
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner) = stats;
     }
 
     pub fn get(&self) -> ScanStats {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

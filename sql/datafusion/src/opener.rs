@@ -158,7 +158,7 @@ impl Opener {
             schema_hash: aggregation.as_deref().map_or(0, aggregation::schema_hash),
             asked_at_us: 0,
         };
-        let stats = SharedScanStats::default();
+        let stats = SharedScanStats::of_plan(&self.metrics, self.partition);
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
         let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());

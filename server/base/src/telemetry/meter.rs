@@ -2,6 +2,7 @@
 
 mod demand;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -117,6 +118,8 @@ macro_rules! meter {
             bill: OnceLock<Bill>,
             /// The lock guards this field only.
             charges: Mutex<Charges>,
+            /// The lock guards this field only.
+            events: Mutex<BTreeMap<&'static str, u64>>,
         }
 
         impl ScanMeter {
@@ -173,6 +176,18 @@ meter!(
 );
 
 impl ScanMeter {
+    /// Counts an event that `EXPLAIN ANALYZE` shows by its name. [`ScanStats`] is released, and can gain no field for it.
+    #[doc(hidden)]
+    pub fn count_event(&self, name: &'static str) {
+        *self.events.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default() += 1;
+    }
+
+    /// Takes the events that were counted since the last call.
+    #[doc(hidden)]
+    pub fn take_events(&self) -> BTreeMap<&'static str, u64> {
+        std::mem::take(&mut self.events.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Of a request that belongs to a trace, if there is one.
     pub fn within(trace: Option<Arc<RequestTrace>>) -> Self {
         let mut meter = Self::default();
