@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::{FilterExt as _, filter_fn};
+use tracing_subscriber::filter::{FilterExt as _, LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -53,10 +53,12 @@ pub fn run(flags: &Flags) -> ExitCode {
         LogFormat::Json => log.json().boxed(),
     };
     let is_audit = |event: &tracing::Metadata<'_>| event.target() == AUDIT_TARGET;
-    let log = log.with_filter(filter.and(filter_fn(move |event| !is_audit(event))));
+    // Unless every filter states its most verbose level, libraries build and dispatch hundreds of debug records for each statement.
+    let log = log.with_filter(filter.and(filter_fn(move |event| !is_audit(event)).with_max_level_hint(LevelFilter::TRACE)));
     // For machines, whatever the log looks like and however little it says.
     let audit = tracing_subscriber::fmt::layer().json().flatten_event(true).with_writer(lines.clone());
-    tracing_subscriber::registry().with(log).with(audit.with_filter(filter_fn(is_audit))).init();
+    let audit = audit.with_filter(filter_fn(is_audit).with_max_level_hint(LevelFilter::INFO));
+    tracing_subscriber::registry().with(log).with(audit).init();
     // The default hook writes to standard error itself, and would wait for whoever reads it.
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = Backtrace::capture();

@@ -11,7 +11,6 @@ use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
-use datafusion::execution::SessionState;
 use flightcache_base::caller::{Caller, Need};
 use flightcache_datafusion::{CachedTable, to_datafusion};
 use flightcache_frontend::identifiers::KeywordsAreCalls;
@@ -30,7 +29,7 @@ use super::granted::GrantedView;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
 use super::snapshots::Snapshots;
-use super::state::{SessionStates, Spilling};
+use super::state::{SessionStates, Spilling, StatementState};
 use super::system::{SYSTEM_SCHEMA, SystemView};
 use super::views::NameResolver;
 use super::{CATALOG, SCHEMA};
@@ -250,7 +249,12 @@ impl StatementSchema {
     }
 
     /// A session in the caller's time zone. See [`SessionStates::of_statement`].
-    pub(super) fn state(&self, spilling: Spilling, now: DateTime<Utc>, nodes: usize) -> flightcache_proto::Result<SessionState> {
+    pub(super) fn state(
+        &self,
+        spilling: Spilling,
+        now: DateTime<Utc>,
+        nodes: usize,
+    ) -> flightcache_proto::Result<StatementState> {
         let mut state = self.states.of_statement(spilling, now, nodes, self.cache.caller().time_zone()?)?;
         // A writer could otherwise disable a granted view's filter by adding a column `current_user` to its table.
         if self.is_of_owner {

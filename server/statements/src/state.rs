@@ -1,13 +1,16 @@
 //! The server's sessions of the pipeline, with its limits and the functions that know the caller. They are built once, and each
-//! statement gets a copy.
+//! statement gets a copy. A copy has several hundred names of functions, so it is used again by a later statement.
 
-use std::sync::Arc;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, Utc};
+use datafusion::catalog::CatalogProviderList;
 use datafusion::execution::SessionState;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::prelude::SessionConfig;
 use flightcache_base::opaque::Opaque;
+use flightcache_guard::exempt;
 use flightcache_pipeline::{OperatorMemory, Profile};
 use flightcache_proto::{Error, Result};
 
@@ -28,6 +31,9 @@ const SMALL_BATCH_ROWS: usize = 2_048;
 const DEFAULT_MIN_SPLIT_BYTES: u64 = 10 << 20;
 const MIN_SPLIT_BYTES: u64 = 1 << 20;
 
+/// Copies of the sessions that are kept for later statements.
+const MAX_SPARE_STATES: usize = 16;
+
 /// Which operators of a statement are planned so that they can spill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Spilling {
@@ -44,8 +50,70 @@ pub(super) struct SessionStates {
     spilling: Opaque<SessionState>,
     /// The memory of one node. `None` if nothing may spill.
     memory_bytes: Option<u64>,
+    /// The copies that no statement uses, the latest last. The lock guards list operations only, and its holder is exempt.
+    spares: Opaque<Mutex<Vec<StateCopy>>>,
     /// The statements and granted views that were analysed in these sessions.
     pub(super) plans: StatementCache,
+}
+
+#[derive(Clone)]
+struct StateCopy {
+    state: SessionState,
+    /// Whether it is a copy of the session that spills, and its time zone.
+    kind: (bool, Option<Arc<str>>),
+    /// Its configuration before any statement changed it.
+    config: SessionConfig,
+}
+
+/// The session of one statement. Dropping it, also on cancellation or a panic, undoes the statement's changes and makes it a spare.
+#[derive(Clone)]
+pub(super) struct StatementState {
+    /// It is `None` only while it is dropped.
+    copy: Option<StateCopy>,
+    /// It is `None` once the session has changes that cannot be undone.
+    home: Option<Arc<SessionStates>>,
+}
+
+impl StatementState {
+    pub(super) fn config_mut(&mut self) -> &mut SessionConfig {
+        self.state().config_mut()
+    }
+
+    pub(super) fn register_catalog_list(&mut self, catalogs: Arc<dyn CatalogProviderList>) {
+        self.state().register_catalog_list(catalogs);
+    }
+
+    /// Allows any change, such as functions that know the caller. No other statement gets this session.
+    pub(super) fn make_private(&mut self) -> &mut SessionState {
+        self.home = None;
+        self.state()
+    }
+
+    fn state(&mut self) -> &mut SessionState {
+        &mut self.copy.as_mut().expect("only `drop` takes the copy").state
+    }
+}
+
+impl Deref for StatementState {
+    type Target = SessionState;
+
+    fn deref(&self) -> &SessionState {
+        &self.copy.as_ref().expect("only `drop` takes the copy").state
+    }
+}
+
+impl Drop for StatementState {
+    fn drop(&mut self) {
+        let Some((mut copy, home)) = self.copy.take().zip(self.home.take()) else { return };
+        copy.state.register_catalog_list(Arc::clone(home.base.catalog_list()));
+        exempt(|| {
+            *copy.state.config_mut() = copy.config.clone();
+            let mut spares = home.spares();
+            let oldest = (spares.len() == MAX_SPARE_STATES).then(|| spares.remove(0));
+            spares.push(copy);
+            drop((spares, oldest));
+        });
+    }
 }
 
 impl SessionStates {
@@ -59,7 +127,8 @@ impl SessionStates {
         };
         let session = |spills| session(spills).map_err(|e| Error::internal(e.strip_backtrace()));
         let memory_bytes = (config.spill_bytes > 0).then_some(config.memory_bytes);
-        Ok(Self { base: session(false)?, spilling: session(true)?, memory_bytes, plans: StatementCache::default() })
+        let spares = Opaque::new(Mutex::default());
+        Ok(Self { base: session(false)?, spilling: session(true)?, memory_bytes, spares, plans: StatementCache::default() })
     }
 
     pub(super) fn base(&self) -> &SessionState {
@@ -68,27 +137,44 @@ impl SessionStates {
 
     /// The session of a statement in which `now()` means `now`, and whose joins may take the memory of so many nodes.
     pub(super) fn of_statement(
-        &self,
+        self: &Arc<Self>,
         spilling: Spilling,
         now: DateTime<Utc>,
         nodes: usize,
         zone: Option<Arc<str>>,
-    ) -> Result<SessionState> {
-        let mut state = SessionState::clone(if spilling == Spilling::AsEstimated { &self.base } else { &self.spilling });
+    ) -> Result<StatementState> {
+        let mut copy = self.copy((spilling != Spilling::AsEstimated, zone))?;
+        let state = &mut copy.state;
         if spilling == Spilling::InFewPartitions {
             *state.config_mut() = state.config().clone().with_target_partitions(FEW_PARTITIONS).with_batch_size(SMALL_BATCH_ROWS);
         }
         if let Some(bytes) = self.memory_bytes {
             state.config_mut().set_extension(Arc::new(OperatorMemory(bytes as f64 * nodes as f64)));
         }
-        if let Some(zone) = zone {
-            let set = flightcache_functions::set_time_zone(&mut state, &zone);
+        state.mark_start_execution();
+        state.execution_props_mut().query_execution_start_time = Some(now);
+        Ok(StatementState { copy: Some(copy), home: Some(Arc::clone(self)) })
+    }
+
+    fn copy(&self, kind: (bool, Option<Arc<str>>)) -> Result<StateCopy> {
+        let spare = exempt(|| {
+            let mut spares = self.spares();
+            spares.iter().rposition(|spare| spare.kind == kind).map(|at| spares.remove(at))
+        });
+        if let Some(spare) = spare {
+            return Ok(spare);
+        }
+        let mut state = SessionState::clone(if kind.0 { &self.spilling } else { &self.base });
+        if let Some(zone) = &kind.1 {
+            let set = flightcache_functions::set_time_zone(&mut state, zone);
             set.and_then(|()| super::setting_functions::register(&mut state))
                 .map_err(|e| Error::internal(e.strip_backtrace()))?;
         }
-        state.mark_start_execution();
-        state.execution_props_mut().query_execution_start_time = Some(now);
-        Ok(state)
+        Ok(StateCopy { config: state.config().clone(), state, kind })
+    }
+
+    fn spares(&self) -> MutexGuard<'_, Vec<StateCopy>> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,7 +13,6 @@ use arrow::datatypes::{Schema, SchemaRef};
 use chrono::Utc;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DataFusionError, ResolvedTableReference, Result as PlanResult, internal_err};
-use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
@@ -35,7 +34,7 @@ use super::granted::GrantedView;
 use super::information_schema::ListingScope;
 use super::pg_catalog::default_scope;
 use super::plan::logical_plan;
-use super::state::Spilling;
+use super::state::{Spilling, StatementState};
 use super::statement::{Grammar, Statement};
 
 /// Views over views are planned by recursion, to this depth.
@@ -193,7 +192,7 @@ impl NameResolver {
     }
 
     /// A view's query, and the session that plans it with these names.
-    pub(super) async fn parse(&self, definition: &ViewDefinition) -> Result<(SessionState, Parsed)> {
+    pub(super) async fn parse(&self, definition: &ViewDefinition) -> Result<(StatementState, Parsed)> {
         let grammar = if definition.is_postgres() { Grammar::Postgres } else { Grammar::Own };
         let parsed = Statement::parse_query(&definition.query, grammar)?;
         if !is_query(&parsed) {
@@ -201,7 +200,7 @@ impl NameResolver {
         }
         let mut state = self.names.state(Spilling::AsEstimated, Utc::now(), 1)?;
         if grammar == Grammar::Postgres {
-            self.names.use_postgres(&mut state, default_scope(), &definition.query).await?;
+            self.names.use_postgres(state.make_private(), default_scope(), &definition.query).await?;
         }
         state.register_catalog_list(Arc::new(StatementCatalogs::new(self.clone(), ListingScope::All)));
         Ok((state, parsed))

@@ -6,6 +6,7 @@
 mod abbreviations;
 mod intervals;
 
+use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array as _, AsArray as _, Int64Array};
@@ -47,8 +48,15 @@ pub(crate) fn built_in(function: &ScalarUDF) -> &ScalarUDF {
     function.inner().downcast_ref::<AllYears>().map_or(function, |extended| &extended.0)
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Debug, PartialEq, Eq)]
 struct AllYears(Arc<ScalarUDF>);
+
+/// The planner hashes a call for each order that it derives, and these functions have long signatures.
+impl Hash for AllYears {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.name().hash(state);
+    }
+}
 
 impl ScalarUDFImpl for AllYears {
     fn name(&self) -> &str {

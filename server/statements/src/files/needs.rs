@@ -10,7 +10,6 @@ use arrow::datatypes::{DataType, FieldRef};
 use chrono::{DateTime, Utc};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
-use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
@@ -20,14 +19,14 @@ use flightcache_engine::plan::{FileFilter, NeededFiles};
 
 use super::super::catalog::StatementSchema;
 use super::super::plan::AnalysedStatement;
-use super::super::state::Spilling;
+use super::super::state::{Spilling, StatementState};
 use super::types::has_leaf;
 use super::{DirectoryId, Need, Needs, OpenDirectory, STAND_IN, TypeUses, extremes};
 
 /// Collects what the scans of one statement need.
 pub(super) struct NeedCollector<'a> {
     pub(super) names: &'a StatementSchema,
-    state: SessionState,
+    state: StatementState,
     types: &'a TypeUses,
     directories: BTreeMap<DirectoryId, OpenDirectory>,
     needs: Needs,
@@ -51,7 +50,7 @@ pub(crate) async fn needs_of(analysed: &AnalysedStatement, names: &StatementSche
     collector.add_type_uses(&plan)?;
     if analysed.check_bound().is_ok() {
         let plan = extremes::fold(plan, &mut collector).await?;
-        let plan = collector.state.optimizer().optimize(plan, &collector.state, |_, _| {})?;
+        let plan = collector.state.optimizer().optimize(plan, &*collector.state, |_, _| {})?;
         collector.add_scans(&plan)?;
     } else {
         collector.add_open_scans(&plan)?;

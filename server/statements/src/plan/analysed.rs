@@ -88,17 +88,17 @@ impl AnalysedStatement {
     pub(super) fn shareable(self, handle: &Handle, names: &StatementSchema) -> Result<Self, DataFusionError> {
         // `PostgreSQL`'s clients ask for the types of parameters before each run.
         let is_postgres = names.cache().caller().postgres().is_some();
-        if !(self.is_bound || is_postgres)
-            || !is_query_of_tables(&self.plan, names)?
-            || names.is_private_to_session(&self.plan)?
-        {
+        let Some(has_table) = reads_tables(&self.plan, names)? else { return Ok(self) };
+        // `PostgreSQL`'s statements without a table mostly ask about their session.
+        if !(if is_postgres { has_table } else { self.is_bound }) || names.is_private_to_session(&self.plan)? {
             return Ok(self);
         }
         let plan = with_sources(self.plan, |scan| {
             let is_table = provider(scan).is_some_and(|table| table.is::<CachedTable>() || table.is::<GrantedView>());
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
-        let key = if self.is_bound { StatementKey::new(handle, &plan)? } else { None };
+        // An answer that reads no table is not worth caching.
+        let key = if self.is_bound && has_table { StatementKey::new(handle, &plan)? } else { None };
         Ok(Self { plan, tables: Some(names.schemas()), key, ..self })
     }
 
@@ -206,8 +206,9 @@ fn provider(scan: &TableScan) -> Option<Arc<dyn TableProvider>> {
     source_as_provider(&scan.source).ok()
 }
 
-/// Whether a plan reads tables of the cache and nothing else: no `information_schema`, no table function. `EXPLAIN` and `DESCRIBE` do not.
-fn is_query_of_tables(plan: &LogicalPlan, names: &StatementSchema) -> Result<bool, DataFusionError> {
+/// Whether a plan reads tables of the cache. `None` if it reads anything else, such as `information_schema` or a table function, and
+/// for `EXPLAIN` and `DESCRIBE`.
+fn reads_tables(plan: &LogicalPlan, names: &StatementSchema) -> Result<Option<bool>, DataFusionError> {
     let mut has_table = false;
     let mut has_other = false;
     plan.apply_with_subqueries(|node| {
@@ -223,7 +224,7 @@ fn is_query_of_tables(plan: &LogicalPlan, names: &StatementSchema) -> Result<boo
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
-    Ok(has_table && !has_other)
+    Ok((!has_other).then_some(has_table))
 }
 
 /// Replaces the sources of those scans for which `source` has another.

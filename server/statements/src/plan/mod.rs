@@ -177,8 +177,8 @@ async fn analyse(
 ) -> Result<AnalysedStatement> {
     let mut state = names.state(Spilling::AsEstimated, now, 1)?;
     if grammar == Grammar::Postgres {
-        names.use_postgres(&mut state, names.scope(), &handle.sql).await?;
-        names.list_for_dialect(&mut state, &handle.sql).await;
+        names.use_postgres(state.make_private(), names.scope(), &handle.sql).await?;
+        names.list_for_dialect(state.make_private(), &handle.sql).await;
     }
     state
         .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(names)), ListingScope::of(&parsed))));

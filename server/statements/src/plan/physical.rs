@@ -4,12 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::common::{DataFusionError, Result};
-use datafusion::execution::SessionState;
 use datafusion::logical_expr::{ExplainFormat, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
-use flightcache_datafusion::{object_runs, spread, to_datafusion};
+use flightcache_datafusion::{object_runs, small_scans, spread, to_datafusion};
 use flightcache_operators::sort_once;
 use flightcache_pipeline::{optimize, optimize_joins};
 use tokio::time::Instant;
@@ -19,7 +18,7 @@ use super::super::answers::SubquerySource;
 use super::super::joins::end_joins_with;
 use super::super::session::Sql;
 use super::super::stages::{ReadyPlan, with_our_algorithms};
-use super::super::state::Spilling;
+use super::super::state::{Spilling, StatementState};
 use super::super::{granted, size, subqueries};
 use super::PlannedStatement;
 use super::early_subqueries::{EarlySubqueries, has_subquery};
@@ -30,7 +29,7 @@ const MAX_SUBQUERY_ROUNDS: usize = 4;
 /// A statement's operators. Planning them has described the objects of all its scans, and read rows only for early subqueries.
 pub(crate) struct PhysicalPlan {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
-    state: SessionState,
+    state: StatementState,
     spilling: Spilling,
     /// Of `EXPLAIN`: the optimised plan that it explains.
     explained: Option<Arc<LogicalPlan>>,
@@ -62,7 +61,7 @@ impl PlannedStatement {
         if matches!(plan, LogicalPlan::Explain(_)) || !has_subquery(&plan)? {
             return Box::pin(self.operators(plan, false, state, sql, spilling)).await;
         }
-        let optimise = |plan| state.optimizer().optimize(plan, &state, |_, _| {});
+        let optimise = |plan| state.optimizer().optimize(plan, &*state, |_, _| {});
         plan = optimise(plan)?;
         for round in 0..MAX_SUBQUERY_ROUNDS {
             let Some(subqueries) = EarlySubqueries::of(&plan)? else { break };
@@ -81,7 +80,7 @@ impl PlannedStatement {
         &self,
         plan: LogicalPlan,
         is_optimised: bool,
-        mut state: SessionState,
+        mut state: StatementState,
         sql: &Sql,
         spilling: Spilling,
     ) -> Result<PhysicalPlan> {
@@ -103,7 +102,7 @@ impl PlannedStatement {
             None => optimize(plan, &state).await?,
         };
         let optimised = self.names.narrow_column_scans(optimised)?;
-        let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
+        let plan = state.query_planner().create_physical_plan(&optimised, &*state).await?;
         let explained = match optimised {
             LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.names.granted().is_empty() => {
                 Some(explain.plan)
@@ -127,8 +126,11 @@ impl PlannedStatement {
             Some(partition) => partition.narrow(self, plan).map_err(to_datafusion)?,
             None => end_joins_with(ended, plan)?,
         };
-        // A statement whose rows all come at its end can still start over when it meets an overwrite.
-        if is_streamed && plan.properties().emission_type != EmissionType::Final {
+        // A statement can still start over when it meets an overwrite, if its rows all come at its end or from one row group.
+        if is_streamed
+            && plan.properties().emission_type != EmissionType::Final
+            && small_scans::rows_of_only_row_group(&plan).is_none()
+        {
             for (scan, may_skip) in spread::requests(&*plan) {
                 self.names.cache_of(&scan.url).confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
             }
@@ -137,7 +139,7 @@ impl PlannedStatement {
             match (sql.stages.as_ref().filter(|_| self.partition.is_none()), explained, plan.downcast_ref::<ExplainExec>()) {
                 (None, ..) => ReadyPlan::here(plan, &state),
                 (Some(stages), Some(explained), Some(told)) => {
-                    let explained = state.query_planner().create_physical_plan(&explained, &state).await?;
+                    let explained = state.query_planner().create_physical_plan(&explained, &*state).await?;
                     ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
                 }
                 (Some(stages), ..) => stages.ready(plan, &state, lost, &self.meter).await?,
