@@ -21,12 +21,15 @@ mod cursor;
 mod expression;
 mod groups;
 mod merger;
+mod packed;
 mod path;
 mod plan;
 mod vector;
 
 pub use aggregator::Aggregator;
 pub use cursor::{ChunkColumn, Column, Conversion, Cursor};
+pub use expression::{Bucketed, Grain};
 pub use merger::Merger;
+pub use packed::{packed, packing, unpacked};
 pub use path::{Path, Paths};
 pub use plan::Plan;

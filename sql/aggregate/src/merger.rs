@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::concat_batches;
 use datafusion::common::Result;
 use datafusion::logical_expr::EmitTo;
@@ -41,6 +41,32 @@ impl Merger {
     /// A merger without states.
     pub fn new(plan: Arc<Plan>) -> Self {
         Self { plan, pending: Vec::new(), pending_rows: 0, pending_bytes: 0, merged: None, rows_in: 0, rows_out: 0 }
+    }
+
+    /// Merges states at once, so that each group has one row.
+    pub fn merged(plan: &Arc<Plan>, states: &[RecordBatch]) -> Result<Option<RecordBatch>> {
+        let mut merger = Self::new(Arc::clone(plan));
+        merger.merged = if states.is_empty() { None } else { Some(Merged::new(plan)?) };
+        states.iter().try_for_each(|states| merger.push(states.clone()))?;
+        merger.emit()
+    }
+
+    /// Merges the states of some groups into the one row of a plan without keys.
+    pub fn without_keys(plan: &Plan, mut states: &[ArrayRef], groups: usize) -> Result<RecordBatch> {
+        let mut columns = Vec::new();
+        for aggregate in &plan.aggregates {
+            // Only the accumulator of groups reads a sparse sketch. After a dense one it writes a dense one, which the other reads.
+            let is_sketch = aggregate.fun().name() == "approx_distinct";
+            let mut merged = Foreign::new(aggregate, is_sketch)?;
+            if is_sketch {
+                merged.merge(&Foreign::new(aggregate, false)?.state()?, &[0], 1)?;
+            }
+            let (own, others) = states.split_at(aggregate.state_fields()?.len());
+            merged.merge(own, &vec![0; groups], 1)?;
+            columns.extend(merged.state()?);
+            states = others;
+        }
+        plan.batch(columns, 1)
     }
 
     /// Adds states. CPU-bound.

@@ -9,24 +9,38 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite as _;
+use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::empty::EmptyExec;
 use flightcache_aggregate::Plan;
+use flightcache_base::opaque::Opaque;
 use flightcache_proto::Result;
 use flightcache_proto::aggregation::Aggregation;
 use flightcache_proto::predicate::{Expression, Kind};
 
+use super::layout::{KeyFormula, Layout};
 use super::open_ended::is_open_ended;
 use super::{StepBound, on_deep_stack};
 use crate::guard;
+use crate::scan::Family;
 
 /// Longer aggregations may nest too deep for a thread's own stack.
 const SHALLOW_BYTES: usize = 4 << 10;
+
+/// Wider states have no layout, so the remembered layouts stay small.
+const MAX_LAYOUT_COLUMNS: usize = 64;
+
+/// The layout of an aggregate's states, and the formula of each key.
+type LaidOut = (Arc<Layout>, Vec<Option<KeyFormula>>);
 
 /// A partial aggregate over a scan's columns.
 pub(crate) struct Aggregate {
     aggregation: Aggregation,
     columns: SchemaRef,
     canonical: OnceLock<Option<Vec<u8>>>,
+    exec: Opaque<AggregateExec>,
+    layout: OnceLock<Option<LaidOut>>,
+    /// The first scan that computes states sets it. All scans of a statement share their aggregate and their filter.
+    pub(crate) family: OnceLock<Family>,
     pub(crate) plan: Arc<Plan>,
     pub(crate) schema: SchemaRef,
     /// It may nest too deep for a thread's own stack.
@@ -48,13 +62,16 @@ impl Aggregate {
         let plan = || {
             let exec =
                 flightcache_datafusion::aggregate::read(&aggregation, Arc::new(EmptyExec::new(Arc::clone(columns))), &bound)?;
-            Plan::new(&exec).map_err(|error| super::of_expression(&error).about("aggregation").error)
+            Ok((Plan::new(&exec).map_err(|error| super::of_expression(&error).about("aggregation").error)?, exec))
         };
-        let plan = guard::confine("the aggregation", bytes.len(), || on_deep_stack(plan))?;
+        let (plan, exec) = guard::confine("the aggregation", bytes.len(), || on_deep_stack(plan))?;
         Ok(Self {
             aggregation,
             columns: Arc::clone(columns),
             canonical: OnceLock::new(),
+            exec: Opaque::new(exec),
+            layout: OnceLock::new(),
+            family: OnceLock::new(),
             schema: Arc::clone(plan.schema()),
             plan: Arc::new(plan),
             is_deep: bytes.len() > SHALLOW_BYTES,
@@ -66,6 +83,36 @@ impl Aggregate {
     /// position among the scan's columns. `None` if the states may differ from one time to the next.
     pub(crate) fn canonical(&self) -> Option<&[u8]> {
         self.canonical.get_or_init(|| self.plan.is_immutable().then(|| canonical(&self.aggregation, &self.columns))?).as_deref()
+    }
+
+    /// `None` if its states are not compared with those of other aggregates.
+    pub(crate) fn layout(&self) -> Option<&LaidOut> {
+        let lay_out = || {
+            let fields = self.columns.fields();
+            let has_twins = fields.iter().enumerate().any(|(at, it)| fields.find(it.name()).is_some_and(|first| first.0 != at));
+            (!has_twins).then_some(())?;
+            let (layout, formulas) = Layout::new(&self.aggregation, &self.exec, &self.columns)?;
+            Some((Arc::new(layout), formulas))
+        };
+        let is_small = !self.is_deep && self.schema.fields().len().max(self.columns.fields().len()) <= MAX_LAYOUT_COLUMNS;
+        self.layout.get_or_init(|| self.canonical().filter(|_| is_small).and_then(|_| on_deep_stack(lay_out))).as_ref()
+    }
+
+    /// The same aggregates, grouped by some of `columns` as well. These begin with its own columns.
+    pub(crate) fn with_keys<'a>(&self, names: impl Iterator<Item = &'a String>, columns: &SchemaRef) -> Option<Self> {
+        let mut aggregation = self.aggregation.clone();
+        let mut states: Vec<_> = self.schema.fields().iter().cloned().collect();
+        for name in names {
+            let mut key = Expression::new(Kind::Column(name.clone()));
+            if !aggregation.inputs.is_empty() {
+                let input = Expression::new(Kind::Column(aggregation.inputs.len().to_string()));
+                aggregation.inputs.push(std::mem::replace(&mut key, input));
+            }
+            states.insert(aggregation.groups.len(), Arc::clone(columns.fields().find(name)?.1));
+            aggregation.groups.push(key);
+        }
+        aggregation.state = flightcache_datafusion::schema::write(&Schema::new(states));
+        Self::read(&aggregation.to_bytes(), columns).ok()
     }
 }
 

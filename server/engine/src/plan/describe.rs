@@ -425,3 +425,14 @@ impl<'a> ObjectDescription<'a> {
         count
     }
 }
+
+/// About how many values a table's column has in one row group, with NULL. `None` if the footer does not tell.
+pub(crate) fn distinct_values(footer: &Footer, source: &ColumnSource, row_group: u32) -> Option<u64> {
+    let Some(column) = source.file_column() else { return Some(1) };
+    let group = footer.metadata.row_group(row_group as usize);
+    let bound = |bounds: &ArrayRef| ScalarValue::try_from_array(bounds, 0).ok().filter(|value| !value.is_null());
+    let possible =
+        statistics::bounds(footer, source, &[group]).and_then(|it| values_between(&bound(&it.least)?, &bound(&it.greatest)?));
+    let chunk = group.column(footer.flat_leaf(column)?);
+    Some(dictionary::distinct_values(chunk, group.num_rows().unsigned_abs(), possible).or(possible)?.saturating_add(1))
+}

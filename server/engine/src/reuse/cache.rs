@@ -57,6 +57,10 @@ impl<T: Any + Send + Sync> Kept<T> {
         Some(Self { value: Arc::clone(value).downcast().ok()?, entry })
     }
 
+    pub(crate) fn weight_bytes(&self) -> u64 {
+        self.entry.weight_bytes()
+    }
+
     /// Notes that the result is reused. Returns whether this is the first time.
     pub(crate) fn mark_reused(&self) -> bool {
         matches!(&**self.entry, Stored::Result { was_reused, .. } if !was_reused.swap(true, Ordering::Relaxed))
@@ -145,6 +149,11 @@ impl ResultCache {
     /// Whether a result is resident. Counts as no use.
     pub fn contains(&self, key: &ResultKey) -> bool {
         self.entries.peek(key).is_some_and(|entry| matches!(**entry, Stored::Result { .. }))
+    }
+
+    /// The bytes of an entry, if it is resident. Counts as no use.
+    pub(crate) fn weight_bytes(&self, key: &ResultKey) -> Option<u64> {
+        self.entries.peek(key).map(|entry| entry.weight_bytes())
     }
 
     /// Uses a result, if it is resident.

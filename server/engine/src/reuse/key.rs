@@ -48,7 +48,7 @@ pub(crate) struct PlanDigests {
 }
 
 /// Writes the parts of a key, so that different sequences of parts give different bytes.
-#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyWriter(Vec<u8>);
 
 impl KeyWriter {
@@ -128,6 +128,12 @@ impl ResultKey {
             Origin::RowGroup(object, row_group) => Some((object, *row_group)),
             Origin::Urls(_) => None,
         }
+    }
+}
+
+impl From<&ResultKey> for u64 {
+    fn from(key: &ResultKey) -> Self {
+        key.hash
     }
 }
 

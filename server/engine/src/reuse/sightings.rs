@@ -1,11 +1,9 @@
-//! Keys that were seen lately, for results that are worth their cost only if they are asked for again.
+//! Hashes of keys that were seen lately, for results that are worth their cost only if they are asked for again.
 //!
 //! A fixed table of fingerprints, in which later keys overwrite earlier ones. A wrong response changes only when a result is kept, never
 //! what it is.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-
-use super::key::ResultKey;
 
 /// 256 KiB.
 const SLOTS: usize = 1 << 16;
@@ -17,23 +15,25 @@ impl Sightings {
         Self((0..SLOTS).map(|_| AtomicU32::new(0)).collect())
     }
 
-    pub(crate) fn contains(&self, key: &ResultKey) -> bool {
+    pub(crate) fn contains(&self, key: impl Into<u64>) -> bool {
+        let key = key.into();
         self.slots(key).iter().any(|slot| slot.load(Ordering::Relaxed) == fingerprint(key))
     }
 
     /// Notes a key. Returns whether it was noted before.
-    pub(crate) fn note(&self, key: &ResultKey) -> bool {
+    pub(crate) fn note(&self, key: impl Into<u64>) -> bool {
+        let key = key.into();
         self.slots(key).map(|slot| slot.swap(fingerprint(key), Ordering::Relaxed)).contains(&fingerprint(key))
     }
 
     /// A key has a slot in each half of the table. With one slot, two keys of a dashboard could overwrite each other at every refresh.
-    fn slots(&self, key: &ResultKey) -> [&AtomicU32; 2] {
+    fn slots(&self, key: u64) -> [&AtomicU32; 2] {
         const HALF: usize = SLOTS / 2;
-        [&self.0[key.hash as usize % HALF], &self.0[HALF + (key.hash >> 16) as usize % HALF]]
+        [&self.0[key as usize % HALF], &self.0[HALF + (key >> 16) as usize % HALF]]
     }
 }
 
 /// Never 0, which an empty slot holds.
-fn fingerprint(key: &ResultKey) -> u32 {
-    (key.hash >> 32) as u32 | 1
+fn fingerprint(key: u64) -> u32 {
+    (key >> 32) as u32 | 1
 }

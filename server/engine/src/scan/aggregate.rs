@@ -9,6 +9,7 @@
 
 mod memory;
 mod unit;
+mod wider;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::memory::Share;
 use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
-use super::unit_reader::{CurrentRun, UnitReader};
+use super::unit_reader::{CurrentRun, FinerStates, UnitReader};
 use super::{Batch, ReadAt, Scanner};
 use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, of_expression, task_panicked};
 
@@ -96,6 +97,7 @@ struct Driver {
     running: VecDeque<(Unit, AbortOnDropHandle<Result<Progress>>)>,
     max_ahead: usize,
     current_run: CurrentRun,
+    finer: FinerStates,
     merger: Merger,
     merger_memory: Share,
     /// States that the reader gets next.
@@ -112,6 +114,7 @@ impl Driver {
             running: VecDeque::new(),
             max_ahead: run.reader.max_ahead(),
             current_run: None,
+            finer: None,
             merger,
             merger_memory: run.memory.share(),
             ready: VecDeque::new(),
@@ -148,7 +151,7 @@ impl Driver {
 
     fn start(&mut self, unit: Unit) -> Result<()> {
         let reader = &self.run.reader;
-        if let Some(states) = reader.cached_states(unit) {
+        if let Some(states) = reader.cached_states(unit).or_else(|| reader.derived_states(unit, &mut self.finer)) {
             return states.into_iter().try_for_each(|states| self.merge(states));
         }
         let begun = reader.begin(unit, &mut self.current_run);

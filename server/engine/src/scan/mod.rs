@@ -6,12 +6,14 @@
 //!                                                           +--aggregate.rs--> states of a partial aggregate over stream.rs
 //!  each unit --owners.rs--> read at its owner, or here: selection.rs finds the rows (filter.rs), then row_group.rs reads the answer's columns
 //!  masks (selection.rs) and states (reused_states.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
+//!  families/ derives states from those of similar statements
 //! ```
 //!
 //! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `row_group`, `selection`, `filter`, then `rows`, `aggregate` and `reused_states`.
 
 mod aggregate;
 mod execution;
+mod families;
 mod filter;
 mod owners;
 mod piece_slices;
@@ -36,6 +38,8 @@ use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, Result};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
+pub(crate) use self::families::Family;
+use self::families::Layouts;
 pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
 use crate::plan::{Catalog, ScanPlan};
@@ -81,6 +85,7 @@ pub struct Scanner {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
     results: Arc<ResultCache>,
+    layouts: Layouts,
     metrics: Arc<Metrics>,
     /// Bytes that the groups of all partial aggregates take now.
     aggregates: Arc<AtomicUsize>,
@@ -103,6 +108,7 @@ impl Scanner {
             catalog: Arc::clone(catalog),
             store: Arc::clone(store),
             results: Arc::clone(results),
+            layouts: Layouts::new(),
             metrics,
             aggregates: Arc::default(),
             read_ahead_bytes,

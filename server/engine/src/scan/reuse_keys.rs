@@ -16,7 +16,7 @@ use std::sync::Arc;
 use arrow::buffer::BooleanBuffer;
 use flightcache_table::ColumnSource;
 
-use crate::plan::{Conjunct, ObjectPlan, RowGroupPlan, ScanPlan};
+use crate::plan::{Conjunct, ObjectPlan, Predicate, RowGroupPlan, ScanPlan};
 use crate::reuse::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
 
 /// A row group of a plan. None of its methods needs the footer.
@@ -29,10 +29,10 @@ pub(crate) struct PlannedUnit<'a> {
 
 impl<'a> PlannedUnit<'a> {
     /// The conjuncts that have to be evaluated here, each with its position in the filter.
-    fn numbered_conjuncts(self) -> impl Iterator<Item = (usize, &'a Arc<Conjunct>)> {
+    pub(super) fn numbered_conjuncts(self) -> impl DoubleEndedIterator<Item = (usize, &'a Arc<Conjunct>)> {
         let proven = self.row_group.proven;
-        let conjuncts = self.plan.predicate.iter().flat_map(|predicate| predicate.conjuncts());
-        conjuncts.enumerate().filter(move |(at, _)| *at >= u64::BITS as usize || (proven >> at) & 1 == 0)
+        let conjuncts = self.plan.predicate.as_deref().map_or(&[][..], Predicate::conjuncts);
+        conjuncts.iter().enumerate().filter(move |(at, _)| *at >= u64::BITS as usize || (proven >> at) & 1 == 0)
     }
 
     /// The conjuncts that have to be evaluated here.
@@ -42,6 +42,12 @@ impl<'a> PlannedUnit<'a> {
 
     pub(super) fn has_hints(self) -> bool {
         self.conjuncts().any(|conjunct| conjunct.is_hint())
+    }
+
+    /// Its hints, as bits like those of [`RowGroupPlan::proven`].
+    pub(super) fn hints(self) -> u64 {
+        let hints = self.numbered_conjuncts().filter(|(_, conjunct)| conjunct.is_hint());
+        hints.filter_map(|(at, _)| 1_u64.checked_shl(at as u32)).sum()
     }
 
     /// For each row, whether it is still in the table; `None` if all are.
@@ -58,11 +64,24 @@ impl<'a> PlannedUnit<'a> {
 
     /// The key of the states over the rows that match the filter without its hints; `None` if anything else has no canonical form.
     pub(super) fn states_key(self) -> Option<ResultKey> {
+        self.states_key_of(self.aggregate_digest()?, self.plan.output.iter().map(|&column| self.source(column)), 0)
+    }
+
+    /// The same for any aggregate over columns with these sources, and without the conjuncts in the bits of `left_out`.
+    pub(super) fn states_key_of(
+        self,
+        aggregate: &Digest,
+        sources: impl Iterator<Item = Option<KeyWriter>>,
+        left_out: u64,
+    ) -> Option<ResultKey> {
         if !self.conjuncts().all(|conjunct| conjunct.is_hint() || conjunct.canonical().is_some()) {
             return None;
         }
-        let aggregate = self.with_sources(digests(self.plan).aggregate.as_ref()?, &self.plan.output)?;
-        self.key(ResultKind::States, aggregate)
+        PlannedUnit { row_group: &self.row_group.without(left_out), ..self }.key(ResultKind::States, written(aggregate, sources)?)
+    }
+
+    pub(super) fn aggregate_digest(self) -> Option<&'a Digest> {
+        digests(self.plan).aggregate.as_ref()
     }
 
     /// Completes a key with the rows that the result is of.
@@ -91,35 +110,46 @@ impl<'a> PlannedUnit<'a> {
 
     /// An expression's digest, and where the table's `columns` that it reads are in this file.
     fn with_sources(self, expression: &Digest, columns: &[usize]) -> Option<KeyWriter> {
+        written(expression, columns.iter().map(|&column| self.source(column)))
+    }
+
+    /// Where a column of the table is in this file.
+    pub(super) fn source(self, column: usize) -> Option<KeyWriter> {
         let mut key = KeyWriter::default();
-        key.bytes(expression);
-        for &column in columns {
-            let source = &self.object.columns[column];
-            match source {
-                ColumnSource::File(_) => key.number(0),
-                ColumnSource::Converted(_, conversion) => {
-                    key.number(1);
-                    let mut numbers = Vec::new();
-                    let mut constants = Vec::new();
-                    conversion.describe_steps(&mut numbers, &mut constants);
-                    for number in numbers {
-                        key.number(number);
-                    }
-                    constants.into_iter().try_for_each(|constant| key.scalar(constant))?;
+        let source = &self.object.columns[column];
+        match source {
+            ColumnSource::File(_) => key.number(0),
+            ColumnSource::Converted(_, conversion) => {
+                key.number(1);
+                let mut numbers = Vec::new();
+                let mut constants = Vec::new();
+                conversion.describe_steps(&mut numbers, &mut constants);
+                for number in numbers {
+                    key.number(number);
                 }
-                ColumnSource::Constant(value) => {
-                    key.number(2);
-                    key.scalar(value)?;
-                }
-                ColumnSource::Unreadable(..) => return None,
+                constants.into_iter().try_for_each(|constant| key.scalar(constant))?;
             }
-            if let Some(file_column) = source.file_column() {
-                key.number(file_column as u64);
-                key.number(self.object.footer.reading(file_column)? as u64);
+            ColumnSource::Constant(value) => {
+                key.number(2);
+                key.scalar(value)?;
             }
+            ColumnSource::Unreadable(..) => return None,
+        }
+        if let Some(file_column) = source.file_column() {
+            key.number(file_column as u64);
+            key.number(self.object.footer.reading(file_column)? as u64);
         }
         Some(key)
     }
+}
+
+fn written(expression: &Digest, sources: impl Iterator<Item = Option<KeyWriter>>) -> Option<KeyWriter> {
+    let mut key = KeyWriter::default();
+    key.bytes(expression);
+    for source in sources {
+        key.part(&source?);
+    }
+    Some(key)
 }
 
 fn digests(plan: &ScanPlan) -> &PlanDigests {

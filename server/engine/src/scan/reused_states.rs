@@ -9,10 +9,12 @@
 //!
 //! Example: events are summed by country below a join with some countries. The states of all countries are kept, and the join drops the others.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::array::RecordBatch;
+use flightcache_aggregate::{packed, unpacked};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::copied_bytes;
 use flightcache_proto::Populate;
@@ -26,16 +28,37 @@ use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, c
 use crate::store::{Demand, RowGroupRef, Tally};
 
 /// States are kept if there is at most one for so many rows of the row group: merging more takes about as long as computing them, …
-const ROWS_PER_STATE: usize = 8;
+pub(super) const ROWS_PER_STATE: usize = 8;
 /// … or if there are no more than this.
-const FEW_STATES: usize = 1_024;
+pub(super) const FEW_STATES: usize = 1_024;
 /// Hints are ignored only for states of which there is at most one for so many rows.
 const HINTED_ROWS_PER_STATE: usize = 16;
 
 /// All states of one row group.
-type States = Vec<RecordBatch>;
-/// States, and what their computation asked for.
-type KeptStates = (States, Demand);
+pub(super) type States = Vec<RecordBatch>;
+
+/// The states of one row group, as they are cached.
+pub(super) struct KeptStates {
+    /// Their strings may be packed.
+    pub(super) states: States,
+    /// What their computation asked for.
+    pub(super) demand: Demand,
+    /// The chunks that were aggregated, each with its column of the file.
+    pub(super) chunks: Vec<(usize, Range<u64>)>,
+}
+
+impl KeptStates {
+    /// Publishes states that share no buffer with anything else. Each comes with its bytes.
+    pub(super) fn publish(
+        publisher: Publisher,
+        (states, weights): (States, Vec<u64>),
+        demand: Demand,
+        chunks: Vec<(usize, Range<u64>)>,
+    ) {
+        let weight_bytes = weights.iter().sum::<u64>() + demand.weight_bytes() + size_of_val(&*chunks) as u64;
+        publisher.publish(Self { states, demand, chunks }, weight_bytes);
+    }
+}
 
 /// Takes the states of one row group once they are complete. Dropping it publishes nothing.
 pub(super) struct StatesPublisher {
@@ -43,6 +66,8 @@ pub(super) struct StatesPublisher {
     results: Arc<ResultCache>,
     tally: Arc<Tally>,
     max_rows: usize,
+    chunks: Vec<(usize, Range<u64>)>,
+    packs: bool,
 }
 
 enum Step {
@@ -55,6 +80,11 @@ enum Step {
 }
 
 impl StatesPublisher {
+    /// Has it pack the strings of the states. That pays for states of several keys that are filtered again and again.
+    pub(super) fn packing(self) -> Self {
+        Self { packs: true, ..self }
+    }
+
     /// Whether it needs the states of this row group by themselves.
     pub(super) fn is_wanted(&self) -> bool {
         !matches!(self.step, Step::Unwanted)
@@ -82,13 +112,10 @@ impl StatesPublisher {
                 let bytes =
                     || states.iter().flat_map(RecordBatch::columns).map(|column| copied_bytes(column) as u64).sum::<u64>();
                 let is_small = rows <= self.max_rows && bytes() <= self.results.max_result_bytes();
-                let copies: Option<(States, Vec<u64>)> = if is_small { states.iter().map(compacted).collect() } else { None };
+                let copy = |states: &RecordBatch| if self.packs { compacted(&packed(states).ok()?) } else { compacted(states) };
+                let copies: Option<(States, Vec<u64>)> = if is_small { states.iter().map(copy).collect() } else { None };
                 match copies {
-                    Some((states, weights)) => {
-                        let demand = self.tally.demand();
-                        let weight_bytes = weights.iter().sum::<u64>() + demand.weight_bytes();
-                        publisher.publish((states, demand), weight_bytes);
-                    }
+                    Some(copies) => KeptStates::publish(publisher, copies, self.tally.demand(), self.chunks),
                     None => publisher.bypass(),
                 }
             }
@@ -120,6 +147,11 @@ impl Scanner {
         Some((self.reuse(unit, &kept, meter)?, kept))
     }
 
+    /// The bytes that the cached states of a unit take.
+    pub(super) fn states_bytes(&self, unit: PlannedUnit<'_>) -> u64 {
+        self.states_key(unit).and_then(|key| self.results.weight_bytes(&key)).unwrap_or(0)
+    }
+
     /// The states of a row group that another request has computed or is computing, or the publisher for the caller's own.
     pub(super) async fn reused_states(
         &self,
@@ -129,11 +161,18 @@ impl Scanner {
     ) -> Reuse<States, StatesPublisher> {
         let max_rows = (group.rows() / ROWS_PER_STATE).max(FEW_STATES);
         let compute = |step: Step| {
+            let columns =
+                plan.objects[object].file_columns(&plan.output).into_iter().filter(|_| matches!(step, Step::Publish(_)));
+            let chunks =
+                columns.flat_map(|column| group.footer.chunk_ranges(group.row_group, column).map(move |it| (column, it)));
+            let chunks = chunks.collect();
             Reuse::Compute(StatesPublisher {
                 step,
                 results: Arc::clone(&self.results),
                 tally: Arc::clone(&group.tally),
                 max_rows,
+                chunks,
+                packs: false,
             })
         };
         let unit = PlannedUnit::find(plan, object, group).ok().filter(|_| group.populate == Populate::Auto);
@@ -146,10 +185,13 @@ impl Scanner {
         match self.results.look_up::<KeptStates>(&key, group.request).await {
             Reuse::Hit(kept) => {
                 let Some(states) = self.reuse(unit, &kept, &group.meter) else { return compute(Step::Unwanted) };
-                self.store.count_reuse(&group.tally, group.record.as_deref(), &kept.1);
+                self.store.count_reuse(&group.tally, group.record.as_deref(), &kept.demand);
                 Reuse::Hit(states)
             }
-            Reuse::Compute(publisher) if publisher.is_wanted() => compute(Step::Publish(publisher)),
+            Reuse::Compute(publisher) if publisher.is_wanted() => {
+                self.layouts.add(unit);
+                compute(Step::Publish(publisher))
+            }
             Reuse::Compute(_) => compute(Step::Unwanted),
         }
     }
@@ -172,27 +214,37 @@ impl Scanner {
         Ok(selection)
     }
 
-    fn states_key(&self, unit: PlannedUnit<'_>) -> Option<ResultKey> {
+    pub(super) fn states_key(&self, unit: PlannedUnit<'_>) -> Option<ResultKey> {
         self.results.is_on().then(|| unit.states_key()).flatten()
     }
 
     /// Cached states under the names of the unit's plan; `None` if the unit's hints promise to leave far fewer.
-    fn reuse(&self, unit: PlannedUnit<'_>, states: &Kept<KeptStates>, meter: &ScanMeter) -> Option<States> {
-        if unit.has_hints() && count_rows(&states.0) > unit.row_group.rows as usize / HINTED_ROWS_PER_STATE {
-            return None;
-        }
-        let renamed =
-            |batch: &RecordBatch| record_batch(unit.plan.answer_schema(), batch.columns().to_vec(), batch.num_rows()).ok();
-        let batches = states.0.iter().map(renamed).collect::<Option<States>>()?;
+    fn reuse(&self, unit: PlannedUnit<'_>, kept: &Kept<KeptStates>, meter: &ScanMeter) -> Option<States> {
+        let schema = unit.plan.answer_schema();
+        let renamed = |batch: &RecordBatch| {
+            let columns = batch.columns().iter().zip(schema.fields()).map(|(column, it)| unpacked(column, it.data_type()).ok());
+            record_batch(schema, columns.collect::<Option<_>>()?, batch.num_rows()).ok()
+        };
+        suits_hints(unit, &kept.states).then_some(())?;
+        let states = kept.states.iter().map(renamed).collect::<Option<States>>()?;
+        self.count_states(unit, kept, &states, meter);
+        Some(states)
+    }
+
+    pub(super) fn count_states(&self, unit: PlannedUnit<'_>, kept: &Kept<KeptStates>, states: &[RecordBatch], meter: &ScanMeter) {
         meter.row_groups.fetch_add(1, Ordering::Relaxed);
         self.results.count_reuse(ResultKind::States, meter);
-        if states.mark_reused() {
-            self.settle_inputs(unit, if batches.is_empty() { &[] } else { &unit.plan.output });
+        if kept.mark_reused() {
+            self.settle_inputs(unit, if states.is_empty() { &[] } else { &unit.plan.output });
         }
-        Some(batches)
     }
 }
 
-fn count_rows(states: &[RecordBatch]) -> usize {
+/// Whether states that ignore a unit's hints are few enough to be better than its rows.
+pub(super) fn suits_hints(unit: PlannedUnit<'_>, states: &[RecordBatch]) -> bool {
+    !unit.has_hints() || count_rows(states) <= unit.row_group.rows as usize / HINTED_ROWS_PER_STATE
+}
+
+pub(super) fn count_rows(states: &[RecordBatch]) -> usize {
     states.iter().map(RecordBatch::num_rows).sum()
 }

@@ -11,6 +11,7 @@ use flightcache_proto::Result;
 use flightcache_proto::cause::CausedError;
 
 use super::Scanner;
+use super::families::{Published, Rollup};
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
 use crate::store::{Demand, RowGroupRef, Run, Tally};
@@ -22,6 +23,9 @@ const AHEAD_SHARE: u64 = 8;
 
 /// The run of the unit that began last, with its object and its places among that object's planned row groups, counted from the end.
 pub(super) type CurrentRun = Option<(usize, Range<usize>, Arc<Run>)>;
+
+/// The layouts from which a plan's states follow. They are looked up when the first unit misses its own states.
+pub(super) type FinerStates = Option<Vec<(Arc<Published>, Rollup)>>;
 
 /// A unit's line in the trace and its run. Both are assigned in the order in which units are read, before its task begins.
 pub(super) struct BegunUnit {
@@ -43,6 +47,11 @@ impl UnitReader {
     pub(super) fn new(scanner: Arc<Scanner>, plan: Arc<ScanPlan>, meter: Arc<ScanMeter>) -> Self {
         let (request, record) = scanner.next_request();
         Self { scanner, plan, meter, request, record }
+    }
+
+    /// A reader of another plan, for the same request.
+    pub(super) fn over(&self, plan: Arc<ScanPlan>) -> Self {
+        Self { plan, ..self.clone() }
     }
 
     /// How many units may be open at a time.
@@ -108,8 +117,17 @@ impl UnitReader {
     /// The states of a unit, if they are cached. Needs neither its footer nor a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
         let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
-        self.count_unopened(unit, &kept.1);
+        self.count_unopened(unit, &kept.demand);
         Some(states)
+    }
+
+    /// The same, if they follow from the cached states of a similar statement.
+    pub(super) fn derived_states(&self, unit: Unit, finer: &mut FinerStates) -> Option<Vec<RecordBatch>> {
+        let finer =
+            finer.get_or_insert_with(|| if self.reuses_states() { self.scanner.layouts.serving(&self.plan) } else { Vec::new() });
+        let derived = self.scanner.derived_states(self.planned(unit), finer, self.request, &self.meter)?;
+        self.count_unopened(unit, &derived.demand);
+        Some(derived.states)
     }
 
     /// Whether a unit is known to have no matching row. Needs neither its footer nor a task.
@@ -123,7 +141,7 @@ impl UnitReader {
         self.scanner.store.count_reuse(&Tally::new(&self.meter), self.line(unit).as_deref(), demand);
     }
 
-    fn planned(&self, unit: Unit) -> PlannedUnit<'_> {
+    pub(super) fn planned(&self, unit: Unit) -> PlannedUnit<'_> {
         PlannedUnit { plan: &self.plan, object: &self.plan.objects[unit.object], row_group: self.plan.row_group(unit) }
     }
 }

@@ -39,6 +39,16 @@ impl Demand {
         (size_of::<Self>() + size_of_val(&*self.ranges)) as u64 + self.traced.iter().map(|read| read.weight_bytes()).sum::<u64>()
     }
 
+    /// The demand of a computation that does not read these chunks of file columns. A run has all columns in any case.
+    pub(crate) fn without(&self, chunks: &[(usize, Range<u64>)]) -> Self {
+        let mut demand = self.clone();
+        demand.ranges.retain(|range| !chunks.iter().any(|(_, chunk)| chunk.contains(&range.start)));
+        if !self.is_of_run && demand.ranges.len() < self.ranges.len() {
+            demand.reads = reads_of(&demand.ranges);
+        }
+        demand
+    }
+
     fn covers(&self, range: &Range<u64>) -> bool {
         self.ranges[..self.ranges.partition_point(|own| own.start <= range.start)].last().is_some_and(|own| range.end <= own.end)
     }

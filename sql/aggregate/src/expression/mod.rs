@@ -7,6 +7,7 @@
 
 mod arithmetic;
 mod case;
+mod grain;
 mod step;
 mod strings;
 mod time;
@@ -29,6 +30,7 @@ use flightcache_datafusion::checked::{Operation, as_binary};
 
 use self::arithmetic::{Arithmetic, Rescale};
 use self::case::Case;
+pub use self::grain::{Bucketed, Grain};
 pub(crate) use self::step::{Caches, Step};
 use self::time::Buckets;
 

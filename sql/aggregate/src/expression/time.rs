@@ -20,10 +20,10 @@ use super::arithmetic::{digits, power_of_ten};
 use super::{Call, Expr};
 use crate::vector::{Dictionary, Offset, Vector, array_of, nulls_of, with_null_appended, with_offsets};
 
-const SECOND_NS: i64 = 1_000_000_000;
+pub(super) const SECOND_NS: i64 = 1_000_000_000;
 const MINUTE_NS: i64 = 60 * SECOND_NS;
-const HOUR_NS: i64 = 60 * MINUTE_NS;
-const DAY_NS: i64 = 24 * HOUR_NS;
+pub(super) const HOUR_NS: i64 = 60 * MINUTE_NS;
+pub(super) const DAY_NS: i64 = 24 * HOUR_NS;
 /// Since 1980, the offsets of all time zones are multiples of this.
 const ZONE_STEP_NS: i64 = 15 * MINUTE_NS;
 const YEAR_1980_NS: i64 = 315_532_800 * SECOND_NS;
@@ -117,12 +117,12 @@ impl Buckets {
     }
 }
 
-fn literal(expr: &Expr) -> Option<&ScalarValue> {
+pub(super) fn literal(expr: &Expr) -> Option<&ScalarValue> {
     expr.downcast_ref::<Literal>().map(Literal::value)
 }
 
 /// The width and origin of the buckets of `date_bin`, in nanoseconds. It ignores time zones.
-fn stride(interval: &ScalarValue, origin: &[Expr]) -> Option<(i64, i64)> {
+pub(super) fn stride(interval: &ScalarValue, origin: &[Expr]) -> Option<(i64, i64)> {
     let origin = match origin.first().map(literal) {
         None => 0,
         Some(Some(ScalarValue::TimestampNanosecond(origin, _))) => (*origin)?,
@@ -141,7 +141,7 @@ fn stride(interval: &ScalarValue, origin: &[Expr]) -> Option<(i64, i64)> {
 }
 
 /// The time within which a unit of `date_trunc` or `date_part` does not change.
-fn calendar_unit(name: &str) -> Option<i64> {
+pub(super) fn calendar_unit(name: &str) -> Option<i64> {
     match name.to_lowercase().as_str() {
         "minute" => Some(MINUTE_NS),
         "hour" => Some(HOUR_NS),

@@ -24,6 +24,8 @@ use crate::checked;
 
 pub use read::{ExprRewrite, read};
 pub use sketches::version;
+#[doc(hidden)]
+pub use write::canonical;
 pub(crate) use write::{PushedAggregate, can_say, needed_version};
 
 /// The aggregates that may be asked for: `DataFusion`'s, with our `min` and `max`, and the checked ones.

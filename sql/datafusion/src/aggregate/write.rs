@@ -131,6 +131,13 @@ pub(crate) fn can_say(expr: &Arc<dyn PhysicalExpr>, table: &TableSnapshot) -> bo
     of_fields.is_ok_and(|(exprs, schema)| writer(table, &schema).exact(&exprs[0], 0).is_some())
 }
 
+/// Bytes that are equal only for expressions that compute the same from columns of the same names and types.
+pub fn canonical(expr: &Arc<dyn PhysicalExpr>, columns: &Schema) -> Option<Vec<u8>> {
+    let mut writer = Writer::for_server(columns, predicate::CHECKED_VERSION);
+    let inputs = vec![writer.exact(expr, 0)?];
+    Some(Aggregation { inputs, values: writer.values()?, ..Aggregation::default() }.to_bytes())
+}
+
 fn writer<'a>(table: &TableSnapshot, schema: &'a Schema) -> Writer<'a> {
     let version = match table.aggregation_version {
         CHECKED_VERSION.. => predicate::CHECKED_VERSION,

@@ -21,6 +21,7 @@ use prost::Message as _;
 
 use super::shape::Shape;
 use super::{Binder, depends_on_time, of_expression, on_stack};
+use crate::plan::ColumnUse;
 use crate::plan::open_ended::is_open_ended;
 
 /// Characters of a filter that an error shows.
@@ -94,6 +95,12 @@ impl Conjunct {
     /// Whether it may take any time or memory, so that it has to be evaluated under a guard.
     pub(crate) fn is_open_ended(&self) -> bool {
         self.is_open_ended
+    }
+
+    /// The columns that states must have as keys, so that it can be evaluated on those. `None` if it cannot be.
+    pub(crate) fn uses(&self) -> Option<Vec<ColumnUse>> {
+        self.canonical().filter(|_| !self.is_open_ended && !self.columns.is_empty())?;
+        (0..self.columns.len()).map(|column| ColumnUse::exact(&self.schema, column)).collect()
     }
 
     pub(super) fn is_deep(&self) -> bool {

@@ -130,6 +130,11 @@ pub struct RowGroupPlan {
 }
 
 impl RowGroupPlan {
+    /// The same row group, in which the conjuncts in these bits are not evaluated either.
+    pub(crate) fn without(self, conjuncts: u64) -> Self {
+        Self { proven: self.proven | conjuncts, ..self }
+    }
+
     /// Its range in the object, with all columns.
     pub(crate) fn bytes(&self) -> std::ops::Range<u64> {
         self.span.0..self.span.1
@@ -213,6 +218,13 @@ impl ScanPlan {
             }
         };
         self.of_objects(units.chunk_by(|a, b| a.object == b.object).map(of_object).collect())
+    }
+
+    /// The plan of one unit for another aggregate over `columns`, without the conjuncts in the bits of `left_out`.
+    pub(crate) fn regrouped(&self, unit: Unit, aggregate: Arc<Aggregate>, columns: Vec<usize>, left_out: u64) -> Result<Self> {
+        let mut plan = Self { aggregate: Some(aggregate), ..self.of_units(&[unit]).of_columns(columns)? };
+        plan.objects[0].row_groups = vec![self.row_group(unit).without(left_out)];
+        Ok(plan)
     }
 
     /// The plan of single rows that lie in these units, with all columns that this plan reads, and without its filter.

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::failed;
 use super::memory::{ResponseMemory, Share};
-use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
+use crate::plan::{Aggregate, ScanPlan, Unit, on_deep_stack, panicked};
 use crate::reuse::Reuse;
 use crate::scan::PlannedUnit;
 use crate::scan::reused_states::StatesPublisher;
@@ -39,7 +39,7 @@ const COMPLETE_GROUPS: usize = 4 << 10;
 /// … and within one if there are so many.
 const MAX_COMPLETE_GROUPS: usize = 128 << 10;
 /// Once so many more row groups had too many states to keep than had few enough, the others are not tried.
-const MAX_EXCESS_BYPASSES: isize = 3;
+pub(super) const MAX_EXCESS_BYPASSES: isize = 3;
 /// A row group with so many times the states that may be kept counts as all of those: each further try would fill a large table for nothing.
 const HOPELESS_STATES: usize = 2;
 
@@ -54,8 +54,8 @@ pub(super) struct Run {
     idle: Mutex<Vec<Table>>,
     /// Limits the tasks that compute, and so the number of aggregators, to the cores. A holder waits for nothing but a core.
     /// A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
-    computing: Semaphore,
-    excess_bypasses: AtomicIsize,
+    computing: Arc<Semaphore>,
+    excess_bypasses: Arc<AtomicIsize>,
 }
 
 /// An aggregator, and the count of its memory.
@@ -99,7 +99,14 @@ struct Work {
 impl Run {
     pub(super) fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
         let memory = ResponseMemory::new(Arc::clone(&reader.scanner.aggregates));
-        Self { reader, aggregate, memory, idle: Mutex::default(), computing: Semaphore::new(*CORES), excess_bypasses: 0.into() }
+        let computing = Arc::new(Semaphore::new(*CORES));
+        Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses: Arc::default() }
+    }
+
+    /// A run of another plan for the same response, with which it shares memory and cores.
+    pub(super) fn over(&self, plan: Arc<ScanPlan>, aggregate: Arc<Aggregate>, excess_bypasses: Arc<AtomicIsize>) -> Self {
+        let (reader, memory, computing) = (self.reader.over(plan), self.memory.clone(), Arc::clone(&self.computing));
+        Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses }
     }
 
     pub(super) fn url(&self) -> &str {
@@ -123,6 +130,11 @@ impl Run {
     pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, begun: BegunUnit) -> Result<Progress> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let group = self.reader.open(unit, begun).await?;
+        if self.reader.reuses_states()
+            && let Some(states) = self.widened(unit, &group).await?
+        {
+            return Ok(Progress::Mergeable(states));
+        }
         if self.reader.reuses_states() && self.states_may_fit() {
             let publisher = match scanner.reused_states(plan, unit.object, &group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
@@ -142,7 +154,7 @@ impl Run {
         self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES
     }
 
-    async fn select_and_compute(
+    pub(super) async fn select_and_compute(
         self: &Arc<Self>,
         unit: Unit,
         group: RowGroupRef,
@@ -336,7 +348,7 @@ impl Run {
         has_ended.map_err(|error| failed(self.url(), &error))
     }
 
-    fn emit(&self, table: &mut Table) -> Result<RecordBatch> {
+    pub(super) fn emit(&self, table: &mut Table) -> Result<RecordBatch> {
         let started = Instant::now();
         let states = table.aggregator.emit();
         table.has_rows = false;

@@ -88,7 +88,7 @@ impl Eager {
             return None;
         }
         // Inlining refuses volatile expressions.
-        self.states(&Grouping::of(partial)?.inlined(&[])?, partial.input())
+        self.states(&Grouping::of(partial).filter(Grouping::may_refine)?.inlined(&[])?, partial.input())
     }
 
     /// The output of `grouping` over `rows`, from a partial aggregate over a scan below.

@@ -175,7 +175,7 @@ impl Pushdown<'_> {
         let may_fail = !filters.is_empty() && !over_table.operands().all(|operand| cannot_fail(operand, &table.schema));
         let may_fail = may_fail || !estimator.as_ref()?.is_in_range(&finer_grouping);
         // Without keys there are states of no rows too.
-        if may_fail || finer.len() == 0 || !is_known_to_reduce(&finer_grouping, MIN_FINER_REDUCTION) {
+        if may_fail || finer.len() == 0 || !grouping.may_refine() || !is_known_to_reduce(&finer_grouping, MIN_FINER_REDUCTION) {
             return None;
         }
         let mut states = self.scan_of_states(&finer_grouping, &table.schema, &columns(&table.schema), scan)?;

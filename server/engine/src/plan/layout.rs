@@ -1,0 +1,180 @@
+//! What each column of an aggregate's states holds, in terms that other aggregates of the same table can compare.
+//!
+//! Columns of the table go by name and type here. Whether a name means the same values is for the key of the states to tell.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use flightcache_aggregate::{Bucketed, Grain};
+use flightcache_proto::aggregation::{Aggregation, CHECKED_SUM};
+
+use crate::reuse::{Digest, KeyWriter};
+
+type Expr = Arc<dyn PhysicalExpr>;
+
+/// The sum of a decimal with more digits may wrap around for one client, and fail for another.
+const MAX_SHARED_DIGITS: u8 = 25;
+
+/// The columns of some states: the keys, then the states of each aggregate.
+pub(crate) struct Layout {
+    /// Each key's digest, and the column whose values the key can stand for.
+    pub(crate) keys: Vec<(Digest, Option<ColumnUse>)>,
+    /// The digest and the type of each column of states. An average has the digests of a count and a sum.
+    pub(crate) states: Vec<(Digest, DataType)>,
+}
+
+/// A column of the table, as exactly as a key holds it or needs it.
+#[derive(Clone)]
+pub(crate) struct ColumnUse {
+    pub(crate) name: String,
+    data_type: DataType,
+    /// Only its buckets of time are told apart. `None` if all its values are.
+    pub(crate) grain: Option<Grain>,
+}
+
+/// A key as an expression that can be evaluated on the keys of finer states.
+pub(crate) struct KeyFormula {
+    pub(crate) expr: Expr,
+    pub(crate) columns: SchemaRef,
+    pub(crate) uses: Vec<ColumnUse>,
+}
+
+impl ColumnUse {
+    /// `None` for a type whose equal keys may be different values, as the zeros of floats are.
+    pub(crate) fn exact(schema: &Schema, column: usize) -> Option<Self> {
+        let field = schema.fields().get(column)?;
+        let values = if let DataType::Dictionary(_, values) = field.data_type() { values } else { field.data_type() };
+        let is_exact = !values.is_floating() && !values.is_nested() && !matches!(values, DataType::Interval(_) | DataType::Null);
+        is_exact.then(|| Self { name: field.name().clone(), data_type: field.data_type().clone(), grain: None })
+    }
+
+    fn of_buckets(schema: &Schema, buckets: &Bucketed) -> Option<Self> {
+        Some(Self { grain: Some(buckets.grain.clone()), ..Self::exact(schema, buckets.column)? })
+    }
+
+    fn serves(&self, needed: &Self) -> bool {
+        let is_fine = |grain: &Grain| needed.grain.as_ref().is_some_and(|needed| grain.refines(needed));
+        self.name == needed.name && self.data_type == needed.data_type && self.grain.as_ref().is_none_or(is_fine)
+    }
+}
+
+impl Layout {
+    /// Describes the states of `exec`, which was read from `aggregation` and is over `columns`. Also returns each key's formula.
+    pub(super) fn new(
+        aggregation: &Aggregation,
+        exec: &AggregateExec,
+        columns: &Schema,
+    ) -> Option<(Self, Vec<Option<KeyFormula>>)> {
+        let inputs = exec.input().downcast_ref::<ProjectionExec>().map_or(&[][..], ProjectionExec::expr);
+        let inlined = |expr: &Expr| {
+            let inlined = Arc::clone(expr).transform_up(|expr| {
+                let input = expr.downcast_ref::<Column>().and_then(|column| inputs.get(column.index()));
+                Ok(input.map_or(Transformed::no(expr), |input| Transformed::yes(Arc::clone(&input.expr))))
+            });
+            Some(inlined.ok()?.data)
+        };
+        let mut layout = Self { keys: Vec::new(), states: Vec::new() };
+        let mut formulas = Vec::new();
+        for (key, _) in exec.group_expr().expr() {
+            let key = inlined(key)?;
+            let holds = match key.downcast_ref::<Column>() {
+                Some(column) => ColumnUse::exact(columns, column.index()),
+                None => Bucketed::of(&key, columns).filter(|it| it.truncates).and_then(|it| ColumnUse::of_buckets(columns, &it)),
+            };
+            layout.keys.push((digest("key", std::slice::from_ref(&key), columns)?, holds));
+            formulas.push(KeyFormula::new(&key, columns));
+        }
+        for ((said, aggregate), filter) in aggregation.aggregates.iter().zip(exec.aggr_expr()).zip(exec.filter_expr()) {
+            let mut operands = aggregate.expressions().iter().chain(filter).map(inlined).collect::<Option<Vec<_>>>()?;
+            let arguments = said.arguments.len();
+            let is_shared = !said.distinct && arguments == 1;
+            let term = unwidened(operands.first()?, columns);
+            let is_summable = match term.data_type(columns).ok()? {
+                DataType::Decimal128(digits, _) => digits <= MAX_SHARED_DIGITS,
+                other => other.is_integer() || other == DataType::Float64,
+            };
+            let shared: &[&str] = match &*said.function {
+                "count" if is_shared => &["count"],
+                "sum" | CHECKED_SUM if is_shared && is_summable => &["sum"],
+                "avg" if is_shared && is_summable => &["count", "sum"],
+                _ => &[],
+            };
+            if !shared.is_empty() {
+                operands[0] = term;
+            }
+            // `DataFusion` has other states of `corr` for groups than for a whole table.
+            let is_other = said.function == "corr" && layout.keys.is_empty();
+            for (at, field) in aggregate.state_fields().ok()?.iter().enumerate() {
+                let own = || format!("{} {} {arguments} {is_other} {at}", said.function, said.distinct);
+                let name = shared.get(at).map_or_else(own, |name| (*name).to_owned());
+                layout.states.push((digest(&name, &operands, columns)?, field.data_type().clone()));
+            }
+        }
+        Some((layout, formulas))
+    }
+
+    /// The position of a key that tells a column's values apart as finely as all of `uses` need.
+    pub(crate) fn key_for<'a>(&self, uses: impl Iterator<Item = &'a ColumnUse> + Clone) -> Option<usize> {
+        self.keys
+            .iter()
+            .position(|(_, holds)| holds.as_ref().is_some_and(|holds| uses.clone().all(|needed| holds.serves(needed))))
+    }
+}
+
+impl KeyFormula {
+    fn new(key: &Expr, table: &Schema) -> Option<Self> {
+        let mut uses = Vec::new();
+        key.apply(|part| {
+            if let Some(buckets) = Bucketed::of(part, table) {
+                uses.push(ColumnUse::of_buckets(table, &buckets));
+                return Ok(TreeNodeRecursion::Jump);
+            }
+            uses.extend(part.downcast_ref::<Column>().map(|column| ColumnUse::exact(table, column.index())));
+            Ok(TreeNodeRecursion::Continue)
+        })
+        .ok()?;
+        let columns = Arc::new(table.project(&read_by(key)).ok()?);
+        let expr = reassign_expr_columns(Arc::clone(key), &columns).ok()?;
+        Some(Self { expr, columns, uses: uses.into_iter().collect::<Option<_>>()? })
+    }
+}
+
+/// The integers below a cast to a wider type. Their count is the same, and their sum is at least as exact.
+fn unwidened(expr: &Expr, columns: &Schema) -> Expr {
+    let widens = |cast: &&CastExpr| {
+        let from = cast.expr().data_type(columns).unwrap_or(DataType::Null);
+        from.is_integer()
+            && (*cast.cast_type() == DataType::Float64 || (cast.cast_type().is_integer() && cast.is_bigger_cast(&from)))
+    };
+    expr.downcast_ref::<CastExpr>().filter(widens).map_or_else(|| Arc::clone(expr), |cast| unwidened(cast.expr(), columns))
+}
+
+fn read_by(expr: &Expr) -> Vec<usize> {
+    let mut read: Vec<usize> = collect_columns(expr).iter().map(Column::index).collect();
+    read.sort_unstable();
+    read.dedup();
+    read
+}
+
+fn digest(function: &str, operands: &[Expr], columns: &Schema) -> Option<Digest> {
+    let mut key = KeyWriter::default();
+    key.bytes(function.as_bytes());
+    for operand in operands {
+        key.bytes(&flightcache_datafusion::aggregate::canonical(operand, columns)?);
+        key.bytes(operand.data_type(columns).ok()?.to_string().as_bytes());
+        let mut read: Vec<_> = read_by(operand).into_iter().map(|at| columns.field(at)).collect();
+        read.sort_unstable_by_key(|field| field.name());
+        key.number(read.len() as u64);
+        for field in read {
+            key.bytes(field.name().as_bytes());
+            key.bytes(field.data_type().to_string().as_bytes());
+        }
+    }
+    Some(key.digest())
+}

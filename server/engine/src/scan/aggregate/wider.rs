@@ -1,0 +1,68 @@
+//! A row group that is aggregated by more keys than it was asked for, so that its states serve other filters too (`scan/families/`).
+//!
+//! The wider aggregate sees rows that the filter drops. If it fails, the row group is aggregated as it was asked, and that outcome counts.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arrow::array::RecordBatch;
+use flightcache_proto::cause::Result;
+use flightcache_proto::{ErrorKind, Populate};
+
+use super::unit::{MAX_EXCESS_BYPASSES, Progress, Run};
+use crate::plan::{ScanPlan, Unit};
+use crate::reuse::Reuse;
+use crate::scan::families::{Family, Rollup};
+use crate::store::RowGroupRef;
+
+impl Run {
+    /// A unit's states, derived from wider ones that are computed and published now. `None` if that does not pay, or fails.
+    pub(super) async fn widened(&self, unit: Unit, group: &RowGroupRef) -> Result<Option<Vec<RecordBatch>>> {
+        let planned = self.reader.planned(unit);
+        let results = &self.reader.scanner.results;
+        let Some(family) = Family::of(planned, results) else { return Ok(None) };
+        let widen = || {
+            let is_hopeful = family.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES;
+            (is_hopeful && group.populate == Populate::Auto).then_some(())?;
+            let (aggregate, columns) = family.widen(planned, &group.footer, results)?;
+            let rollup = Rollup::new(planned.plan, &aggregate.layout()?.0)?;
+            let applied = Some(rollup.applied(planned)).filter(|applied| *applied != 0)?;
+            let plan = planned.plan.regrouped(unit, Arc::clone(&aggregate), columns, applied | planned.hints()).ok()?;
+            Some((self.over(Arc::new(plan), aggregate, Arc::clone(&family.excess_bypasses)), rollup, applied))
+        };
+        let Some((run, rollup, applied)) = widen() else { return Ok(None) };
+        let states = match Arc::new(run).all_states(group, family).await {
+            Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Changed | ErrorKind::Cancelled) => Err(error),
+            states => Ok(states.ok().flatten()),
+        };
+        let derived = states?.and_then(|states| rollup.derive(planned.plan, &states, applied));
+        if derived.is_none() {
+            family.excess_bypasses.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(derived)
+    }
+
+    /// The states of the only unit of a plan. `None` if they are known to be too many, or do not fit memory at once.
+    async fn all_states(self: Arc<Self>, group: &RowGroupRef, family: &Family) -> Result<Option<Vec<RecordBatch>>> {
+        let plan: &ScanPlan = &self.reader.plan;
+        let Some(unit) = plan.units().next() else { return Ok(None) };
+        let publisher = match self.reader.scanner.reused_states(plan, unit.object, group).await {
+            Reuse::Hit(states) => return Ok(Some(states)),
+            Reuse::Compute(publisher) if publisher.is_wanted() => publisher.packing(),
+            Reuse::Compute(_) => return Ok(None),
+        };
+        let mut states = match self.select_and_compute(unit, group.clone(), Some(publisher)).await? {
+            Progress::Mergeable(states) => states,
+            Progress::Emitted { states, rest: None, .. } => vec![states],
+            Progress::Emitted { .. } => return Ok(None),
+        };
+        // States that were not published have stayed in their aggregator.
+        if let Some(mut table) = self.take_idle().filter(|table| table.has_rows) {
+            states.push(self.emit(&mut table)?);
+        }
+        let bytes = self.reader.scanner.states_bytes(self.reader.planned(unit));
+        family.bytes.fetch_add(bytes, Ordering::Relaxed);
+        group.meter.count_event("states_widened");
+        Ok(Some(states))
+    }
+}

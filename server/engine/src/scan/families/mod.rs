@@ -1,0 +1,98 @@
+//! States that serve a family of statements: those with other filters on their keys, coarser keys, or some of their aggregates.
+//!
+//! 1. The scanner remembers the layouts of the states that were published lately, a fixed number for each table.
+//! 2. A scan that misses its own states tries those of the layouts from which its own follow (`derive.rs`, `rollup.rs`).
+//! 3. If it misses those too, and its filter keeps changing on columns with few values, it groups by these columns as well (`widen.rs`).
+//!
+//! A remembered layout only suggests a key to look up. That key has all that determines the states, so a wrong guess is a miss.
+//!
+//! Tests: `ci/tests/test_derived_states.py`.
+
+mod derive;
+mod rollup;
+mod widen;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub(super) use self::rollup::Rollup;
+pub(crate) use self::widen::Family;
+use super::PlannedUnit;
+use crate::plan::{Layout, ScanPlan};
+use crate::reuse::{Digest, KeyWriter, ResultKey};
+
+/// Tables share so many lists of layouts, …
+const TABLES: usize = 64;
+/// … of at most this length.
+const LAYOUTS: usize = 64;
+/// A scan tries the states of at most so many layouts.
+const MAX_TRIED: usize = 8;
+
+/// The layouts of published states, the most recently used first. Each lock guards one list, and is never held across an await.
+pub(super) struct Layouts([Mutex<VecDeque<Arc<Published>>>; TABLES]);
+
+/// An aggregate whose states were published.
+pub(super) struct Published {
+    layout: Arc<Layout>,
+    aggregate: Digest,
+    /// The name of each column that it read, and where that was in its file.
+    columns: Vec<(String, KeyWriter)>,
+}
+
+impl Layouts {
+    pub(super) fn new() -> Self {
+        Self(std::array::from_fn(|_| Mutex::default()))
+    }
+
+    fn of(&self, plan: &ScanPlan) -> MutexGuard<'_, VecDeque<Arc<Published>>> {
+        self.0[table_hash(plan) as usize % TABLES].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers the layout of a unit's states.
+    pub(super) fn add(&self, unit: PlannedUnit<'_>) -> Option<()> {
+        let plan = unit.plan;
+        let layout = Arc::clone(&plan.aggregate.as_ref()?.layout()?.0);
+        let column = |&column: &usize| Some((plan.table.field(column).name().clone(), unit.source(column)?));
+        let columns = plan.output.iter().map(column).collect::<Option<_>>()?;
+        self.put_first(plan, Arc::new(Published { layout, aggregate: *unit.aggregate_digest()?, columns }));
+        Some(())
+    }
+
+    pub(super) fn put_first(&self, plan: &ScanPlan, published: Arc<Published>) {
+        let mut list = self.of(plan);
+        let has_same_names =
+            |other: &Published| other.columns.iter().map(|it| &it.0).eq(published.columns.iter().map(|it| &it.0));
+        list.retain(|other| other.aggregate != published.aggregate || !has_same_names(other));
+        list.truncate(LAYOUTS - 1);
+        list.push_front(published);
+    }
+
+    /// The layouts from which a plan's states follow. Those that take most of its filter come first, and among them the smallest.
+    pub(super) fn serving(&self, plan: &ScanPlan) -> Vec<(Arc<Published>, Rollup)> {
+        let list: Vec<_> = self.of(plan).iter().cloned().collect();
+        let with_rollup = |published: Arc<Published>| Rollup::new(plan, &published.layout).map(|rollup| (published, rollup));
+        let mut serving: Vec<_> = list.into_iter().filter_map(with_rollup).collect();
+        serving.sort_by_key(|(published, rollup)| (std::cmp::Reverse(rollup.filters()), published.layout.keys.len()));
+        serving.truncate(MAX_TRIED);
+        serving
+    }
+}
+
+impl Published {
+    /// The key of these states in a unit, over the rows that match all its conjuncts but those in the bits of `left_out`.
+    pub(super) fn key(&self, unit: PlannedUnit<'_>, left_out: u64) -> Option<ResultKey> {
+        // A plan has only the fields that it reads itself. Any other is likely to be where it was in the earlier file.
+        let source = |(name, earlier): &(String, KeyWriter)| match unit.plan.table.fields().find(name) {
+            Some((column, _)) => unit.source(column),
+            None => Some(earlier.clone()),
+        };
+        unit.states_key_of(&self.aggregate, self.columns.iter().map(source), left_out)
+    }
+}
+
+/// A hash of the names of a table's columns. A share knows no more of its table that stays the same while the table grows.
+fn table_hash(plan: &ScanPlan) -> u64 {
+    plan.snapshot.schema.fields().iter().fold(0, |hash, field| xxh3_64_with_seed(field.name().as_bytes(), hash))
+}

@@ -1,0 +1,140 @@
+//! When a filter becomes a group key.
+//!
+//! A conjunct *varies* if the same aggregate was asked with another conjunct on the same columns. A row group is then aggregated without that
+//! conjunct, and by its columns as well, provided that:
+//!
+//! - the footer promises few enough groups;
+//! - all conjuncts that remain were asked before. Otherwise the wider states would not be asked for again either;
+//! - earlier row groups of the statement have not had too many groups after all, and their states leave room for other results.
+
+use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::table_hash;
+use crate::plan::{Aggregate, Conjunct, Footer, ScanPlan, distinct_values};
+use crate::reuse::ResultCache;
+use crate::scan::PlannedUnit;
+use crate::scan::reused_states::ROWS_PER_STATE;
+
+/// The product of several columns' distinct values may be so many times the states that are kept: most combinations are rare.
+const SPARSENESS: u64 = 4;
+/// The wider states of one statement take at most the share of results divided by this. More would evict each other at each click.
+const SHARE_DIVISOR: u64 = 3;
+
+/// What the scans of one statement know of its family.
+pub(crate) struct Family {
+    /// One for each conjunct of the filter.
+    conjuncts: Vec<History>,
+    /// The wider aggregates, by their added columns. The lock guards the list only.
+    wider: Mutex<Vec<(Vec<usize>, Arc<Aggregate>)>>,
+    /// How many more row groups had too many wider states than had few enough.
+    pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
+    /// The bytes of wider states that were computed or reused.
+    pub(in crate::scan) bytes: AtomicU64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct History {
+    is_new: bool,
+    varies: bool,
+}
+
+impl Family {
+    /// The family of a unit's statement. The first call notes the statement's filter.
+    pub(in crate::scan) fn of<'a>(unit: PlannedUnit<'a>, results: &ResultCache) -> Option<&'a Self> {
+        let plan = unit.plan;
+        let (aggregate, conjuncts) = (plan.aggregate.as_ref()?, plan.predicate.as_ref()?.conjuncts());
+        let digest = unit.aggregate_digest()?;
+        Some(aggregate.family.get_or_init(|| {
+            let with_names = |seed: u64, columns: &[usize]| {
+                columns.iter().fold(seed, |hash, &column| xxh3_64_with_seed(plan.table.field(column).name().as_bytes(), hash))
+            };
+            let statement = with_names(xxh3_64_with_seed(digest, table_hash(plan)), &plan.output);
+            let sightings = results.sightings();
+            let filtered = conjuncts.iter().map(|conjunct| with_names(statement, conjunct.columns()));
+            // Two conjuncts of this filter may have the same columns, so all are looked up before any is noted.
+            let filtered: Vec<_> = filtered.map(|hash| (hash, sightings.contains(hash))).collect();
+            let history = |(conjunct, (columns, were_filtered)): (&Arc<Conjunct>, (u64, bool))| {
+                let Some(canonical) = conjunct.canonical() else { return History { is_new: true, varies: false } };
+                sightings.note(columns);
+                let is_new = !sightings.note(xxh3_64_with_seed(canonical, columns));
+                let varied = xxh3_64_with_seed(&[], columns);
+                if is_new && were_filtered {
+                    sightings.note(varied);
+                }
+                History { is_new, varies: sightings.contains(varied) }
+            };
+            let conjuncts = conjuncts.iter().zip(filtered).map(history).collect();
+            Self { conjuncts, wider: Mutex::default(), excess_bypasses: Arc::default(), bytes: AtomicU64::new(0) }
+        }))
+    }
+
+    /// The wider aggregate for a unit, and the table's columns that it is over. `None` if the unit is to be aggregated as it was asked.
+    pub(in crate::scan) fn widen(
+        &self,
+        unit: PlannedUnit<'_>,
+        footer: &Footer,
+        results: &ResultCache,
+    ) -> Option<(Arc<Aggregate>, Vec<usize>)> {
+        if self.bytes.load(Ordering::Relaxed) > results.capacity_bytes() / SHARE_DIVISOR {
+            return None;
+        }
+        let plan = unit.plan;
+        let added = self.added_keys(unit, footer)?;
+        let columns: Vec<usize> =
+            plan.output.iter().chain(added.iter().filter(|it| !plan.output.contains(it))).copied().collect();
+        let wider = || self.wider.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, known)) = wider().iter().find(|(other, _)| *other == added) {
+            return Some((Arc::clone(known), columns));
+        }
+        let names = added.iter().map(|&column| plan.table.field(column).name());
+        let aggregate = Arc::new(plan.aggregate.as_ref()?.with_keys(names, &Arc::new(plan.table.project(&columns).ok()?))?);
+        wider().push((added, Arc::clone(&aggregate)));
+        Some((aggregate, columns))
+    }
+
+    /// The columns to group by as well, in the order of their names. There are none if the conjuncts that vary are on keys already.
+    fn added_keys(&self, unit: PlannedUnit<'_>, footer: &Footer) -> Option<Vec<usize>> {
+        let plan = unit.plan;
+        let mut varying = Vec::new();
+        for (at, conjunct) in unit.numbered_conjuncts().filter(|(_, conjunct)| !conjunct.is_hint()) {
+            let history = self.conjuncts.get(at)?;
+            if history.varies && conjunct.uses().is_some() {
+                varying.push((history.is_new, conjunct.columns()));
+            } else if history.is_new {
+                return None;
+            }
+        }
+        let max_states = unit.row_group.file_rows / ROWS_PER_STATE as u64;
+        let values = |&column: &usize| distinct_values(footer, &unit.object.columns[column], unit.row_group.number);
+        let few_values = |column: &usize| values(column).filter(|values| *values <= max_states);
+        let groups_of = |columns: &[usize]| columns.iter().try_fold(1_u64, |groups, it| groups.checked_mul(few_values(it)?));
+        let keys = plain_keys(plan)?;
+        // Of the other keys the footer tells nothing, so only the attempt can.
+        let mut groups = keys.iter().filter_map(values).try_fold(1, u64::checked_mul)?;
+        varying.sort_by_cached_key(|(is_new, columns)| (!is_new, groups_of(columns)));
+        let mut added = None::<Vec<usize>>;
+        for (is_new, columns) in varying {
+            let is_known = |column: &usize| keys.contains(column) || added.iter().flatten().any(|it| it == column);
+            let more: Vec<usize> = columns.iter().copied().filter(|column| !is_known(column)).collect();
+            match groups_of(&more).and_then(|more| groups.checked_mul(more)).filter(|all| *all <= SPARSENESS * max_states) {
+                Some(all) => {
+                    groups = all;
+                    added.get_or_insert_default().extend(more);
+                }
+                None if is_new => return None,
+                None => {}
+            }
+        }
+        added.as_mut()?.sort_unstable_by_key(|&column| plan.table.field(column).name());
+        added
+    }
+}
+
+/// The table's columns that a plan's aggregate has as keys, with all their values.
+fn plain_keys(plan: &ScanPlan) -> Option<Vec<usize>> {
+    let held = plan.aggregate.as_ref()?.layout()?.0.keys.iter().filter_map(|(_, holds)| holds.as_ref());
+    held.filter(|it| it.grain.is_none()).map(|it| plan.table.index_of(&it.name).ok()).collect()
+}
