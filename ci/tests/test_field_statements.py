@@ -197,7 +197,7 @@ def test_other_nodes_run_their_part(three, statement):
         ("SELECT s.k, sum(s.f) FROM t GROUP BY 1", "aggregate=["),
         ("SELECT z.k, sum(z.i.a) FROM (SELECT s AS z FROM t WHERE s.name = 'a') GROUP BY 1", "aggregate=["),
         ("SELECT id FROM t WHERE s.i.a > 2", "predicate=get_field("),
-        ("SELECT id FROM t WHERE regexp_matches(s.name, '[ab]') AND s.i.a > 2", "predicate=get_field("),
+        ("SELECT id FROM t WHERE md5(s.name) > '5' AND s.i.a > 2", "predicate=get_field("),
         ("SELECT s.name FROM t ORDER BY s.i.a LIMIT 2", "predicate=DynamicFilter"),
     ],
 )

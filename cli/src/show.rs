@@ -127,6 +127,7 @@ pub(crate) fn percent(share: Option<f64>) -> String {
 fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
     let bytes = |bytes: u64| ByteSize(bytes).to_string();
     let saved = stats.saved_bytes.zip(stats.saved_requests);
+    let values = stats.values_reused.unwrap_or(0);
     let results = match stats.result_capacity_bytes {
         0 => "off".to_owned(),
         capacity => format!("{} of {}", bytes(stats.result_bytes), bytes(capacity)),
@@ -156,7 +157,13 @@ fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
         ("served", format!("{} in {} scans", bytes(stats.served_bytes), stats.scans)),
         ("stale responses", stats.stale_responses.to_string()),
         ("results", results),
-        ("reused", format!("{} masks, {} states, {} answers", stats.masks_reused, stats.states_reused, stats.answers_reused)),
+        (
+            "reused",
+            format!(
+                "{} masks, {} states, {values} values, {} answers",
+                stats.masks_reused, stats.states_reused, stats.answers_reused
+            ),
+        ),
     ];
     if stats.disk_capacity_bytes > 0 {
         let off = if stats.disk_directories_off > 0 {

@@ -168,6 +168,8 @@ class _OptionalStats(TypedDict, total=False):
     """Bytes that the cache saved reading from object stores. Older servers give `None`."""
     saved_requests: int | None
     """Requests that it saved sending to them. Older servers give `None`."""
+    values_reused: int
+    """Times that a row group's values of a costly expression were cached. Missing from older servers."""
 
 
 class Stats(_OptionalStats):

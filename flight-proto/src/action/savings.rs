@@ -46,21 +46,26 @@ pub struct WithSavings<T> {
     pub base: T,
     pub saved_bytes: Option<u64>,
     pub saved_requests: Option<u64>,
+    /// Only in a server's statistics: how often a row group's values of a costly expression were cached.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub values_reused: Option<u64>,
 }
 
 impl<T> WithSavings<T> {
     pub fn new(base: T, saved: StoreReads) -> Self {
-        Self { base, saved_bytes: Some(saved.bytes), saved_requests: Some(saved.requests) }
+        Self { base, saved_bytes: Some(saved.bytes), saved_requests: Some(saved.requests), values_reused: None }
     }
 
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> WithSavings<U> {
-        WithSavings { base: change(self.base), saved_bytes: self.saved_bytes, saved_requests: self.saved_requests }
+        let Self { base, saved_bytes, saved_requests, values_reused } = self;
+        WithSavings { base: change(base), saved_bytes, saved_requests, values_reused }
     }
 
     pub fn add_savings<U>(&mut self, other: &WithSavings<U>) {
         let sum = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).reduce(u64::saturating_add);
         self.saved_bytes = sum(self.saved_bytes, other.saved_bytes);
         self.saved_requests = sum(self.saved_requests, other.saved_requests);
+        self.values_reused = sum(self.values_reused, other.values_reused);
     }
 
     /// The share of the bytes asked for that did not come from the store, given those that did. `None` if nothing was asked for.
@@ -99,13 +104,13 @@ pub struct UsageReport {
 
 impl WithSavings<UsageRow> {
     pub fn totals(&self) -> WithSavings<Totals> {
-        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests }
+        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests, values_reused: None }
     }
 }
 
 impl WithSavings<TableUsage> {
     pub fn totals(&self) -> WithSavings<Totals> {
-        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests }
+        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests, values_reused: None }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::hash::Hasher;
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -305,22 +306,22 @@ impl Cache for LocalCache {
     fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         let cache = self.clone();
         let part = Arc::new(self.meter.part());
-        let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default() };
+        let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default(), figures };
         let batches = async_stream::try_stream! {
             let meter = Arc::clone(&counted.meter);
             let plan = cache.plan(share, &meter).await?;
-            figures.set(counted.tell());
+            counted.tell();
             let mut batches = pin!(cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners));
             while let Some(batch) = batches.next().await {
                 // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
                 let Batch { rows, held: _held } = batch?;
-                figures.set(counted.tell());
+                counted.tell();
                 // Few rows at a time stay in the processor's caches from one operator to the next.
                 for start in (0..rows.num_rows()).step_by(SLICE_ROWS) {
                     yield rows.slice(start, SLICE_ROWS.min(rows.num_rows() - start));
                 }
             }
-            figures.set(counted.tell());
+            counted.tell();
         };
         let batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled));
         RuntimeStream { runtime: self.io.clone(), stream: batches.boxed() }.boxed()
@@ -333,13 +334,16 @@ struct ReadMeter {
     whole: Arc<ScanMeter>,
     /// What was added.
     told: ScanStats,
+    /// Where the plan's metrics find them.
+    figures: SharedScanStats,
 }
 
 impl ReadMeter {
-    fn tell(&mut self) -> ScanStats {
+    fn tell(&mut self) {
         let now = self.meter.snapshot();
         self.whole.add_since(&now, &std::mem::replace(&mut self.told, now));
-        now
+        self.figures.set(now);
+        self.figures.values_reused().fetch_add(self.meter.values_reused.swap(0, Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 

@@ -4,11 +4,13 @@ mod field;
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, StructArray, make_array, new_null_array};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, StructArray, make_array, new_null_array};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use arrow::error::ArrowError;
 use datafusion::common::ScalarValue;
+use datafusion::physical_expr::PhysicalExpr;
+use flightcache_datafusion::error::from_datafusion;
 use flightcache_piece::{children, field_values, map_children};
 use flightcache_proto::{Error, Result};
 use flightcache_variant::{Extraction, has_variant_layout, is_variant, unshred, unshredded_type};
@@ -41,6 +43,8 @@ enum Step {
     Extract(Extraction, Option<Box<Conversion>>),
     /// A variant, from the file's shredding to none.
     Unshred,
+    /// An expression of the converted values alone, and a text that identifies it.
+    Compute(Box<Conversion>, Arc<dyn PhysicalExpr>, String),
 }
 
 /// What a cast can do to values.
@@ -126,7 +130,7 @@ impl Conversion {
 
     /// Whether it only changes how text is stored.
     pub fn is_of_text(&self) -> bool {
-        self.from.is_string() && self.to.is_string()
+        self.from.is_string() && self.to.is_string() && !matches!(self.step, Step::Compute(..))
     }
 
     /// Lists what tells it from other conversions between the same two types: numbers, and the constants that some of them announce.
@@ -166,6 +170,10 @@ impl Conversion {
                     first.describe_steps(numbers, constants);
                 }
             }
+            Step::Compute(first, _, text) => {
+                numbers.extend([9, text.len() as u64].into_iter().chain(text.bytes().map(u64::from)));
+                first.describe_steps(numbers, constants);
+            }
             Step::Items(items) => {
                 numbers.push(4);
                 items.describe_steps(numbers, constants);
@@ -196,6 +204,11 @@ impl Conversion {
                 Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, array.nulls().cloned(), array.len())?))
             }
             Step::Field(whole, steps) => field_values(&whole.convert(array)?, steps),
+            Step::Compute(first, expr, _) => {
+                let values = expr.evaluate(&RecordBatch::try_from_iter([("text", first.convert(array)?)])?);
+                let values = values.and_then(|values| values.into_array(array.len()));
+                values.map_err(|error| ArrowError::ExternalError(from_datafusion(&error).error.into()))
+            }
             Step::Extract(extraction, None) => extraction.apply(array),
             Step::Extract(extraction, Some(first)) => extraction.apply(&first.convert(array)?),
             Step::Items(items) => {

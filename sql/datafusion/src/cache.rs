@@ -1,6 +1,7 @@
 //! What tables are read through.
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
@@ -72,11 +73,17 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
 
 /// What serving a share took so far.
 #[derive(Clone, Debug, Default)]
-pub struct SharedScanStats(Arc<Mutex<ScanStats>>);
+pub struct SharedScanStats(Arc<Mutex<ScanStats>>, Arc<AtomicU64>);
 
 impl SharedScanStats {
     pub fn set(&self, stats: ScanStats) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = stats;
+    }
+
+    /// Counts reused values of costly calls. [`ScanStats`] is released, and can get no field for them.
+    #[doc(hidden)]
+    pub fn values_reused(&self) -> &AtomicU64 {
+        &self.1
     }
 
     pub fn get(&self) -> ScanStats {

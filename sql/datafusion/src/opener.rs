@@ -263,6 +263,7 @@ struct RequestMetrics {
 impl RequestMetrics {
     fn update(&mut self) {
         self.scan.add(&mut self.counted, self.stats.get());
+        self.scan.values_reused.add(self.stats.values_reused().swap(0, std::sync::atomic::Ordering::Relaxed) as usize);
     }
 }
 
@@ -279,6 +280,7 @@ struct ScanMetrics {
     rows_pruned: Count,
     /// Row groups that were not asked for.
     row_groups_ruled_out: Count,
+    values_reused: Count,
     counts: [(Count, StatField); 11],
     times: [(Time, StatField); 4],
 }
@@ -290,6 +292,7 @@ impl ScanMetrics {
         Self {
             rows_pruned: count("rows_pruned"),
             row_groups_ruled_out: count("row_groups_ruled_out"),
+            values_reused: count("values_reused"),
             counts: [
                 (count("bytes_received"), |stats| stats.bytes),
                 (count("chunks_hit"), |stats| stats.chunks_hit),

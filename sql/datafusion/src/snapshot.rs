@@ -12,7 +12,7 @@ use flightcache_proto::action::{SourcesInfo, TableInfo, TableObject};
 use flightcache_proto::predicate::FIELDS_VERSION;
 
 use crate::error::to_datafusion;
-use crate::fields::FieldColumns;
+use crate::fields::{CALLS_VERSION, FieldColumns};
 use crate::{prune, schema, statistics};
 
 /// A table as it was at one time.
@@ -85,14 +85,18 @@ impl TableSnapshot {
         })
     }
 
-    /// Expressions over its columns, with their accesses to fields as columns of their own if its server reads those apart.
+    /// Expressions over its columns, with their fields and costly calls as columns of their own if its server reads those apart.
     /// Also returns the schema that they are over then.
     pub(crate) fn with_field_columns(
         &self,
         exprs: impl IntoIterator<Item = Arc<dyn PhysicalExpr>>,
     ) -> Result<(Vec<Arc<dyn PhysicalExpr>>, SchemaRef)> {
         let mut columns = FieldColumns::new(&self.schema);
-        let of_fields = |expr| if self.predicate_version >= FIELDS_VERSION { columns.physical(expr) } else { Ok(expr) };
+        let of_fields = |expr| match self.predicate_version {
+            CALLS_VERSION.. => columns.with_calls(expr).and_then(|expr| columns.physical(expr)),
+            FIELDS_VERSION.. => columns.physical(expr),
+            _ => Ok(expr),
+        };
         Ok((exprs.into_iter().map(of_fields).collect::<Result<_>>()?, columns.schema()))
     }
 

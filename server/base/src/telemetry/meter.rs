@@ -101,6 +101,9 @@ macro_rules! meter {
         #[derive(Debug, Default)]
         pub struct ScanMeter {
             $(pub $field: AtomicU64,)*
+            /// The released [`ScanStats`] can get no field for it.
+            #[doc(hidden)]
+            pub values_reused: AtomicU64,
             number: MeterNumber,
             /// The trace that the scan belongs to.
             trace: Option<Arc<RequestTrace>>,

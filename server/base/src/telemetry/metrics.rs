@@ -91,7 +91,7 @@ metrics! {
         disk_skipped["reason"]: "flightcache_disk_skipped_total", "Chunks on disk that were read elsewhere: the disk is slower than the store, or did not answer";
         peer_pulls["ask", "status"]: "flightcache_peer_pulls_total", "Row groups and footers asked of other servers, by what was asked and how it ended";
         slot_touched_bytes["slots"]: "flightcache_slot_touched_bytes_total", "Bytes of chunks that were asked for, by range of slots; 64 KiB more for each request";
-        results_reused["kind"]: "flightcache_results_reused_total", "Results that were not computed again: masks and states of row groups, and whole answers";
+        results_reused["kind"]: "flightcache_results_reused_total", "Results that were not computed again: masks, states and values of row groups, and whole answers";
         results_published["kind"]: "flightcache_results_published_total", "Results that were computed and offered to the cache";
         results_bypassed["kind"]: "flightcache_results_bypassed_total", "Results that were computed and were too large to cache";
         statements_stopped["cause"]: "flightcache_statements_stopped_total", "SQL statements that were stopped while they were planned or ran: for their memory, their timeout, or a cancellation";

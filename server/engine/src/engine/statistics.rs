@@ -83,7 +83,11 @@ impl Engine {
     /// Adds what this node has saved to its statistics.
     #[doc(hidden)]
     pub fn with_savings(&self, stats: Stats) -> WithSavings<Stats> {
-        WithSavings::new(stats, StoreReads { requests: self.metrics.saved_requests.get(), bytes: self.metrics.saved_bytes.get() })
+        let saved = StoreReads { requests: self.metrics.saved_requests.get(), bytes: self.metrics.saved_bytes.get() };
+        WithSavings {
+            values_reused: Some(self.results.counters(ResultKind::Values).reused.get()),
+            ..WithSavings::new(stats, saved)
+        }
     }
 
     /// Counts the reads that a reused answer stands for, and records them in the access trace.

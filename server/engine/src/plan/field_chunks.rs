@@ -51,7 +51,7 @@ impl FileColumns {
         let mut walk = Walk { roots: roots.fields(), columns: roots.fields().to_vec(), fields: Vec::new() };
         for (root, (field, leaves)) in roots.fields().iter().zip(leaves).enumerate() {
             if leaf_count(field) == leaves.len() {
-                walk.within(field, &FieldPath { column: root, steps: Vec::new(), extraction: None }, root, leaves.start);
+                walk.within(field, &FieldPath::whole(root), root, leaves.start);
             }
         }
         let schema = if walk.fields.is_empty() { Arc::clone(roots) } else { Arc::new(Schema::new(walk.columns)) };

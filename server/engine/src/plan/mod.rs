@@ -10,6 +10,7 @@
 //! Reading order: [`footer`](Footer), `file_types`, `footers`, `predicate`, `scan_plan`.
 
 mod aggregate;
+mod calls;
 mod candidates;
 mod describe;
 mod field_chunks;

@@ -169,6 +169,7 @@ pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&Row
     let of_constant =
         |is_null: bool| groups.iter().map(|group| if is_null { group.num_rows().unsigned_abs() } else { 0 }).collect();
     match source {
+        _ if source.is_computed() => None,
         ColumnSource::File(column) if footer.field(*column).data_type().is_null() => Some(of_constant(true)),
         ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
             let (leaf, converter) = converter(footer, *column)?;

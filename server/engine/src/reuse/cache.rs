@@ -91,7 +91,7 @@ pub struct ResultCache {
     /// Held from making room in the share until the result is inserted.
     admission: Mutex<()>,
     sightings: Sightings,
-    counters: [ResultCounters; 3],
+    counters: [ResultCounters; ResultKind::ALL.len()],
 }
 
 impl ResultCache {
@@ -138,6 +138,7 @@ impl ResultCache {
             ResultKind::Mask => &meter.masks_reused,
             ResultKind::States => &meter.states_reused,
             ResultKind::Answer => &meter.answers_reused,
+            ResultKind::Values => &meter.values_reused,
         };
         of_request.fetch_add(1, Ordering::Relaxed);
     }

@@ -24,10 +24,12 @@ pub(crate) enum ResultKind {
     States,
     /// The whole result of a statement.
     Answer,
+    /// The values of a costly call in all rows of a row group.
+    Values,
 }
 
 impl ResultKind {
-    pub(crate) const ALL: [Self; 3] = [Self::Mask, Self::States, Self::Answer];
+    pub(crate) const ALL: [Self; 4] = [Self::Mask, Self::States, Self::Answer, Self::Values];
 
     /// Its label in metrics.
     pub(super) fn as_str(self) -> &'static str {
@@ -35,6 +37,7 @@ impl ResultKind {
             Self::Mask => "mask",
             Self::States => "states",
             Self::Answer => "answer",
+            Self::Values => "values",
         }
     }
 }

@@ -6,6 +6,7 @@
 //!    rewritten to the file's type, if that is exact.
 //! 3. Any other conjunct of one column is evaluated once for each value of a dictionary.
 //! 4. The rest is evaluated on decoded arrays.
+//! 5. A costly call is computed only when its conjunct's turn has come, for the rows that are left (`values.rs`).
 //!
 //! Example: `l_comment LIKE '%x%' AND l_shipdate < '1994-01-01'`. The dates are compared without decoding them. Then the comments of the rows
 //! with earlier dates are searched.
@@ -27,6 +28,7 @@ use flightcache_piece::{Chunk, Selection};
 use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
+use super::values::Loaded;
 use super::{PlannedUnit, Scanner};
 use crate::guard;
 use crate::plan::{Conjunct, panicked};
@@ -99,16 +101,15 @@ impl Scanner {
         unit: PlannedUnit<'_>,
         group: &RowGroupRef,
     ) -> Result<BooleanBuffer> {
-        let steps = order::steps(&rest.conjuncts, group.row_group);
+        let mut steps = order::steps(&rest.conjuncts, group.row_group);
+        let postponed = order::postpone_calls(&mut steps, &unit.object.columns);
         if steps.is_empty() || rest.rows.is_empty() {
             return Ok(mask_of(&rest.rows.split_front(usize::MAX), group.rows()));
         }
         let mut read: Vec<usize> = steps.iter().flat_map(|step| step[0].columns()).copied().collect();
         read.sort_unstable();
         read.dedup();
-        let sources = &unit.object.columns;
-        let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
-        let (chunks, rows) = self.store.chunks_of_rows(group, &files, &rest.later, &rest.rows).await?;
+        let Loaded { chunks, stored_as, columns, rows } = self.load(unit, group, &read, &rest.later, &rest.rows).await?;
         let window = rest.rows.split_front(rows);
         let live = (rows < group.rows()).then(|| mask_of(&window, group.rows()));
         let is_open_ended = steps.iter().flatten().any(|conjunct| conjunct.is_open_ended());
@@ -116,14 +117,11 @@ impl Scanner {
             || chunks.iter().all(|chunk| matches!(**chunk, Chunk::Pieces(_)))
                 && steps.iter().flatten().all(|conjunct| order::is_cheap(conjunct))
                 && steps.len().saturating_mul(group.rows()) <= MAX_INLINE_VALUES;
-        let mut chunks = chunks.into_iter();
-        let column = |column: usize| {
-            let chunk = sources[column]
-                .file_column()
-                .and_then(|file| Some((chunks.next()?, group.footer.field(file).data_type().clone())));
-            (column, FilterColumn { source: sources[column].clone(), chunk })
+        let column = move |(source, at): (_, Option<usize>)| FilterColumn {
+            source,
+            chunk: at.map(|at| (chunks[at].clone(), stored_as[at].1.clone())),
         };
-        let columns: BTreeMap<usize, FilterColumn> = read.into_iter().map(column).collect();
+        let columns: BTreeMap<usize, FilterColumn> = read.into_iter().zip(columns.into_iter().map(column)).collect();
         let of_group = group.clone();
         let metrics = Arc::clone(&self.metrics);
         let evaluate = move || {
@@ -136,7 +134,7 @@ impl Scanner {
             matching
         };
         // Such a filter may never end, so it takes neither an async thread nor a permit that other scans wait for.
-        if is_open_ended {
+        let found = if is_open_ended {
             guard::offload(&group.meter, "the filter", evaluate).await
         } else if is_quick {
             evaluate()
@@ -146,7 +144,11 @@ impl Scanner {
                 .compute(group.meter.payer(), evaluate)
                 .await
                 .unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), &what, panic).into()))
+        }?;
+        if postponed.is_empty() || found.count_set_bits() == 0 {
+            return Ok(found);
         }
+        Box::pin(self.matching(&postponed, unit, Some(found), group)).await
     }
 }
 

@@ -5,7 +5,7 @@
 //!                                                           +--rows.rs--> single rows, if the request names row numbers
 //!                                                           +--aggregate.rs--> states of a partial aggregate over stream.rs
 //!  each unit --owners.rs--> read at its owner, or here: selection.rs finds the rows (filter.rs), then row_group.rs reads the answer's columns
-//!  masks (selection.rs) and states (reused_states.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
+//!  masks (selection.rs), states (reused_states.rs) and values (values.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
 //! ```
 //!
 //! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `row_group`, `selection`, `filter`, then `rows`, `aggregate` and `reused_states`.
@@ -22,6 +22,7 @@ mod rows;
 mod selection;
 mod stream;
 mod unit_reader;
+mod values;
 
 use std::any::Any;
 use std::sync::Arc;

@@ -65,6 +65,14 @@ impl<'a> PlannedUnit<'a> {
         self.key(ResultKind::States, aggregate)
     }
 
+    /// The key of a computed column's values in all rows. With a `request`, it is a key of that request's own.
+    pub(super) fn values_key(self, column: usize, request: Option<u64>) -> Option<ResultKey> {
+        // The column's conversion names its calls and their types.
+        let mut key = self.with_sources(&Digest::default(), &[column])?;
+        request.inspect(|&request| key.number(request));
+        Some(ResultKey::of_row_group(ResultKind::Values, self.object.footer.id.as_ref()?, self.row_group.number, &key))
+    }
+
     /// Completes a key with the rows that the result is of.
     fn key(self, kind: ResultKind, mut key: KeyWriter) -> Option<ResultKey> {
         let object = self.object.footer.id.as_ref()?;

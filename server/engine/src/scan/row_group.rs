@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
 use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, ColumnReader, PIECE_ROWS, Selection, held_bytes};
 use flightcache_proto::cause::CausedError;
@@ -24,6 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::owners::OwnerRead;
 use super::piece_slices::{aligned_batch_rows, piece_slices};
 use super::selection::Selected;
+use super::values::Loaded;
 use super::{Batch, Delivery, PlannedUnit, Scanner, record_batch};
 use crate::plan::{ScanPlan, panicked};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
@@ -124,8 +126,10 @@ enum DecodeState {
 
 /// A reader of each file column of the answer.
 struct ColumnReaders {
-    /// By file column, ascending.
+    /// Each with the file column that its errors name.
     readers: Vec<(usize, ColumnReader)>,
+    /// The source of each column of the answer, and the index of its reader.
+    sources: Vec<(ColumnSource, Option<usize>)>,
     held: Arc<Vec<PinnedChunk>>,
     /// Some chunk is Parquet pages, which take long to decode.
     is_slow: bool,
@@ -198,11 +202,16 @@ impl RowGroupRows {
     }
 
     /// Opens readers that begin with the next batch. `looked_up` has the chunks by file column; without it, they are loaded.
-    async fn open(&mut self, looked_up: Option<HashMap<usize, PinnedChunk>>) -> Result<ColumnReaders> {
-        let files = self.plan.objects[self.object].file_columns(&self.plan.output);
-        let (chunks, window_rows) = match looked_up {
-            Some(mut chunks) => (files.iter().filter_map(|column| chunks.remove(column)).collect(), self.rest.rows.len()),
-            None => self.scanner.store.chunks_of_rows(&self.group, &files, &[], &self.rest.rows).await?,
+    async fn open(&mut self, looked_up: Option<HashMap<usize, PinnedChunk>>) -> Result<ColumnReaders, CausedError> {
+        let unit = PlannedUnit::find(&self.plan, self.object, &self.group)?;
+        let Loaded { chunks, stored_as, columns: sources, rows: window_rows } = if let Some(mut chunks) = looked_up {
+            let files = unit.object.file_columns(&self.plan.output);
+            let chunks = files.iter().filter_map(|column| chunks.remove(column)).collect();
+            let mut loaded = Loaded::of_files(&self.group, &files, chunks, self.rest.rows.len());
+            self.sources().for_each(|source| loaded.add(source, &files));
+            loaded
+        } else {
+            self.scanner.load(unit, &self.group, &self.plan.output, &[], &self.rest.rows).await?
         };
         self.group.keep_only(&[]);
         self.window_rows = window_rows;
@@ -218,16 +227,15 @@ impl RowGroupRows {
         if self.takes_slices && !is_slow && self.rest.rows.mask().is_none() {
             self.batch_rows = aligned_batch_rows(chunks.iter().map(|chunk| &**chunk), self.batch_rows);
         }
-        let open = |(&column, chunk): (&usize, &PinnedChunk)| {
-            let data_type = self.group.footer.field(column).data_type();
-            let reader = ColumnReader::open(chunk, &window, self.batch_rows, data_type);
+        let open = |((column, data_type), chunk): ((usize, DataType), &PinnedChunk)| {
+            let reader = ColumnReader::open(chunk, &window, self.batch_rows, &data_type);
             Ok((column, reader.map_err(|error| self.group.column_error(column, &error))?))
         };
-        let readers = files.iter().zip(&chunks).map(open).collect::<Result<Vec<_>>>()?;
+        let readers = stored_as.into_iter().zip(&chunks).map(open).collect::<Result<Vec<_>>>()?;
         let parquet_chunks = chunks.iter().filter(|chunk| matches!(***chunk, Chunk::Parquet(_))).count();
         self.scanner.store.metrics().decoded_chunks.inc_by(parquet_chunks as u64);
         self.batch_rows = readers.iter().map(|(_, reader)| reader.max_rows()).fold(self.batch_rows, usize::min);
-        Ok(ColumnReaders { readers, held: Arc::new(chunks), is_slow })
+        Ok(ColumnReaders { readers, sources, held: Arc::new(chunks), is_slow })
     }
 
     fn next_rows(&self) -> Selection {
@@ -272,11 +280,9 @@ impl RowGroupRows {
         };
         let (arrays, columns) = decoded?;
         let rows = self.rest.rows.split_front(arrays.first().map_or(self.batch_rows, |array| array.len())).len();
-        let read = |file: usize| {
-            let at = columns.readers.binary_search_by_key(&file, |(column, _)| *column);
-            Ok(Arc::clone(&arrays[at.map_err(|_| Error::internal("a column was not read"))?]))
-        };
-        let output = self.sources().map(|source| self.group.values(source, rows, read)).collect::<Result<Vec<_>>>()?;
+        let read = |at: Option<usize>| Ok(Arc::clone(&arrays[at.ok_or_else(|| Error::internal("a column was not read"))?]));
+        let output = columns.sources.iter().map(|(source, at)| self.group.values(source, rows, |_| read(*at)));
+        let output = output.collect::<Result<Vec<_>>>()?;
         self.check_required(&output)?;
         let held: Arc<dyn Any + Send + Sync> = Arc::new(self.scanner.store.memory().charge(held_bytes(&output) as u64));
         self.window_rows -= rows;
@@ -306,14 +312,14 @@ impl RowGroupRows {
         }
         let started = Instant::now();
         let slices = self.slices(&columns, &next);
-        let ColumnReaders { mut readers, held, is_slow } = columns;
+        let ColumnReaders { mut readers, sources, held, is_slow } = columns;
         let read = |((column, reader), slice): (&mut (usize, ColumnReader), Option<ArrayRef>)| match slice {
             Some(slice) => Ok(slice),
             None => reader.read(&next).map_err(|error| self.group.column_error(*column, &error)),
         };
         let arrays = readers.iter_mut().zip(slices).map(read).collect::<Result<Vec<_>>>()?;
         add_time(&self.group.meter.decode_us, started.elapsed());
-        Ok((arrays, ColumnReaders { readers, held, is_slow }))
+        Ok((arrays, ColumnReaders { readers, sources, held, is_slow }))
     }
 
     /// For each file column, its `rows` as a slice of a cached array, if they need not be read.
@@ -363,7 +369,7 @@ impl ColumnReaders {
     /// If the scan is cancelled, those threads still finish their rows, and keep their cores until then. A panic there
     /// becomes an error that names the object.
     async fn decode(self, store: Arc<Store>, group: RowGroupRef, next: Selection) -> Result<(Vec<ArrayRef>, Self)> {
-        let Self { mut readers, held, is_slow } = self;
+        let Self { mut readers, sources, held, is_slow } = self;
         let tasks = store.idle_cores().clamp(1, readers.len().max(1));
         let a_task = readers.len().div_ceil(tasks).max(1);
         let mut decoding = Vec::with_capacity(tasks);
@@ -386,6 +392,6 @@ impl ColumnReaders {
             arrays.extend(some);
             readers.extend(read);
         }
-        Ok((arrays, Self { readers, held, is_slow }))
+        Ok((arrays, Self { readers, sources, held, is_slow }))
     }
 }

@@ -38,7 +38,7 @@ use flightcache_base::telemetry::record::{ColumnLookup, RowGroupRecord};
 use flightcache_cluster::Cluster;
 use flightcache_guard::{Core, Payer};
 use flightcache_object::{FetchLimits, read_bytes};
-use flightcache_piece::Chunk;
+use flightcache_piece::{Chunk, PieceList};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Populate, Result, Slot};
 use flightcache_tiers::disk::DiskCache;
 use flightcache_tiers::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
@@ -315,6 +315,11 @@ impl Store {
     /// The memory that chunks rest in.
     pub fn memory(&self) -> &Arc<Memory> {
         &self.memory
+    }
+
+    /// Values that a scan has computed, as a chunk that is accounted and not cached.
+    pub(crate) fn computed_chunk(&self, pieces: PieceList, weight_bytes: u64) -> PinnedChunk {
+        PinnedChunk(self.chunks.detached(ResidentChunk::new(Chunk::Pieces(pieces)), weight_bytes))
     }
 
     /// The other servers.

@@ -113,7 +113,7 @@ fn count_saved(metrics: &Metrics, saved: StoreReads) {
 
 impl Store {
     /// Counts a read of file columns that has succeeded. Without a cache it would have taken `ranges`.
-    pub(super) fn count_demand(&self, group: &RowGroupRef, columns: &[usize], mut ranges: Vec<Range<u64>>) {
+    pub(crate) fn count_demand(&self, group: &RowGroupRef, columns: &[usize], mut ranges: Vec<Range<u64>>) {
         // The node that asks counts what it saves.
         if group.is_for_peer {
             return;

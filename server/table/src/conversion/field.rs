@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Fields};
+use datafusion::physical_expr::PhysicalExpr;
 use flightcache_datafusion::fields::FieldPath;
 use flightcache_piece::field_type;
 use flightcache_proto::Error;
@@ -27,14 +28,7 @@ impl ColumnSource {
             Self::File(root) => (*root, &unchanged),
             Self::Converted(root, conversion) => (*root, &**conversion),
             Self::Constant(value) if value.is_null() => return null(),
-            Self::Constant(_) => {
-                let values = self.values(1, |_| Err(Error::internal("a constant is not read")));
-                let values = values.and_then(|values| unchanged.then_field(path, field).apply(&values));
-                let value = values.and_then(|values| {
-                    datafusion::common::ScalarValue::try_from_array(&values, 0).map_err(|e| Error::internal(e.to_string()))
-                });
-                return value.map_or_else(|error| Self::Unreadable(None, error), Self::Constant);
-            }
+            Self::Constant(_) => return self.converted_constant(&unchanged.then_field(path, field)),
             Self::Unreadable(..) => return self.clone(),
         };
         let (steps, conversion) = whole.of_field(&path.steps);
@@ -50,6 +44,42 @@ impl ColumnSource {
             }
             _ => Self::Converted(root, Arc::new(whole.then_field(path, field))),
         }
+    }
+
+    /// The source of an expression's values. Its only column has this source and the type `from`, and `identity` tells it from others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn computed(&self, from: &DataType, expr: &Arc<dyn PhysicalExpr>, identity: &str, to: &DataType) -> Self {
+        let first = match self {
+            Self::Converted(_, conversion) => Conversion::clone(conversion),
+            _ => Conversion { from: from.clone(), to: from.clone(), step: Step::Keep },
+        };
+        let identity = format!("{from} {identity}");
+        let conversion = Conversion {
+            from: first.from.clone(),
+            to: to.clone(),
+            step: Step::Compute(Box::new(first), Arc::clone(expr), identity),
+        };
+        match self {
+            Self::File(column) | Self::Converted(column, _) => Self::Converted(*column, Arc::new(conversion)),
+            Self::Constant(_) => self.converted_constant(&conversion),
+            Self::Unreadable(..) => self.clone(),
+        }
+    }
+
+    /// Whether [`ColumnSource::computed`] made it of a file's column, whose statistics then say nothing of it.
+    #[doc(hidden)]
+    pub fn is_computed(&self) -> bool {
+        matches!(self, Self::Converted(_, conversion) if matches!(conversion.step, Step::Compute(..)))
+    }
+
+    fn converted_constant(&self, conversion: &Conversion) -> Self {
+        let values =
+            self.values(1, |_| Err(Error::internal("a constant is not read"))).and_then(|values| conversion.apply(&values));
+        let value = values.and_then(|values| {
+            datafusion::common::ScalarValue::try_from_array(&values, 0).map_err(|e| Error::internal(e.to_string()))
+        });
+        value.map_or_else(|error| Self::Unreadable(None, error), Self::Constant)
     }
 }
 

@@ -105,7 +105,7 @@ impl RangeArrays<'_> {
     fn path(&self, column: &Column) -> Option<Vec<&Field>> {
         let columns = self.table.fields();
         let steps = match columns.find(column.name()) {
-            Some((column, _)) => FieldPath { column, steps: Vec::new(), extraction: None },
+            Some((column, _)) => FieldPath::whole(column),
             None => FieldPath::parse(columns, column.name())?,
         };
         let mut path = vec![&*columns[steps.column]];

@@ -11,7 +11,7 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, Column as Phy
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_variant::{EXTRACT_FUNCTION, Extraction, is_variant};
 
-use super::{FIELD_OF_ITEMS, FieldPath, fields_within};
+use super::{FIELD_OF_ITEMS, FieldPath, fields_within, name_of_call};
 use crate::amended::built_in;
 
 /// A table's columns, followed by the fields that were asked for.
@@ -66,7 +66,8 @@ impl FieldColumns {
         if let Some(&at) = self.positions.get(name) {
             return Some(at);
         }
-        let path = FieldPath::parse(self.table.fields(), name).filter(|_| !self.is_closed)?;
+        let path = FieldPath::parse(self.table.fields(), name).or_else(|| FieldPath::parse_calls(self.table.fields(), name));
+        let path = path.filter(|_| !self.is_closed)?;
         let field = Arc::new(path.field(self.table.fields(), name));
         let at = self.table.fields().len() + self.fields.len();
         self.fields.push((path, field));
@@ -94,7 +95,17 @@ impl FieldColumns {
         .data()
     }
 
-    /// The same for a logical expression.
+    /// An expression over the table with its costly calls as columns.
+    pub(crate) fn with_calls(&mut self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+        expr.transform_down(|expr| {
+            let column =
+                name_of_call(&expr, self.table.fields()).and_then(|name| Some(PhysicalColumn::new(&name, self.add(&name)?)));
+            Ok(column.map_or(Transformed::no(expr), |column| Transformed::yes(Arc::new(column) as _)))
+        })
+        .data()
+    }
+
+    /// Like [`FieldColumns::physical`], for a logical expression.
     pub fn logical(&mut self, expr: Expr) -> Result<Expr> {
         let is_guarded = expr.exists(|expr| Ok(expr.short_circuits()))?;
         expr.transform_down(|expr| {
@@ -111,7 +122,7 @@ pub fn access_of(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<Field
     let call = expr.downcast_ref::<ScalarFunctionExpr>()?;
     let (whole, keys) = call.args().split_first().filter(|_| is_access(call.fun()))?;
     let path = match whole.downcast_ref::<PhysicalColumn>() {
-        Some(column) => whole_column(columns.get(column.index()).map(|_| column.index())?),
+        Some(column) => FieldPath::whole(columns.get(column.index()).map(|_| column.index())?),
         None => access_of(whole, columns)?,
     };
     keys.iter().try_fold(path, |path, key| step(path, call.name(), key.downcast_ref::<Literal>()?.value(), columns))
@@ -130,17 +141,13 @@ pub(crate) fn guards_a_cast(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> b
 
 fn logical_path(expr: &Expr, columns: &Fields) -> Option<FieldPath> {
     match expr {
-        Expr::Column(column) => Some(whole_column(columns.find(&column.name)?.0)),
+        Expr::Column(column) => Some(FieldPath::whole(columns.find(&column.name)?.0)),
         Expr::ScalarFunction(call) if is_access(&call.func) => {
             let (whole, keys) = call.args.split_first()?;
             keys.iter().try_fold(logical_path(whole, columns)?, |path, key| step(path, call.name(), key.as_literal()?, columns))
         }
         _ => None,
     }
-}
-
-fn whole_column(column: usize) -> FieldPath {
-    FieldPath { column, steps: Vec::new(), extraction: None }
 }
 
 pub(super) fn is_access(function: &ScalarUDF) -> bool {

@@ -8,8 +8,9 @@
 //! | `v.user.id::BIGINT` of a variant | `v.user.id::BIGINT` | the cast's |
 //!
 //! Plans keep these expressions over the table's own columns. They become columns only in a request (`columns.rs`).
-//! `pushdown/` moves them from the operators of a plan to its scans.
+//! `pushdown/` moves them from the operators of a plan to its scans. Costly calls become columns in the same way (`calls.rs`).
 
+mod calls;
 mod columns;
 mod items;
 mod path;
@@ -17,6 +18,8 @@ mod pushdown;
 
 pub use flightcache_variant::EXTRACT_FUNCTION;
 
+pub use self::calls::Call;
+pub(crate) use self::calls::{CALLS_VERSION, has_costly_call, name_of_call};
 pub(crate) use self::columns::guards_a_cast;
 pub use self::columns::{FieldColumns, access_of};
 pub use self::items::{FIELD_OF_ITEMS, field_of_items};

@@ -4,8 +4,10 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use flightcache_piece::field_type;
 use flightcache_variant::{Extraction, is_variant};
 
+use super::Call;
+
 /// A longer name is no path. Finding a path takes time that grows with the square of its length.
-const MAX_NAME_BYTES: usize = 4 << 10;
+pub(super) const MAX_NAME_BYTES: usize = 4 << 10;
 
 /// A field within a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +17,8 @@ pub struct FieldPath {
     pub steps: Vec<usize>,
     /// The part that is taken, if the steps lead to a variant.
     pub extraction: Option<Extraction>,
+    /// The calls that are applied to it, innermost first. Only [`FieldColumns`](super::FieldColumns) reads their names.
+    pub calls: Vec<Call>,
 }
 
 /// The fields of a struct, or of the structs in a list. A variant has none: its struct is only how it is stored.
@@ -32,6 +36,11 @@ fn innermost_item(field: &Field) -> &Field {
 }
 
 impl FieldPath {
+    /// The column itself.
+    pub fn whole(column: usize) -> Self {
+        Self { column, steps: Vec::new(), extraction: None, calls: Vec::new() }
+    }
+
     /// The field that a name stands for; `None` if there is none, or if the name is a column's own.
     ///
     /// Names are joined by dots, and match as those of columns do. Longer names are tried first, so a name with a dot wins over a
@@ -39,7 +48,7 @@ impl FieldPath {
     pub fn parse(columns: &Fields, name: &str) -> Option<Self> {
         let (mut steps, extraction) = find(columns, Some(name).filter(|name| name.len() <= MAX_NAME_BYTES)?, false)?;
         let column = steps.remove(0);
-        (!steps.is_empty() || extraction.is_some()).then_some(Self { column, steps, extraction })
+        (!steps.is_empty() || extraction.is_some()).then_some(Self { steps, extraction, ..Self::whole(column) })
     }
 
     /// The name that [`FieldPath::parse`] reads as this path; `None` if fields on the way have equal names.
@@ -59,6 +68,9 @@ impl FieldPath {
 
     /// The column that it is read as.
     pub fn field(&self, columns: &Fields, name: &str) -> Field {
+        if let Some(call) = self.calls.last() {
+            return Field::new(name, call.returns.clone(), true);
+        }
         if let Some(extraction) = &self.extraction {
             return extraction.field(name);
         }
@@ -140,7 +152,7 @@ mod tests {
         for (steps, name) in
             [(vec![0], "\"a\".\"b\""), (vec![1], "a.c.d"), (vec![2, 0], "\"a\".\"c\".\"d\""), (vec![3], "a.x\"y")]
         {
-            assert_eq!(FieldPath { column: 0, steps, extraction: None }.name(&columns).unwrap(), name);
+            assert_eq!(FieldPath { steps, ..FieldPath::whole(0) }.name(&columns).unwrap(), name);
         }
     }
 

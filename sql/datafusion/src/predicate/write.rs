@@ -22,7 +22,7 @@ use super::{InBloom, OPERATORS, bloom, values};
 use crate::amended::{self, built_in};
 use crate::calendar;
 use crate::checked::{self, Operation};
-use crate::fields::{access_of, guards_a_cast};
+use crate::fields::{CALLS_VERSION, access_of, guards_a_cast, name_of_call};
 use crate::markers::Marker;
 use crate::monotone::implied_ranges;
 use crate::scalars::scalars_to_array;
@@ -190,6 +190,9 @@ impl<'a> Writer<'a> {
             && let Some(path) = access_of(expr, self.table.fields())
         {
             return Some(Expression::new(Kind::Column(path.name(self.table.fields())?)));
+        }
+        if let Some(name) = (self.server_version >= CALLS_VERSION).then(|| name_of_call(expr, self.table.fields())).flatten() {
+            return Some(Expression::new(Kind::Column(name)));
         }
         if let Some(literal) = expr.downcast_ref::<Literal>() {
             return self.literal(literal.value());

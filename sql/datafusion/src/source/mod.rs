@@ -35,6 +35,7 @@ use self::routed_opener::RoutedOpener;
 use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
 use crate::checked;
+use crate::fields::has_costly_call;
 use crate::join_keys::ScanFilter;
 use crate::monotone::implied_ranges;
 use crate::opener::Opener;
@@ -147,7 +148,8 @@ impl CachedSource {
     fn projection_of_fields(&self) -> Result<(SplitProjection, SchemaRef)> {
         let file_schema = self.table_schema.file_schema();
         let is_nested = |&column: &usize| file_schema.field(column).data_type().is_nested();
-        if self.aggregate.is_some() || !self.projection.file_indices.iter().any(is_nested) {
+        let has_calls = self.projection.source.iter().any(|projected| has_costly_call(&projected.expr));
+        if self.aggregate.is_some() || !(has_calls || self.projection.file_indices.iter().any(is_nested)) {
             return Ok((self.projection.clone(), Arc::clone(file_schema)));
         }
         let (exprs, schema) = self.table.with_field_columns(self.projection.source.expr_iter())?;

@@ -6,10 +6,12 @@ use datafusion::common::{Result, Statistics};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::utils::collect_columns;
 use flightcache_proto::action::TablePart;
+use flightcache_proto::predicate::FIELDS_VERSION;
 use flightcache_proto::{Error, ErrorKind};
 
 use crate::cache::Cache;
 use crate::error::to_datafusion;
+use crate::fields::CALLS_VERSION;
 use crate::snapshot::TableSnapshot;
 use crate::{predicate, schema};
 
@@ -58,7 +60,11 @@ impl TableSnapshot {
 
     async fn of_part(cache: &Arc<dyn Cache>, url: &str, part: TablePart) -> Result<Self, Error> {
         if let Some(parsed) = cache.snapshot(url, &part) {
-            return Ok(Self { url: url.to_owned(), is_read: Arc::default(), ..parsed.await? });
+            let parsed = parsed.await?;
+            // The server states an older version while its nodes differ.
+            let predicate_version =
+                if parsed.predicate_version >= FIELDS_VERSION { CALLS_VERSION } else { parsed.predicate_version };
+            return Ok(Self { url: url.to_owned(), is_read: Arc::default(), predicate_version, ..parsed });
         }
         let info = cache.table_part(url, part).await?;
         Self::read(url, info).map_err(|error| Error::internal(error.strip_backtrace()))

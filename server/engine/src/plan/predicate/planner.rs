@@ -98,6 +98,11 @@ impl Planner {
         flightcache_corrections::simplify_filter(&simplifier, expr, schema, is_text)
     }
 
+    /// The functions of SQL, with their corrections.
+    pub(crate) fn functions(&self) -> &SessionState {
+        &self.state
+    }
+
     pub(super) fn physical(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
         self.plain.create_physical_expr(expr, schema)
     }

@@ -45,6 +45,7 @@ pub use self::needed_files::{FileFilter, NeededFiles};
 pub use self::objects::{OpenTable, Purpose};
 pub(crate) use self::shares::{MAX_SHARE_OBJECTS, schema_hash};
 use super::aggregate::Aggregate;
+use super::calls::BoundCalls;
 use super::footer::Footer;
 use super::predicate::Predicate;
 
@@ -55,8 +56,8 @@ pub struct ScanPlan {
     pub schema: SchemaRef,
     /// All columns of the table, followed by the fields that the scan reads as columns.
     pub(crate) table: SchemaRef,
-    /// The paths of these fields.
-    fields: Arc<[FieldPath]>,
+    /// The paths of these fields, each with its calls.
+    fields: Arc<[(FieldPath, Option<BoundCalls>)]>,
     /// The columns of the answer, in order, as indexes into `table`.
     pub(crate) output: Vec<usize>,
     pub(crate) predicate: Option<Arc<Predicate>>,

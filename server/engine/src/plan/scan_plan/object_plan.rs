@@ -79,7 +79,14 @@ impl ScanPlan {
             Some((column, footer.field(column).data_type().clone()))
         };
         let fields = self.fields.iter().zip(&self.table.fields()[table.len()..]);
-        let fields = fields.map(|(path, field)| sources[path.column].of_field(table, path, field, &find));
+        let fields = fields.map(|((path, calls), field)| {
+            let whole = &sources[path.column];
+            match calls {
+                None => whole.of_field(table, path, field, &find),
+                Some(calls) if path.steps.is_empty() && path.extraction.is_none() => calls.source(path, whole, field),
+                Some(calls) => calls.source(path, &whole.of_field(table, path, &calls.text, &find), field),
+            }
+        });
         Arc::new(sources[..table.len()].iter().cloned().chain(fields).collect())
     }
 

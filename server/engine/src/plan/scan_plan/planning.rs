@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_datafusion::fields::FieldColumns;
+use flightcache_datafusion::fields::{FieldColumns, FieldPath};
 use flightcache_datafusion::schema::conflict;
 use flightcache_object::ObjectRef;
 use flightcache_proto::predicate::FIELDS_VERSION;
@@ -24,6 +24,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use super::super::Catalog;
 use super::super::aggregate::Aggregate;
+use super::super::calls::BoundCalls;
 use super::super::footer::Footer;
 use super::super::partition_filter::RequestFilter;
 use super::changes::restart_on_change;
@@ -246,11 +247,18 @@ impl Catalog {
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
         }
+        // Single rows are read without a guard.
+        if request.rows.is_some() && columns.paths().any(|path| !path.calls.is_empty()) {
+            return Err(Error::invalid(format!("{}: row numbers do not go with computed columns", request.url)));
+        }
+        let with_calls =
+            |path: &FieldPath| Ok((path.clone(), BoundCalls::of(path, snapshot.schema.fields(), self.planner.functions())?));
+        let fields = columns.paths().map(with_calls).collect::<Result<_>>()?;
         Ok(ScanPlan {
             request,
             schema,
             table: columns.schema(),
-            fields: columns.paths().cloned().collect(),
+            fields,
             output,
             predicate,
             aggregate,

@@ -28,6 +28,7 @@ use crate::scan::PlannedUnit;
 use crate::scan::reused_states::StatesPublisher;
 use crate::scan::selection::Selected;
 use crate::scan::unit_reader::{BegunUnit, UnitReader};
+use crate::scan::values::Loaded;
 use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Encoded chunks are aggregated on the async threads, which other tasks get after this time.
@@ -192,29 +193,27 @@ impl Run {
     /// Opens the selected rows, or their first window if the columns do not fit memory.
     async fn open(&self, object: usize, group: &RowGroupRef, selection: &Selection) -> Result<OpenChunks> {
         let UnitReader { scanner, plan, .. } = &self.reader;
-        let object = &plan.objects[object];
-        let files = object.file_columns(&plan.output);
-        let (pinned, rows) = scanner.store.chunks_of_rows(group, &files, &[], selection).await?;
+        let unit = PlannedUnit::find(plan, object, group)?;
+        let Loaded { chunks: pinned, stored_as, columns, rows } = scanner.load(unit, group, &plan.output, &[], selection).await?;
         group.keep_only(&[]);
         let selection = selection.clone().split_front(rows);
-        let of_file = |file: usize, conversion: Option<Conversion>| {
-            let chunk = files.binary_search(&file).ok().and_then(|at| pinned.get(at));
-            let chunk = chunk.ok_or_else(|| Error::internal("a column was not loaded"))?;
-            let data_type = group.footer.field(file).data_type().clone();
+        let of_file = |at: Option<usize>, conversion: Option<Conversion>| {
+            let at = at.ok_or_else(|| Error::internal("a column was not loaded"))?;
+            let (file, data_type) = stored_as[at].clone();
             let group = group.clone();
             let name_error = Box::new(move |error: Error| group.column_error(file, &error));
-            Ok(Column::Chunk(ChunkColumn { chunk, data_type, conversion, name_error }))
+            Ok(Column::Chunk(ChunkColumn { chunk: &pinned[at], data_type, conversion, name_error }))
         };
-        let column = |&column: &usize| match &object.columns[column] {
-            ColumnSource::File(file) => of_file(*file, None),
-            ColumnSource::Converted(file, conversion) => {
+        let column = |(source, at): &(ColumnSource, Option<usize>)| match source {
+            ColumnSource::File(_) => of_file(*at, None),
+            ColumnSource::Converted(_, conversion) => {
                 let conversion = Arc::clone(conversion);
-                of_file(*file, Some(Box::new(move |array: &ArrayRef| conversion.apply(array))))
+                of_file(*at, Some(Box::new(move |array: &ArrayRef| conversion.apply(array))))
             }
             // A constant, or the error of a column that cannot be read.
             source => group.values(source, 1, |_| Err(Error::internal("it is not in the file"))).map(Column::Constant),
         };
-        let columns = plan.output.iter().map(column).collect::<Result<Vec<_>, Error>>()?;
+        let columns = columns.iter().map(column).collect::<Result<Vec<_>, Error>>()?;
         let cursor = Cursor::open(&self.aggregate.plan, columns, selection).map_err(|error| failed(self.url(), &error))?;
         let parquet_chunks = pinned.iter().filter(|chunk| matches!(***chunk, Chunk::Parquet(_))).count();
         scanner.store.metrics().decoded_chunks.inc_by(parquet_chunks as u64);

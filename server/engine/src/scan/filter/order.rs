@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use flightcache_piece::Comparison;
+use flightcache_table::ColumnSource;
 
 use crate::plan::{Conjunct, Shape};
 
@@ -40,6 +41,15 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32) -> Vec<Step> {
         }
     }
     steps
+}
+
+/// Takes off the steps from the first on that needs another computed column than the very first step. Returns their conjuncts.
+pub(super) fn postpone_calls(steps: &mut Vec<Step>, sources: &[ColumnSource]) -> Vec<Arc<Conjunct>> {
+    let has_call_beyond =
+        |step: &Step, loaded: &[usize]| step[0].columns().iter().any(|at| sources[*at].is_computed() && !loaded.contains(at));
+    steps.sort_by_key(|step| if step[0].shape().can_fail() { 2 } else { u8::from(has_call_beyond(step, &[])) });
+    let end = steps.iter().position(|step| has_call_beyond(step, steps[0][0].columns()));
+    steps.split_off(end.unwrap_or(steps.len())).concat()
 }
 
 /// Whether a conjunct takes about a nanosecond for each row of an encoded chunk.

@@ -147,8 +147,7 @@ pub(super) fn ticket(group: &RowGroupRef, columns: &[usize], kind: PeerRequestKi
     let fields: Vec<Field> = columns.iter().map(|&column| footer.field(column).clone()).collect();
     let is_named = |(&column, field): (&usize, &Field)| match footer.field_chunk(column) {
         Some(own) => {
-            FieldPath::parse(roots, field.name())
-                == Some(FieldPath { column: own.root, steps: own.steps.clone(), extraction: None })
+            FieldPath::parse(roots, field.name()) == Some(FieldPath { steps: own.steps.clone(), ..FieldPath::whole(own.root) })
         }
         None => roots.iter().filter(|other| other.name() == field.name()).count() == 1,
     };

@@ -59,18 +59,22 @@ impl Grouping {
 
     /// The same grouping with `inputs[i]` in place of its column `i`.
     pub(super) fn inlined(&self, inputs: &[Expr]) -> Option<Self> {
-        let key = |(key, name): &(Expr, String)| Some((inlined(key, inputs)?, name.clone()));
+        self.rewritten(&mut |expr| inlined(expr, inputs))
+    }
+
+    /// The same grouping with each key, argument and filter as `rewrite` makes it.
+    pub(super) fn rewritten(&self, rewrite: &mut dyn FnMut(&Expr) -> Option<Expr>) -> Option<Self> {
+        let keys = self.keys.iter().map(|(key, name)| Some((rewrite(key)?, name.clone()))).collect::<Option<_>>()?;
         let measure = |measure: &Measure| {
             Some(Measure {
                 planned: Arc::clone(&measure.planned),
-                arguments: measure.arguments.iter().map(|argument| inlined(argument, inputs)).collect::<Option<_>>()?,
+                arguments: measure.arguments.iter().map(&mut *rewrite).collect::<Option<_>>()?,
                 filter: match &measure.filter {
-                    Some(filter) => Some(inlined(filter, inputs)?),
+                    Some(filter) => Some(rewrite(filter)?),
                     None => None,
                 },
             })
         };
-        let keys = self.keys.iter().map(key).collect::<Option<_>>()?;
         Some(Self { keys, measures: self.measures.iter().map(measure).collect::<Option<_>>()? })
     }
 

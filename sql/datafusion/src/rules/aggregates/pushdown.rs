@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Field, Schema};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, Statistics};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder, FileSource as _};
 use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::empty::EmptyExec;
@@ -19,11 +20,12 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
 
 use super::estimate::Estimator;
-use super::expressions::{cannot_fail, column, columns, is_finer_key};
-use super::grouping::{FinerKeys, Grouping};
+use super::expressions::{cannot_fail, column, columns, inlined, is_finer_key};
+use super::grouping::{FinerKeys, Grouping, replace_parts};
 use super::scan_rows::{ScanRows, passed_on};
 use super::{Expr, Plan};
 use crate::aggregate::{PushedAggregate, can_say};
+use crate::fields::{has_costly_call, name_of_call};
 use crate::markers::unhidden;
 
 /// A request that is known to have fewer rows for each state returns its rows: their states would be grouped twice for little.
@@ -160,12 +162,24 @@ impl Pushdown<'_> {
         {
             return None;
         }
-        if scan.filters.is_empty()
-            && let Some(states) = self.scan_of_states(grouping, rows, &scan.columns, scan)
-        {
-            return Some(states);
+        let direct = || scan.filters.is_empty().then(|| self.scan_of_states(grouping, rows, &scan.columns, scan))?;
+        let finer = || self.by_finer_keys(grouping, &over_table, scan, estimator.as_ref()?);
+        // A costly key of a column with few values is computed least often above the states.
+        if over_table.keys.iter().any(|(key, _)| has_costly_call(key)) {
+            finer().or_else(direct)
+        } else {
+            direct().or_else(finer)
         }
-        // The scan groups by the parts of the keys and filters that it can be told. The rest is evaluated for its states.
+    }
+
+    /// The scan groups by the parts of the keys and filters that it can be told. The rest is evaluated for its states.
+    fn by_finer_keys(
+        &self,
+        grouping: &Grouping,
+        over_table: &Grouping,
+        scan: &ScanRows<'_>,
+        known: &Estimator<'_>,
+    ) -> Option<Plan> {
         let table = &scan.source.table;
         let is_key = |part: &Expr| is_finer_key(part, &table.schema) && can_say(part, table);
         let mut finer = FinerKeys::default();
@@ -173,9 +187,9 @@ impl Pushdown<'_> {
         let keys = over_table.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<Vec<_>>>()?;
         let finer_grouping = over_table.by(&finer);
         let may_fail = !filters.is_empty() && !over_table.operands().all(|operand| cannot_fail(operand, &table.schema));
-        let may_fail = may_fail || !estimator.as_ref()?.is_in_range(&finer_grouping);
+        let may_fail = may_fail || !known.is_in_range(&finer_grouping);
         // Without keys there are states of no rows too.
-        if may_fail || finer.len() == 0 || !is_known_to_reduce(&finer_grouping, MIN_FINER_REDUCTION) {
+        if may_fail || finer.len() == 0 || known.least_reduction(&finer_grouping) < MIN_FINER_REDUCTION {
             return None;
         }
         let mut states = self.scan_of_states(&finer_grouping, &table.schema, &columns(&table.schema), scan)?;
@@ -187,6 +201,21 @@ impl Pushdown<'_> {
 
     /// The scan that returns the states of `grouping`. That is over `inputs`, which have the schema `rows` and are over the table's columns.
     fn scan_of_states(&self, grouping: &Grouping, rows: &Schema, inputs: &[Expr], scan: &ScanRows<'_>) -> Option<Plan> {
+        // The scan reads a costly call as a column, so each becomes an input.
+        let mut inputs = inputs.to_vec();
+        let mut fields = rows.fields().to_vec();
+        let mut as_input = |part: &Expr| {
+            if !has_costly_call(part) {
+                return Some(Arc::clone(part));
+            }
+            let call = inlined(part, &inputs).filter(|call| name_of_call(call, scan.source.table.schema.fields()).is_some())?;
+            let column = Column::new(&format!("__call_{}", inputs.len()), inputs.len());
+            fields.push(Arc::new(Field::new(column.name(), part.data_type(rows).ok()?, true)));
+            inputs.push(call);
+            Some(Arc::new(column) as Expr)
+        };
+        let grouping = grouping.rewritten(&mut |expr| replace_parts(expr, &mut as_input))?;
+        let rows = &Schema::new(fields);
         let used = grouping.columns();
         let narrow = Arc::new(rows.project(&used).ok()?);
         let mut renumbered = columns(rows);

@@ -1,0 +1,56 @@
+//! Columns that costly calls compute from a text column. `scan/values.rs` computes and caches their values.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{Field, Fields, Schema};
+use datafusion::common::plan_err;
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::physical_expr::expressions::{Column, lit};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use flightcache_datafusion::fields::{Call, FieldPath};
+use flightcache_proto::Result;
+use flightcache_table::ColumnSource;
+
+use super::of_expression;
+use crate::guard;
+
+/// The calls of a path, bound to the server's functions.
+pub(super) struct BoundCalls {
+    /// The column or field that the first call takes.
+    pub(super) text: Field,
+    /// Over `text` alone.
+    expr: Arc<dyn PhysicalExpr>,
+}
+
+impl BoundCalls {
+    /// `None` if the path has no calls.
+    pub(super) fn of(path: &FieldPath, table: &Fields, functions: &SessionState) -> Result<Option<Self>> {
+        if path.calls.is_empty() {
+            return Ok(None);
+        }
+        let text = path.without_calls().field(table, "text").with_nullable(true);
+        let schema = Schema::new(vec![text.clone()]);
+        let bind = |text: Arc<dyn PhysicalExpr>, Call { function, returns, constants }: &Call| {
+            let arguments = std::iter::once(text).chain(constants.iter().cloned().map(lit)).collect();
+            let options = Arc::clone(functions.config_options());
+            let call = ScalarFunctionExpr::try_new(functions.udf(function)?, arguments, &schema, options)?;
+            if call.return_type() == returns {
+                Ok(Arc::new(call) as _)
+            } else {
+                plan_err!("{function} does not return {returns}")
+            }
+        };
+        let expr = path.calls.iter().try_fold(Arc::new(Column::new("text", 0)) as _, bind);
+        Ok(Some(Self { text, expr: expr.map_err(|error| of_expression(&error).error)? }))
+    }
+
+    /// The source of the results in a file, given that of the text.
+    pub(super) fn source(&self, path: &FieldPath, text: &ColumnSource, result: &Field) -> ColumnSource {
+        let identity = format!("{:?}", path.calls.iter().map(Call::written).collect::<Vec<_>>());
+        let computed = || Ok(text.computed(self.text.data_type(), &self.expr, &identity, result.data_type()));
+        // A constant is computed at once.
+        let is_constant = matches!(text, ColumnSource::Constant(_));
+        let source = if is_constant { guard::confine("the expression", 0, computed) } else { computed() };
+        source.unwrap_or_else(|error| ColumnSource::Unreadable(None, error))
+    }
+}

@@ -1,0 +1,246 @@
+//! Loads the chunks of a row group's columns. The values of a costly call are a chunk too, so filters, aggregates and projections
+//! treat them like a column of the file.
+//!
+//! | a request needs the values of | they are computed for all rows, encoded and published |
+//! |---|---|
+//! | half of the rows or more | at once |
+//! | at least one row in 128 | when another request needs as many |
+//! | fewer rows, a column that does not fit memory, or a granted view | never |
+//!
+//! Otherwise, and if that fails, only the selected rows are computed. Published values depend on neither the filter nor deleted rows.
+//! Calls run under the guard, and dropping the request stops them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, new_null_array};
+use arrow::compute::{cast, take};
+use arrow::datatypes::DataType;
+use datafusion::physical_expr_common::utils::scatter;
+use flightcache_base::eager_task;
+use flightcache_base::telemetry::meter::add_time;
+use flightcache_piece::{ColumnReader, PIECE_ROWS, Piece, PieceList, Selection};
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, Populate};
+use flightcache_table::ColumnSource;
+
+use super::{PlannedUnit, Scanner};
+use crate::guard;
+use crate::reuse::{Publisher, ResultKind, Reuse};
+use crate::store::{PinnedChunk, RowGroupRef};
+
+const AT_ONCE_SHARE: usize = 2;
+const REPEATED_SHARE: usize = 128;
+/// A step decodes about so many bytes of text.
+const STEP_BYTES: u64 = 4 << 20;
+/// Values that are not published end a window once they take so many bytes.
+const WINDOW_BYTES: usize = 16 << 20;
+/// Long runs of rows that are not selected share one array of so many NULLs.
+const GAP_ROWS: usize = 8 << 10;
+
+/// The chunks of some columns of a table.
+pub(super) struct Loaded {
+    pub(super) chunks: Vec<PinnedChunk>,
+    /// For each chunk, the file column that its errors name, and its type.
+    pub(super) stored_as: Vec<(usize, DataType)>,
+    /// For each column, its source, and the index of the chunk that this reads.
+    pub(super) columns: Vec<(ColumnSource, Option<usize>)>,
+    /// The chunks have so many of the first selected rows.
+    pub(super) rows: usize,
+}
+
+impl Loaded {
+    /// `chunks` are those of `files`, which ascend.
+    pub(super) fn of_files(group: &RowGroupRef, files: &[usize], chunks: Vec<PinnedChunk>, rows: usize) -> Self {
+        let stored_as = files.iter().map(|&file| (file, group.footer.field(file).data_type().clone())).collect();
+        Self { chunks, stored_as, columns: Vec::new(), rows }
+    }
+
+    /// Adds a column that is a constant, or is read from one of the chunks of `files`.
+    pub(super) fn add(&mut self, source: &ColumnSource, files: &[usize]) {
+        self.columns.push((source.clone(), source.file_column().and_then(|file| files.binary_search(&file).ok())));
+    }
+}
+
+impl Scanner {
+    /// Loads table columns, as [`Store::chunks_of_rows`](crate::store::Store::chunks_of_rows) does file columns.
+    pub(super) async fn load(
+        &self,
+        unit: PlannedUnit<'_>,
+        group: &RowGroupRef,
+        columns: &[usize],
+        later: &[usize],
+        rows: &Selection,
+    ) -> Result<Loaded> {
+        let sources = &unit.object.columns;
+        let type_of = |column: usize| unit.plan.table.field(column).data_type().clone();
+        let mut values = BTreeMap::new();
+        let mut missing = Vec::new();
+        for &column in columns.iter().filter(|&&column| sources[column].is_computed()) {
+            match Box::pin(self.shared_values(unit, group, column, rows.len())).await {
+                Some(pieces) => drop(values.insert(column, (pieces.weight_bytes(), pieces))),
+                None if missing.contains(&column) => {}
+                None => missing.push(column),
+            }
+        }
+        let read: Vec<usize> = columns.iter().copied().filter(|column| !values.contains_key(column)).collect();
+        let files = unit.object.file_columns(&read);
+        let (chunks, window_rows) = self.store.chunks_of_rows(group, &files, later, rows).await?;
+        let mut loaded = Loaded::of_files(group, &files, chunks, window_rows);
+        if !missing.is_empty() {
+            let calls = missing.iter().map(|&column| (sources[column].clone(), type_of(column))).collect();
+            let texts = files.iter().copied().zip(loaded.chunks.iter().cloned()).collect();
+            let work = Computation { group: group.clone(), texts, calls, rows: rows.clone().split_front(window_rows) };
+            let computed = guard::offload(&group.meter, "the expression", move || work.run(Piece::Arrow, WINDOW_BYTES));
+            let (computed, rows) = Box::pin(computed).await?;
+            loaded.rows = rows;
+            values.extend(missing.into_iter().zip(computed));
+        }
+        for &column in columns {
+            let Some(((bytes, pieces), file)) = values.get(&column).zip(sources[column].file_column()) else {
+                loaded.add(&sources[column], &files);
+                continue;
+            };
+            loaded.columns.push((ColumnSource::File(file), Some(loaded.chunks.len())));
+            loaded.chunks.push(self.store.computed_chunk(pieces.clone(), *bytes as u64));
+            loaded.stored_as.push((file, type_of(column)));
+        }
+        Ok(loaded)
+    }
+
+    /// A computed column's values in all rows, if they are cached or worth caching for a request that needs so many `rows`.
+    async fn shared_values(&self, unit: PlannedUnit<'_>, group: &RowGroupRef, column: usize, rows: usize) -> Option<PieceList> {
+        let key = self.results.is_on().then(|| unit.values_key(column, None))??;
+        let file = unit.object.columns[column].file_column()?;
+        let sightings = self.results.sightings();
+        // The filter and the output of one request may both need the values.
+        let is_first_use = !sightings.note(&unit.values_key(column, Some(group.request))?);
+        let is_worth_it = group.populate == Populate::Auto
+            && !group.meter.is_concealed()
+            && rows * REPEATED_SHARE >= group.rows()
+            && (rows * AT_ONCE_SHARE >= group.rows() || is_first_use && sightings.note(&key))
+            && !self.store.needs_windows(group, &[file], 0);
+        let found = if is_worth_it {
+            self.results.look_up::<PieceList>(&key, group.request).await
+        } else {
+            Reuse::Hit(self.results.get(&key, group.request)?)
+        };
+        match found {
+            Reuse::Hit(values) => {
+                if is_first_use {
+                    self.results.count_reuse(ResultKind::Values, &group.meter);
+                    self.store.count_demand(group, &[file], group.ranges(&[file]));
+                }
+                if is_first_use && values.mark_reused() {
+                    self.settle_inputs(unit, &[column]);
+                }
+                Some(PieceList::clone(&values))
+            }
+            Reuse::Compute(publisher) if publisher.is_wanted() => {
+                let calls = vec![(unit.object.columns[column].clone(), unit.plan.table.field(column).data_type().clone())];
+                let (store, group, max_bytes) = (Arc::clone(&self.store), group.clone(), self.results.max_result_bytes());
+                // Others wait for the publisher, so it must not depend on a reader that may pause.
+                let publish = eager_task::spawn(async move {
+                    let texts = [file].into_iter().zip(store.chunks(&group, &[file]).await.ok()?).collect();
+                    Computation { rows: Selection::all(group.rows()), group, texts, calls }.publish(publisher, max_bytes).await
+                });
+                publish.await.ok()?
+            }
+            Reuse::Compute(_) => None,
+        }
+    }
+}
+
+/// Some computed columns in some rows.
+struct Computation {
+    group: RowGroupRef,
+    /// By file column. It has those that the calls read.
+    texts: BTreeMap<usize, PinnedChunk>,
+    /// The source and the type of each column.
+    calls: Vec<(ColumnSource, DataType)>,
+    rows: Selection,
+}
+
+impl Computation {
+    /// Publishes the values of its one column, unless they are too large or some row fails.
+    async fn publish(self, publisher: Publisher, max_bytes: u64) -> Option<PieceList> {
+        let meter = Arc::clone(&self.group.meter);
+        let all_rows = self.rows.len();
+        // The encoder has state that all requests share, so the guard must not unwind it.
+        let encode = |array| flightcache_guard::exempt(|| Piece::new(array));
+        let computed = guard::offload(&meter, "the expression", move || self.run(encode, max_bytes as usize)).await;
+        let Some((bytes, pieces)) = computed.ok().filter(|(_, rows)| *rows == all_rows).and_then(|(mut all, _)| all.pop()) else {
+            publisher.bypass();
+            return None;
+        };
+        publisher.publish(pieces.clone(), bytes as u64);
+        Some(pieces)
+    }
+
+    /// Computes the first rows, until their values exceed `max_bytes`. Returns the bytes and the pieces of each column, and the number
+    /// of those rows. All other rows of the row group are NULL.
+    fn run(self, piece: fn(ArrayRef) -> Piece, max_bytes: usize) -> Result<(Vec<(usize, PieceList)>, usize)> {
+        let Self { group, mut texts, calls, mut rows } = self;
+        let started = Instant::now();
+        texts.retain(|file, _| calls.iter().any(|(source, _)| source.file_column() == Some(*file)));
+        let row_bytes = texts.values().map(|chunk| chunk.row_bytes()).fold(1, u64::saturating_add);
+        let mut step = 1 << (STEP_BYTES / row_bytes).clamp(1, PIECE_ROWS as u64).ilog2();
+        let mut readers = BTreeMap::new();
+        for (&file, chunk) in &texts {
+            let data_type = group.footer.field(file).data_type();
+            // A dictionary has the values of hidden rows too.
+            let has_codes = chunk.is_dictionary() && *data_type == DataType::Utf8 && !group.meter.is_concealed();
+            let codes = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
+            let reader = ColumnReader::open(chunk, &rows, step, if has_codes { &codes } else { data_type });
+            readers.insert(file, reader.map_err(|error| group.column_error(file, &error))?);
+        }
+        step = readers.values().map(ColumnReader::max_rows).fold(step, usize::min).max(1);
+        let nulls: Vec<ArrayRef> = calls.iter().map(|(_, data_type)| new_null_array(data_type, GAP_ROWS)).collect();
+        let gap = |at: usize, rows: usize| {
+            let nulls = &nulls[at];
+            (0..rows).step_by(GAP_ROWS).map(move |start| Piece::Arrow(nulls.slice(0, GAP_ROWS.min(rows - start))))
+        };
+        let mut columns = vec![(0, Vec::new()); calls.len()];
+        let mut end = 0;
+        let mut computed_rows = 0;
+        while !rows.is_empty() && columns.iter().map(|(bytes, _)| bytes).sum::<usize>() <= max_bytes {
+            let next = rows.split_front(step);
+            let read = |(&file, reader): (&usize, &mut ColumnReader)| {
+                Ok((file, reader.read(&next).map_err(|error| group.column_error(file, &error))?))
+            };
+            let arrays = readers.iter_mut().map(read).collect::<Result<BTreeMap<_, _>, Error>>()?;
+            let skipped = next.mask().and_then(|mask| mask.set_indices().next()).unwrap_or(0);
+            let span = next.range().start + skipped..next.end();
+            let mask = next.mask().map(|mask| BooleanArray::new(mask.slice(skipped, span.len()), None));
+            for (at, ((source, _), (bytes, pieces))) in calls.iter().zip(&mut columns).enumerate() {
+                let text = source.file_column().and_then(|file| arrays.get(&file)).ok_or_else(|| failed("it was not read"))?;
+                let values = evaluate(&group, source, text)?;
+                let values = piece(mask.as_ref().map_or(Ok(Arc::clone(&values)), |mask| scatter(mask, &values)).map_err(failed)?);
+                *bytes += values.weight_bytes();
+                pieces.extend(gap(at, span.start - end).chain([values]));
+            }
+            end = span.end;
+            computed_rows += next.len();
+        }
+        add_time(&group.meter.decode_us, started.elapsed());
+        let finish = |(at, (bytes, pieces)): (usize, (usize, Vec<Piece>))| {
+            (bytes, pieces.into_iter().chain(gap(at, group.rows() - end)).collect())
+        };
+        Ok((columns.into_iter().enumerate().map(finish).collect(), computed_rows))
+    }
+}
+
+/// Evaluates a call once for each value of a dictionary, unless there are fewer rows than values.
+fn evaluate(group: &RowGroupRef, source: &ColumnSource, text: &ArrayRef) -> Result<ArrayRef, Error> {
+    let call = |text: &ArrayRef| group.values(source, text.len(), |_| Ok(Arc::clone(text)));
+    let Some(dictionary) = text.as_any_dictionary_opt() else { return call(text) };
+    match (dictionary.values().len() < text.len()).then(|| call(dictionary.values())) {
+        Some(Ok(values)) => take(&values, dictionary.keys(), None).map_err(failed),
+        _ => call(&cast(text, dictionary.values().data_type()).map_err(failed)?),
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> Error {
+    Error::internal(format!("computing a column: {error}"))
+}

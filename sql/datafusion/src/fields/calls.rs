@@ -1,0 +1,122 @@
+//! Costly calls as columns, so that a scan can cache their values.
+//!
+//! A call takes text and constants. The text is a column, a field or another such call. So `payload ->> 'plan'` is the column
+//! `payload |> [["json_extract_string","Utf8",[["Utf8","plan"]]]]`. Only the server's own SQL asks for such columns.
+
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{DataType, Fields, Schema};
+use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::TreeNode as _;
+use datafusion::physical_expr::expressions::{Column, Literal, lit};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use flightcache_proto::predicate::FIELDS_VERSION;
+
+use super::path::MAX_NAME_BYTES;
+use super::{FieldPath, access_of, position};
+
+/// The version of predicates with which the server's own SQL reads nodes of its own release. No client is told it.
+pub(crate) const CALLS_VERSION: u32 = FIELDS_VERSION + 1_000;
+
+const SEPARATOR: &str = " |> ";
+const TYPES: [DataType; 6] =
+    [DataType::Utf8, DataType::Utf8View, DataType::LargeUtf8, DataType::Int64, DataType::Float64, DataType::Boolean];
+/// Each is NULL for NULL, and fails only for its constants. So it may be computed for rows that a condition would spare it.
+const FUNCTIONS: &str = "_json_at _json_text_at json_array_length json_as_text json_exists json_extract json_extract_scalar \
+    json_extract_string json_get_bool json_get_float json_get_int json_get_str json_type json_valid regexp_extract regexp_like \
+    regexp_replace";
+
+/// A call in a name: its function, its type, and the type and the text of each constant.
+type Written = (String, String, Vec<(String, String)>);
+
+/// A call without its first argument.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    pub function: String,
+    pub returns: DataType,
+    pub constants: Vec<ScalarValue>,
+}
+
+impl Call {
+    /// Equal only for equal calls.
+    pub fn written(&self) -> Written {
+        let constants = self.constants.iter().map(|value| (value.data_type().to_string(), value.to_string()));
+        (self.function.clone(), self.returns.to_string(), constants.collect())
+    }
+
+    fn read((function, returns, constants): Written) -> Option<Self> {
+        let data_type = |name: &str| TYPES.into_iter().find(|known| known.to_string() == name);
+        let constant = |(of, text): (String, String)| ScalarValue::try_from_string(text, &data_type(&of)?).ok();
+        let constants = constants.into_iter().map(constant).collect::<Option<_>>()?;
+        is_costly(&function).then_some(Self { function, returns: data_type(&returns)?, constants })
+    }
+}
+
+fn is_costly(function: &str) -> bool {
+    FUNCTIONS.split(' ').any(|known| known == function)
+}
+
+fn as_costly(expr: &Arc<dyn PhysicalExpr>) -> Option<&ScalarFunctionExpr> {
+    expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| is_costly(call.name()))
+}
+
+/// Whether an expression has a call of one of the functions, with any arguments.
+pub(crate) fn has_costly_call(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    expr.exists(|part| Ok(as_costly(part).is_some())).unwrap_or(false)
+}
+
+impl FieldPath {
+    /// The path of a name that ends with calls.
+    pub(super) fn parse_calls(columns: &Fields, name: &str) -> Option<Self> {
+        let (text, calls) = name.split_once(SEPARATOR).filter(|_| name.len() <= MAX_NAME_BYTES)?;
+        let path = position(columns, text).map(Self::whole).or_else(|| Self::parse(columns, text))?;
+        let calls: Vec<Written> = serde_json::from_str(calls).ok()?;
+        let is_valid = path.field(columns, text).data_type().is_string() && !path.may_fail() && !calls.is_empty();
+        let calls = calls.into_iter().map(Call::read).collect::<Option<_>>()?;
+        (is_valid && position(columns, name).is_none()).then_some(Self { calls, ..path })
+    }
+
+    /// The path of the text that its first call takes.
+    #[must_use]
+    pub fn without_calls(&self) -> Self {
+        Self { calls: Vec::new(), ..self.clone() }
+    }
+}
+
+/// The name of the column that has an expression's values, if the expression is a costly call that cannot fail.
+pub(crate) fn name_of_call(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<String> {
+    let mut calls = Vec::new();
+    let mut text = expr;
+    while let Some(call) = as_costly(text) {
+        let (first, constants) = call.args().split_first()?;
+        let constants = constants.iter().map(|constant| Some(constant.downcast_ref::<Literal>()?.value().clone()));
+        let constants = constants.collect::<Option<_>>()?;
+        calls.push((text, Call { function: call.name().to_owned(), returns: call.return_type().clone(), constants }));
+        text = first;
+    }
+    calls.first()?;
+    calls.reverse();
+    let (path, text_name) = if let Some(column) = text.downcast_ref::<Column>() {
+        (FieldPath::whole(column.index()), columns.get(column.index())?.name().clone())
+    } else {
+        access_of(text, columns).and_then(|path| Some((path.clone(), path.name(columns)?)))?
+    };
+    let (exprs, calls): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
+    let written = serde_json::to_string(&calls.iter().map(Call::written).collect::<Vec<_>>()).ok()?;
+    let name = format!("{text_name}{SEPARATOR}{written}");
+    let schema = Schema::new(columns.clone());
+    // A column would lose the mark of JSON.
+    let is_plain = expr.return_field(&schema).ok()?.metadata().is_empty();
+    let is_same = FieldPath::parse_calls(columns, &name) == Some(FieldPath { calls, ..path });
+    (is_plain && is_same && exprs.into_iter().all(|call| accepts_constants(call, &schema).is_some())).then_some(name)
+}
+
+/// Tries a call on one text. An invalid pattern or path stays in the plan, where it fails only if a row reaches it.
+fn accepts_constants(call: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<()> {
+    let mut arguments: Vec<_> = call.children().into_iter().cloned().collect();
+    arguments[0] = lit(ScalarValue::from("{}").cast_to(&arguments[0].data_type(schema).ok()?).ok()?);
+    let one_row = RecordBatchOptions::new().with_row_count(Some(1));
+    let batch = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &one_row).ok()?;
+    Arc::clone(call).with_new_children(arguments).ok()?.evaluate(&batch).ok().map(drop)
+}
