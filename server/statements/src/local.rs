@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::hash::Hasher;
 use std::pin::{Pin, pin};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -313,22 +312,22 @@ impl Cache for LocalCache {
     fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         let cache = self.clone();
         let part = Arc::new(self.meter.part());
-        let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default(), figures };
+        let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default() };
         let batches = async_stream::try_stream! {
             let meter = Arc::clone(&counted.meter);
             let plan = cache.plan(share, &meter).await?;
-            counted.tell();
+            counted.show(&figures);
             let mut batches = pin!(cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners));
             while let Some(batch) = batches.next().await {
                 // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
                 let Batch { rows, held: _held } = batch?;
-                counted.tell();
+                counted.show(&figures);
                 // Few rows at a time stay in the processor's caches from one operator to the next.
                 for start in (0..rows.num_rows()).step_by(SLICE_ROWS) {
                     yield rows.slice(start, SLICE_ROWS.min(rows.num_rows() - start));
                 }
             }
-            counted.tell();
+            counted.show(&figures);
         };
         let batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled));
         RuntimeStream { runtime: self.io.clone(), stream: batches.boxed() }.boxed()
@@ -341,16 +340,18 @@ struct ReadMeter {
     whole: Arc<ScanMeter>,
     /// What was added.
     told: ScanStats,
-    /// Where the plan's metrics find them.
-    figures: SharedScanStats,
 }
 
 impl ReadMeter {
-    fn tell(&mut self) {
+    fn show(&mut self, figures: &SharedScanStats) {
+        figures.set(self.tell());
+        figures.add_events(self.meter.take_events());
+    }
+
+    fn tell(&mut self) -> ScanStats {
         let now = self.meter.snapshot();
         self.whole.add_since(&now, &std::mem::replace(&mut self.told, now));
-        self.figures.set(now);
-        self.figures.values_reused().fetch_add(self.meter.values_reused.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        now
     }
 }
 

@@ -158,7 +158,7 @@ impl Opener {
             schema_hash: aggregation.as_deref().map_or(0, aggregation::schema_hash),
             asked_at_us: 0,
         };
-        let stats = SharedScanStats::default();
+        let stats = SharedScanStats::of_plan(&self.metrics, self.partition);
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
         let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
@@ -263,7 +263,6 @@ struct RequestMetrics {
 impl RequestMetrics {
     fn update(&mut self) {
         self.scan.add(&mut self.counted, self.stats.get());
-        self.scan.values_reused.add(self.stats.values_reused().swap(0, std::sync::atomic::Ordering::Relaxed) as usize);
     }
 }
 
@@ -280,7 +279,6 @@ struct ScanMetrics {
     rows_pruned: Count,
     /// Row groups that were not asked for.
     row_groups_ruled_out: Count,
-    values_reused: Count,
     counts: [(Count, StatField); 11],
     times: [(Time, StatField); 4],
 }
@@ -292,7 +290,6 @@ impl ScanMetrics {
         Self {
             rows_pruned: count("rows_pruned"),
             row_groups_ruled_out: count("row_groups_ruled_out"),
-            values_reused: count("values_reused"),
             counts: [
                 (count("bytes_received"), |stats| stats.bytes),
                 (count("chunks_hit"), |stats| stats.chunks_hit),

@@ -138,7 +138,7 @@ impl ResultCache {
             ResultKind::Mask => &meter.masks_reused,
             ResultKind::States => &meter.states_reused,
             ResultKind::Answer => &meter.answers_reused,
-            ResultKind::Values => &meter.values_reused,
+            ResultKind::Values => return meter.count_event("values_reused"),
         };
         of_request.fetch_add(1, Ordering::Relaxed);
     }
