@@ -27,6 +27,8 @@ pub(crate) struct Layout {
     pub(crate) keys: Vec<(Digest, Option<ColumnUse>)>,
     /// The digest and the type of each column of states. An average has the digests of a count and a sum.
     pub(crate) states: Vec<(Digest, DataType)>,
+    /// It reads columns as they are, or in buckets of time. So no chosen value of a row can make it fail or take long.
+    pub(crate) is_plain: bool,
 }
 
 /// A column of the table, as exactly as a key holds it or needs it.
@@ -79,7 +81,7 @@ impl Layout {
             });
             Some(inlined.ok()?.data)
         };
-        let mut layout = Self { keys: Vec::new(), states: Vec::new() };
+        let mut layout = Self { keys: Vec::new(), states: Vec::new(), is_plain: true };
         let mut formulas = Vec::new();
         for (key, _) in exec.group_expr().expr() {
             let key = inlined(key)?;
@@ -87,6 +89,7 @@ impl Layout {
                 Some(column) => ColumnUse::exact(columns, column.index()),
                 None => Bucketed::of(&key, columns).filter(|it| it.truncates).and_then(|it| ColumnUse::of_buckets(columns, &it)),
             };
+            layout.is_plain &= holds.is_some();
             layout.keys.push((digest("key", std::slice::from_ref(&key), columns)?, holds));
             formulas.push(KeyFormula::new(&key, columns));
         }
@@ -95,6 +98,7 @@ impl Layout {
             let arguments = said.arguments.len();
             let is_shared = !said.distinct && arguments == 1;
             let term = unwidened(operands.first()?, columns);
+            layout.is_plain &= operands.iter().all(|operand| unwidened(operand, columns).children().is_empty());
             let is_summable = match term.data_type(columns).ok()? {
                 DataType::Decimal128(digits, _) => digits <= MAX_SHARED_DIGITS,
                 other => other.is_integer() || other == DataType::Float64,

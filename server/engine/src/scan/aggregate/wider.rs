@@ -25,7 +25,9 @@ impl Run {
             let is_hopeful = family.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES;
             (is_hopeful && group.populate == Populate::Auto).then_some(())?;
             let (aggregate, columns) = family.widen(planned, &group.footer, results)?;
-            let rollup = Rollup::new(planned.plan, &aggregate.layout()?.0)?;
+            // The filter may be that of a granted view, whose hidden rows the caller's expressions must not see.
+            let (layout, _) = aggregate.layout().filter(|(layout, _)| layout.is_plain || !group.meter.is_concealed())?;
+            let rollup = Rollup::new(planned.plan, layout)?;
             let applied = Some(rollup.applied(planned)).filter(|applied| *applied != 0)?;
             let plan = planned.plan.regrouped(unit, Arc::clone(&aggregate), columns, applied | planned.hints()).ok()?;
             Some((self.over(Arc::new(plan), aggregate, Arc::clone(&family.excess_bypasses)), rollup, applied))
