@@ -73,7 +73,7 @@ def test_cached_floats_have_true_bounds(off):
 def test_a_window_slides_and_a_smaller_limit_of_other_columns_follows(on):
     on.check("SELECT id FROM t WHERE nth >= 1500 AND flag ORDER BY narrow, id LIMIT 100", ordered=True)
     plan = analyzed(on, "SELECT long FROM t WHERE flag AND nth >= 2500 ORDER BY narrow, id LIMIT 10")
-    assert "states_reused=9," in plan, plan
+    assert re.search(r"top_rows_reused=9\b", plan), plan
     on.check("SELECT long FROM t WHERE flag AND nth >= 2500 ORDER BY narrow, id LIMIT 10", ordered=True)
 
 

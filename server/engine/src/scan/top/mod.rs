@@ -110,7 +110,6 @@ impl TopScan {
     fn new(reader: UnitReader, top: &Top) -> Result<Self> {
         let plan = &reader.plan;
         let mut order = KeyWriter::default();
-        order.bytes(b"top");
         let mut keys = Vec::new();
         for (name, options) in &top.keys {
             let column = plan.output[plan.schema.index_of(name).map_err(|error| first_rows::failed(&error))?];
@@ -119,8 +118,7 @@ impl TopScan {
             keys.push(SortKey::new(column, data_type, *options).map_err(|error| first_rows::failed(&error))?);
         }
         let sizes = SIZES.into_iter().filter(|&size| size >= top.rows && reader.scanner.results.is_on()).map(|size| {
-            let mut sized = KeyWriter::default();
-            sized.part(&order);
+            let mut sized = order.clone();
             sized.number(size as u64);
             (size, sized.digest())
         });

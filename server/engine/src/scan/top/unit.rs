@@ -41,7 +41,7 @@ impl TopScan {
 
     fn count_reuse(&self, unit: Unit, kept: &Kept<FirstRows>) {
         self.reader.meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        self.reader.scanner.results.count_reuse(ResultKind::States, &self.reader.meter);
+        self.reader.scanner.results.count_reuse(ResultKind::TopRows, &self.reader.meter);
         if kept.mark_reused() {
             self.reader.scanner.settle_inputs(self.reader.planned(unit), &self.columns);
         }
@@ -60,8 +60,7 @@ impl TopScan {
             Reuse::Hit(kept) => {
                 self.count_reuse(unit, &kept);
                 scanner.store.count_reuse(&group.tally, group.record.as_deref(), &kept.1);
-                let weight_bytes = kept.0.iter().map(|leader| size_of::<Leader>() + leader.0.len()).sum::<usize>();
-                return Ok((FirstRows::clone(&kept), scanner.store.memory().charge(weight_bytes as u64)));
+                return Ok((FirstRows::clone(&kept), scanner.store.memory().charge(kept.weight_bytes())));
             }
             Reuse::Compute(publisher) => publisher,
         };
