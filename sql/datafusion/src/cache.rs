@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder};
 use flightcache_proto::action::{Bounds, SourcesInfo, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share};
 use futures::future::BoxFuture;
@@ -13,7 +14,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::error::to_datafusion;
 use crate::snapshot::TableSnapshot;
+use crate::top::Top;
 
+type PlanBatches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
 type RowsByPartition = BoxFuture<'static, Result<Option<(RecordBatch, Vec<u64>)>>>;
 
 /// A cache, wherever it is.
@@ -44,6 +47,12 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(None)))
     }
 
+    /// The row groups that statistics leave of a share of one object, if the cache can tell at once. Only the server's own can.
+    #[doc(hidden)]
+    fn matching_row_groups(&self, _share: &Share) -> Option<Vec<u32>> {
+        None
+    }
+
     /// Whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its bytes.
     fn is_in_process(&self) -> bool {
         false
@@ -68,18 +77,41 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         self.read(share, figures).map_err(to_datafusion).boxed()
     }
+
+    /// [`Cache::read_in_plan`] for a sort, which needs only the `top` rows. Others may come too.
+    #[doc(hidden)]
+    fn read_top(&self, share: Share, _top: Arc<Top>, figures: SharedScanStats) -> PlanBatches {
+        self.read_in_plan(share, figures)
+    }
 }
 
 /// What serving a share took so far.
 #[derive(Clone, Debug, Default)]
-pub struct SharedScanStats(Arc<Mutex<ScanStats>>);
+pub struct SharedScanStats {
+    stats: Arc<Mutex<ScanStats>>,
+    /// The plan's metrics and the reader's partition.
+    metrics: Option<(ExecutionPlanMetricsSet, usize)>,
+}
 
 impl SharedScanStats {
+    pub(crate) fn of_plan(metrics: &ExecutionPlanMetricsSet, partition: usize) -> Self {
+        Self { stats: Arc::default(), metrics: Some((metrics.clone(), partition)) }
+    }
+
+    /// Adds counts that [`ScanStats`] has no field for to the plan's metrics.
+    #[doc(hidden)]
+    pub fn add_events(&self, events: impl IntoIterator<Item = (&'static str, u64)>) {
+        let Some((metrics, partition)) = &self.metrics else { return };
+        for (name, count) in events {
+            MetricBuilder::new(metrics).counter(name, *partition).add(count as usize);
+        }
+    }
+
     pub fn set(&self, stats: ScanStats) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = stats;
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner) = stats;
     }
 
     pub fn get(&self) -> ScanStats {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -37,12 +37,16 @@ mod prune;
 pub mod rules;
 mod scalars;
 mod single_pass;
+#[doc(hidden)]
+pub mod small_scans;
 mod snapshot;
 mod source;
 pub mod spread;
 mod statement_snapshots;
 pub mod statistics;
 mod table;
+#[doc(hidden)]
+pub mod top;
 
 pub use cache::{Cache, SharedScanStats};
 #[doc(hidden)]

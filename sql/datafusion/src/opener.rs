@@ -27,6 +27,7 @@ use crate::join_keys::{ScanFilter, conditions_for};
 use crate::order::ReadOrder;
 use crate::predicate::HintOptions;
 use crate::snapshot::TableSnapshot;
+use crate::top::Top;
 use crate::{predicate, prune};
 
 /// Row groups of one request, while dynamic filters keep changing: the next request takes what they are by then.
@@ -45,6 +46,7 @@ pub(crate) struct Opener {
     pub(crate) aggregation: Option<Vec<u8>>,
     /// How to read row groups, if not as they are.
     pub(crate) order: Option<ReadOrder>,
+    pub(crate) top: Option<Arc<Top>>,
     pub(crate) exact: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) join_filters: Vec<ScanFilter>,
@@ -158,11 +160,15 @@ impl Opener {
             schema_hash: aggregation.as_deref().map_or(0, aggregation::schema_hash),
             asked_at_us: 0,
         };
-        let stats = SharedScanStats::default();
+        let stats = SharedScanStats::of_plan(&self.metrics, self.partition);
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
         let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
-        let batches = cache.read_in_plan(share, stats).map(Some).chain(futures::stream::once(async { None }));
+        let batches = match &self.top {
+            Some(top) => cache.read_top(share, Arc::clone(top), stats),
+            None => cache.read_in_plan(share, stats),
+        };
+        let batches = batches.map(Some).chain(futures::stream::once(async { None }));
         let batches = batches.filter_map(move |batch| {
             metrics.update();
             let Some(batch) = batch else {

@@ -42,6 +42,11 @@ impl Task {
         self.context.session_config().batch_size()
     }
 
+    /// Adds one to a counter of `EXPLAIN ANALYZE`.
+    pub(crate) fn count(&self, name: &'static str) {
+        MetricBuilder::new(&self.metrics).counter(name, self.partition).add(1);
+    }
+
     /// Counts work as the operator's.
     pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
         let _timer = self.compute_time.timer();

@@ -24,10 +24,14 @@ pub(crate) enum ResultKind {
     States,
     /// The whole result of a statement.
     Answer,
+    /// The values of a costly call in all rows of a row group.
+    Values,
+    /// The first rows of an order in a row group.
+    TopRows,
 }
 
 impl ResultKind {
-    pub(crate) const ALL: [Self; 3] = [Self::Mask, Self::States, Self::Answer];
+    pub(crate) const ALL: [Self; 5] = [Self::Mask, Self::States, Self::Answer, Self::Values, Self::TopRows];
 
     /// Its label in metrics.
     pub(super) fn as_str(self) -> &'static str {
@@ -35,6 +39,8 @@ impl ResultKind {
             Self::Mask => "mask",
             Self::States => "states",
             Self::Answer => "answer",
+            Self::Values => "values",
+            Self::TopRows => "top_rows",
         }
     }
 }
@@ -48,7 +54,7 @@ pub(crate) struct PlanDigests {
 }
 
 /// Writes the parts of a key, so that different sequences of parts give different bytes.
-#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyWriter(Vec<u8>);
 
 impl KeyWriter {
@@ -128,6 +134,12 @@ impl ResultKey {
             Origin::RowGroup(object, row_group) => Some((object, *row_group)),
             Origin::Urls(_) => None,
         }
+    }
+}
+
+impl From<&ResultKey> for u64 {
+    fn from(key: &ResultKey) -> Self {
+        key.hash
     }
 }
 

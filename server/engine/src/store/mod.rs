@@ -13,6 +13,7 @@ mod chunk_set;
 mod columns;
 mod encode;
 mod fields;
+mod float_bounds;
 mod kept;
 mod load;
 mod on_disk;
@@ -28,8 +29,8 @@ mod traced;
 mod whole_objects;
 mod written;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -38,7 +39,7 @@ use flightcache_base::telemetry::record::{ColumnLookup, RowGroupRecord};
 use flightcache_cluster::Cluster;
 use flightcache_guard::{Core, Payer};
 use flightcache_object::{FetchLimits, read_bytes};
-use flightcache_piece::Chunk;
+use flightcache_piece::{Chunk, PieceList};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Populate, Result, Slot};
 use flightcache_tiers::disk::DiskCache;
 use flightcache_tiers::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
@@ -48,6 +49,7 @@ use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::chunk_set::ChunkSet;
+use self::float_bounds::FloatBounds;
 use self::kept::Kept;
 pub(crate) use self::pages::WantedRows;
 use self::pages::{Block, PageHistory};
@@ -124,6 +126,7 @@ pub(crate) struct ResidentChunk {
     /// It is larger once encoded, and there was no room for that. It is tried again when it may grow by so many bytes.
     growth_bytes: AtomicU64,
     history: PageHistory,
+    float_bounds: OnceLock<Option<FloatBounds>>,
     /// The chunk whose memory it shares, if it is a view of a field.
     _viewed: Option<PinnedChunk>,
     /// The blocks whose memory it shares, if it is a window.
@@ -315,6 +318,11 @@ impl Store {
     /// The memory that chunks rest in.
     pub fn memory(&self) -> &Arc<Memory> {
         &self.memory
+    }
+
+    /// Values that a scan has computed, as a chunk that is accounted and not cached.
+    pub(crate) fn computed_chunk(&self, pieces: PieceList, weight_bytes: u64) -> PinnedChunk {
+        PinnedChunk(self.chunks.detached(ResidentChunk::new(Chunk::Pieces(pieces)), weight_bytes))
     }
 
     /// The other servers.

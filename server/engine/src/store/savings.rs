@@ -39,6 +39,16 @@ impl Demand {
         (size_of::<Self>() + size_of_val(&*self.ranges)) as u64 + self.traced.iter().map(|read| read.weight_bytes()).sum::<u64>()
     }
 
+    /// The demand of a computation that does not read these chunks of file columns. A run has all columns in any case.
+    pub(crate) fn without(&self, chunks: &[(usize, Range<u64>)]) -> Self {
+        let mut demand = self.clone();
+        demand.ranges.retain(|range| !chunks.iter().any(|(_, chunk)| chunk.contains(&range.start)));
+        if !self.is_of_run && demand.ranges.len() < self.ranges.len() {
+            demand.reads = reads_of(&demand.ranges);
+        }
+        demand
+    }
+
     fn covers(&self, range: &Range<u64>) -> bool {
         self.ranges[..self.ranges.partition_point(|own| own.start <= range.start)].last().is_some_and(|own| range.end <= own.end)
     }
@@ -70,6 +80,11 @@ impl Tally {
     /// The demand so far, for a result to keep.
     pub(crate) fn demand(&self) -> Demand {
         self.lock().demand.clone()
+    }
+
+    /// Goes on from another tally of the same request, so that the bytes of its demand do not count again.
+    pub(crate) fn continue_from(&self, demand: &Demand) {
+        self.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
     }
 
     /// Notes reads that the store serves for this row group, here or through another node.
@@ -113,7 +128,7 @@ fn count_saved(metrics: &Metrics, saved: StoreReads) {
 
 impl Store {
     /// Counts a read of file columns that has succeeded. Without a cache it would have taken `ranges`.
-    pub(super) fn count_demand(&self, group: &RowGroupRef, columns: &[usize], mut ranges: Vec<Range<u64>>) {
+    pub(crate) fn count_demand(&self, group: &RowGroupRef, columns: &[usize], mut ranges: Vec<Range<u64>>) {
         // The node that asks counts what it saves.
         if group.is_for_peer {
             return;

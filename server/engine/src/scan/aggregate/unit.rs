@@ -22,12 +22,13 @@ use tokio::sync::Semaphore;
 
 use super::failed;
 use super::memory::{ResponseMemory, Share};
-use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
+use crate::plan::{Aggregate, ScanPlan, Unit, on_deep_stack, panicked};
 use crate::reuse::Reuse;
 use crate::scan::PlannedUnit;
 use crate::scan::reused_states::StatesPublisher;
 use crate::scan::selection::Selected;
 use crate::scan::unit_reader::{BegunUnit, UnitReader};
+use crate::scan::values::Loaded;
 use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Encoded chunks are aggregated on the async threads, which other tasks get after this time.
@@ -39,7 +40,7 @@ const COMPLETE_GROUPS: usize = 4 << 10;
 /// … and within one if there are so many.
 const MAX_COMPLETE_GROUPS: usize = 128 << 10;
 /// Once so many more row groups had too many states to keep than had few enough, the others are not tried.
-const MAX_EXCESS_BYPASSES: isize = 3;
+pub(super) const MAX_EXCESS_BYPASSES: isize = 3;
 /// A row group with so many times the states that may be kept counts as all of those: each further try would fill a large table for nothing.
 const HOPELESS_STATES: usize = 2;
 
@@ -54,8 +55,8 @@ pub(super) struct Run {
     idle: Mutex<Vec<Table>>,
     /// Limits the tasks that compute, and so the number of aggregators, to the cores. A holder waits for nothing but a core.
     /// A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
-    computing: Semaphore,
-    excess_bypasses: AtomicIsize,
+    computing: Arc<Semaphore>,
+    excess_bypasses: Arc<AtomicIsize>,
 }
 
 /// An aggregator, and the count of its memory.
@@ -99,7 +100,14 @@ struct Work {
 impl Run {
     pub(super) fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
         let memory = ResponseMemory::new(Arc::clone(&reader.scanner.aggregates));
-        Self { reader, aggregate, memory, idle: Mutex::default(), computing: Semaphore::new(*CORES), excess_bypasses: 0.into() }
+        let computing = Arc::new(Semaphore::new(*CORES));
+        Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses: Arc::default() }
+    }
+
+    /// A run of another plan for the same response, with which it shares memory and cores.
+    pub(super) fn over(&self, plan: Arc<ScanPlan>, aggregate: Arc<Aggregate>, excess_bypasses: Arc<AtomicIsize>) -> Self {
+        let (reader, memory, computing) = (self.reader.over(plan), self.memory.clone(), Arc::clone(&self.computing));
+        Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses }
     }
 
     pub(super) fn url(&self) -> &str {
@@ -123,6 +131,11 @@ impl Run {
     pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, begun: BegunUnit) -> Result<Progress> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let group = self.reader.open(unit, begun).await?;
+        if self.reader.reuses_states()
+            && let Some(states) = self.widened(unit, &group).await?
+        {
+            return Ok(Progress::Mergeable(states));
+        }
         if self.reader.reuses_states() && self.states_may_fit() {
             let publisher = match scanner.reused_states(plan, unit.object, &group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
@@ -142,7 +155,7 @@ impl Run {
         self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES
     }
 
-    async fn select_and_compute(
+    pub(super) async fn select_and_compute(
         self: &Arc<Self>,
         unit: Unit,
         group: RowGroupRef,
@@ -192,29 +205,27 @@ impl Run {
     /// Opens the selected rows, or their first window if the columns do not fit memory.
     async fn open(&self, object: usize, group: &RowGroupRef, selection: &Selection) -> Result<OpenChunks> {
         let UnitReader { scanner, plan, .. } = &self.reader;
-        let object = &plan.objects[object];
-        let files = object.file_columns(&plan.output);
-        let (pinned, rows) = scanner.store.chunks_of_rows(group, &files, &[], selection).await?;
+        let unit = PlannedUnit::find(plan, object, group)?;
+        let Loaded { chunks: pinned, stored_as, columns, rows } = scanner.load(unit, group, &plan.output, &[], selection).await?;
         group.keep_only(&[]);
         let selection = selection.clone().split_front(rows);
-        let of_file = |file: usize, conversion: Option<Conversion>| {
-            let chunk = files.binary_search(&file).ok().and_then(|at| pinned.get(at));
-            let chunk = chunk.ok_or_else(|| Error::internal("a column was not loaded"))?;
-            let data_type = group.footer.field(file).data_type().clone();
+        let of_file = |at: Option<usize>, conversion: Option<Conversion>| {
+            let at = at.ok_or_else(|| Error::internal("a column was not loaded"))?;
+            let (file, data_type) = stored_as[at].clone();
             let group = group.clone();
             let name_error = Box::new(move |error: Error| group.column_error(file, &error));
-            Ok(Column::Chunk(ChunkColumn { chunk, data_type, conversion, name_error }))
+            Ok(Column::Chunk(ChunkColumn { chunk: &pinned[at], data_type, conversion, name_error }))
         };
-        let column = |&column: &usize| match &object.columns[column] {
-            ColumnSource::File(file) => of_file(*file, None),
-            ColumnSource::Converted(file, conversion) => {
+        let column = |(source, at): &(ColumnSource, Option<usize>)| match source {
+            ColumnSource::File(_) => of_file(*at, None),
+            ColumnSource::Converted(_, conversion) => {
                 let conversion = Arc::clone(conversion);
-                of_file(*file, Some(Box::new(move |array: &ArrayRef| conversion.apply(array))))
+                of_file(*at, Some(Box::new(move |array: &ArrayRef| conversion.apply(array))))
             }
             // A constant, or the error of a column that cannot be read.
             source => group.values(source, 1, |_| Err(Error::internal("it is not in the file"))).map(Column::Constant),
         };
-        let columns = plan.output.iter().map(column).collect::<Result<Vec<_>, Error>>()?;
+        let columns = columns.iter().map(column).collect::<Result<Vec<_>, Error>>()?;
         let cursor = Cursor::open(&self.aggregate.plan, columns, selection).map_err(|error| failed(self.url(), &error))?;
         let parquet_chunks = pinned.iter().filter(|chunk| matches!(***chunk, Chunk::Parquet(_))).count();
         scanner.store.metrics().decoded_chunks.inc_by(parquet_chunks as u64);
@@ -336,7 +347,7 @@ impl Run {
         has_ended.map_err(|error| failed(self.url(), &error))
     }
 
-    fn emit(&self, table: &mut Table) -> Result<RecordBatch> {
+    pub(super) fn emit(&self, table: &mut Table) -> Result<RecordBatch> {
         let started = Instant::now();
         let states = table.aggregator.emit();
         table.has_rows = false;
