@@ -63,6 +63,17 @@ def test_a_filter_of_all_rows_caches_its_values_at_once(both):
     assert sum(server.act("stats")[0]["values_reused"] for server in both.servers) - before == seen[1][0]
 
 
+def test_quick_matches_and_paths_agree_with_duckdb(tmp_path):
+    texts = ["https://a.org/news/12", "x?utm=a.b&c=é", "aab", "", None, "utm=", "http://a\n/b/"]
+    documents = ['{"a":{"b":1.50},"c":null}', '{"c": [1], "a": {"b": "x\\ty"}}', '{"c":"","c":2}', "{}", None, '{"c":-1e2 ,"a":true}']
+    patterns = [r"^https?://[^/]+/([a-z]+)/", r"utm=([^&]*)", r"(\d{2})$", r"(a*)ab", r"(.*)\.", r"(\w+)"]
+    calls = [f"regexp_extract(s, '{pattern}', {group})" for pattern in patterns for group in (0, 1)] + ["j ->> '$.a.b'", "j -> 'c'", "j ->> 'c'"]
+    columns = {"s": texts * 6 * 300, "j": documents * 7 * 300}
+    # Concatenating keeps the scan from calling once for each value of a dictionary.
+    with pair(tmp_path, {"t": columns}, row_group_rows=ROWS) as both:
+        both.check(f"SELECT DISTINCT {', '.join(calls)} FROM (SELECT s || '' AS s, j || '' AS j FROM t)")
+
+
 def test_an_invalid_pattern_fails_only_if_a_row_reaches_it(both):
     sql = "SELECT count(CASE WHEN k * 2 = {} THEN regexp_extract(url, '(') END) FROM t"
     assert both.ours(sql.format(1)) == [(0,)]

@@ -21,6 +21,7 @@ mod list_casts;
 mod operators;
 mod printf;
 mod regexp;
+mod regexp_greedy;
 mod regexp_position;
 #[cfg(test)]
 mod tests;

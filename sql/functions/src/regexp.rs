@@ -13,7 +13,11 @@ use crate::forms::Form::{self, Of};
 use crate::forms::Gives::{self, Boolean};
 use crate::forms::Takes::{Integer, Text};
 use crate::function::{Call, Function, becomes};
+use crate::regexp_greedy::GreedyPattern;
 use crate::text::lists;
+
+/// Fewer rows do not repay preparing a [`GreedyPattern`].
+const MIN_GREEDY_ROWS: usize = 4_000;
 
 const TEST: &[Form] = &[Of(&[Text, Text], Boolean), Of(&[Text, Text, Text], Boolean)];
 
@@ -161,7 +165,16 @@ fn extract(arguments: &Arguments) -> Result<ArrayRef> {
     let search = Search::new(arguments)?;
     let mut compiled = Compiled::new();
     let mut locations = LastCompiled::new();
+    let is_constant = arguments.rows >= MIN_GREEDY_ROWS && (1..arguments.count()).all(|at| arguments.array(at).len() == 1);
+    // The first row with a text compiles the pattern, and reports what is wrong with it.
+    let first = (0..arguments.rows).find(|&row| is_constant && search.texts.get(row).is_some());
+    let first = first.map(|row| search.get(row, &mut compiled)).transpose()?.flatten();
+    let greedy = first.and_then(|(_, regex, group)| GreedyPattern::new(regex.as_str(), group));
     arguments.write(|row, extracted| {
+        if let Some(found) = greedy.as_ref().and_then(|greedy| greedy.extract(search.texts.get(row)?)) {
+            extracted.push_str(found);
+            return Ok(true);
+        }
         let Some((text, regex, group)) = search.get(row, &mut compiled)? else { return Ok(false) };
         let found = if group == 0 {
             regex.find(text).map(|found| found.as_str())

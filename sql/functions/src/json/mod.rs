@@ -6,6 +6,7 @@
 //! The functions whose names begin with `_` are those that the planners of both dialects call.
 
 mod build;
+mod flat;
 mod jsonb;
 mod marks;
 pub(crate) mod path;
@@ -16,6 +17,7 @@ mod text;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, BooleanArray, Int64Array};
+use arrow::compute::nullif;
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, exec_err, internal_datafusion_err};
 use datafusion::logical_expr::{Expr, ScalarUDF};
@@ -184,6 +186,17 @@ fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bo
             }
             Ok(true)
         });
+    }
+    let is_one_path = arguments.count() == 2 && arguments.array(1).len() == 1 && arguments.rows > 1;
+    let steps = if is_one_path { path::steps(&ScalarValue::try_from_array(arguments.array(1), 0)?)? } else { Vec::new() };
+    if let Some(keys) = steps.iter().map(|step| step.try_as_str()?).collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty()) {
+        let documents = arguments.texts(0)?;
+        let found: Vec<_> = (0..arguments.rows).map(|row| flat::find(documents.get(row)?, &keys)).collect();
+        let is_decided = BooleanArray::new(found.iter().map(Option::is_some).collect(), None);
+        let others =
+            Texts::new(&arguments.invoke(&json_get_json_udf(), nullif(arguments.array(0), &is_decided)?, steps.clone())?)?;
+        let value = |row: usize| found[row].or_else(|| others.get(row)).filter(|value| !value.is_empty());
+        return arguments.write(|row, text| value(row).map_or(Ok(false), |value| write(value, text)));
     }
     let values = Texts::new(&values(arguments)?)?;
     arguments.write(|row, text| values.get(row).map_or(Ok(false), |value| write(value, text)))

@@ -1,0 +1,62 @@
+//! Finds a member of an object whose text is plain up to that member: scalars, spaces, and strings without escapes.
+
+/// The text of the scalar that keys lead to, or "" if the object lacks a key. `None` if the library has to decide.
+pub(super) fn find<'a>(document: &'a str, keys: &[&str]) -> Option<&'a str> {
+    let mut rest = document.as_bytes();
+    for key in keys {
+        rest = after(b'{', rest)?;
+        loop {
+            let (own, value) = scalar(rest).filter(|(own, _)| own[0] == b'"')?;
+            rest = after(b':', value)?;
+            if own[1..own.len() - 1] == *key.as_bytes() {
+                break;
+            }
+            let (_, next) = scalar(rest)?;
+            if next[0] == b'}' {
+                return Some("");
+            }
+            rest = after(b',', next)?;
+        }
+    }
+    let start = document.len() - rest.len();
+    document.get(start..start + scalar(rest)?.0.len())
+}
+
+fn after(sign: u8, json: &[u8]) -> Option<&[u8]> {
+    let rest = json.strip_prefix(&[sign])?;
+    Some(rest.strip_prefix(b" ").unwrap_or(rest))
+}
+
+/// The scalar that a text begins with, and the rest, which begins with a separator.
+#[inline]
+fn scalar(json: &[u8]) -> Option<(&[u8], &[u8])> {
+    let digits = |from: usize| from + json[from..].iter().take(18).take_while(|byte| byte.is_ascii_digit()).count();
+    let length = match json {
+        [b'"', rest @ ..] => {
+            rest.iter().position(|&byte| matches!(byte, b'"' | b'\\' | ..b' ')).filter(|&end| rest[end] == b'"')? + 2
+        }
+        [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => 4,
+        [b'f', b'a', b'l', b's', b'e', ..] => 5,
+        [b'0', ..] => 1,
+        [b'1'..=b'9', ..] => digits(1),
+        _ => return None,
+    };
+    let has_fraction = json[0].is_ascii_digit() && matches!(json[length..], [b'.', b'0'..=b'9', ..]);
+    let (value, rest) = json.split_at(if has_fraction { digits(length + 1) } else { length });
+    matches!(rest.first()?, b',' | b':' | b'}').then_some((value, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_plain_text_is_decided() {
+        let document = r#"{"a": 0.5,"b":{"c":"é", "d":null},"e":1}"#;
+        let found = [&["a"][..], &["b", "c"], &["b", "x"], &["b"], &["e"]].map(|keys| super::find(document, keys));
+        assert_eq!(found, [Some("0.5"), Some("\"é\""), Some(""), None, None]);
+        for other in
+            [r#"{"a":01}"#, r#"{"a":1e3}"#, r#"{"\u0061":1}"#, r#"{"a":"\n"}"#, r#"{"x":tru,"a":1}"#, r#"{"a":"x"#, "[1]"]
+        {
+            assert_eq!(super::find(other, &["a"]), None, "{other}");
+        }
+    }
+}
