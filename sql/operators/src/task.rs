@@ -53,11 +53,6 @@ impl Task {
         work()
     }
 
-    /// Adds one to a counter that `EXPLAIN ANALYZE` shows.
-    pub(crate) fn count(&self, name: &'static str) {
-        MetricBuilder::new(&self.metrics).counter(name, self.partition).add(1);
-    }
-
     /// The operator's only input, without the accounting that `DataFusion`'s algorithm needs.
     fn source(&self) -> &Plan {
         let input = self.original.children()[0];
