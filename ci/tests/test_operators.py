@@ -180,7 +180,7 @@ def test_a_value_that_a_window_repeats_is_not_held_for_all_rows(tmp_path):
     ("CASE WHEN short = 'abcdefgé' OR short = '' THEN money ELSE -money END", "text"),
     ("CASE WHEN CASE WHEN flag THEN x ELSE half END > 0 THEN t.id ELSE few END", "case"),
     ("CASE WHEN few = 0 THEN 0 WHEN long = 'twelve bytes' THEN 1 ELSE 1000 % few END", "text"),
-    ("CASE WHEN flag THEN narrow + t.id > 9000 WHEN few < 5 THEN x > 0 END", "case"),
+    ("CASE WHEN flag THEN narrow + t.id > 9000 WHEN few < 5 THEN t.id > 7 END", "case"),
     # These sums overflow only in rows that do not ask for them.
     ("CASE WHEN sparse < 0 THEN sparse + 9223372036854775807 ELSE 0 END", "case"),
     ("CASE WHEN sparse > 0 AND sparse - 9223372036854775807 < -1 THEN 1 END", "case"),

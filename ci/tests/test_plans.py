@@ -64,8 +64,8 @@ def test_copies_with_the_same_rows_run_once(both, sql, scans):
 
 
 def test_copies_whose_rows_do_not_fit_run_by_themselves(tmp_path):
-    wide = "WITH t AS (SELECT id, repeat('x', 400) || id AS w, count(*) OVER (ORDER BY id ROWS 2 PRECEDING) AS n, max(repeat('x', 400) || id) OVER"
-    sql = f"{wide} (ORDER BY id ROWS 2 PRECEDING) AS m FROM sales) SELECT sum(length(m)) FROM t UNION ALL SELECT sum(length(m) * n) FROM t"
+    wide = "SELECT id, max(repeat('x', 400) || id) OVER (ORDER BY id ROWS 2 PRECEDING) AS m FROM sales"
+    sql = f"WITH t AS ({wide}) SELECT sum(length(m)) FROM t UNION ALL SELECT sum(length(m) * id) FROM t WHERE m LIKE '%1'"
     with pair(tmp_path, tables(), flags=("--sql-memory", "64MiB"), row_group_rows=5_000) as both:
         assert "RepeatedExec" in both.ours(f"EXPLAIN {sql}")[-1][-1]
         assert scans_of_sales(both, sql) == 2

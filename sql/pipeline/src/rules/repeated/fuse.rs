@@ -43,7 +43,9 @@ impl Names {
             let expr = self.apply(expr)?;
             let value = expr.clone().unalias();
             Some(first.iter().position(|known| known.clone().unalias() == value).unwrap_or_else(|| {
-                first.push(expr);
+                // One copy may compute the same column from a common subexpression, and so under the same name.
+                let is_taken = first.iter().any(|known| known.qualified_name() == expr.qualified_name());
+                first.push(if is_taken { value.alias(format!("__fused_{}", first.len())) } else { expr });
                 first.len() - 1
             }))
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
+use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection};
 use flightcache_corrections::mark_repeated;
 
 use self::fuse::fuse;
@@ -98,17 +98,9 @@ fn is_worth_sharing(shared: &LogicalPlan, statement: &LogicalPlan) -> bool {
 /// Whether `plan` has a copy of `shared` that neither a join's keys nor a filter of ranks is likely to cut short.
 fn is_computed_in_full(shared: &LogicalPlan, plan: &LogicalPlan) -> bool {
     let is_in = |plan: &LogicalPlan| is_computed_in_full(shared, plan);
-    let filters_ranks = |predicate: &Expr, input: &LogicalPlan| {
-        let LogicalPlan::Window(window) = input else { return false };
-        let is_rank = |call: &Expr| matches!(call.clone().unalias(), Expr::WindowFunction(call) if matches!(call.fun.name(), "row_number" | "rank" | "dense_rank"));
-        window.window_expr.iter().all(is_rank)
-            && predicate.column_refs().iter().any(|column| !window.input.schema().has_column(column))
-    };
     let in_inputs = match plan {
         _ if columns_in(shared, plan).is_some() => true,
-        LogicalPlan::Filter(filter) if filters_ranks(&filter.predicate, &filter.input) => {
-            filter.input.inputs().into_iter().any(is_in)
-        }
+        LogicalPlan::Filter(filter) => is_in(ranked_rows(filter).unwrap_or(&filter.input)),
         LogicalPlan::Join(join) if !join.on.is_empty() => [(&join.left, &join.right), (&join.right, &join.left)]
             .into_iter()
             .any(|(side, other)| is_in(side) && estimate(side).rows <= NARROWING_FACTOR * estimate(other).rows),
@@ -117,4 +109,13 @@ fn is_computed_in_full(shared: &LogicalPlan, plan: &LogicalPlan) -> bool {
     let until_found =
         |subquery: &LogicalPlan| Ok(if is_in(subquery) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
     in_inputs || plan.apply_subqueries(until_found).is_ok_and(|end| end == TreeNodeRecursion::Stop)
+}
+
+/// The input of a window of ranks, if a filter reads one of them. `TopRowsExec` may then spare that window most rows.
+fn ranked_rows(filter: &Filter) -> Option<&LogicalPlan> {
+    let input = if let LogicalPlan::Projection(projection) = &*filter.input { &projection.input } else { &filter.input };
+    let LogicalPlan::Window(window) = &**input else { return None };
+    let is_rank = |call: &Expr| matches!(call.clone().unalias(), Expr::WindowFunction(call) if matches!(call.fun.name(), "row_number" | "rank" | "dense_rank"));
+    let reads_rank = filter.predicate.column_refs().iter().any(|column| !window.input.schema().has_column(column));
+    (reads_rank && window.window_expr.iter().all(is_rank)).then_some(&window.input)
 }
