@@ -66,6 +66,14 @@ def test_other_columns_are_read_for_the_winners_only(off):
     assert hit + missed == 1 + 3
 
 
+def test_the_winners_pages_become_chunks_when_they_win_again(tmp_path):
+    wide = {"id": np.arange(40_000), "text": [random.Random(row).randbytes(100).hex() for row in range(40_000)]}
+    pq.write_table(pa.table(wide), tmp_path / "wide.parquet", use_dictionary=False, write_page_index=True, data_page_size=64 << 10)
+    with pair(tmp_path, {}, 1, ["--capacity", "256MiB"]) as both:
+        plans = [analyzed(both, f"SELECT * FROM 'file://{tmp_path}/wide.parquet' ORDER BY id DESC LIMIT 3") for _ in range(3)]
+    assert [re.search(r"store_bytes=[\d.]+ ?(\w?)", plan)[1] for plan in plans] == ["K", "M", ""], plans
+
+
 def test_cached_floats_have_true_bounds(off):
     until(lambda: counters(off, "SELECT nth FROM t ORDER BY rising DESC LIMIT 5", "row_groups_pruned")[0] >= 9, "chunks are encoded")
 
@@ -83,7 +91,7 @@ def test_later_runs_of_files_are_pruned_and_cut_no_result_short(on, tmp_path_fac
     for file in range(70):
         pq.write_table(pa.table({"n": [file, file + 100 * (file in (66, 69)), 1000 - file]}), directory / f"{file}.parquet")
     many = f"'file://{directory}/'"
+    assert "row_groups_pruned=67," in analyzed(on, f"SELECT n FROM {many} ORDER BY n LIMIT 3")
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3") == [(0,), (0,), (1,)]
-    assert "row_groups_pruned=68," in analyzed(on, f"SELECT n FROM {many} ORDER BY n LIMIT 3")
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 135") == [(68,), (68,), (69,)]
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 138") == [(166,), (169,), (931,)]

@@ -87,11 +87,8 @@ pub(super) fn failed(error: &ArrowError) -> Error {
 
 /// The numbers in the row group of some selected rows. `found` has a bit for each selected row.
 fn numbers(rows: &Selection, found: &BooleanBuffer) -> Vec<usize> {
-    let Some(mask) = rows.mask() else { return found.set_indices().map(|row| rows.range().start + row).collect() };
-    let mut selected = mask.set_indices();
-    let mut next = 0;
-    let number = |at: usize| Some(rows.range().start + selected.nth(at - std::mem::replace(&mut next, at + 1))?);
-    found.set_indices().filter_map(number).collect()
+    let found = rows.mask().map_or_else(|| found.clone(), |mask| expand_mask(&mask, found));
+    found.set_indices().map(|row| rows.range().start + row).collect()
 }
 
 /// The values that come before the one at a place, counted from 1, and those that equal it. There must be so many values.

@@ -185,8 +185,27 @@ impl TopScan {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let group = self.reader.open(unit, self.reader.begin_alone(unit)).await?;
         group.tally.continue_from(&demand);
+        self.complete_chunks(unit, &group).await?;
         let rows = Selected::only(Selection::of_rows(rows, group.rows()));
         Arc::clone(scanner).open_selected(Arc::clone(plan), unit.object, group, rows, Delivery::default()).await
+    }
+
+    /// Winners tend to win again, and a page is decoded whole for one row. So if an earlier request has read pages of the answer's
+    /// columns, and memory is free, their chunks are loaded and encoded.
+    async fn complete_chunks(&self, unit: Unit, group: &RowGroupRef) -> Result<()> {
+        let store = &self.reader.scanner.store;
+        let planned = self.reader.planned(unit);
+        let is_searched =
+            |column: &usize| self.columns.contains(column) || planned.conjuncts().any(|own| own.columns().contains(column));
+        let others: Vec<usize> = planned.plan.output.iter().copied().filter(|column| !is_searched(column)).collect();
+        let mut files = planned.object.file_columns(&others);
+        files.retain(|&column| store.has_pages(group, &[column]));
+        let has_room = || store.memory().try_reserve_free(planned.row_group.compressed_bytes).is_some();
+        if !files.is_empty() && has_room() && !store.needs_windows(group, &files, 0) {
+            let _loaded = store.chunks(group, &files).await?;
+            store.settle_resident(&planned.object.footer, unit.row_group, &files);
+        }
+        Ok(())
     }
 
     fn outcome<T>(&self, unit: Unit, ended: Result<Result<T>, JoinError>) -> Result<T> {
