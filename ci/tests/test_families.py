@@ -34,7 +34,7 @@ COLUMNS = {
     "status": ("integer", "pick(id, 5, [200, 200, 304, 404, 500, -1])"),
     "ratio": ("double", "pick(id, 6, ['0', '-0.0', '1.5', '-2', 'NaN', 'Infinity'])::DOUBLE"),
     "flag": ("boolean", "pick(id, 7, [true, false])"),
-    "device": ({"type": "struct", "fields": FIELDS}, "if(draw(id, 8, 9) > 0, {'os': pick(id, 9, ['ios', 'linux']), 'version': pick(id, 10, [1, 2])::BIGINT}, NULL)"),
+    "device": ({"type": "struct", "fields": FIELDS}, "if(draw(id, 8, 9) > 0, {'os': pick(id, 9, ['ios', 'linux']), 'version': draw(id, 10, 3)}, NULL)"),
     "rare": ("string", f"['early', NULL, pick(id, 11, ['early', 'late']), 'late', 'id ' || id][id // {GROUP_ROWS} % 5 + 1]"),
     "shop": ("long", "nullif(draw(id, 12, 14), 0)"),
     "amount": ("long", "if(draw(id, 13, 9) > 0 AND status IS DISTINCT FROM 304, draw(id, 14, 1200) - 200, NULL)"),
