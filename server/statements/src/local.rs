@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::Hasher;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -11,6 +11,7 @@ use datafusion::common::DataFusionError;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::error::{from_datafusion, labelled};
+use flightcache_datafusion::top::Top;
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
 use flightcache_engine::engine::Engine;
 use flightcache_engine::plan::{Described, FileFilter, NeededFiles, OpenTable, ScanPlan, TableDescription};
@@ -287,6 +288,13 @@ impl Cache for LocalCache {
         .boxed()
     }
 
+    fn matching_row_groups(&self, share: &Share) -> Option<Vec<u32>> {
+        flightcache_guard::exempt(|| {
+            let table = self.looked_up().covering(share)?;
+            table.matching_row_groups(&*self.bound(&table, &share.scan).ok()?, share.objects.first()?)
+        })
+    }
+
     fn is_in_process(&self) -> bool {
         self.engine.slot_map().nodes().len() <= 1
     }
@@ -303,24 +311,47 @@ impl Cache for LocalCache {
     }
 
     fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
+        self.batches(share, None, figures)
+    }
+
+    fn read_top(
+        &self,
+        share: Share,
+        top: Arc<Top>,
+        figures: SharedScanStats,
+    ) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
+        self.batches(share, Some(top), figures)
+    }
+}
+
+impl LocalCache {
+    fn batches(
+        &self,
+        share: Share,
+        top: Option<Arc<Top>>,
+        figures: SharedScanStats,
+    ) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         let cache = self.clone();
         let part = Arc::new(self.meter.part());
         let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default() };
         let batches = async_stream::try_stream! {
             let meter = Arc::clone(&counted.meter);
             let plan = cache.plan(share, &meter).await?;
-            figures.set(counted.tell());
-            let mut batches = pin!(cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners));
+            counted.show(&figures);
+            let mut batches = match top {
+                Some(top) => cache.engine.scanner().top_rows(plan, top, meter).boxed(),
+                None => cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners).boxed(),
+            };
             while let Some(batch) = batches.next().await {
                 // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
                 let Batch { rows, held: _held } = batch?;
-                figures.set(counted.tell());
+                counted.show(&figures);
                 // Few rows at a time stay in the processor's caches from one operator to the next.
                 for start in (0..rows.num_rows()).step_by(SLICE_ROWS) {
                     yield rows.slice(start, SLICE_ROWS.min(rows.num_rows() - start));
                 }
             }
-            figures.set(counted.tell());
+            counted.show(&figures);
         };
         let batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled));
         RuntimeStream { runtime: self.io.clone(), stream: batches.boxed() }.boxed()
@@ -336,6 +367,11 @@ struct ReadMeter {
 }
 
 impl ReadMeter {
+    fn show(&mut self, figures: &SharedScanStats) {
+        figures.set(self.tell());
+        figures.add_events(self.meter.take_events());
+    }
+
     fn tell(&mut self) -> ScanStats {
         let now = self.meter.snapshot();
         self.whole.add_since(&now, &std::mem::replace(&mut self.told, now));

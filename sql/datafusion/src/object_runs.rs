@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
@@ -17,6 +17,7 @@ use flightcache_proto::action::TableObject;
 use crate::opener::{ObjectRun, row_groups_of};
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
+use crate::top::with_top_scan;
 
 /// A scan of fewer files stays as it is, so that idle partitions can take over single files.
 const MIN_FILES: usize = 8;
@@ -25,15 +26,19 @@ const MAX_RUN_OBJECTS: usize = 64;
 /// A run ends once its objects have so many bytes. An idle partition can take over only whole runs.
 const MAX_RUN_BYTES: u64 = 128 << 20;
 
-/// Packs the files of a plan's scans into runs. Apply it last: the plan can be run, but neither optimised nor sent to another node.
+/// Packs the files of a plan's scans into runs, and has scans below a sort with a limit read only the [top rows](crate::top).
+/// Apply it last: the plan can be run, but neither optimised nor sent to another node.
 pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    plan.transform_up(|plan| {
+    plan.transform_down(|plan| {
+        if let Some(plan) = with_top_scan(&plan) {
+            return Ok(Transformed::new(plan, true, TreeNodeRecursion::Jump));
+        }
         let packed = plan.downcast_ref::<DataSourceExec>().zip(cached_scan(&*plan)).and_then(|(exec, (config, source))| {
             if !may_pack(config, source) {
                 return None;
             }
             let mut config = config.clone();
-            config.file_groups = config.file_groups.iter().map(runs).collect::<Option<_>>()?;
+            config.file_groups = config.file_groups.iter().map(|files| runs(files, MAX_RUN_BYTES)).collect::<Option<_>>()?;
             Some(exec.clone().with_data_source(Arc::new(config)))
         });
         Ok(packed.map_or(Transformed::no(plan), |packed| Transformed::yes(Arc::new(packed) as _)))
@@ -43,26 +48,30 @@ pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
 
 /// False for scans that decide object by object what to read, or that name each row's file.
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
-    let names_file = |expr: &Arc<dyn PhysicalExpr>| {
-        Ok(expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == "input_file_name"))
-    };
     config.file_groups.iter().map(FileGroup::len).sum::<usize>() >= MIN_FILES
         && config.limit.is_none()
         && source.routed.is_none()
         && source.dynamic.is_empty()
         && (source.join_filters.is_empty() || source.aggregate.is_some())
-        && !source.projection.source.iter().any(|projected| projected.expr.exists(names_file).unwrap_or(true))
+        && !names_files(source)
+}
+
+pub(crate) fn names_files(source: &CachedSource) -> bool {
+    let names_file = |expr: &Arc<dyn PhysicalExpr>| {
+        Ok(expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == "input_file_name"))
+    };
+    source.projection.source.iter().any(|projected| projected.expr.exists(names_file).unwrap_or(true))
 }
 
 /// The files of one partition as runs of about equal length. Each run is named after its first file.
-fn runs(files: &FileGroup) -> Option<FileGroup> {
+pub(crate) fn runs(files: &FileGroup, max_bytes: u64) -> Option<FileGroup> {
     let run_objects = files.len().div_ceil(files.len().div_ceil(MAX_RUN_OBJECTS).max(1));
     let mut runs: Vec<PartitionedFile> = Vec::new();
     let mut left = files.iter().peekable();
     while let Some(&first) = left.peek() {
         let mut objects = Vec::new();
         let mut bytes = 0_u64;
-        while let Some(file) = left.next_if(|_| objects.len() < run_objects && bytes < MAX_RUN_BYTES) {
+        while let Some(file) = left.next_if(|_| objects.len() < run_objects && bytes < max_bytes) {
             let object = file.extension::<Arc<TableObject>>()?;
             bytes = bytes.saturating_add(file.effective_size());
             objects.push((Arc::clone(object), row_groups_of(file, object)));
@@ -82,7 +91,7 @@ mod tests {
             let object = TableObject { url: at.to_string(), bytes, row_groups: vec![(1, 1)], ..TableObject::default() };
             PartitionedFile::new(at.to_string(), bytes).with_extension(Arc::new(object))
         };
-        let packed = runs(&FileGroup::new((0..files).map(file).collect())).unwrap();
+        let packed = runs(&FileGroup::new((0..files).map(file).collect()), MAX_RUN_BYTES).unwrap();
         let packed: Vec<_> = packed.iter().map(|file| Arc::clone(&file.extension::<ObjectRun>().unwrap().0)).collect();
         let urls = packed.iter().flat_map(|run| run.iter().map(|(object, _)| object.url.clone()));
         assert!(urls.eq((0..files).map(|at| at.to_string())));

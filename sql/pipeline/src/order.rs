@@ -109,6 +109,7 @@ pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<Lo
         df::push_down_limit::PushDownLimit::new(),
         Around(corrections::OrientFilters(push_down_filter), logical::push_filter),
         Around(df::single_distinct_to_groupby::SingleDistinctToGroupBy::new(), logical::group_by_distinct_argument),
+        rules::GroupDistinctValues => matches!(profile, Profile::Server { spills: true, .. }),
         Around(df::eliminate_group_by_constant::EliminateGroupByConstant::new(), logical::drop_dependent_keys),
         df::common_subexpr_eliminate::CommonSubexprEliminate::new(),
         df::extract_leaf_expressions::ExtractLeafExpressions::new(),
@@ -160,7 +161,7 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         df_physical::window_topn::WindowTopN::new(),
         // The next rule places sorts by the properties that are left.
         corrections::HideFalseProperties,
-        df_physical::ensure_requirements::EnsureRequirements::new(),
+        Around(df_physical::ensure_requirements::EnsureRequirements::new(), tables::small_scans::distribute),
         df_physical::combine_partial_final_agg::CombinePartialFinalAggregate::new(),
         df_physical::update_aggr_exprs::OptimizeAggregateOrder::new(),
         Around(ProjectionPushdown::new(), physical::push_projections),

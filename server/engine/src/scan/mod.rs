@@ -4,14 +4,17 @@
 //!  ScanPlan --execution.rs: starts over after an overwrite--+--stream.rs--> units, opened ahead of the reader and answered in order
 //!                                                           +--rows.rs--> single rows, if the request names row numbers
 //!                                                           +--aggregate.rs--> states of a partial aggregate over stream.rs
+//!                                                           +--top/--> the first rows of an order
 //!  each unit --owners.rs--> read at its owner, or here: selection.rs finds the rows (filter.rs), then row_group.rs reads the answer's columns
-//!  masks (selection.rs) and states (reused_states.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
+//!  masks (selection.rs), states (reused_states.rs) and values (values.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
+//!  families/ derives states from those of similar statements
 //! ```
 //!
 //! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `row_group`, `selection`, `filter`, then `rows`, `aggregate` and `reused_states`.
 
 mod aggregate;
 mod execution;
+mod families;
 mod filter;
 mod owners;
 mod piece_slices;
@@ -21,7 +24,9 @@ mod row_group;
 mod rows;
 mod selection;
 mod stream;
+mod top;
 mod unit_reader;
+mod values;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -36,6 +41,8 @@ use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, Result};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
+pub(crate) use self::families::Family;
+use self::families::Layouts;
 pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
 use crate::plan::{Catalog, ScanPlan};
@@ -81,6 +88,7 @@ pub struct Scanner {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
     results: Arc<ResultCache>,
+    layouts: Layouts,
     metrics: Arc<Metrics>,
     /// Bytes that the groups of all partial aggregates take now.
     aggregates: Arc<AtomicUsize>,
@@ -103,6 +111,7 @@ impl Scanner {
             catalog: Arc::clone(catalog),
             store: Arc::clone(store),
             results: Arc::clone(results),
+            layouts: Layouts::new(),
             metrics,
             aggregates: Arc::default(),
             read_ahead_bytes,

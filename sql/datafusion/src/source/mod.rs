@@ -35,12 +35,14 @@ use self::routed_opener::RoutedOpener;
 use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
 use crate::checked;
+use crate::fields::has_costly_call;
 use crate::join_keys::ScanFilter;
 use crate::monotone::implied_ranges;
 use crate::opener::Opener;
 use crate::order::ReadOrder;
 use crate::predicate::write_for;
 use crate::snapshot::TableSnapshot;
+use crate::top::Top;
 
 /// What a plan reads from a table: under `DataFusion`'s own `DataSourceExec`.
 #[derive(Clone, Debug)]
@@ -63,6 +65,8 @@ pub struct CachedSource {
     pub(crate) aggregate: Option<Arc<PushedAggregate>>,
     /// How to read row groups, if not as they are.
     pub(crate) order: Option<ReadOrder>,
+    /// The only rows that the sort above needs.
+    top: Option<Arc<Top>>,
     metrics: ExecutionPlanMetricsSet,
 }
 
@@ -85,6 +89,7 @@ impl CachedSource {
             join_filters: Vec::new(),
             aggregate: None,
             order: None,
+            top: None,
             metrics: ExecutionPlanMetricsSet::new(),
         }
     }
@@ -124,6 +129,10 @@ impl CachedSource {
         }
     }
 
+    pub(crate) fn of_top(&self, top: Arc<Top>) -> Self {
+        Self { top: Some(top), order: None, ..self.clone() }
+    }
+
     /// The rows that it reads of its table, and whether it has dynamic filters. `None` if it reads the files of a native plan.
     pub(crate) fn request(&self, limit: Option<usize>) -> Option<(ScanRequest, bool)> {
         if self.routed.is_some() {
@@ -147,7 +156,8 @@ impl CachedSource {
     fn projection_of_fields(&self) -> Result<(SplitProjection, SchemaRef)> {
         let file_schema = self.table_schema.file_schema();
         let is_nested = |&column: &usize| file_schema.field(column).data_type().is_nested();
-        if self.aggregate.is_some() || !self.projection.file_indices.iter().any(is_nested) {
+        let has_calls = self.projection.source.iter().any(|projected| has_costly_call(&projected.expr));
+        if self.aggregate.is_some() || !(has_calls || self.projection.file_indices.iter().any(is_nested)) {
             return Ok((self.projection.clone(), Arc::clone(file_schema)));
         }
         let (exprs, schema) = self.table.with_field_columns(self.projection.source.expr_iter())?;
@@ -204,6 +214,7 @@ impl FileSource for CachedSource {
             columns,
             schema,
             order: self.order.clone(),
+            top: self.top.clone(),
             aggregation: self.aggregate.as_ref().map(|pushed| pushed.aggregation.clone()),
             exact: self.exact.clone(),
             dynamic: self.dynamic.clone(),
@@ -248,7 +259,7 @@ impl FileSource for CachedSource {
         let order = self.order.as_ref().map(|order| format!("read={order}"));
         let keys: Vec<_> = self.join_filters.iter().map(ToString::to_string).collect();
         let keys = (!keys.is_empty()).then(|| format!("join_keys=[{}]", keys.join(", ")));
-        for extra in [aggregate, filter, keys, order].into_iter().flatten() {
+        for extra in [aggregate, filter, keys, order, self.top.as_ref().map(ToString::to_string)].into_iter().flatten() {
             match format {
                 DisplayFormatType::Default | DisplayFormatType::Verbose => write!(f, ", {extra}")?,
                 DisplayFormatType::TreeRender => writeln!(f, "{extra}")?,
