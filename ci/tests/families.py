@@ -47,7 +47,7 @@ AGGREGATES = [
     *("count(DISTINCT country)", "count(DISTINCT status)", "sum(DISTINCT status)", "approx_distinct(amount)", "sum(CASE WHEN flag THEN price END)"),
 ]
 # These fail on the rows whose kind is 'bad', which all belong to the tenant globex.
-FAILING = ["sum(1000 % divisor)", "max(CAST(code AS INTEGER))", "sum(big)", "max(big * 4)", "avg(big + big)"]
+FAILING = ["sum(1000 % divisor)", "max(CAST(code AS INTEGER))", "sum(big)", "max(big * 4)", "avg(big + big)", "avg(big)", "sum(big::DOUBLE)"]
 WITHOUT_BAD = ["kind = 'buy'", "kind = 'view'", "kind <> 'bad'", "kind IN ('buy', 'view')", "kind > 'bad'", "kind IS NULL", "kind = 'none'", "kind <> 'buy'"]
 COSTLY = [
     *("(doc ->> 'tag')", "(doc ->> '$.inner.n')", "json_extract_string(doc, '$.inner.n')", "(doc ->> 'missing')"),
@@ -90,7 +90,7 @@ def comparison(rng, column):
 
 def filters(rng, start, time):
     """Endless conditions on the same columns: changing ones on those of few values, a window that slides, and one on many values."""
-    columns = some(rng, list(FEW_VALUES), 1, rng.choice([1, 2, 3]))
+    columns = some(rng, list(FEW_VALUES), 1, rng.choice([1, 1, 2, 3]))
     many = rng.choice([None, None, None, *some(rng, MANY_VALUES, 1, 1)])
     bound = rng.randrange(1_000)
     first = start + datetime.timedelta(seconds=rng.randrange(86_400))
@@ -124,14 +124,18 @@ def drills(rng, first, conditions, time):
     columns += tuple(column.replace(old, new) for column in columns for old, new in [("avg", "sum"), ("avg", "count"), ("sum", "avg")] if old in column)
     for each in conditions:
         statement = first._replace(keys=some(rng, [rng.choice(TIME_KEYS).format(t=time), *keys], 0, 3), columns=some(rng, columns, 1, 4))
-        yield statement if rng.random() < 0.8 else statement._replace(conditions=each)
+        on_keys = statement.conditions + tuple(comparison(rng, key) for key in keys if key in FEW_VALUES)
+        yield statement._replace(conditions=rng.choice([statement.conditions] * 3 + [on_keys, on_keys, each]))
 
 
 def failures(rng, first, conditions, time):
-    """Aggregates that fail on rows which most of the filters drop."""
-    failing = some(rng, FAILING, 1, 2)
-    for statement in clicks(rng, first, conditions, time):
-        yield statement._replace(conditions=(rng.choice(WITHOUT_BAD), *statement.conditions[1:]), columns=(*failing, statement.columns[0]))
+    """Aggregates, keys or conditions that fail on rows which most of the filters drop."""
+    failing = some(rng, FAILING, 0, 3)
+    has_condition = not failing and rng.random() < 0.5
+    for statement in clicks(rng, first, conditions, time, keys=["divisor", "divisor", "kind", "flag"]):
+        where = (rng.choice(WITHOUT_BAD), *statement.conditions[1:], *[f"1000 % divisor > {rng.randrange(5)}"] * has_condition)
+        keys = tuple(rng.choice([key, "1000 % divisor"]) if key == "divisor" else key for key in statement.keys)
+        yield statement._replace(conditions=where, keys=keys, columns=(*some(rng, failing, bool(failing), 3), statement.columns[0]))
 
 
 def joins(rng, first, conditions, time):
@@ -173,13 +177,16 @@ KINDS = [clicks, drills, failures, joins, top_rows, costly_values]
 
 
 def family(rng, kind, start, length):
-    """`length` statements, and between them changes of the table: `("append", seed)` and `("delete", seed)`."""
+    """`length` statements, and steps between them: `("append", seed)`, `("delete", seed)` and `("explain", statement)`."""
     zones = some(rng, SEASONS[start], 1, 2)
     readers = rng.choice(READERS)
     time = rng.choice(["ts", "ts", "wall"])
     statements = kind(rng, Statement("", None, "{}", (), (), ()), filters(rng, start, time), time)
-    for _, statement in zip(range(length), statements, strict=False):
+    for at, statement in zip(range(length), statements, strict=False):
         user, table = rng.choice(readers)
-        yield statement._replace(user=user, zone=rng.choice(zones), source=statement.source.format(table))
+        statement = statement._replace(user=user, zone=rng.choice(zones), source=statement.source.format(table))
+        if at == length - 1 and user == "admin":
+            yield "explain", statement
+        yield statement
         if rng.random() < 0.1:
             yield rng.choice(["append", "delete", "delete"]), rng.randrange(1_000)

@@ -101,6 +101,7 @@ class Lake:
         self.delta = Delta(None, self.url, types, ["part"], ["timestampNtz"]) if is_delta else None
         self.zone = "UTC" if is_delta else COLUMN_ZONE
         self.files = []
+        self.counted = set()
         self.duck = duckdb.connect(config={"threads": 1, "default_null_order": "nulls_last_on_asc_first_on_desc"})
         self.duck.execute("".join(f"CREATE MACRO {macro};" for macro in MACROS) + f"CREATE TABLE all_shops AS {SHOPS}")
         self.values = ", ".join(f"{value} AS {name}" for name, (_, value) in COLUMNS.items()).replace("$start", str(start))
@@ -137,10 +138,15 @@ class Lake:
             first = at * FILE_ROWS
             self.duck.execute(f"DELETE FROM events WHERE id IN (FROM range({first + positions.start}, {first + positions.stop}, {positions.step}))")
 
-    def ours(self, team, statement):
+    def explain(self, statement):
+        """Notes what the server reuses for a statement."""
+        plan = self.ours(self.teams[0], statement, "EXPLAIN ANALYZE ")
+        self.counted.update(re.findall(r"(\w+_(?:reused|derived|widened))=[1-9]", str(plan)))
+
+    def ours(self, team, statement, prefix=""):
         """The rows, or the error. Which of several failing rows an error names is left open."""
         try:
-            return execute(client(team.nodes[0], statement.zone, statement.user), statement.sql())
+            return execute(client(team.nodes[0], statement.zone, statement.user), prefix + statement.sql())
         except Refused as error:
             if not re.search("(?i)overflow|by zero|cast", str(error)):
                 raise
@@ -186,13 +192,15 @@ def shrink(new_lake, steps, difference):
 
 
 def check(teams, number, length):
-    """Runs one family of each kind over one lake."""
+    """Runs one family of each kind over one lake. Returns the counters of reuse that `EXPLAIN ANALYZE` showed."""
     rng = random.Random(number)
     start = rng.choice(list(SEASONS))
     steps = [step for kind in rng.sample(KINDS, len(KINDS)) for step in family(rng, kind, start, length)]
     new_lake = functools.partial(Lake, teams, start, is_delta=number % 2 == 0)
-    found = new_lake().first_difference(steps)
+    lake = new_lake()
+    found = lake.first_difference(steps)
     assert not found, f"seed {number}:\n{shrink(new_lake, *found)}"
+    return lake.counted
 
 
 @pytest.mark.quick("1-0-1")
