@@ -85,7 +85,8 @@ client = functools.cache(lambda node, zone, user: connect(node.uri, zone, f"fct_
 def differs(found, right):
     if isinstance(found, list | tuple) and isinstance(right, list | tuple):
         return len(found) != len(right) or any(map(differs, found, right))
-    if {type(found), type(right)} in ({float}, {int, float}):
+    # Floats without a fraction arrive as integers.
+    if {type(found), type(right)} <= {int, float} and (float in (type(found), type(right)) or abs(right) > 2**53):
         return not math.isclose(found, right, rel_tol=1e-9, abs_tol=1e-6)
     return found != right
 
@@ -139,9 +140,10 @@ class Lake:
             self.duck.execute(f"DELETE FROM events WHERE id IN (FROM range({first + positions.start}, {first + positions.stop}, {positions.step}))")
 
     def explain(self, statement):
-        """Notes what the server reuses for a statement."""
-        plan = self.ours(self.teams[0], statement, "EXPLAIN ANALYZE ")
-        self.counted.update(re.findall(r"(\w+_(?:reused|derived|widened))=[1-9]", str(plan)))
+        """Notes what the server reuses for a statement. The statement itself follows, and reports any error."""
+        with contextlib.suppress(Refused, Internal):
+            plan = self.ours(self.teams[0], statement, "EXPLAIN ANALYZE ")
+            self.counted.update(re.findall(r"(\w+_(?:reused|derived|widened))=[1-9]", str(plan)))
 
     def ours(self, team, statement, prefix=""):
         """The rows, or the error. Which of several failing rows an error names is left open."""
@@ -160,8 +162,8 @@ class Lake:
         sides = [("reuse on", on, "reuse off", off)]
         if isinstance(off, list) and not NOT_IN_DUCKDB.search(str(statement)):
             self.duck.execute(f"SET TimeZone = '{statement.zone or self.zone}'; SET VARIABLE user = '{statement.user}'")
-            # DuckDB may evaluate a cast before the filter that guards it.
-            with contextlib.suppress(duckdb.ConversionException):
+            # DuckDB may evaluate an expression before the filter that guards it.
+            with contextlib.suppress(duckdb.ConversionException, duckdb.InvalidInputException):
                 sides.append(("reuse off", off, "DuckDB", comparable(rows_of(self.duck.sql(statement.sql()).to_arrow_table()))))
         for name, found, other, right in sides:
             if differs(found, right):
