@@ -45,6 +45,7 @@ AGGREGATES = [
     *("min(country)", "max(ts)", "count(ratio)", "sum(ratio)", "avg(score)", "bool_or(flag)", "stddev(latency)", "var_pop(amount)", "median(status)"),
     *("count(*) FILTER (WHERE status >= 400)", "sum(amount) FILTER (WHERE flag)", "avg(amount) FILTER (WHERE kind = 'buy')", "sum(amount * 2 + status)"),
     *("count(DISTINCT country)", "count(DISTINCT status)", "sum(DISTINCT status)", "approx_distinct(amount)", "sum(CASE WHEN flag THEN price END)"),
+    "corr(amount, latency)",
 ]
 # These fail on the rows whose kind is 'bad', which all belong to the tenant globex.
 FAILING = ["sum(1000 % divisor)", "max(CAST(code AS INTEGER))", "sum(big)", "max(big * 4)", "avg(big + big)", "avg(big)", "sum(big::DOUBLE)"]

@@ -59,8 +59,8 @@ VIEWS = {
     "masked": "SELECT * REPLACE (CASE WHEN has_role('acme') THEN country END AS country) FROM events",
     "shops": "SELECT * FROM all_shops",
 }
-# DuckDB has another sketch and another median of integers, and truncates both passes of a repeated hour to the second.
-NOT_IN_DUCKDB = re.compile(r"approx_distinct|median|date_trunc\('hour', ts\).*St_Johns")
+# DuckDB has another sketch, median of integers and correlation of one row, and truncates both passes of a repeated hour to the second.
+NOT_IN_DUCKDB = re.compile(r"approx_distinct|median|corr|date_trunc\('hour', ts\).*St_Johns")
 
 
 @contextlib.contextmanager
