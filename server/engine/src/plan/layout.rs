@@ -62,7 +62,7 @@ impl ColumnUse {
 
     fn serves(&self, needed: &Self) -> bool {
         let is_fine = |grain: &Grain| needed.grain.as_ref().is_some_and(|needed| grain.refines(needed));
-        self.name == needed.name && self.data_type == needed.data_type && self.grain.as_ref().is_none_or(is_fine)
+        self.data_type == needed.data_type && self.grain.as_ref().is_none_or(is_fine)
     }
 }
 
@@ -123,11 +123,13 @@ impl Layout {
         Some((layout, formulas))
     }
 
-    /// The position of a key that tells a column's values apart as finely as all of `uses` need.
-    pub(crate) fn key_for<'a>(&self, uses: impl Iterator<Item = &'a ColumnUse> + Clone) -> Option<usize> {
-        self.keys
-            .iter()
-            .position(|(_, holds)| holds.as_ref().is_some_and(|holds| uses.clone().all(|needed| holds.serves(needed))))
+    /// The position of a key that tells a column's values apart as finely as its `uses` need.
+    pub(crate) fn key_for(&self, name: &str, uses: &[ColumnUse]) -> Option<usize> {
+        self.keys.iter().position(|(_, holds)| {
+            holds
+                .as_ref()
+                .is_some_and(|holds| holds.name == name && uses.iter().all(|needed| needed.name != name || holds.serves(needed)))
+        })
     }
 }
 

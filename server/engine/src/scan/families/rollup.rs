@@ -10,7 +10,7 @@ use arrow::compute::{CastOptions, FilterBuilder, cast_with_options};
 use arrow::datatypes::{DataType, Int64Type, UInt64Type};
 use flightcache_aggregate::{Merger, packing, unpacked};
 
-use crate::plan::{Aggregate, ColumnUse, Conjunct, KeyFormula, Layout, ScanPlan};
+use crate::plan::{Aggregate, Conjunct, KeyFormula, Layout, ScanPlan};
 use crate::scan::{PlannedUnit, record_batch};
 
 /// How a plan's states follow from states of another layout. All numbers are columns of the latter.
@@ -44,12 +44,18 @@ impl Rollup {
             }
             // States without keys exist for no rows too, and an open-ended expression would need a guard.
             let formula = formula.as_ref().filter(|_| !finer.keys.is_empty() && !aggregate.is_open_ended)?;
-            let key_of = |name: &String| finer.key_for(formula.uses.iter().filter(|it| it.name == *name));
-            formula.columns.fields().iter().map(|field| key_of(field.name())).collect::<Option<_>>().map(Key::Computed)
+            formula
+                .columns
+                .fields()
+                .iter()
+                .map(|field| finer.key_for(field.name(), &formula.uses))
+                .collect::<Option<_>>()
+                .map(Key::Computed)
         };
         let keys = own.keys.iter().zip(formulas).map(key).collect::<Option<_>>()?;
         let keys_of = |conjunct: &Arc<Conjunct>| {
-            conjunct.uses()?.iter().map(|needed: &ColumnUse| finer.key_for(std::iter::once(needed))).collect()
+            let uses = conjunct.uses()?;
+            uses.iter().map(|needed| finer.key_for(&needed.name, &uses)).collect()
         };
         let conjuncts = plan.predicate.iter().flat_map(|predicate| predicate.conjuncts()).map(keys_of).collect();
         Some(Self { keys, states, conjuncts, drops_all_keys: own.keys.is_empty() && !finer.keys.is_empty() })
