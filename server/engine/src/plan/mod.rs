@@ -49,6 +49,7 @@ use flightcache_tiers::memory::Memory;
 use tokio::sync::mpsc;
 
 pub(crate) use self::aggregate::Aggregate;
+pub(crate) use self::candidates::first_values;
 pub use self::describe::Described;
 pub(crate) use self::describe::{TableParts, distinct_values};
 pub use self::file_types::Reading;

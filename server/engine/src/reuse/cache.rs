@@ -143,6 +143,7 @@ impl ResultCache {
             ResultKind::States => &meter.states_reused,
             ResultKind::Answer => &meter.answers_reused,
             ResultKind::Values => return meter.count_event("values_reused"),
+            ResultKind::TopRows => return meter.count_event("top_rows_reused"),
         };
         of_request.fetch_add(1, Ordering::Relaxed);
     }

@@ -26,10 +26,12 @@ pub(crate) enum ResultKind {
     Answer,
     /// The values of a costly call in all rows of a row group.
     Values,
+    /// The first rows of an order in a row group.
+    TopRows,
 }
 
 impl ResultKind {
-    pub(crate) const ALL: [Self; 4] = [Self::Mask, Self::States, Self::Answer, Self::Values];
+    pub(crate) const ALL: [Self; 5] = [Self::Mask, Self::States, Self::Answer, Self::Values, Self::TopRows];
 
     /// Its label in metrics.
     pub(super) fn as_str(self) -> &'static str {
@@ -38,6 +40,7 @@ impl ResultKind {
             Self::States => "states",
             Self::Answer => "answer",
             Self::Values => "values",
+            Self::TopRows => "top_rows",
         }
     }
 }
