@@ -40,7 +40,7 @@ pub(crate) struct Aggregate {
     exec: Opaque<AggregateExec>,
     layout: OnceLock<Option<LaidOut>>,
     /// The first scan that computes states sets it. All scans of a statement share their aggregate and their filter.
-    pub(crate) family: OnceLock<Family>,
+    pub(crate) family: OnceLock<Arc<Family>>,
     pub(crate) plan: Arc<Plan>,
     pub(crate) schema: SchemaRef,
     /// It may nest too deep for a thread's own stack.

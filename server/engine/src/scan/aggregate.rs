@@ -29,6 +29,7 @@ use futures::{Stream, StreamExt as _};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::memory::Share;
+pub(super) use self::unit::MAX_EXCESS_BYPASSES;
 use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
 use super::unit_reader::{CurrentRun, FinerStates, UnitReader};

@@ -16,6 +16,7 @@ mod aggregate;
 mod execution;
 mod families;
 mod filter;
+mod idle;
 mod owners;
 mod piece_slices;
 mod reuse_keys;
@@ -43,6 +44,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 pub(crate) use self::families::Family;
 use self::families::Layouts;
+use self::idle::IdleWork;
 pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
 use crate::plan::{Catalog, ScanPlan};
@@ -89,6 +91,7 @@ pub struct Scanner {
     store: Arc<Store>,
     results: Arc<ResultCache>,
     layouts: Layouts,
+    idle: Arc<IdleWork>,
     metrics: Arc<Metrics>,
     /// Bytes that the groups of all partial aggregates take now.
     aggregates: Arc<AtomicUsize>,
@@ -112,6 +115,7 @@ impl Scanner {
             store: Arc::clone(store),
             results: Arc::clone(results),
             layouts: Layouts::new(),
+            idle: IdleWork::new(flightcache_base::cores::count()),
             metrics,
             aggregates: Arc::default(),
             read_ahead_bytes,

@@ -54,6 +54,11 @@ impl UnitReader {
         Self { plan, ..self.clone() }
     }
 
+    /// The same, for work that goes on after the request.
+    pub(super) fn detached(&self) -> Self {
+        Self { meter: Arc::default(), record: None, ..self.clone() }
+    }
+
     /// How many units may be open at a time.
     pub(super) fn max_ahead(&self) -> usize {
         let bytes = self.plan.row_groups().map(|group| group.compressed_bytes).fold(0, u64::saturating_add);
@@ -85,6 +90,7 @@ impl UnitReader {
 
     /// Begins a unit's line in the access trace, and finds its run. Call it in the order of reading.
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
+        self.scanner.idle.note_unit();
         let left = self.plan.row_groups_from(unit);
         if !current.as_ref().is_some_and(|(object, places, _)| *object == unit.object && places.contains(&left.len())) {
             let run = Run::starting(&self.plan, unit, self.scanner.store.peers().cluster().slot_map().nodes().len() > 1);

@@ -164,11 +164,15 @@ impl Store {
         self.chunks.peek(key).is_some() || self.disk.record_bytes(&key.to_record()).is_some()
     }
 
-    /// Whether a column's chunk is cached, alone or within a column around it, or some of its pages are.
+    /// Whether a column's chunk is cached, alone or within a column around it.
+    pub(crate) fn has_whole(&self, footer: &FooterSummary, row_group: u32, column: usize) -> bool {
+        footer.schema.with_enclosing(column).filter_map(|column| key_of(footer, row_group, column)).any(|key| self.has(&key))
+    }
+
+    /// Whether a column's chunk is cached, or some of its pages are.
     pub(crate) fn has_any_of(&self, footer: &FooterSummary, row_group: u32, column: usize) -> bool {
-        let key = |column: usize| Some(ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column)?));
-        footer.schema.with_enclosing(column).filter_map(key).any(|key| self.has(&key))
-            || key(column).is_some_and(|key| self.chunks.peek(&ChunkKey { is_preview: true, ..key }).is_some())
+        let has_pages = |key: ChunkKey| self.chunks.peek(&ChunkKey { is_preview: true, ..key }).is_some();
+        self.has_whole(footer, row_group, column) || key_of(footer, row_group, column).is_some_and(has_pages)
     }
 
     /// Whether an entry is what is in memory of its chunk.
@@ -254,4 +258,8 @@ impl Store {
         self.disk.flush().await;
         flightcache_base::log!(info, chunks = written, elapsed_ms = started.elapsed().as_millis() as u64, "written to disk");
     }
+}
+
+fn key_of(footer: &FooterSummary, row_group: u32, column: usize) -> Option<ChunkKey> {
+    Some(ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column)?))
 }

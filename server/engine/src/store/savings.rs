@@ -87,6 +87,11 @@ impl Tally {
         self.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
     }
 
+    /// Ends the tally of work that no request has asked for, and that would not have been done without a cache.
+    pub(crate) fn save_nothing(&self) {
+        self.lock().metrics = None;
+    }
+
     /// Notes reads that the store serves for this row group, here or through another node.
     pub(super) fn fetched(&self, reads: StoreReads) {
         self.lock().fetched += reads;

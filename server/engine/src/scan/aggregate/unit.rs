@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::failed;
 use super::memory::{ResponseMemory, Share};
-use crate::plan::{Aggregate, ScanPlan, Unit, on_deep_stack, panicked};
+use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
 use crate::reuse::Reuse;
 use crate::scan::PlannedUnit;
 use crate::scan::reused_states::StatesPublisher;
@@ -40,7 +40,7 @@ const COMPLETE_GROUPS: usize = 4 << 10;
 /// … and within one if there are so many.
 const MAX_COMPLETE_GROUPS: usize = 128 << 10;
 /// Once so many more row groups had too many states to keep than had few enough, the others are not tried.
-pub(super) const MAX_EXCESS_BYPASSES: isize = 3;
+pub(in crate::scan) const MAX_EXCESS_BYPASSES: isize = 3;
 /// A row group with so many times the states that may be kept counts as all of those: each further try would fill a large table for nothing.
 const HOPELESS_STATES: usize = 2;
 
@@ -105,8 +105,8 @@ impl Run {
     }
 
     /// A run of another plan for the same response, with which it shares memory and cores.
-    pub(super) fn over(&self, plan: Arc<ScanPlan>, aggregate: Arc<Aggregate>, excess_bypasses: Arc<AtomicIsize>) -> Self {
-        let (reader, memory, computing) = (self.reader.over(plan), self.memory.clone(), Arc::clone(&self.computing));
+    pub(super) fn over(&self, reader: UnitReader, aggregate: Arc<Aggregate>, excess_bypasses: Arc<AtomicIsize>) -> Self {
+        let (memory, computing) = (self.memory.clone(), Arc::clone(&self.computing));
         Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses }
     }
 

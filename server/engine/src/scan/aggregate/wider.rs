@@ -1,5 +1,8 @@
 //! A row group that is aggregated by more keys than it was asked for, so that its states serve other filters too (`scan/families/`).
 //!
+//! Wider states cost two or three times as much as those of a selective filter. So the first statement that wants them leaves most of
+//! them to idle time. A later one computes those that are still missing.
+//!
 //! The wider aggregate sees rows that the filter drops. If it fails, the row group is aggregated as it was asked, and that outcome counts.
 
 use std::sync::Arc;
@@ -9,11 +12,15 @@ use arrow::array::RecordBatch;
 use flightcache_proto::cause::Result;
 use flightcache_proto::{ErrorKind, Populate};
 
-use super::unit::{MAX_EXCESS_BYPASSES, Progress, Run};
+use super::unit::{Progress, Run};
 use crate::plan::{ScanPlan, Unit};
 use crate::reuse::Reuse;
 use crate::scan::families::{Family, Rollup};
+use crate::scan::unit_reader::UnitReader;
 use crate::store::RowGroupRef;
+
+/// So many rows of a statement are widened at once in any case. That takes about 10 ms.
+const ROWS_AT_ONCE: u64 = 1 << 20;
 
 impl Run {
     /// A unit's states, derived from wider ones that are computed and published now. `None` if that does not pay, or fails.
@@ -22,17 +29,19 @@ impl Run {
         let results = &self.reader.scanner.results;
         let Some(family) = Family::of(planned, results) else { return Ok(None) };
         let widen = || {
-            let is_hopeful = family.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES;
-            (is_hopeful && group.populate == Populate::Auto).then_some(())?;
-            let (aggregate, columns) = family.widen(planned, &group.footer, results)?;
+            (family.is_hopeful(results) && group.populate == Populate::Auto).then_some(())?;
+            let (aggregate, columns) = family.widen(planned, &group.footer)?;
             // The filter may be that of a granted view, whose hidden rows the caller's expressions must not see.
             let (layout, _) = aggregate.layout().filter(|(layout, _)| layout.is_plain || !group.meter.is_concealed())?;
             let rollup = Rollup::new(planned.plan, layout)?;
             let applied = Some(rollup.applied(planned)).filter(|applied| *applied != 0)?;
             let plan = planned.plan.regrouped(unit, Arc::clone(&aggregate), columns, applied | planned.hints()).ok()?;
-            Some((self.over(Arc::new(plan), aggregate, Arc::clone(&family.excess_bypasses)), rollup, applied))
+            Some((self.over(self.reader.over(Arc::new(plan)), aggregate, Arc::clone(&family.excess_bypasses)), rollup, applied))
         };
         let Some((run, rollup, applied)) = widen() else { return Ok(None) };
+        if family.rows.fetch_add(group.rows() as u64, Ordering::Relaxed) >= ROWS_AT_ONCE && run.defer(group, family).is_some() {
+            return Ok(None);
+        }
         let states = match Arc::new(run).all_states(group, family).await {
             Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Changed | ErrorKind::Cancelled) => Err(error),
             states => Ok(states.ok().flatten()),
@@ -42,6 +51,30 @@ impl Run {
             family.excess_bypasses.fetch_add(1, Ordering::Relaxed);
         }
         Ok(derived)
+    }
+
+    /// Has the states of its only unit computed when the server is idle, from cached chunks. `None` if they were wanted before.
+    fn defer(&self, group: &RowGroupRef, family: &Arc<Family>) -> Option<()> {
+        let UnitReader { scanner, plan, .. } = &self.reader;
+        let unit = plan.units().next()?;
+        scanner.states_key(self.reader.planned(unit)).filter(|key| !scanner.results.sightings().note(key))?;
+        let run = Arc::new(self.over(self.reader.detached(), Arc::clone(&self.aggregate), Arc::clone(&family.excess_bypasses)));
+        let group = RowGroupRef::new(Arc::clone(&group.footer), group.row_group, group.request, Arc::clone(&run.reader.meter));
+        let family = Arc::clone(family);
+        scanner.idle.spawn(async move {
+            let (scanner, planned) = (&run.reader.scanner, run.reader.planned(unit));
+            let read = planned.conjuncts().flat_map(|conjunct| conjunct.columns()).chain(&planned.plan.output);
+            let columns = planned.object.file_columns(&read.copied().collect::<Vec<_>>());
+            let is_cached = columns.iter().all(|&column| scanner.store.has_whole(&planned.object.footer, unit.row_group, column));
+            if is_cached && family.is_hopeful(&scanner.results) && !scanner.has_states(planned) {
+                if !matches!(Arc::clone(&run).all_states(&group, &family).await, Ok(Some(_))) {
+                    family.excess_bypasses.fetch_add(1, Ordering::Relaxed);
+                }
+                group.tally.save_nothing();
+            }
+        });
+        self.reader.meter.count_event("states_deferred");
+        Some(())
     }
 
     /// The states of the only unit of a plan. `None` if they are known to be too many, or do not fit memory at once.

@@ -16,6 +16,7 @@ use super::table_hash;
 use crate::plan::{Aggregate, Conjunct, Footer, ScanPlan, distinct_values};
 use crate::reuse::ResultCache;
 use crate::scan::PlannedUnit;
+use crate::scan::aggregate::MAX_EXCESS_BYPASSES;
 use crate::scan::reused_states::ROWS_PER_STATE;
 
 /// The product of several columns' distinct values may be so many times the states that are kept: most combinations are rare.
@@ -24,6 +25,7 @@ const SPARSENESS: u64 = 4;
 const SHARE_DIVISOR: u64 = 3;
 
 /// What the scans of one statement know of its family.
+#[derive(Default)]
 pub(crate) struct Family {
     /// One for each conjunct of the filter.
     conjuncts: Vec<History>,
@@ -33,6 +35,8 @@ pub(crate) struct Family {
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
     /// The bytes of wider states that were computed or reused.
     pub(in crate::scan) bytes: AtomicU64,
+    /// The rows for which it has wanted wider states.
+    pub(in crate::scan) rows: AtomicU64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -43,7 +47,7 @@ struct History {
 
 impl Family {
     /// The family of a unit's statement. The first call notes the statement's filter.
-    pub(in crate::scan) fn of<'a>(unit: PlannedUnit<'a>, results: &ResultCache) -> Option<&'a Self> {
+    pub(in crate::scan) fn of<'a>(unit: PlannedUnit<'a>, results: &ResultCache) -> Option<&'a Arc<Self>> {
         let plan = unit.plan;
         let (aggregate, conjuncts) = (plan.aggregate.as_ref()?, plan.predicate.as_ref()?.conjuncts());
         let digest = unit.aggregate_digest()?;
@@ -67,20 +71,18 @@ impl Family {
                 History { is_new, varies: sightings.contains(varied) }
             };
             let conjuncts = conjuncts.iter().zip(filtered).map(history).collect();
-            Self { conjuncts, wider: Mutex::default(), excess_bypasses: Arc::default(), bytes: AtomicU64::new(0) }
+            Arc::new(Self { conjuncts, ..Self::default() })
         }))
     }
 
+    /// Whether further row groups of the statement are to be widened.
+    pub(in crate::scan) fn is_hopeful(&self, results: &ResultCache) -> bool {
+        self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES
+            && self.bytes.load(Ordering::Relaxed) <= results.capacity_bytes() / SHARE_DIVISOR
+    }
+
     /// The wider aggregate for a unit, and the table's columns that it is over. `None` if the unit is to be aggregated as it was asked.
-    pub(in crate::scan) fn widen(
-        &self,
-        unit: PlannedUnit<'_>,
-        footer: &Footer,
-        results: &ResultCache,
-    ) -> Option<(Arc<Aggregate>, Vec<usize>)> {
-        if self.bytes.load(Ordering::Relaxed) > results.capacity_bytes() / SHARE_DIVISOR {
-            return None;
-        }
+    pub(in crate::scan) fn widen(&self, unit: PlannedUnit<'_>, footer: &Footer) -> Option<(Arc<Aggregate>, Vec<usize>)> {
         let plan = unit.plan;
         let added = self.added_keys(unit, footer)?;
         let columns: Vec<usize> =

@@ -1,0 +1,85 @@
+//! Work that no request waits for. It runs while no scan does, so it slows none.
+//!
+//! A piece of work that has begun runs to its end, so it must be short. A panic ends only its own task.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+/// The server is idle once no scan has begun a unit for so long. The statements of one click follow each other more closely.
+const QUIET: Duration = Duration::from_millis(50);
+/// Work that finds no idle time within this is dropped, …
+const PATIENCE: Duration = Duration::from_secs(30);
+/// … and so is work beyond this many pieces.
+const MAX_WAITING: usize = 8 << 10;
+
+pub(super) struct IdleWork {
+    /// The units that scans have begun, and their number when the server was last found idle.
+    units: AtomicU64,
+    idle_at: AtomicU64,
+    waiting: Arc<Semaphore>,
+    /// A holder waits for idle time, and then works.
+    cores: Semaphore,
+}
+
+impl IdleWork {
+    pub(super) fn new(cores: usize) -> Arc<Self> {
+        let waiting = Arc::new(Semaphore::new(MAX_WAITING));
+        Arc::new(Self { units: AtomicU64::new(1), idle_at: AtomicU64::new(0), waiting, cores: Semaphore::new(cores) })
+    }
+
+    pub(super) fn note_unit(&self) {
+        self.units.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
+        let Ok(place) = Arc::clone(&self.waiting).try_acquire_owned() else { return };
+        let idle = Arc::clone(self);
+        tokio::spawn(async move {
+            let turn = async {
+                let core = idle.cores.acquire().await;
+                idle.until_idle().await;
+                core
+            };
+            if let Ok(_core) = timeout(PATIENCE, turn).await {
+                work.await;
+            }
+            drop(place);
+        });
+    }
+
+    async fn until_idle(&self) {
+        loop {
+            let units = self.units.load(Ordering::Relaxed);
+            if units == self.idle_at.load(Ordering::Relaxed) {
+                return;
+            }
+            sleep(QUIET).await;
+            self.idle_at.fetch_max(units, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn work_waits_for_idle_time_and_gives_up_on_a_busy_server() {
+        for (busy, runs) in [(PATIENCE / 2, 1), (PATIENCE * 2, 0)] {
+            let (idle, ran) = (IdleWork::new(1), Arc::new(AtomicU64::new(0)));
+            let count = Arc::clone(&ran);
+            idle.spawn(async move { count.store(1, Ordering::Relaxed) });
+            for _ in 0..busy.as_millis() / 20 {
+                idle.note_unit();
+                sleep(Duration::from_millis(20)).await;
+            }
+            assert_eq!(ran.load(Ordering::Relaxed), 0);
+            sleep(QUIET * 3).await;
+            assert_eq!(ran.load(Ordering::Relaxed), runs);
+        }
+    }
+}
