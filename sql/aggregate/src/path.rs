@@ -29,6 +29,8 @@ pub enum Path {
     DistinctPairs,
     /// A minimum or maximum of floats was computed on integers of the same order.
     FloatExtreme,
+    /// The groups of a single integer key were numbered without a hash table.
+    UnhashedKey,
 }
 
 /// A set of [`Path`]s.

@@ -250,11 +250,11 @@ impl Accumulator {
                 counts.resize(groups, 0);
                 (None, Arc::new(Int64Array::from(counts.clone())) as ArrayRef)
             }
-            States::IntegerSum(sums) if output.is_checked && sums.has_wrapped => {
-                return Err(checked::overflow("sum", "the total", &output.data_type));
-            }
             States::IntegerSum(sums) => {
-                sums.grow(groups);
+                sums.finish(groups);
+                if output.is_checked && sums.has_wrapped {
+                    return Err(checked::overflow("sum", "the total", &output.data_type));
+                }
                 (output.has_count.then(|| sums.counts(output.is_grouped)), sums.sums(&output.data_type)?)
             }
             States::FloatSum(sums) => {

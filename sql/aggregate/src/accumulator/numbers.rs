@@ -47,6 +47,8 @@ impl Numbers {
 pub(super) struct Sums<T> {
     totals: Vec<T>,
     counts: Vec<u64>,
+    /// Further sums and counts of narrow integers. With many groups each row misses the caches, so these are small and side by side.
+    pending: Vec<(i64, u64)>,
     /// Whether an addition of integers has left 128 bits.
     pub(super) has_wrapped: bool,
 }
@@ -58,7 +60,7 @@ impl<T: Copy + Default> Sums<T> {
     }
 
     pub(super) fn weight_bytes(&self) -> usize {
-        self.totals.capacity() * size_of::<T>() + self.counts.capacity() * size_of::<u64>()
+        self.totals.capacity() * size_of::<T>() + (self.counts.capacity() + 2 * self.pending.capacity()) * size_of::<u64>()
     }
 
     /// The groups without values.
@@ -74,6 +76,11 @@ impl<T: Copy + Default> Sums<T> {
 
 impl Sums<i128> {
     pub(super) fn add(&mut self, numbers: &Numbers, mask: &Mask, targets: &mut Targets) {
+        if let Numbers::Narrow(integers) = numbers
+            && targets.has_many_groups()
+        {
+            return self.add_pending(integers, mask, targets);
+        }
         self.grow(targets.groups);
         let sums = &mut self.totals[..];
         let counts = &mut self.counts[..];
@@ -105,6 +112,42 @@ impl Sums<i128> {
             }
         }
         self.has_wrapped |= has_wrapped.get();
+    }
+
+    fn add_pending(&mut self, integers: &Integers, mask: &Mask, targets: &Targets) {
+        self.pending.resize(targets.groups, (0, 0));
+        let pending = &mut self.pending[..];
+        let mut carries = Vec::new();
+        with_offsets!(&integers.offsets, offsets => {
+            let value = |_, offset| integers.base.wrapping_add_unsigned(Offset::wide(offset));
+            targets.reduce(offsets, mask, 0, value, |group, value| {
+                let (sum, count) = &mut pending[group];
+                *count += 1;
+                match sum.checked_add(value) {
+                    Some(more) => *sum = more,
+                    None => carries.push((group, value)),
+                }
+            });
+        });
+        for (group, value) in carries {
+            self.grow(targets.groups);
+            self.add_to_total(group, value);
+        }
+    }
+
+    fn add_to_total(&mut self, group: usize, sum: i64) {
+        let (total, has_wrapped) = self.totals[group].overflowing_add(sum.into());
+        self.totals[group] = total;
+        self.has_wrapped |= has_wrapped;
+    }
+
+    /// Completes the totals and counts of all groups.
+    pub(super) fn finish(&mut self, groups: usize) {
+        self.grow(groups);
+        for (group, (sum, count)) in std::mem::take(&mut self.pending).into_iter().enumerate() {
+            self.add_to_total(group, sum);
+            self.counts[group] += count;
+        }
     }
 
     pub(super) fn sums(&self, data_type: &DataType) -> Result<ArrayRef> {

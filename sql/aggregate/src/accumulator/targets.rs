@@ -63,6 +63,11 @@ impl Targets {
         Self { ids, groups, rows, counts: Vec::new(), indices: None }
     }
 
+    /// Whether each partial result of [`Targets::reduce`] is that of exactly one row.
+    pub(super) fn has_many_groups(&self) -> bool {
+        matches!(self.ids, Ids::Each(_))
+    }
+
     /// The group of each row, as `DataFusion`'s accumulators take them.
     pub(super) fn indices(&mut self) -> &[usize] {
         self.indices.get_or_insert_with(|| match &self.ids {

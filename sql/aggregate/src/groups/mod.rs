@@ -2,7 +2,7 @@
 //!
 //! 1. One integer key that has ascended so far: a new group begins wherever the value changes.
 //! 2. Keys that all have codes (`codes.rs`): `slots.rs` caches the group of each combination. Only the first row of a combination has its keys
-//!    built, and looked up in a hash table.
+//!    built, and looked up in a hash table. A single integer key needs no such table for as long as its range stays the same.
 //! 3. Each row is looked up in that hash table.
 //!
 //! Once many rows have shown that their keys hardly repeat, each row gets a group of its own, and the final aggregate does the grouping.
@@ -31,6 +31,9 @@ use crate::vector::{Offset, Vector, array_of, nulls_of, with_offsets};
 const PROBE_ROWS: usize = 100_000;
 /// Rows after which it is judged whether the hash table of packed codes saves look-ups.
 const PACKED_PROBE_ROWS: usize = 64 << 10;
+
+/// The bytes of an array apart from its values, about.
+const ARRAY_BYTES: usize = 256;
 
 /// False if more than four of five rows, of many, have begun a group.
 pub(crate) fn is_worth_grouping(rows: usize, groups: usize) -> bool {
@@ -65,6 +68,8 @@ enum Keys {
     None,
     /// The values of a single integer key. Empty at first, whatever the keys are.
     Ascending(Vec<i64>),
+    /// Batches of a single integer key, and their rows. Each value has its slot in a direct table, so a new slot is a new group.
+    Slotted(Vec<ArrayRef>, usize),
     Hashed(Box<dyn GroupValues>),
     /// Batches of keys that may repeat.
     Listed {
@@ -94,7 +99,7 @@ impl Groups {
             Keys::None => 1,
             Keys::Ascending(keys) => keys.len(),
             Keys::Hashed(table) => table.len(),
-            Keys::Listed { len, .. } => *len,
+            Keys::Slotted(_, len) | Keys::Listed { len, .. } => *len,
         }
     }
 
@@ -106,6 +111,7 @@ impl Groups {
         let keys = match &self.keys {
             Keys::None => 0,
             Keys::Ascending(keys) => keys.capacity() * size_of::<i64>(),
+            Keys::Slotted(batches, len) => len * size_of::<i128>() + batches.capacity() * ARRAY_BYTES,
             Keys::Hashed(table) => table.size(),
             Keys::Listed { bytes, .. } => *bytes,
         };
@@ -143,7 +149,8 @@ impl Groups {
         self.slots.clear();
         step.paths.insert(if is_listed { Path::Ungrouped } else { Path::HashedKeys });
         let keys = self.nodes.iter().map(|&key| step.array(key)).collect::<Result<_>>()?;
-        self.keys.look_up(&self.key_schema, keys).map(GroupIds::Each)
+        self.keys.hash(&self.key_schema)?;
+        self.keys.look_up(keys).map(GroupIds::Each)
     }
 
     fn by_codes(&mut self, step: &mut Step<'_>) -> Result<Option<GroupIds>> {
@@ -152,14 +159,25 @@ impl Groups {
         let is_constant = codes.iter().all(|codes| codes.cardinality == 1);
         // For a single key, the table of groups is a hash table of integers already.
         let may_pack = codes.len() > 1 && (self.packed_rows < PACKED_PROBE_ROWS || self.packed_misses < self.packed_rows / 2);
+        let keeps_slots = self.slots.is_direct() && !codes[0].is_new_domain;
         let Some(slots) = self.slots.slots(&codes, if is_constant { 1 } else { step.rows }, may_pack) else { return Ok(None) };
+        let is_direct_range = self.slots.is_direct() && matches!(self.domains[..], [Domain::Range(..)]);
+        let is_slotted = is_direct_range && (self.len() == 0 || (keeps_slots && matches!(self.keys, Keys::Slotted(..))));
+        if is_slotted {
+            step.paths.insert(Path::UnhashedKey);
+        } else {
+            self.keys.hash(&self.key_schema)?;
+        }
+        if is_slotted && self.len() == 0 {
+            self.keys = Keys::Slotted(Vec::new(), 0);
+        }
         let graph = step.graph;
         let mut misses = 0;
         let ids = self.slots.groups(&slots, |rows| {
             misses = rows.len();
             let rows = UInt32Array::from(rows);
             let keys = self.nodes.iter().map(|&key| step.vector(key)?.take(&rows, graph.data_type(key)));
-            self.keys.look_up(&self.key_schema, keys.collect::<Result<_>>()?)
+            self.keys.look_up(keys.collect::<Result<_>>()?)
         })?;
         if self.slots.is_direct() {
             step.paths.insert(Path::DirectTable);
@@ -200,6 +218,10 @@ impl Groups {
                 self.keys = Keys::Ascending(Vec::new());
                 Ok(vec![array_of(keys.into_iter(), None, self.key_schema.field(0).data_type())?])
             }
+            Keys::Slotted(batches, _) => {
+                self.keys = Keys::Ascending(Vec::new());
+                Ok(vec![concat(&batches.iter().map(AsRef::as_ref).collect::<Vec<_>>())?])
+            }
             Keys::Hashed(mut table) => {
                 self.keys = Keys::Ascending(Vec::new());
                 table.emit(EmitTo::All)
@@ -214,19 +236,32 @@ impl Groups {
 }
 
 impl Keys {
+    /// Moves keys that needed no hash table into one.
+    fn hash(&mut self, schema: &SchemaRef) -> Result<()> {
+        let known = match self {
+            Self::Ascending(known) if known.is_empty() => Vec::new(),
+            Self::Ascending(known) => vec![array_of(known.iter().copied(), None, schema.field(0).data_type())?],
+            Self::Slotted(batches, _) => std::mem::take(batches),
+            Self::None | Self::Hashed(_) | Self::Listed { .. } => return Ok(()),
+        };
+        let mut table = group_values(Arc::clone(schema))?;
+        // Distinct values of one key are numbered in their order, so they keep their ids.
+        known.into_iter().try_for_each(|keys| table.intern(&[keys], &mut Vec::new()))?;
+        *self = Self::Hashed(table);
+        Ok(())
+    }
+
     /// The group of each row of keys. New groups are added.
-    fn look_up(&mut self, schema: &SchemaRef, keys: Vec<ArrayRef>) -> Result<Vec<u32>> {
+    fn look_up(&mut self, keys: Vec<ArrayRef>) -> Result<Vec<u32>> {
         let mut ids = Vec::new();
-        if let Self::Ascending(known) = self {
-            let mut table = group_values(Arc::clone(schema))?;
-            if !known.is_empty() {
-                // Distinct values of one key are numbered in their order, so they keep their ids.
-                table.intern(&[array_of(known.iter().copied(), None, schema.field(0).data_type())?], &mut ids)?;
-            }
-            *self = Self::Hashed(table);
-        }
         match self {
             Self::Hashed(table) => table.intern(&keys, &mut ids)?,
+            Self::Slotted(batches, len) => {
+                let first = *len;
+                *len += keys[0].len();
+                batches.extend(keys);
+                return Ok((first as u32..*len as u32).collect());
+            }
             Self::Listed { batches, len, bytes } => {
                 let keys: Vec<ArrayRef> = keys.into_iter().map(compact).collect();
                 let first = *len;

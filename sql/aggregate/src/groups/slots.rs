@@ -66,22 +66,26 @@ impl SlotTable {
 
     /// The group of each slot. `look_up` gives the groups of some rows: the first one of each slot that has no group yet.
     pub(super) fn groups(&mut self, slots: &[u32], look_up: impl FnOnce(Vec<u32>) -> Result<Vec<u32>>) -> Result<Vec<u32>> {
-        let ids = gather(&self.ids, slots);
+        let mut ids = gather(&self.ids, slots);
         if !ids.contains(&EMPTY) {
             return Ok(ids);
         }
         let mut first_rows = Vec::new();
-        for (row, &slot) in slots.iter().enumerate() {
-            let id = &mut self.ids[slot as usize];
+        let missing_rows: Vec<u32> = (0..).zip(&ids).filter(|(_, id)| **id == EMPTY).map(|(row, _)| row).collect();
+        for &row in &missing_rows {
+            let id = &mut self.ids[slots[row as usize] as usize];
             if *id == EMPTY {
                 *id = PENDING;
-                first_rows.push(row as u32);
+                first_rows.push(row);
             }
         }
         for (slot, id) in gather(slots, &first_rows).into_iter().zip(look_up(first_rows)?) {
             self.ids[slot as usize] = id;
         }
-        Ok(gather(&self.ids, slots))
+        for row in missing_rows {
+            ids[row as usize] = self.ids[slots[row as usize] as usize];
+        }
+        Ok(ids)
     }
 }
 

@@ -217,10 +217,10 @@ async fn checked_arithmetic_takes_the_shortcuts() {
 async fn each_shortcut_is_taken() {
     use Path::{
         AscendingKey, ByRow, ByTimeBucket, ByValue, DirectTable, DistinctPairs, FloatExtreme, HashedKeys, NarrowAccumulator,
-        NarrowArithmetic, NarrowCase, PackedTable,
+        NarrowArithmetic, NarrowCase, PackedTable, UnhashedKey,
     };
     let mut oracle = Oracle::new(table(ROWS));
-    let cases: [(&str, &str, &[Path]); 13] = [
+    let cases: [(&str, &str, &[Path]); 14] = [
         (
             "word, kind",
             "sum(price * (1 - rate)), avg(price * (1 - rate) * 2)",
@@ -238,6 +238,7 @@ async fn each_shortcut_is_taken() {
         ("CAST(at AS DATE), date_part('hour', at)", "count(*)", &[DirectTable, ByTimeBucket]),
         ("flag", "count(DISTINCT word), approx_distinct(kind)", &[DirectTable, DistinctPairs]),
         ("word", "min(fare), max(fare) FILTER (WHERE flag)", &[DirectTable, FloatExtreme]),
+        ("day", "sum(price), avg(small)", &[DirectTable, UnhashedKey]),
     ];
     for (keys, aggregates, expected) in cases {
         let sql = format!("SELECT {keys}, {aggregates} FROM t GROUP BY {keys}");
