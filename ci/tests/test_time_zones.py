@@ -180,3 +180,14 @@ def test_row_groups_are_pruned(both, condition):
     set_zone(both, "Europe/Berlin")
     plan = str(both.ours(f"EXPLAIN ANALYZE SELECT id FROM t WHERE {condition}"))
     assert sum(map(int, re.findall(r"row_groups=(\d+)", plan))) <= 4, plan
+
+
+def test_a_result_of_many_batches_keeps_its_order_in_another_zone(tmp_path):
+    rows = 50_000
+    shuffled = [number * 7_919 % rows for number in range(rows)]
+    tables = {"t": {"id": shuffled, "ts": pa.array(shuffled, pa.timestamp("us", "UTC"))}}
+    with pair(tmp_path, tables, flags=("--cores", "2"), row_group_rows=10_000) as both:
+        with adbc.connect(both.servers[0].uri, db_kwargs={"adbc.flight.sql.rpc.with_cookie_middleware": "true"}, autocommit=True) as both.connection:
+            set_zone(both, "Asia/Tokyo")
+            for rest, first in [("ORDER BY ts", 0), ("ORDER BY id LIMIT 99999 OFFSET 5", 5), ("WHERE id > (SELECT min(id) FROM t) ORDER BY id", 1)]:
+                assert both.table(f"SELECT ts FROM t {rest}")["ts"].cast("int64").to_pylist() == list(range(first, rows)), rest

@@ -165,7 +165,7 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         df_physical::combine_partial_final_agg::CombinePartialFinalAggregate::new(),
         df_physical::update_aggr_exprs::OptimizeAggregateOrder::new(),
         Around(ProjectionPushdown::new(), physical::push_projections),
-        OutputRequirements::new_remove_mode(),
+        Around(OutputRequirements::new_remove_mode(), physical::keep_result_order),
         df_physical::topk_aggregation::TopKAggregation::new(),
         Around(df_physical::limit_pushdown_past_window::LimitPushPastWindows::new(), physical::limit_windows),
         df_physical::hash_join_buffering::HashJoinBuffering::new(),

@@ -48,7 +48,7 @@ pub mod logical {
 /// The functions that stand [`Around`](physical::Around) `DataFusion`'s physical rules.
 pub mod physical {
     pub use super::filter_gates::push_filters;
-    pub use super::physical_rules::{Around, answer_from_statistics, limit_windows, push_projections};
+    pub use super::physical_rules::{Around, answer_from_statistics, keep_result_order, limit_windows, push_projections};
 }
 
 pub(crate) fn register(state: &mut SessionState) -> Result<CorrectCalls> {

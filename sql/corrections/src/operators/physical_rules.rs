@@ -9,11 +9,14 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_optimizer::output_requirements::OutputRequirementExec;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
 use datafusion::physical_plan::windows::BoundedWindowAggExec;
+use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, Partitioning, ReplaceChildrenOptions};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -41,6 +44,32 @@ pub fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, conf
         node.aggr_expr().iter().any(|call| call.is_distinct()) || node.filter_expr().iter().any(Option::is_some)
     };
     if plan.exists(|node| Ok(node.downcast_ref().is_some_and(is_misread)))? { Ok(plan) } else { rule.optimize(plan, config) }
+}
+
+/// A projection above the sort of a result, such as the one that labels instants with the session's zone, gets its batches dealt out to
+/// several partitions, which nothing merges. That repartition is removed while the sort is still marked as the result's.
+pub fn keep_result_order(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+    let mut chain = std::iter::successors(Some(&plan), |node| node.children().first().copied());
+    let is_sorted =
+        chain.find(|node| node.is::<OutputRequirementExec>()).is_some_and(|mark| mark.required_input_ordering()[0].is_some());
+    rule.optimize(if is_sorted { without_top_round_robin(plan)? } else { plan }, config)
+}
+
+fn without_top_round_robin(plan: Plan) -> Result<Plan> {
+    let repartition = plan.downcast_ref::<RepartitionExec>();
+    if let Some(repartition) = repartition.filter(|it| matches!(it.partitioning(), Partitioning::RoundRobinBatch(_))) {
+        return Ok(Arc::clone(repartition.input()));
+    }
+    if !plan.is::<ProjectionExec>() && !plan.is::<ScalarSubqueryExec>() {
+        return Ok(plan);
+    }
+    let mut children: Vec<Plan> = plan.children().into_iter().cloned().collect();
+    let input = without_top_round_robin(Arc::clone(&children[0]))?;
+    if Arc::ptr_eq(&input, &children[0]) {
+        return Ok(plan);
+    }
+    children[0] = input;
+    plan.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }
 
 /// For stacked windows the rule keeps as many further rows as one of them needs, and not the sum.
