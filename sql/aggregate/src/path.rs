@@ -27,6 +27,10 @@ pub enum Path {
     NarrowAccumulator,
     /// An accumulator saw each pair of group and value once.
     DistinctPairs,
+    /// A minimum or maximum of floats was computed on integers of the same order.
+    FloatExtreme,
+    /// The groups of a single integer key were numbered without a hash table.
+    UnhashedKey,
 }
 
 /// A set of [`Path`]s.
