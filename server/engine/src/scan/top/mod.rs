@@ -35,7 +35,7 @@ use super::unit_reader::UnitReader;
 use super::{Batch, Delivery, Scanner};
 use crate::plan::{ScanPlan, Unit, task_panicked};
 use crate::reuse::{Digest, KeyWriter};
-use crate::store::Demand;
+use crate::store::{Demand, RowGroupRef};
 
 /// A cached result has one of these numbers of rows, and serves every limit up to it.
 const SIZES: [usize; 3] = [32, 128, MAX_TOP_ROWS];
@@ -200,7 +200,9 @@ impl TopScan {
         let others: Vec<usize> = planned.plan.output.iter().copied().filter(|column| !is_searched(column)).collect();
         let mut files = planned.object.file_columns(&others);
         files.retain(|&column| store.has_pages(group, &[column]));
-        let has_room = || store.memory().try_reserve_free(planned.row_group.compressed_bytes).is_some();
+        let has_room = || {
+            store.memory().usage().resident.saturating_add(planned.row_group.compressed_bytes) <= store.memory().capacity_bytes()
+        };
         if !files.is_empty() && has_room() && !store.needs_windows(group, &files, 0) {
             let _loaded = store.chunks(group, &files).await?;
             store.settle_resident(&planned.object.footer, unit.row_group, &files);
