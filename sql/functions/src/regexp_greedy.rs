@@ -1,7 +1,7 @@
 //! Matches a pattern without alternatives, such as `^https://[^/]+/([a-z]+)/`, in one pass over ASCII text.
 //!
-//! Each repetition takes all that it can. That is the attempt that a regular expression prefers, so its success is the match. If it
-//! fails where a repetition could have taken less, the `regex` crate decides.
+//! Each repetition takes all that it can. That is the attempt that a regular expression prefers, so its success is the match.
+//! If it fails where a repetition could have taken less, the `regex` crate decides.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::OnceLock;

@@ -7,8 +7,8 @@
 //! | at least one row in 128 | when another request needs as many |
 //! | fewer rows, a column that does not fit memory, or a granted view | never |
 //!
-//! Otherwise, and if that fails, only the selected rows are computed. Published values depend on neither the filter nor deleted rows.
-//! Calls run under the guard, and dropping the request stops them.
+//! Otherwise, and if that fails, only the selected rows are computed. Published values depend on neither the filter nor deleted
+//! rows. Calls run under the guard, and dropping the request stops them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -178,8 +178,8 @@ impl Computation {
         Some(pieces)
     }
 
-    /// Computes the first rows, until their values exceed `max_bytes`. Returns the bytes and the pieces of each column, and the number
-    /// of those rows. All other rows of the row group are NULL.
+    /// Computes the first rows, until their values exceed `max_bytes`. Returns the bytes and the pieces of each column, and the
+    /// number of those rows. All other rows of the row group are NULL.
     fn run(self, piece: fn(ArrayRef) -> Piece, max_bytes: usize) -> Result<(Vec<(usize, PieceList)>, usize)> {
         let Self { group, mut texts, calls, mut rows } = self;
         let started = Instant::now();

@@ -46,7 +46,8 @@ impl ColumnSource {
         }
     }
 
-    /// The source of an expression's values. Its only column has this source and the type `from`, and `identity` tells it from others.
+    /// The source of an expression's values. Its only column has this source and the type `from`, and `identity` tells it from
+    /// others.
     #[doc(hidden)]
     #[must_use]
     pub fn computed(&self, from: &DataType, expr: &Arc<dyn PhysicalExpr>, identity: &str, to: &DataType) -> Self {
