@@ -49,10 +49,11 @@ def test_rows_are_right_before_and_after_values_are_cached(both, statement):
         both.check(statement.format(k=k))
 
 
-@pytest.mark.parametrize("statement", ["{e}, count(*) FROM t WHERE k = {k} GROUP BY 1", "max({e}) FROM t WHERE k = {k}", "{e} FROM t WHERE k = {k}"])
+@pytest.mark.parametrize("statement", ["{e}, count(*) FROM t WHERE {c} GROUP BY 1", "max({e}) FROM t WHERE {c}", "{e} FROM t WHERE {c}"])
 def test_the_third_filter_reads_no_chunk_of_the_text(both, statement):
     call = f"regexp_extract(url, 'host(.)|{next(NUMBERS)}', 1)"
-    seen = [counters(both, "SELECT " + statement.format(e=call, k=k)) for k in range(3)]
+    # No other test has these filters, so no mask is cached.
+    seen = [counters(both, "SELECT " + statement.format(e=call, c=f"(id + {next(NUMBERS)}) % 10 = 0")) for _ in range(3)]
     assert seen == [(0, 2 * GROUPS), (0, 2 * GROUPS), (GROUPS, GROUPS) if both.is_on else (0, 2 * GROUPS)]
 
 
@@ -65,9 +66,9 @@ def test_a_filter_of_all_rows_caches_its_values_at_once(both):
 
 def test_quick_matches_and_paths_agree_with_duckdb(tmp_path):
     texts = ["https://a.org/news/12", "x?utm=a.b&c=é", "aab", "", None, "utm=", "http://a\n/b/"]
-    documents = ['{"a":{"b":1.50},"c":null}', '{"c": [1], "a": {"b": "x\\ty"}}', '{"c":"","c":2}', "{}", None, '{"c":-1e2 ,"a":true}']
+    documents = ['{"a":{"b":1.50},"c":null}', '{"c":"","c":2}', None, '{"a": {"b": "é and more"}, "c": true}', '{"c": [1], "a": {"b": "x\\ty"}}', "{}"]
     patterns = [r"^https?://[^/]+/([a-z]+)/", r"utm=([^&]*)", r"(\d{2})$", r"(a*)ab", r"(.*)\.", r"(\w+)"]
-    calls = [f"regexp_extract(s, '{pattern}', {group})" for pattern in patterns for group in (0, 1)] + ["j ->> '$.a.b'", "j -> 'c'", "j ->> 'c'"]
+    calls = [f"regexp_extract(s, '{pattern}', {group})" for pattern in patterns for group in (0, 1)] + ["j ->> '$.a.b'", "j -> '$.a.b'", "j ->> 'c'"]
     columns = {"s": texts * 6 * 300, "j": documents * 7 * 300}
     # Concatenating keeps the scan from calling once for each value of a dictionary.
     with pair(tmp_path, {"t": columns}, row_group_rows=ROWS) as both:

@@ -75,7 +75,6 @@ impl Arguments {
     }
 
     /// Appends a value. The builder itself would panic when its offsets overflow.
-    #[inline]
     pub(crate) fn append(&self, texts: &mut StringBuilder, text: &str) -> Result<()> {
         if i32::try_from(texts.values_slice().len() + text.len()).is_err() {
             return exec_err!("{} would return more than 2 GiB for one batch", self.name);

@@ -28,13 +28,12 @@ fn after(sign: u8, json: &[u8]) -> Option<&[u8]> {
 }
 
 /// The scalar that a text begins with, and the rest, which begins with a separator.
-#[inline]
+#[allow(clippy::inline_always)] // A call costs as much as a short string.
+#[inline(always)]
 fn scalar(json: &[u8]) -> Option<(&[u8], &[u8])> {
     let digits = |from: usize| from + json[from..].iter().take(18).take_while(|byte| byte.is_ascii_digit()).count();
     let length = match json {
-        [b'"', rest @ ..] => {
-            rest.iter().position(|&byte| matches!(byte, b'"' | b'\\' | ..b' ')).filter(|&end| rest[end] == b'"')? + 2
-        }
+        [b'"', rest @ ..] => first_special(rest).filter(|&end| rest[end] == b'"')? + 2,
         [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => 4,
         [b'f', b'a', b'l', b's', b'e', ..] => 5,
         [b'0', ..] => 1,
@@ -46,6 +45,22 @@ fn scalar(json: &[u8]) -> Option<(&[u8], &[u8])> {
     matches!(rest.first()?, b',' | b':' | b'}').then_some((value, rest))
 }
 
+/// The position of the first quote, backslash or control character. It tests eight bytes at a time.
+#[inline]
+fn first_special(text: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::MAX / 255;
+    // The lowest set bit is in the first byte that is less than `limit`.
+    let less = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES << 7);
+    let (words, tail) = text.as_chunks::<8>();
+    for (at, word) in words.iter().map(|word| u64::from_le_bytes(*word)).enumerate() {
+        let found = less(word ^ (ONES * 0x22), 1) | less(word ^ (ONES * 0x5c), 1) | less(word, 0x20);
+        if found != 0 {
+            return Some(8 * at + found.trailing_zeros() as usize / 8);
+        }
+    }
+    Some(8 * words.len() + tail.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))?)
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
@@ -53,9 +68,16 @@ mod tests {
         let document = r#"{"a": 0.5,"b":{"c":"é", "d":null},"e":1}"#;
         let found = [&["a"][..], &["b", "c"], &["b", "x"], &["b"], &["e"]].map(|keys| super::find(document, keys));
         assert_eq!(found, [Some("0.5"), Some("\"é\""), Some(""), None, None]);
-        for other in
-            [r#"{"a":01}"#, r#"{"a":1e3}"#, r#"{"\u0061":1}"#, r#"{"a":"\n"}"#, r#"{"x":tru,"a":1}"#, r#"{"a":"x"#, "[1]"]
-        {
+        for other in [
+            r#"{"a":01}"#,
+            r#"{"a":1e3}"#,
+            r#"{"\u0061":1}"#,
+            r#"{"a":"long text\n goes on"}"#,
+            "{\"a\":\"\t goes on\"}",
+            r#"{"x":tru,"a":1}"#,
+            r#"{"a":"x"#,
+            "[1]",
+        ] {
             assert_eq!(super::find(other, &["a"]), None, "{other}");
         }
     }

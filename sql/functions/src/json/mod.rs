@@ -17,7 +17,6 @@ mod text;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, BooleanArray, Int64Array};
-use arrow::compute::nullif;
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, exec_err, internal_datafusion_err};
 use datafusion::logical_expr::{Expr, ScalarUDF};
@@ -48,7 +47,7 @@ const fn with_optional_path(gives: Gives) -> [Form; 3] {
 pub(crate) const EXTRACT: Function =
     Function::new(&["json_extract", "json_extract_path"], "json, path", "The value at a path, as JSON.", &with_path(Gives::Text))
         .type_by_constants(list_for_wildcard)
-        .kernel(|arguments| write_values(arguments, |value, text| minify(value, text).map(|()| true)));
+        .kernel(|arguments| write_values(arguments, false, |value, text| minify(value, text).map(|()| true)));
 
 /// The operator `->>`.
 pub(crate) const EXTRACT_STRING: Function = Function::new(
@@ -58,7 +57,7 @@ pub(crate) const EXTRACT_STRING: Function = Function::new(
     &with_path(Gives::Text),
 )
 .type_by_constants(list_for_wildcard)
-.kernel(|arguments| write_values(arguments, as_text));
+.kernel(|arguments| write_values(arguments, true, as_text));
 
 pub(crate) const TABLES: [&[Function]; 3] = [FUNCTIONS, build::FUNCTIONS, jsonb::FUNCTIONS];
 
@@ -69,8 +68,9 @@ const FUNCTIONS: &[Function] = &[
     rows::LIST,
     // The arrows of `PostgreSQL` keep a value's spaces and digits.
     Function::new(&["_json_at"], "json, path", "The operator ->.", &with_path(Gives::Text)).marked(Mark::Json).kernel(values),
-    Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text))
-        .kernel(|arguments| write_values(arguments, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))),
+    Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text)).kernel(|arguments| {
+        write_values(arguments, true, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))
+    }),
     Function::new(&["_json_items"], "json", "The items of an array.", &[Of(&[Text], Gives::Texts)])
         .kernel(|arguments| arguments.invoke(&udfs::json_get_array_udf(), arguments.array(0).clone(), Vec::new())),
     Function::new(
@@ -79,11 +79,11 @@ const FUNCTIONS: &[Function] = &[
         "Like json_extract_string, with NULL for arrays and objects.",
         &with_path(Gives::Text),
     )
-    .kernel(|arguments| write_values(arguments, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
+    .kernel(|arguments| write_values(arguments, true, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
     Function::new(&["json_type"], "json[, path]", "The type of a value.", &with_optional_path(Gives::Text))
         .type_by_constants(list_for_wildcard)
         .kernel(|arguments| {
-            write_values(arguments, |value, text| {
+            write_values(arguments, false, |value, text| {
                 text.push_str(type_of(value));
                 Ok(true)
             })
@@ -173,7 +173,8 @@ fn list_for_wildcard(constants: &[Option<&ScalarValue>]) -> Option<DataType> {
     path::with_wildcards(constants.get(1).copied()??).map(|_| DataType::new_list(DataType::Utf8, true))
 }
 
-fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
+/// `unquotes` says that `write` makes a string its contents.
+fn write_values(arguments: &Arguments, unquotes: bool, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
     if arguments.returns.is_nested()
         && let Some(steps) = path::with_wildcards(&ScalarValue::try_from_array(arguments.array(1), 0)?)
     {
@@ -189,17 +190,26 @@ fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bo
     }
     let is_one_path = arguments.count() == 2 && arguments.array(1).len() == 1 && arguments.rows > 1;
     let steps = if is_one_path { path::steps(&ScalarValue::try_from_array(arguments.array(1), 0)?)? } else { Vec::new() };
-    if let Some(keys) = steps.iter().map(|step| step.try_as_str()?).collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty()) {
-        let documents = arguments.texts(0)?;
-        let found: Vec<_> = (0..arguments.rows).map(|row| flat::find(documents.get(row)?, &keys)).collect();
-        let is_decided = BooleanArray::new(found.iter().map(Option::is_some).collect(), None);
-        let others =
-            Texts::new(&arguments.invoke(&json_get_json_udf(), nullif(arguments.array(0), &is_decided)?, steps.clone())?)?;
-        let value = |row: usize| found[row].or_else(|| others.get(row)).filter(|value| !value.is_empty());
-        return arguments.write(|row, text| value(row).map_or(Ok(false), |value| write(value, text)));
-    }
-    let values = Texts::new(&values(arguments)?)?;
-    arguments.write(|row, text| values.get(row).map_or(Ok(false), |value| write(value, text)))
+    let keys = steps.iter().map(|step| step.try_as_str()?).collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty());
+    let flat = keys.map(|keys| arguments.texts(0).map(|documents| (documents, keys))).transpose()?;
+    let mut of_library = None;
+    arguments.write(|row, text| {
+        // The library takes over at the first document that is not plain.
+        if let (Some((documents, keys)), None) = (&flat, &of_library)
+            && let Some(value) = documents.get(row).map_or(Some(""), |document| flat::find(document, keys))
+        {
+            if unquotes && let Some(string) = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+                text.push_str(string);
+                return Ok(true);
+            }
+            return Ok(!value.is_empty() && write(value, text)?);
+        }
+        let values = match &mut of_library {
+            Some(values) => values,
+            none => none.insert(Texts::new(&values(arguments)?)?),
+        };
+        values.get(row).map_or(Ok(false), |value| write(value, text))
+    })
 }
 
 fn as_text(value: &str, text: &mut String) -> Result<bool> {

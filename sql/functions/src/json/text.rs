@@ -66,8 +66,7 @@ pub(super) fn quoted(text: &str) -> String {
 }
 
 pub(super) fn unquoted(string: &str) -> Result<Cow<'_, str>> {
-    // Most strings are too short for a vectorised search to pay.
-    if string.bytes().any(|byte| byte == b'\\') {
+    if string.contains('\\') {
         return serde_json::from_str(string)
             .map(Cow::Owned)
             .map_err(|e| exec_datafusion_err!("a string in JSON: {e}").because(Cause::InvalidText));
