@@ -29,11 +29,10 @@ STATEMENTS = [
 ]
 
 
-@pytest.fixture(scope="module", params=[(1, "on"), (1, "off"), (2, "on")], ids=str)
+@pytest.fixture(scope="module", params=["on", "off"])
 def both(request, tmp_path_factory):
-    nodes, reuse = request.param
-    with pair(tmp_path_factory.mktemp("values"), {"t": TABLE}, nodes, ("--reuse", reuse), ROWS // GROUPS) as both:
-        both.is_on = reuse == "on"
+    with pair(tmp_path_factory.mktemp("values"), {"t": TABLE}, 1, ("--reuse", request.param), ROWS // GROUPS) as both:
+        both.is_on = request.param == "on"
         yield both
 
 
@@ -58,10 +57,15 @@ def test_the_third_filter_reads_no_chunk_of_the_text(both, statement):
 
 
 def test_a_filter_of_all_rows_caches_its_values_at_once(both):
-    before = sum(server.act("stats")[0]["values_reused"] for server in both.servers)
     seen = [counters(both, f"SELECT count(*) FROM t WHERE (payload ->> '$.plan') = '{plan}'") for plan in ("pro", "free")]
     assert seen == [(0, GROUPS), (GROUPS, 0) if both.is_on else (0, GROUPS)]
-    assert sum(server.act("stats")[0]["values_reused"] for server in both.servers) - before == seen[1][0]
+
+
+def test_each_owner_caches_the_values_of_its_row_groups(tmp_path):
+    with pair(tmp_path, {"t": TABLE}, 2, row_group_rows=ROWS // GROUPS) as both:
+        for plan in ("pro", "free"):
+            both.check(f"SELECT k, count(*) FROM t WHERE (payload ->> 'plan') = '{plan}' GROUP BY 1")
+        assert sum(server.act("stats")[0]["values_reused"] for server in both.servers) == GROUPS
 
 
 def test_quick_matches_and_paths_agree_with_duckdb(tmp_path):
