@@ -252,7 +252,8 @@ async fn one_extreme_hides_no_rows_from_another() {
     // An argument that is no column, and an aggregate that is NULL until the last row.
     for maximum in ["max(id + 1) - 1", "max(id) FILTER (WHERE id > 29998)"] {
         // The regular expression keeps the aggregate above the scan.
-        let sql = |table: &str| format!("SELECT min(id) AS a, {maximum} AS b FROM {table} WHERE regexp_like(text, '[0-9]$')");
+        let sql =
+            |table: &str| format!("SELECT min(id) AS a, {maximum} AS b FROM {table} WHERE regexp_like(upper(text), '[0-9]$')");
         let expected = "| a | b     |\n| 0 | 29999 |";
         let (plan, answer) = sessions.ask(&sql("t")).await;
         assert_eq!(answer.unwrap(), expected);
