@@ -1,8 +1,7 @@
-"""A statement that reads one row group has one partition and one scan plan, and sessions that are used again keep nothing."""
+"""A statement that reads one row group has one partition, and sessions that are used again keep nothing."""
 
 import os
 
-import pyarrow as pa
 import pytest
 from beside_duckdb import pair
 
@@ -12,7 +11,7 @@ ROWS = 9_000
 @pytest.fixture(scope="module")
 def both(tmp_path_factory):
     ids = range(ROWS)
-    rows = {"id": ids, "kind": [None if id % 11 == 0 else f"kind {id % 5}" for id in ids], "pair": pa.array([[id, -id] for id in ids])}
+    rows = {"id": ids, "kind": [None if id % 11 == 0 else f"kind {id % 5}" for id in ids]}
     with pair(tmp_path_factory.mktemp("short"), {"t": rows}, flags=["--reuse=off"], row_group_rows=1_000) as both:
         yield both
 
