@@ -10,6 +10,7 @@
 //! Reading order: [`footer`](Footer), `file_types`, `footers`, `predicate`, `scan_plan`.
 
 mod aggregate;
+mod calls;
 mod candidates;
 mod describe;
 mod field_chunks;
@@ -17,6 +18,7 @@ mod file_types;
 mod footer;
 mod footers;
 mod indexes;
+mod layout;
 mod nan_counts;
 mod open_ended;
 mod packed;
@@ -47,13 +49,15 @@ use flightcache_tiers::memory::Memory;
 use tokio::sync::mpsc;
 
 pub(crate) use self::aggregate::Aggregate;
+pub(crate) use self::candidates::first_values;
 pub use self::describe::Described;
-pub(crate) use self::describe::TableParts;
+pub(crate) use self::describe::{TableParts, distinct_values};
 pub use self::file_types::Reading;
 pub use self::footer::Footer;
 pub(crate) use self::footer::{ReadAlong, panicked, task_panicked};
 pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use self::indexes::IndexCache;
+pub(crate) use self::layout::{ColumnUse, KeyFormula, Layout};
 pub use self::packed::{FooterSummary, PackedFooter};
 pub(crate) use self::page_index::{MIN_PAGED_BYTES, PageIndex};
 use self::plan_cache::PlanCache;

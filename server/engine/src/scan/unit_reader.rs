@@ -11,6 +11,7 @@ use flightcache_proto::Result;
 use flightcache_proto::cause::CausedError;
 
 use super::Scanner;
+use super::families::{Published, Rollup};
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
 use crate::store::{Demand, RowGroupRef, Run, Tally};
@@ -22,6 +23,9 @@ const AHEAD_SHARE: u64 = 8;
 
 /// The run of the unit that began last, with its object and its places among that object's planned row groups, counted from the end.
 pub(super) type CurrentRun = Option<(usize, Range<usize>, Arc<Run>)>;
+
+/// The layouts from which a plan's states follow. They are looked up when the first unit misses its own states.
+pub(super) type FinerStates = Option<Vec<(Arc<Published>, Rollup)>>;
 
 /// A unit's line in the trace and its run. Both are assigned in the order in which units are read, before its task begins.
 pub(super) struct BegunUnit {
@@ -35,7 +39,7 @@ pub(super) struct UnitReader {
     pub(super) scanner: Arc<Scanner>,
     pub(super) plan: Arc<ScanPlan>,
     pub(super) meter: Arc<ScanMeter>,
-    request: u64,
+    pub(super) request: u64,
     record: Option<Arc<RequestRecord>>,
 }
 
@@ -43,6 +47,16 @@ impl UnitReader {
     pub(super) fn new(scanner: Arc<Scanner>, plan: Arc<ScanPlan>, meter: Arc<ScanMeter>) -> Self {
         let (request, record) = scanner.next_request();
         Self { scanner, plan, meter, request, record }
+    }
+
+    /// A reader of another plan, for the same request.
+    pub(super) fn over(&self, plan: Arc<ScanPlan>) -> Self {
+        Self { plan, ..self.clone() }
+    }
+
+    /// The same, for work that goes on after the request.
+    pub(super) fn detached(&self) -> Self {
+        Self { meter: Arc::default(), record: None, ..self.clone() }
     }
 
     /// How many units may be open at a time.
@@ -76,12 +90,18 @@ impl UnitReader {
 
     /// Begins a unit's line in the access trace, and finds its run. Call it in the order of reading.
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
+        self.scanner.idle.note_unit();
         let left = self.plan.row_groups_from(unit);
         if !current.as_ref().is_some_and(|(object, places, _)| *object == unit.object && places.contains(&left.len())) {
             let run = Run::starting(&self.plan, unit, self.scanner.store.peers().cluster().slot_map().nodes().len() > 1);
             *current = run.map(|run| (unit.object, left.len() + 1 - run.count()..left.len() + 1, Arc::new(run)));
         }
         BegunUnit { record: self.line(unit), run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
+    }
+
+    /// Begins a unit whose neighbours are not read.
+    pub(super) fn begin_alone(&self, unit: Unit) -> BegunUnit {
+        BegunUnit { record: self.line(unit), run: None }
     }
 
     fn line(&self, unit: Unit) -> Option<Arc<RowGroupRecord>> {
@@ -108,8 +128,17 @@ impl UnitReader {
     /// The states of a unit, if they are cached. Needs neither its footer nor a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
         let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
-        self.count_unopened(unit, &kept.1);
+        self.count_unopened(unit, &kept.demand);
         Some(states)
+    }
+
+    /// The same, if they follow from the cached states of a similar statement.
+    pub(super) fn derived_states(&self, unit: Unit, finer: &mut FinerStates) -> Option<Vec<RecordBatch>> {
+        let finer =
+            finer.get_or_insert_with(|| if self.reuses_states() { self.scanner.layouts.serving(&self.plan) } else { Vec::new() });
+        let derived = self.scanner.derived_states(self.planned(unit), finer, self.request, &self.meter)?;
+        self.count_unopened(unit, &derived.demand);
+        Some(derived.states)
     }
 
     /// Whether a unit is known to have no matching row. Needs neither its footer nor a task.
@@ -119,11 +148,11 @@ impl UnitReader {
     }
 
     /// Counts the reads that a reused result has saved a unit.
-    fn count_unopened(&self, unit: Unit, demand: &Demand) {
+    pub(super) fn count_unopened(&self, unit: Unit, demand: &Demand) {
         self.scanner.store.count_reuse(&Tally::new(&self.meter), self.line(unit).as_deref(), demand);
     }
 
-    fn planned(&self, unit: Unit) -> PlannedUnit<'_> {
+    pub(super) fn planned(&self, unit: Unit) -> PlannedUnit<'_> {
         PlannedUnit { plan: &self.plan, object: &self.plan.objects[unit.object], row_group: self.plan.row_group(unit) }
     }
 }

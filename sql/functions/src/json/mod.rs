@@ -6,6 +6,7 @@
 //! The functions whose names begin with `_` are those that the planners of both dialects call.
 
 mod build;
+mod flat;
 mod jsonb;
 mod marks;
 pub(crate) mod path;
@@ -46,7 +47,7 @@ const fn with_optional_path(gives: Gives) -> [Form; 3] {
 pub(crate) const EXTRACT: Function =
     Function::new(&["json_extract", "json_extract_path"], "json, path", "The value at a path, as JSON.", &with_path(Gives::Text))
         .type_by_constants(list_for_wildcard)
-        .kernel(|arguments| write_values(arguments, |value, text| minify(value, text).map(|()| true)));
+        .kernel(|arguments| write_values(arguments, false, |value, text| minify(value, text).map(|()| true)));
 
 /// The operator `->>`.
 pub(crate) const EXTRACT_STRING: Function = Function::new(
@@ -56,7 +57,7 @@ pub(crate) const EXTRACT_STRING: Function = Function::new(
     &with_path(Gives::Text),
 )
 .type_by_constants(list_for_wildcard)
-.kernel(|arguments| write_values(arguments, as_text));
+.kernel(|arguments| write_values(arguments, true, as_text));
 
 pub(crate) const TABLES: [&[Function]; 3] = [FUNCTIONS, build::FUNCTIONS, jsonb::FUNCTIONS];
 
@@ -67,8 +68,9 @@ const FUNCTIONS: &[Function] = &[
     rows::LIST,
     // The arrows of `PostgreSQL` keep a value's spaces and digits.
     Function::new(&["_json_at"], "json, path", "The operator ->.", &with_path(Gives::Text)).marked(Mark::Json).kernel(values),
-    Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text))
-        .kernel(|arguments| write_values(arguments, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))),
+    Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text)).kernel(|arguments| {
+        write_values(arguments, true, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))
+    }),
     Function::new(&["_json_items"], "json", "The items of an array.", &[Of(&[Text], Gives::Texts)])
         .kernel(|arguments| arguments.invoke(&udfs::json_get_array_udf(), arguments.array(0).clone(), Vec::new())),
     Function::new(
@@ -77,11 +79,11 @@ const FUNCTIONS: &[Function] = &[
         "Like json_extract_string, with NULL for arrays and objects.",
         &with_path(Gives::Text),
     )
-    .kernel(|arguments| write_values(arguments, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
+    .kernel(|arguments| write_values(arguments, true, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
     Function::new(&["json_type"], "json[, path]", "The type of a value.", &with_optional_path(Gives::Text))
         .type_by_constants(list_for_wildcard)
         .kernel(|arguments| {
-            write_values(arguments, |value, text| {
+            write_values(arguments, false, |value, text| {
                 text.push_str(type_of(value));
                 Ok(true)
             })
@@ -171,7 +173,8 @@ fn list_for_wildcard(constants: &[Option<&ScalarValue>]) -> Option<DataType> {
     path::with_wildcards(constants.get(1).copied()??).map(|_| DataType::new_list(DataType::Utf8, true))
 }
 
-fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
+/// `unquotes` says that `write` makes a string its contents.
+fn write_values(arguments: &Arguments, unquotes: bool, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
     if arguments.returns.is_nested()
         && let Some(steps) = path::with_wildcards(&ScalarValue::try_from_array(arguments.array(1), 0)?)
     {
@@ -185,8 +188,28 @@ fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bo
             Ok(true)
         });
     }
-    let values = Texts::new(&values(arguments)?)?;
-    arguments.write(|row, text| values.get(row).map_or(Ok(false), |value| write(value, text)))
+    let is_one_path = arguments.count() == 2 && arguments.array(1).len() == 1 && arguments.rows > 1;
+    let steps = if is_one_path { path::steps(&ScalarValue::try_from_array(arguments.array(1), 0)?)? } else { Vec::new() };
+    let keys = steps.iter().map(|step| step.try_as_str()?).collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty());
+    let flat = keys.map(|keys| arguments.texts(0).map(|documents| (documents, keys))).transpose()?;
+    let mut of_library = None;
+    arguments.write(|row, text| {
+        // The library takes over at the first document that is not plain.
+        if let (Some((documents, keys)), None) = (&flat, &of_library)
+            && let Some(value) = documents.get(row).map_or(Some(""), |document| flat::find(document, keys))
+        {
+            if unquotes && let Some(string) = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+                text.push_str(string);
+                return Ok(true);
+            }
+            return Ok(!value.is_empty() && write(value, text)?);
+        }
+        let values = match &mut of_library {
+            Some(values) => values,
+            none => none.insert(Texts::new(&values(arguments)?)?),
+        };
+        values.get(row).map_or(Ok(false), |value| write(value, text))
+    })
 }
 
 fn as_text(value: &str, text: &mut String) -> Result<bool> {
