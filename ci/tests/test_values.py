@@ -29,11 +29,10 @@ STATEMENTS = [
 ]
 
 
-@pytest.fixture(scope="module", params=[(1, "on"), (1, "off"), (2, "on")], ids=str)
+@pytest.fixture(scope="module", params=["on", "off"])
 def both(request, tmp_path_factory):
-    nodes, reuse = request.param
-    with pair(tmp_path_factory.mktemp("values"), {"t": TABLE}, nodes, ("--reuse", reuse), ROWS // GROUPS) as both:
-        both.is_on = reuse == "on"
+    with pair(tmp_path_factory.mktemp("values"), {"t": TABLE}, 1, ("--reuse", request.param), ROWS // GROUPS) as both:
+        both.is_on = request.param == "on"
         yield both
 
 
@@ -49,25 +48,31 @@ def test_rows_are_right_before_and_after_values_are_cached(both, statement):
         both.check(statement.format(k=k))
 
 
-@pytest.mark.parametrize("statement", ["{e}, count(*) FROM t WHERE k = {k} GROUP BY 1", "max({e}) FROM t WHERE k = {k}", "{e} FROM t WHERE k = {k}"])
+@pytest.mark.parametrize("statement", ["{e}, count(*) FROM t WHERE {c} GROUP BY 1", "max({e}) FROM t WHERE {c}", "{e} FROM t WHERE {c}"])
 def test_the_third_filter_reads_no_chunk_of_the_text(both, statement):
     call = f"regexp_extract(url, 'host(.)|{next(NUMBERS)}', 1)"
-    seen = [counters(both, "SELECT " + statement.format(e=call, k=k)) for k in range(3)]
+    # No other test has these filters, so no mask is cached.
+    seen = [counters(both, "SELECT " + statement.format(e=call, c=f"(id + {next(NUMBERS)}) % 10 = 0")) for _ in range(3)]
     assert seen == [(0, 2 * GROUPS), (0, 2 * GROUPS), (GROUPS, GROUPS) if both.is_on else (0, 2 * GROUPS)]
 
 
 def test_a_filter_of_all_rows_caches_its_values_at_once(both):
-    before = sum(server.act("stats")[0]["values_reused"] for server in both.servers)
     seen = [counters(both, f"SELECT count(*) FROM t WHERE (payload ->> '$.plan') = '{plan}'") for plan in ("pro", "free")]
     assert seen == [(0, GROUPS), (GROUPS, 0) if both.is_on else (0, GROUPS)]
-    assert sum(server.act("stats")[0]["values_reused"] for server in both.servers) - before == seen[1][0]
+
+
+def test_each_owner_caches_the_values_of_its_row_groups(tmp_path):
+    with pair(tmp_path, {"t": TABLE}, 2, row_group_rows=ROWS // GROUPS) as both:
+        for plan in ("pro", "free"):
+            both.check(f"SELECT k, count(*) FROM t WHERE (payload ->> 'plan') = '{plan}' GROUP BY 1")
+        assert sum(server.act("stats")[0]["values_reused"] for server in both.servers) == GROUPS
 
 
 def test_quick_matches_and_paths_agree_with_duckdb(tmp_path):
     texts = ["https://a.org/news/12", "x?utm=a.b&c=é", "aab", "", None, "utm=", "http://a\n/b/"]
-    documents = ['{"a":{"b":1.50},"c":null}', '{"c": [1], "a": {"b": "x\\ty"}}', '{"c":"","c":2}', "{}", None, '{"c":-1e2 ,"a":true}']
+    documents = ['{"a":{"b":1.50},"c":null}', '{"c":"","c":2}', None, '{"a": {"b": "é and more"}, "c": true}', '{"c": [1], "a": {"b": "x\\ty"}}', "{}"]
     patterns = [r"^https?://[^/]+/([a-z]+)/", r"utm=([^&]*)", r"(\d{2})$", r"(a*)ab", r"(.*)\.", r"(\w+)"]
-    calls = [f"regexp_extract(s, '{pattern}', {group})" for pattern in patterns for group in (0, 1)] + ["j ->> '$.a.b'", "j -> 'c'", "j ->> 'c'"]
+    calls = [f"regexp_extract(s, '{pattern}', {group})" for pattern in patterns for group in (0, 1)] + ["j ->> '$.a.b'", "j -> '$.a.b'", "j ->> 'c'"]
     columns = {"s": texts * 6 * 300, "j": documents * 7 * 300}
     # Concatenating keeps the scan from calling once for each value of a dictionary.
     with pair(tmp_path, {"t": columns}, row_group_rows=ROWS) as both:
