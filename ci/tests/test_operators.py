@@ -156,13 +156,6 @@ def test_the_operators_are_used(served, sql, shown):
     assert shown in analyzed(served(1), sql)
 
 
-@pytest.mark.parametrize("kind", ["INNER", "FULL"])
-def test_keys_with_gaps_are_ranked_in_a_bitmap(served, kind):
-    sql = f"SELECT t.id, u.id FROM t {kind} JOIN u ON t.narrow * 35 = u.narrow * 70"
-    served(1).check(sql)
-    assert "ranked_table=" in analyzed(served(1), sql)
-
-
 def test_they_are_used_in_stages(served):
     shown = analyzed(served(3), "SELECT id FROM t QUALIFY row_number() OVER (PARTITION BY few ORDER BY id) = 1")
     assert all(word in shown for word in ["Stage", "TopRowsExec", "radix=", "whole_batches="]), shown

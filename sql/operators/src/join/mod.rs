@@ -146,7 +146,9 @@ impl Algorithm for HashJoin {
         let batch_rows = task.batch_rows();
         let batches = async_stream::try_stream! {
             let table = building.await.map_err(DataFusionError::Shared)?;
-            task.count(table.counter());
+            if table.is_direct() {
+                task.count("direct_table");
+            }
             let needs_probe = table.rows.num_rows() > 0 || matches!(join.kind, JoinType::Right | JoinType::RightAnti | JoinType::Full);
             while let Some(batch) = if needs_probe { input.try_next().await? } else { None } {
                 let mut probe = task.timed(|| Probe::new(&join, &table, batch))?;

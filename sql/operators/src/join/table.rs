@@ -22,8 +22,6 @@ use crate::{Batches, MAX_ROWS, NONE};
 const MAX_WIDTH_PER_ROW: u64 = 16;
 /// … or so many in all.
 const SMALL_WIDTH: u64 = 256 << 10;
-/// Up to so many values for each row, a bitmap of the range is no larger than a hash table, and keeps neighbouring keys together.
-const MAX_RANKED_WIDTH_PER_ROW: u64 = 128;
 /// Rows that are hashed between two yields.
 const STEP_ROWS: usize = 8 << 10;
 
@@ -44,17 +42,7 @@ pub(super) struct JoinTable {
 enum Index {
     /// A key's number is the distance of its word from this one.
     Direct(u64),
-    /// A key's number is the count of lesser keys. For each 64 words from the least on, it has their bits and the bits before them.
-    Ranked(u64, Vec<(u64, u32)>),
     Hashed(KeyTable),
-}
-
-/// The rank of the key at this distance from the least, or [`NONE`] if there is no such key.
-#[inline]
-fn rank(bitmap: &[(u64, u32)], distance: u64) -> u32 {
-    let (bits, before) = bitmap.get((distance / 64) as usize).copied().unwrap_or_default();
-    let bit = 1 << (distance % 64);
-    if bits & bit == 0 { NONE } else { before + (bits & (bit - 1)).count_ones() }
 }
 
 impl JoinTable {
@@ -81,32 +69,14 @@ impl JoinTable {
         let count = rows.num_rows();
         let steps = || (0..count).step_by(STEP_ROWS).map(|start| start..count.min(start + STEP_ROWS));
         let nulls = if join.nulls_match { None } else { any_null(&keys) };
-        let is_valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
         let mut numbers = Vec::with_capacity(count);
         let (index, distinct) = if let Some((least, width)) = narrow_range(join, &keys[0])? {
+            reservation.try_grow(width as usize * size_of::<u32>())?;
             for step in steps() {
                 let words = words(&keys[0].slice(step.start, step.len()))?;
                 numbers.extend(words.into_iter().map(|word| word.wrapping_sub(least) as u32));
             }
-            if width <= SMALL_WIDTH.max(MAX_WIDTH_PER_ROW * count as u64) {
-                reservation.try_grow(width as usize * size_of::<u32>())?;
-                (Index::Direct(least), width as usize)
-            } else {
-                reservation.try_grow(width.div_ceil(64) as usize * size_of::<(u64, u32)>())?;
-                let mut bitmap = vec![(0_u64, 0); width.div_ceil(64) as usize];
-                for (_, distance) in numbers.iter().enumerate().filter(|(row, _)| is_valid(*row)) {
-                    bitmap[*distance as usize / 64].0 |= 1 << (distance % 64);
-                }
-                let mut distinct = 0;
-                for (bits, before) in &mut bitmap {
-                    *before = distinct;
-                    distinct += bits.count_ones();
-                }
-                for number in &mut numbers {
-                    *number = rank(&bitmap, (*number).into());
-                }
-                (Index::Ranked(least, bitmap), distinct as usize)
-            }
+            (Index::Direct(least), width as usize)
         } else {
             let mut table = KeyTable::new(&join.key_types);
             // Keys are unique more often than not.
@@ -127,7 +97,8 @@ impl JoinTable {
         if !is_identity {
             // From the last row, so that chains ascend. `numbers` becomes the next rows.
             for (row, number) in numbers.iter_mut().enumerate().rev() {
-                *number = if is_valid(row) { std::mem::replace(&mut first_rows[*number as usize], row as u32) } else { NONE };
+                let is_valid = nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+                *number = if is_valid { std::mem::replace(&mut first_rows[*number as usize], row as u32) } else { NONE };
             }
             if numbers.iter().any(|&next| next != NONE) {
                 next_rows = numbers;
@@ -140,28 +111,23 @@ impl JoinTable {
     /// For each row of the probe side's keys, the first row that has its key, or [`NONE`].
     pub(super) fn first_matches(&self, keys: &[ArrayRef]) -> Result<Vec<u32>> {
         let first_row = |number: usize| self.first_rows.get(number).copied().unwrap_or(NONE);
-        let mut rows: Vec<u32> = match &self.index {
-            Index::Direct(least) => words(&keys[0])?.iter().map(|word| first_row(word.wrapping_sub(*least) as usize)).collect(),
-            Index::Ranked(least, bitmap) => {
-                words(&keys[0])?.iter().map(|word| first_row(rank(bitmap, word.wrapping_sub(*least)) as usize)).collect()
+        match &self.index {
+            Index::Direct(least) => {
+                let mut rows: Vec<u32> =
+                    words(&keys[0])?.iter().map(|word| first_row(word.wrapping_sub(*least) as usize)).collect();
+                for (row, is_valid) in rows.iter_mut().zip(keys[0].nulls().into_iter().flatten()) {
+                    *row = if is_valid { *row } else { NONE };
+                }
+                Ok(rows)
             }
-            Index::Hashed(table) if self.first_rows.is_empty() => return table.find(keys),
+            Index::Hashed(table) if self.first_rows.is_empty() => table.find(keys),
             // A key with NULL has no chain, unless NULLs match.
-            Index::Hashed(table) => return Ok(table.find(keys)?.into_iter().map(|number| first_row(number as usize)).collect()),
-        };
-        for (row, is_valid) in rows.iter_mut().zip(keys[0].nulls().into_iter().flatten()) {
-            *row = if is_valid { *row } else { NONE };
+            Index::Hashed(table) => Ok(table.find(keys)?.into_iter().map(|number| first_row(number as usize)).collect()),
         }
-        Ok(rows)
     }
 
-    /// The counter of its kind of index in `EXPLAIN ANALYZE`.
-    pub(super) fn counter(&self) -> &'static str {
-        match self.index {
-            Index::Direct(_) => "direct_table",
-            Index::Ranked(..) => "ranked_table",
-            Index::Hashed(_) => "hashed_table",
-        }
+    pub(super) fn is_direct(&self) -> bool {
+        matches!(self.index, Index::Direct(_))
     }
 
     /// Counts a partition out. Returns true for the last one, which then sees the matches of all.
@@ -180,7 +146,7 @@ fn narrow_range(join: &Join, key: &ArrayRef) -> Result<Option<(u64, u64)>> {
     if !is_integer || (join.nulls_match && key.null_count() > 0) {
         return Ok(None);
     }
-    let max_width = SMALL_WIDTH.max(MAX_RANKED_WIDTH_PER_ROW * key.len() as u64).min(MAX_ROWS as u64);
+    let max_width = SMALL_WIDTH.max(MAX_WIDTH_PER_ROW * key.len() as u64).min(MAX_ROWS as u64);
     let (mut least, mut greatest) = (u64::MAX, 0);
     for start in (0..key.len()).step_by(STEP_ROWS) {
         let step = key.slice(start, STEP_ROWS.min(key.len() - start));
