@@ -31,6 +31,8 @@ use crate::store::{Demand, RowGroupRef, Tally};
 pub(super) const ROWS_PER_STATE: usize = 8;
 /// … or if there are no more than this.
 pub(super) const FEW_STATES: usize = 1_024;
+/// Wider states may be more, since a filter leaves few of them to merge.
+const ROWS_PER_WIDER_STATE: usize = 3;
 /// Hints are ignored only for states of which there is at most one for so many rows.
 const HINTED_ROWS_PER_STATE: usize = 16;
 
@@ -80,9 +82,9 @@ enum Step {
 }
 
 impl StatesPublisher {
-    /// Has it pack the strings of the states. That pays for states of several keys that are filtered again and again.
-    pub(super) fn packing(self) -> Self {
-        Self { packs: true, ..self }
+    /// Makes it the publisher of the wider states of a row group with so many rows. Those may be more, and their strings are packed.
+    pub(super) fn for_wider_states(self, rows: usize) -> Self {
+        Self { packs: true, max_rows: self.max_rows.max(rows / ROWS_PER_WIDER_STATE), ..self }
     }
 
     /// Whether it needs the states of this row group by themselves.

@@ -83,7 +83,7 @@ impl Run {
         let Some(unit) = plan.units().next() else { return Ok(None) };
         let publisher = match self.reader.scanner.reused_states(plan, unit.object, group).await {
             Reuse::Hit(states) => return Ok(Some(states)),
-            Reuse::Compute(publisher) if publisher.is_wanted() => publisher.packing(),
+            Reuse::Compute(publisher) if publisher.is_wanted() => publisher.for_wider_states(group.rows()),
             Reuse::Compute(_) => return Ok(None),
         };
         let mut states = match self.select_and_compute(unit, group.clone(), Some(publisher)).await? {

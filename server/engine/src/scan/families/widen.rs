@@ -19,10 +19,10 @@ use crate::scan::PlannedUnit;
 use crate::scan::aggregate::MAX_EXCESS_BYPASSES;
 use crate::scan::reused_states::ROWS_PER_STATE;
 
-/// The product of several columns' distinct values may be so many times the states that are kept: most combinations are rare.
-const SPARSENESS: u64 = 4;
+/// The product of the keys' distinct values may be so many times the rows. Most combinations are rare, and the estimates err upwards.
+const SPARSENESS: u64 = 2;
 /// The wider states of one statement take at most the share of results divided by this. More would evict each other at each click.
-const SHARE_DIVISOR: u64 = 3;
+const SHARE_DIVISOR: u64 = 2;
 
 /// What the scans of one statement know of its family.
 #[derive(Default)]
@@ -109,19 +109,20 @@ impl Family {
                 return None;
             }
         }
-        let max_states = unit.row_group.file_rows / ROWS_PER_STATE as u64;
+        let max_values = unit.row_group.file_rows / ROWS_PER_STATE as u64;
+        let max_groups = SPARSENESS * unit.row_group.file_rows;
         let values = |&column: &usize| distinct_values(footer, &unit.object.columns[column], unit.row_group.number);
-        let few_values = |column: &usize| values(column).filter(|values| *values <= max_states);
+        let few_values = |column: &usize| values(column).filter(|values| *values <= max_values);
         let groups_of = |columns: &[usize]| columns.iter().try_fold(1_u64, |groups, it| groups.checked_mul(few_values(it)?));
         let keys = plain_keys(plan)?;
         // Of the other keys the footer tells nothing, so only the attempt can.
-        let mut groups = keys.iter().filter_map(values).try_fold(1, u64::checked_mul)?;
+        let mut groups = groups_of(&keys.iter().copied().filter(|key| values(key).is_some()).collect::<Vec<_>>())?;
         varying.sort_by_cached_key(|(is_new, columns)| (!is_new, groups_of(columns)));
         let mut added = None::<Vec<usize>>;
         for (is_new, columns) in varying {
             let is_known = |column: &usize| keys.contains(column) || added.iter().flatten().any(|it| it == column);
             let more: Vec<usize> = columns.iter().copied().filter(|column| !is_known(column)).collect();
-            match groups_of(&more).and_then(|more| groups.checked_mul(more)).filter(|all| *all <= SPARSENESS * max_states) {
+            match groups_of(&more).and_then(|more| groups.checked_mul(more)).filter(|all| *all <= max_groups) {
                 Some(all) => {
                     groups = all;
                     added.get_or_insert_default().extend(more);
