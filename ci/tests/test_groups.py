@@ -2,7 +2,6 @@
 
 import itertools
 import math
-import os
 
 import numpy as np
 import pyarrow as pa
@@ -47,16 +46,6 @@ def test_dense_keys_are_merged_without_hashing(both, key, is_dense):
     sql = f"SELECT count(*), sum(key * n) FROM (SELECT {key} AS key, count(*) AS n FROM many GROUP BY 1) AS g"
     both.check(sql)
     assert ("dense_merges=" in analyzed(both, sql)) == is_dense
-
-
-def test_many_groups_are_merged_by_bucket(both):
-    # Each partition gets more groups than it keeps in one table. Keys repeat only after that.
-    groups = 85_000 * len(os.sched_getaffinity(0))
-    rows = f"SELECT n, n % {groups} AS k FROM range({groups * 5 // 4}) AS r(n)"
-    sums = f"SELECT count(*) AS c, sum(n) AS s, count(DISTINCT n % 3) AS d FROM ({rows}) AS r GROUP BY nullif(k % 1000, 7), 'a long text: ' || k // 1000"
-    sql = f"SELECT c, d, count(*), sum(s), max(s) FROM ({sums}) AS g GROUP BY c, d"
-    both.check(sql)
-    assert "bucket_merges=" in analyzed(both, sql)
 
 
 def test_distinct_counts_of_many_groups_are_small(tmp_path):

@@ -7,7 +7,6 @@
 //! A final aggregate without memory hands its states over, since they are rows like those of its input. One with a dense integer key needs
 //! no hash table (`dense.rs`).
 
-mod buckets;
 mod dense;
 mod distinct;
 mod ranks;
@@ -27,7 +26,6 @@ use datafusion::physical_plan::aggregates::{
 use datafusion::physical_plan::{ExecutionPlan as _, InputOrderMode};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use self::buckets::Buckets;
 pub use self::distinct::groups_accumulator;
 use self::ranks::RankedGroups;
 use crate::keys::KeyTable;
@@ -35,9 +33,6 @@ use crate::shortcuts::with_shortcuts;
 use crate::substitute::Algorithm;
 use crate::task::{Task, batch_of, batches_of, evaluate, slices};
 use crate::{Batches, Expr, MAX_ROWS, Plan};
-
-/// A table of more groups is far larger than the processor's caches.
-const MAX_UNSPLIT_GROUPS: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Aggregate {
@@ -189,10 +184,8 @@ impl Aggregate {
             let budget = task.budget();
             let mut has_rows = false;
             let mut is_worthwhile = true;
-            let mut expected_groups = 0;
             while is_worthwhile && !input.is_done() {
                 let mut groups = self.groups()?;
-                groups.table.reserve(expected_groups);
                 while let Some(batch) = input.try_next().await? {
                     has_rows = true;
                     task.timed(|| self.add(&mut groups, &batch))?;
@@ -200,7 +193,6 @@ impl Aggregate {
                         break;
                     }
                 }
-                expected_groups = if groups.table.len() > max_groups { groups.table.len() } else { 0 };
                 is_worthwhile = groups.rows >= 2 * groups.table.len();
                 let mut states = self.emit(groups, false, &task)?;
                 while let Some(states) = states.try_next().await? {
@@ -238,45 +230,14 @@ impl Aggregate {
             }
         }
         let mut groups = self.groups()?;
-        let mut may_split = std::env::var_os("UNSPLIT").is_none();
         while let Some(batch) = input.try_next().await? {
             task.timed(|| self.add(&mut groups, &batch))?;
             if groups.table.len() > MAX_ROWS || !budget.resize(groups.bytes()) {
                 drop(budget);
                 return task.hand_over(self.emit(groups, false, &task)?.chain(input).boxed());
             }
-            // If most states have begun a group so far, many more groups are likely to come.
-            if may_split && groups.table.len() > MAX_UNSPLIT_GROUPS && groups.table.len() > groups.rows / 3 * 2 {
-                may_split = false;
-                let states = self.emit(std::mem::replace(&mut groups, self.groups()?), false, &task)?.chain(input).boxed();
-                match buckets::split(&self.keys, states, &budget, &task).await? {
-                    Ok(buckets) => return Ok(self.merged_by_bucket(buckets, task).inspect(move |_| _ = &budget).boxed()),
-                    Err(states) => input = states,
-                }
-            }
         }
         Ok(self.emit(groups, true, &task)?.inspect(move |_| _ = &budget).boxed())
-    }
-
-    fn merged_by_bucket(self: Arc<Self>, buckets: Buckets, task: Task) -> Batches {
-        task.count("bucket_merges");
-        let batches = async_stream::try_stream! {
-            let mut expected_groups = 0;
-            for mut states in buckets.into_streams(task.batch_rows()) {
-                let mut groups = self.groups()?;
-                groups.table.reserve(expected_groups + expected_groups / 8);
-                while let Some(batch) = states.try_next().await? {
-                    task.timed(|| self.add(&mut groups, &batch))?;
-                    tokio::task::coop::consume_budget().await;
-                }
-                expected_groups = groups.table.len();
-                let mut results = self.emit(groups, true, &task)?;
-                while let Some(batch) = results.try_next().await? {
-                    yield batch;
-                }
-            }
-        };
-        batches.boxed()
     }
 
     async fn merged_by_rank(&self, mut groups: RankedGroups, mut states: Batches, task: &Task) -> Result<Batches> {

@@ -24,8 +24,8 @@ const DISTANCE: usize = 8;
 const STEP_ROWS: usize = 256;
 /// A table of fewer keys stays in the processor's caches.
 const CACHED_KEYS: usize = 16 << 10;
-/// The blocks of long strings grow up to this. Only a block of more than 2 MiB gets huge pages.
-const MAX_BLOCK_BYTES: usize = 16 << 20;
+/// The blocks of long strings double in size up to this.
+const MAX_BLOCK_BYTES: usize = 2 << 20;
 const MIN_BLOCK_BYTES: usize = 8 << 10;
 /// 2^64 divided by the golden ratio, which spreads consecutive numbers evenly.
 const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -200,7 +200,7 @@ impl KeyTable {
     /// Copies a string, and returns its location: its offset above the number of its block.
     fn store(&mut self, bytes: &[u8]) -> u64 {
         if self.blocks.last().is_none_or(|block| block.capacity() - block.len() < bytes.len()) {
-            let capacity = (self.block_bytes / 2).clamp(MIN_BLOCK_BYTES, MAX_BLOCK_BYTES).max(bytes.len());
+            let capacity = self.block_bytes.clamp(MIN_BLOCK_BYTES, MAX_BLOCK_BYTES).max(bytes.len());
             self.blocks.push(Vec::with_capacity(capacity));
             self.block_bytes += capacity;
         }
