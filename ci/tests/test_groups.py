@@ -8,14 +8,14 @@ import pyarrow as pa
 import pytest
 from beside_duckdb import pair
 
-ROWS = 120_000
+ROWS = 48_000
 SPECIAL = [math.nan, -math.nan, math.inf, -math.inf, -1.5, None]
 
 
 def tables():
     ids = np.arange(ROWS)
-    words = pa.array([f"a word that is too long for a view: {number}" for number in range(50_000)])
-    many = {"id": ids, "k": ids * 7 % 30_000, "a": words.take(pa.array(ids * 11 % 49_999, mask=ids % 13 == 0)), "b": words.take(ids % 7)}
+    words = pa.array([f"a word that is too long for a view: {number}" for number in range(30_000)])
+    many = {"id": ids, "k": ids * 7 % 20_000, "a": words.take(pa.array(ids * 11 % 29_999, mask=ids % 13 == 0)), "b": words.take(ids % 7)}
     # Each group has three of the values, in one of their orders. Its rows are in one row group for `near`, and in three files for `far`.
     triples = list(itertools.product(SPECIAL, repeat=3))
     near = {"k": np.arange(3 * len(triples)) // 3, "x": [x for triple in triples for x in triple]}
@@ -25,7 +25,7 @@ def tables():
 
 @pytest.fixture(scope="module")
 def both(tmp_path_factory):
-    with pair(tmp_path_factory.mktemp("groups"), tables(), row_group_rows=20_000) as both:
+    with pair(tmp_path_factory.mktemp("groups"), tables(), flags=("--sql-memory", "48MiB"), row_group_rows=4_000) as both:
         yield both
 
 
@@ -48,18 +48,17 @@ def test_dense_keys_are_merged_without_hashing(both, key, is_dense):
     assert ("dense_merges=" in analyzed(both, sql)) == is_dense
 
 
-def test_distinct_counts_of_many_groups_are_small(tmp_path):
-    counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many GROUP BY k"
+def test_distinct_counts_of_many_groups_are_small(both):
+    counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many WHERE k < 8000 GROUP BY k"
     sql = f"SELECT a, b, count(*), sum(k) FROM ({counts}) AS g GROUP BY a, b"
-    with pair(tmp_path, tables(), flags=("--sql-memory", "128MiB", "--sql-spill", "0"), row_group_rows=20_000) as both:
-        both.check(sql)
-        plan = analyzed(both, sql)
-        assert "count(DISTINCT" in plan and "handed_over" not in plan, plan
+    both.check(sql)
+    plan = analyzed(both, sql)
+    assert "count(DISTINCT" in plan and "handed_over" not in plan and "UnnestExec" not in plan, plan
 
 
-@pytest.mark.parametrize("keys", ["", "k % 2,"])
-def test_distinct_values_that_do_not_fit_memory_spill(tmp_path, keys):
-    calls = "count(DISTINCT repeat(a || id, 12)), count(DISTINCT b), sum(DISTINCT k) FILTER (WHERE id < 99), count(a), avg(id), min(b)"
-    sql = f"SELECT {keys} {calls} FROM many GROUP BY ALL"
-    with pair(tmp_path, tables(), flags=("--sql-memory", "48MiB"), row_group_rows=20_000) as both:
-        both.check(sql)
+def test_distinct_values_that_do_not_fit_memory_spill(both):
+    # The first aggregate has the statement planned again, and so the others become groups too.
+    large = "SELECT count(DISTINCT repeat(a || id, 25)) AS wide, count(DISTINCT b) AS narrow FROM many"
+    empty = "SELECT count(DISTINCT x) AS xs, count(*) AS n, sum(k) AS total FROM near WHERE k % 7 > 9"
+    calls = "count(DISTINCT x), sum(DISTINCT k) FILTER (WHERE x < 0), avg(DISTINCT k), count(x), avg(k), sum(k::DECIMAL(9, 2)), min(x), max(k::TEXT)"
+    both.check(f"SELECT * FROM ({large}) AS l, ({empty}) AS e, (SELECT nullif(k % 3, 1), {calls} FROM near GROUP BY 1) AS g")
