@@ -34,7 +34,7 @@ COLUMNS = {
     "status": ("integer", "pick(id, 5, [200, 200, 304, 404, 500, -1])"),
     "ratio": ("double", "pick(id, 6, ['0', '-0.0', '1.5', '-2', 'NaN', 'Infinity'])::DOUBLE"),
     "flag": ("boolean", "pick(id, 7, [true, false])"),
-    "device": ({"type": "struct", "fields": FIELDS}, "if(draw(id, 8, 9) > 0, {'os': pick(id, 9, ['ios', 'linux']), 'version': pick(id, 10, [1, 2])::BIGINT}, NULL)"),
+    "device": ({"type": "struct", "fields": FIELDS}, "if(draw(id, 8, 9) > 0, {'os': pick(id, 9, ['ios', 'linux']), 'version': draw(id, 10, 3)}, NULL)"),
     "rare": ("string", f"['early', NULL, pick(id, 11, ['early', 'late']), 'late', 'id ' || id][id // {GROUP_ROWS} % 5 + 1]"),
     "shop": ("long", "nullif(draw(id, 12, 14), 0)"),
     "amount": ("long", "if(draw(id, 13, 9) > 0 AND status IS DISTINCT FROM 304, draw(id, 14, 1200) - 200, NULL)"),
@@ -59,8 +59,8 @@ VIEWS = {
     "masked": "SELECT * REPLACE (CASE WHEN has_role('acme') THEN country END AS country) FROM events",
     "shops": "SELECT * FROM all_shops",
 }
-# DuckDB has another sketch and another median of integers, and truncates both passes of a repeated hour to the second.
-NOT_IN_DUCKDB = re.compile(r"approx_distinct|median|date_trunc\('hour', ts\).*St_Johns")
+# DuckDB has another sketch, median of integers and correlation of one row, and truncates both passes of a repeated hour to the second.
+NOT_IN_DUCKDB = re.compile(r"approx_distinct|median|corr|date_trunc\('hour', ts\).*St_Johns")
 
 
 @contextlib.contextmanager
@@ -85,7 +85,8 @@ client = functools.cache(lambda node, zone, user: connect(node.uri, zone, f"fct_
 def differs(found, right):
     if isinstance(found, list | tuple) and isinstance(right, list | tuple):
         return len(found) != len(right) or any(map(differs, found, right))
-    if {type(found), type(right)} in ({float}, {int, float}):
+    # Floats without a fraction arrive as integers.
+    if {type(found), type(right)} <= {int, float} and (float in (type(found), type(right)) or abs(right) > 2**53):
         return not math.isclose(found, right, rel_tol=1e-9, abs_tol=1e-6)
     return found != right
 
@@ -101,6 +102,7 @@ class Lake:
         self.delta = Delta(None, self.url, types, ["part"], ["timestampNtz"]) if is_delta else None
         self.zone = "UTC" if is_delta else COLUMN_ZONE
         self.files = []
+        self.counted = set()
         self.duck = duckdb.connect(config={"threads": 1, "default_null_order": "nulls_last_on_asc_first_on_desc"})
         self.duck.execute("".join(f"CREATE MACRO {macro};" for macro in MACROS) + f"CREATE TABLE all_shops AS {SHOPS}")
         self.values = ", ".join(f"{value} AS {name}" for name, (_, value) in COLUMNS.items()).replace("$start", str(start))
@@ -137,10 +139,16 @@ class Lake:
             first = at * FILE_ROWS
             self.duck.execute(f"DELETE FROM events WHERE id IN (FROM range({first + positions.start}, {first + positions.stop}, {positions.step}))")
 
-    def ours(self, team, statement):
+    def explain(self, statement):
+        """Notes what the server reuses for a statement. The statement itself follows, and reports any error."""
+        with contextlib.suppress(Refused, Internal):
+            plan = self.ours(self.teams[0], statement, "EXPLAIN ANALYZE ")
+            self.counted.update(re.findall(r"(\w+_(?:reused|derived|widened))=[1-9]", str(plan)))
+
+    def ours(self, team, statement, prefix=""):
         """The rows, or the error. Which of several failing rows an error names is left open."""
         try:
-            return execute(client(team.nodes[0], statement.zone, statement.user), statement.sql())
+            return execute(client(team.nodes[0], statement.zone, statement.user), prefix + statement.sql())
         except Refused as error:
             if not re.search("(?i)overflow|by zero|cast", str(error)):
                 raise
@@ -154,8 +162,8 @@ class Lake:
         sides = [("reuse on", on, "reuse off", off)]
         if isinstance(off, list) and not NOT_IN_DUCKDB.search(str(statement)):
             self.duck.execute(f"SET TimeZone = '{statement.zone or self.zone}'; SET VARIABLE user = '{statement.user}'")
-            # DuckDB may evaluate a cast before the filter that guards it.
-            with contextlib.suppress(duckdb.ConversionException):
+            # DuckDB may evaluate an expression before the filter that guards it.
+            with contextlib.suppress(duckdb.ConversionException, duckdb.InvalidInputException):
                 sides.append(("reuse off", off, "DuckDB", comparable(rows_of(self.duck.sql(statement.sql()).to_arrow_table()))))
         for name, found, other, right in sides:
             if differs(found, right):
@@ -186,13 +194,15 @@ def shrink(new_lake, steps, difference):
 
 
 def check(teams, number, length):
-    """Runs one family of each kind over one lake."""
+    """Runs one family of each kind over one lake. Returns the counters of reuse that `EXPLAIN ANALYZE` showed."""
     rng = random.Random(number)
     start = rng.choice(list(SEASONS))
     steps = [step for kind in rng.sample(KINDS, len(KINDS)) for step in family(rng, kind, start, length)]
     new_lake = functools.partial(Lake, teams, start, is_delta=number % 2 == 0)
-    found = new_lake().first_difference(steps)
+    lake = new_lake()
+    found = lake.first_difference(steps)
     assert not found, f"seed {number}:\n{shrink(new_lake, *found)}"
+    return lake.counted
 
 
 @pytest.mark.quick("1-0-1")
