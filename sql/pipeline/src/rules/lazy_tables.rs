@@ -7,7 +7,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNod
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::unnormalize_cols;
-use datafusion::logical_expr::{LogicalPlan, TableScan};
+use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use flightcache_datafusion::CachedTable;
 
 use super::estimate::table_statistics;
@@ -45,6 +45,11 @@ pub(super) async fn describe(plan: LogicalPlan, state: &SessionState) -> Result<
     .data()
 }
 
+/// The server binds a plan to a request's tables by wrapping them anew for each scan, so the tables within are compared.
+pub(super) fn is_same_table(a: &Arc<dyn TableSource>, b: &Arc<dyn TableSource>) -> bool {
+    Arc::ptr_eq(a, b) || source_as_provider(a).ok().zip(source_as_provider(b).ok()).is_some_and(|(a, b)| Arc::ptr_eq(&a, &b))
+}
+
 fn reads_the_same(a: &TableScan, b: &TableScan) -> bool {
-    Arc::ptr_eq(&a.source, &b.source) && a.projection == b.projection && a.filters == b.filters
+    is_same_table(&a.source, &b.source) && a.projection == b.projection && a.filters == b.filters
 }

@@ -14,6 +14,8 @@ use datafusion::logical_expr::{
 };
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
+use crate::rules::lazy_tables::is_same_table;
+
 /// A plan with the columns of two. Those of the first keep their names.
 pub(super) struct Fused {
     pub(super) plan: LogicalPlan,
@@ -74,7 +76,7 @@ impl Fused {
 pub(super) fn fuse(first: &LogicalPlan, second: &LogicalPlan) -> Option<Fused> {
     let all = 0..second.schema().fields().len();
     // The equality of plans takes tables by their names, which table functions share.
-    if first == second && sources(first).iter().zip(&sources(second)).all(|(a, b)| Arc::ptr_eq(a, b)) {
+    if first == second && sources(first).iter().zip(&sources(second)).all(|(a, b)| is_same_table(a, b)) {
         return Fused::new(first.clone(), second, all, Names::default());
     }
     match (first, second) {
@@ -87,7 +89,7 @@ pub(super) fn fuse(first: &LogicalPlan, second: &LogicalPlan) -> Option<Fused> {
             Fused::new(plan, second, positions.into_iter(), Names::default())
         }
         (LogicalPlan::TableScan(a), LogicalPlan::TableScan(b)) => {
-            (Arc::ptr_eq(&a.source, &b.source) && a.filters == b.filters && a.fetch == b.fetch).then_some(())?;
+            (is_same_table(&a.source, &b.source) && a.filters == b.filters && a.fetch == b.fetch).then_some(())?;
             let wanted = b.projection.as_ref()?;
             let columns: BTreeSet<usize> = a.projection.as_ref()?.iter().chain(wanted).copied().collect();
             let scan = TableScanBuilder::from(a.clone()).with_projection(Some(columns.iter().copied().collect())).build().ok()?;
