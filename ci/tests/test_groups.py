@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 from beside_duckdb import pair
 
-ROWS = 48_000
+ROWS = 120_000
 SPECIAL = [math.nan, -math.nan, math.inf, -math.inf, -1.5, None]
 
 
@@ -49,16 +49,19 @@ def test_dense_keys_are_merged_without_hashing(both, key, is_dense):
 
 
 def test_distinct_counts_of_many_groups_are_small(both):
-    counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many WHERE k < 8000 GROUP BY k"
+    counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many WHERE k < 8000 AND id < 48000 GROUP BY k"
     sql = f"SELECT a, b, count(*), sum(k) FROM ({counts}) AS g GROUP BY a, b"
     both.check(sql)
     plan = analyzed(both, sql)
-    assert "count(DISTINCT" in plan and "handed_over" not in plan and "UnnestExec" not in plan, plan
+    # A statement that runs again for lack of memory has none of our algorithms.
+    assert "count(DISTINCT" in plan and "batched_hash" in plan and "handed_over" not in plan, plan
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(60)
 def test_distinct_values_that_do_not_fit_memory_spill(both):
     # The first aggregate has the statement planned again, and so the others become groups too.
-    large = "SELECT count(DISTINCT repeat(a || id, 25)) AS wide, count(DISTINCT b) AS narrow FROM many"
+    large = "SELECT count(DISTINCT repeat(a || id, 10)) AS wide, count(DISTINCT b) AS narrow FROM many"
     empty = "SELECT count(DISTINCT x) AS xs, count(*) AS n, sum(k) AS total FROM near WHERE k % 7 > 9"
     calls = "count(DISTINCT x), sum(DISTINCT k) FILTER (WHERE x < 0), avg(DISTINCT k), count(x), avg(k), sum(k::DECIMAL(9, 2)), min(x), max(k::TEXT)"
     both.check(f"SELECT * FROM ({large}) AS l, ({empty}) AS e, (SELECT nullif(k % 3, 1), {calls} FROM near GROUP BY 1) AS g")

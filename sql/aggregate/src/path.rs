@@ -27,8 +27,6 @@ pub enum Path {
     NarrowAccumulator,
     /// An accumulator saw each pair of group and value once.
     DistinctPairs,
-    /// A minimum or maximum of floats was computed on integers of the same order.
-    FloatExtreme,
     /// The groups of a single integer key were numbered without a hash table.
     UnhashedKey,
 }

@@ -27,7 +27,7 @@ use flightcache_piece::is_integer_like;
 
 pub(crate) use self::foreign::Foreign;
 use self::foreign::SeenPairs;
-use self::numbers::{Extremes, FloatExtremes, Numbers, Sums};
+use self::numbers::{Extremes, Numbers, Sums};
 use self::targets::Mask;
 pub(crate) use self::targets::Targets;
 use crate::expression::{Call, Graph, NodeId, Scope, Step};
@@ -48,7 +48,6 @@ enum Kind {
     IntegerSum,
     FloatSum,
     Extreme { is_max: bool },
-    FloatExtreme { is_max: bool },
     Foreign { ignores_repeats: bool },
 }
 
@@ -91,9 +90,6 @@ impl AccumulatorPlan {
             [argument] if is_sum && is_summable(&state) && is_summable(&argument.data_type(&scope.schema)?) => Kind::IntegerSum,
             [argument] if is_extreme && is_integer_like(&state) && argument.data_type(&scope.schema)? == state => {
                 Kind::Extreme { is_max: is(max_udaf) }
-            }
-            [_] if is_extreme && matches!(state, DataType::Float32 | DataType::Float64) => {
-                Kind::FloatExtreme { is_max: is(max_udaf) }
             }
             [_] => Kind::Foreign {
                 ignores_repeats: is(approx_distinct_udaf) || (is_extreme && (state.is_string() || state.is_binary())),
@@ -191,7 +187,6 @@ enum States {
     IntegerSum(Sums<i128>),
     FloatSum(Sums<f64>),
     Extreme(Extremes),
-    FloatExtreme(FloatExtremes),
     Foreign(Foreign, Option<SeenPairs>),
 }
 
@@ -202,7 +197,6 @@ impl Accumulator {
             Kind::IntegerSum => States::IntegerSum(Sums::default()),
             Kind::FloatSum => States::FloatSum(Sums::default()),
             Kind::Extreme { is_max } => States::Extreme(Extremes::new(is_max)),
-            Kind::FloatExtreme { is_max } => States::FloatExtreme(FloatExtremes::new(is_max)),
             Kind::Foreign { ignores_repeats } => {
                 States::Foreign(Foreign::new(&plan.aggregate, plan.is_grouped)?, ignores_repeats.then(SeenPairs::default))
             }
@@ -222,10 +216,6 @@ impl Accumulator {
             States::IntegerSum(sums) => sums.add(&values[0].numbers(step)?, &values[0].mask(step, plan, filter)?, targets),
             States::FloatSum(sums) => sums.add(&values[0].array(step)?, &values[0].mask(step, plan, filter)?, targets)?,
             States::Extreme(extremes) => extremes.add(&values[0].numbers(step)?, &values[0].mask(step, plan, filter)?, targets),
-            States::FloatExtreme(extremes) => {
-                step.paths.insert(Path::FloatExtreme);
-                extremes.add(&values[0].array(step)?, &values[0].mask(step, plan, filter)?, targets)?;
-            }
             States::Foreign(foreign, seen) => {
                 if let (Some(seen), &[Values::Node(node)]) = (seen, &values[..])
                     && let Some(rows) = seen.new_rows(step, node, filter.as_ref(), targets)?
@@ -262,7 +252,6 @@ impl Accumulator {
                 (output.has_count.then(|| sums.counts(output.is_grouped)), sums.sums())
             }
             States::Extreme(extremes) => (None, extremes.values(groups, &output.data_type)?),
-            States::FloatExtreme(extremes) => (None, extremes.values(groups, &output.data_type)?),
             States::Foreign(foreign, _) => return foreign.state(),
         };
         Ok(counts.into_iter().chain([last]).collect())
@@ -274,7 +263,6 @@ impl Accumulator {
             States::IntegerSum(sums) => sums.weight_bytes(),
             States::FloatSum(sums) => sums.weight_bytes(),
             States::Extreme(extremes) => extremes.weight_bytes(),
-            States::FloatExtreme(extremes) => extremes.weight_bytes(),
             States::Foreign(foreign, seen) => foreign.weight_bytes() + seen.as_ref().map_or(0, SeenPairs::weight_bytes),
         }
     }

@@ -1,4 +1,4 @@
-//! Sums, minima and maxima of integers, decimals and floats.
+//! Sums, minima and maxima of integers and decimals, and sums of floats.
 //!
 //! Integer sums are kept in 128 bits and cut to the state's width at the end. That is the same as `DataFusion`'s wrapping additions.
 //! A checked sum has a state of 128 bits, and fails if even those have wrapped around.
@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, Decimal128Array, Float64Array, UInt64Array};
 use arrow::buffer::NullBuffer;
-use arrow::compute::cast;
 use arrow::datatypes::{DataType, Decimal128Type, Float64Type, UInt64Type};
 use datafusion::common::{Result, internal_datafusion_err};
-use flightcache_piece::{Integers, PIECE_ROWS, vectorized};
+use flightcache_piece::{Integers, PIECE_ROWS};
 
 use super::targets::{Mask, Targets};
 use crate::vector::{Offset, array_of, with_offsets};
@@ -216,51 +215,6 @@ impl Extremes {
         let nulls = self.greatest.contains(&None).then(|| self.greatest.iter().map(Option::is_some).collect());
         array_of_wide(self.greatest.iter().map(|value| value.map_or(0, |value| value ^ self.inversion())), nulls, data_type)
     }
-}
-
-/// The minimum or the maximum of each group's floats. NaN is the greatest value, as in the accumulators that merge these states.
-pub(super) struct FloatExtremes {
-    /// Minima are kept with their bits inverted, which reverses the order.
-    inversion: i64,
-    /// These integers have the order of their floats. No float becomes `i64::MIN`, which stands for no value.
-    greatest: Vec<i64>,
-}
-
-impl FloatExtremes {
-    pub(super) fn new(is_max: bool) -> Self {
-        Self { inversion: if is_max { 0 } else { !0 }, greatest: Vec::new() }
-    }
-
-    pub(super) fn weight_bytes(&self) -> usize {
-        self.greatest.capacity() * size_of::<i64>()
-    }
-
-    pub(super) fn add(&mut self, array: &ArrayRef, mask: &Mask, targets: &Targets) -> Result<()> {
-        self.greatest.resize(targets.groups, i64::MIN);
-        let floats = cast(array, &DataType::Float64)?;
-        let floats = floats.as_primitive::<Float64Type>().values();
-        let inversion = self.inversion;
-        let key = |value: &f64| flip_negative(if value.is_nan() { f64::NAN.abs() } else { *value }.to_bits() as i64) ^ inversion;
-        let keys: Vec<i64> = vectorized(
-            #[inline(always)]
-            || floats.iter().map(key).collect(),
-        );
-        let greatest = &mut self.greatest[..];
-        targets.reduce(&keys, mask, i64::MIN, i64::max, |group, key| greatest[group] = greatest[group].max(key));
-        Ok(())
-    }
-
-    pub(super) fn values(&mut self, groups: usize, data_type: &DataType) -> Result<ArrayRef> {
-        self.greatest.resize(groups, i64::MIN);
-        let float = |&key: &i64| (key != i64::MIN).then(|| f64::from_bits(flip_negative(key ^ self.inversion) as u64));
-        Ok(cast(&self.greatest.iter().map(float).collect::<Float64Array>(), data_type)?)
-    }
-}
-
-/// Turns the bits of a float into an integer of the same order, and back.
-#[inline(always)]
-fn flip_negative(bits: i64) -> i64 {
-    bits ^ (bits >> 63 & i64::MAX)
 }
 
 fn array_of_wide(values: impl Iterator<Item = i128>, nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {

@@ -216,11 +216,11 @@ async fn checked_arithmetic_takes_the_shortcuts() {
 #[tokio::test]
 async fn each_shortcut_is_taken() {
     use Path::{
-        AscendingKey, ByRow, ByTimeBucket, ByValue, DirectTable, DistinctPairs, FloatExtreme, HashedKeys, NarrowAccumulator,
-        NarrowArithmetic, NarrowCase, PackedTable, UnhashedKey,
+        AscendingKey, ByRow, ByTimeBucket, ByValue, DirectTable, DistinctPairs, HashedKeys, NarrowAccumulator, NarrowArithmetic,
+        NarrowCase, PackedTable, UnhashedKey,
     };
     let mut oracle = Oracle::new(table(ROWS));
-    let cases: [(&str, &str, &[Path]); 14] = [
+    let cases: [(&str, &str, &[Path]); 13] = [
         (
             "word, kind",
             "sum(price * (1 - rate)), avg(price * (1 - rate) * 2)",
@@ -237,7 +237,6 @@ async fn each_shortcut_is_taken() {
         ("date_bin(INTERVAL '5 minutes', at)", "count(*)", &[DirectTable, ByTimeBucket]),
         ("CAST(at AS DATE), date_part('hour', at)", "count(*)", &[DirectTable, ByTimeBucket]),
         ("flag", "count(DISTINCT word), approx_distinct(kind)", &[DirectTable, DistinctPairs]),
-        ("word", "min(fare), max(fare) FILTER (WHERE flag)", &[DirectTable, FloatExtreme]),
         ("day", "sum(price), avg(small)", &[DirectTable, UnhashedKey]),
     ];
     for (keys, aggregates, expected) in cases {
