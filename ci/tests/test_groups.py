@@ -49,7 +49,7 @@ def test_dense_keys_are_merged_without_hashing(both, key, is_dense):
 
 
 def test_distinct_counts_of_many_groups_are_small(both):
-    counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many WHERE k < 8000 AND id < 48000 GROUP BY k"
+    counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many WHERE id < 40000 GROUP BY k"
     sql = f"SELECT a, b, count(*), sum(k) FROM ({counts}) AS g GROUP BY a, b"
     both.check(sql)
     plan = analyzed(both, sql)
