@@ -186,7 +186,7 @@ def family(rng, kind, start, length):
     for at, statement in zip(range(length), statements, strict=False):
         user, table = rng.choice(readers)
         statement = statement._replace(user=user, zone=rng.choice(zones), source=statement.source.format(table))
-        if at == length - 1 and user == "admin":
+        if at >= length - 3 and user == "admin":
             yield "explain", statement
         yield statement
         if rng.random() < 0.1:

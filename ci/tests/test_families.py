@@ -205,13 +205,19 @@ def check(teams, number, length):
     return lake.counted
 
 
-@pytest.mark.quick("1-0-1")
-@pytest.mark.seconds(60)
-@pytest.mark.parametrize(("nodes", "first", "end"), [(1, 0, 1), (1, 1, 6), (1, 6, 11), (3, 11, 15)])
-def test_reuse_changes_no_result_of_a_family(tmp_path, nodes, first, end):
+def test_every_kind_of_reuse_happens_and_changes_no_result(tmp_path):
+    with servers(tmp_path, 1) as teams:
+        # Few seeds show all counters. After a change of the generator, look for another one.
+        counted = check(teams, 30, length=7)
+    assert counted >= {"states_reused", "states_derived", "states_widened", "top_rows_reused", "values_reused"}
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(100)
+@pytest.mark.parametrize(("nodes", "first"), [(1, 0), (1, 4), (3, 8)])
+def test_reuse_changes_no_result_of_longer_families(tmp_path, nodes, first):
     with servers(tmp_path, nodes) as teams:
-        for number in range(first, end):
-            check(teams, seed(number), length=8)
-        on, off = (team.user("admin").act("stats")[0] for team in teams)
-    for counter in ["states_reused"]:
-        assert on[counter] > 0 == off[counter], counter
+        for number in range(first, first + 3):
+            check(teams, seed(number), length=10)
+        on, off = (team.user("admin").act("stats")[0]["states_reused"] for team in teams)
+    assert on > 0 and off == 0
