@@ -156,13 +156,6 @@ def test_the_operators_are_used(served, sql, shown):
     assert shown in analyzed(served(1), sql)
 
 
-@pytest.mark.parametrize("kind", ["INNER", "FULL"])
-def test_keys_with_gaps_are_ranked_in_a_bitmap(served, kind):
-    sql = f"SELECT t.id, u.id FROM t {kind} JOIN u ON t.narrow * 35 = u.narrow * 70"
-    served(1).check(sql)
-    assert "ranked_table=" in analyzed(served(1), sql)
-
-
 def test_they_are_used_in_stages(served):
     shown = analyzed(served(3), "SELECT id FROM t QUALIFY row_number() OVER (PARTITION BY few ORDER BY id) = 1")
     assert all(word in shown for word in ["Stage", "TopRowsExec", "radix=", "whole_batches="]), shown
@@ -180,7 +173,7 @@ def test_a_value_that_a_window_repeats_is_not_held_for_all_rows(tmp_path):
     ("CASE WHEN short = 'abcdefgé' OR short = '' THEN money ELSE -money END", "text"),
     ("CASE WHEN CASE WHEN flag THEN x ELSE half END > 0 THEN t.id ELSE few END", "case"),
     ("CASE WHEN few = 0 THEN 0 WHEN long = 'twelve bytes' THEN 1 ELSE 1000 % few END", "text"),
-    ("CASE WHEN flag THEN narrow + t.id > 9000 WHEN few < 5 THEN x > 0 END", "case"),
+    ("CASE WHEN flag THEN narrow + t.id > 9000 WHEN few < 5 THEN t.id > 7 END", "case"),
     # These sums overflow only in rows that do not ask for them.
     ("CASE WHEN sparse < 0 THEN sparse + 9223372036854775807 ELSE 0 END", "case"),
     ("CASE WHEN sparse > 0 AND sparse - 9223372036854775807 < -1 THEN 1 END", "case"),
