@@ -1,6 +1,7 @@
 """Repeated plans run once, and aggregates move between joins. The rows are DuckDB's, and `EXPLAIN ANALYZE` shows what ran."""
 
 import re
+import urllib.request
 
 import numpy as np
 import pyarrow as pa
@@ -28,7 +29,7 @@ def tables():
 
 @pytest.fixture(scope="module")
 def both(tmp_path_factory):
-    with pair(tmp_path_factory.mktemp("plans"), tables(), row_group_rows=5_000) as both:
+    with pair(tmp_path_factory.mktemp("plans"), tables(), flags=("--reuse", "off"), row_group_rows=5_000) as both:
         yield both
 
 
@@ -61,6 +62,17 @@ NUMBERED = "WITH t AS (SELECT *, row_number() OVER (PARTITION BY shop ORDER BY i
 ])
 def test_copies_with_the_same_rows_run_once(both, sql, scans):
     assert scans_of_sales(both, sql) == scans
+
+
+def test_copies_are_shared_outside_explain_too(both):
+    def chunks_read():
+        with urllib.request.urlopen(f"{both.servers[0].admin}/metrics") as metrics:
+            return sum(map(float, re.findall(r"(?m)^flightcache_chunk_(?:hits|misses)_total (.*)", metrics.read().decode())))
+
+    before = chunks_read()
+    both.check(f"{NUMBERED} SELECT sum(x.cents), max(y.shipped) FROM t x JOIN t y ON x.shop = y.shop AND x.place = y.place + 1")
+    # The table has twelve row groups, and the copies together read four columns.
+    assert chunks_read() - before == 12 * 4
 
 
 def test_copies_whose_rows_do_not_fit_run_by_themselves(tmp_path):
