@@ -91,11 +91,3 @@ def test_rows_are_aggregated_between_two_joins(both, join):
     steps = [line for line in ran if line.startswith(("HashJoinExec", "AggregateExec: mode=Partial"))]
     assert [line[0] for line in steps] == ["H", "A", "H"], steps
     assert "case_shortcut=" in steps[1]
-
-
-def test_a_large_sort_joins_its_runs(both):
-    # The numbers are a permutation, so each follows the one before it.
-    rows = 1_200_000
-    ordered = f"SELECT value * 7919 % {rows} AS n FROM range({rows}) AS r(value) ORDER BY n"
-    assert np.array_equal(both.table(ordered)["n"], np.arange(rows))
-    assert "joined_runs=" in both.ours(f"EXPLAIN ANALYZE {ordered}")[-1][-1]

@@ -1,35 +1,14 @@
-"""A statement that reads one row group has one partition, and sessions that are used again keep nothing."""
-
-import os
+"""The copy of a session that one statement used keeps nothing for the next."""
 
 import pytest
 from adbc_driver_flightsql import dbapi
 from beside_duckdb import pair
 
-ROWS = 9_000
-
 
 @pytest.fixture(scope="module")
 def both(tmp_path_factory):
-    ids = range(ROWS)
-    rows = {"id": ids, "kind": [None if id % 11 == 0 else f"kind {id % 5}" for id in ids]}
-    with pair(tmp_path_factory.mktemp("short"), {"t": rows}, flags=["--reuse=off"], row_group_rows=1_000) as both:
+    with pair(tmp_path_factory.mktemp("short"), {"t": {"id": [0, 1]}}, flags=["--reuse=off"]) as both:
         yield both
-
-
-@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="one core has one partition in any case")
-@pytest.mark.parametrize(
-    "sql",
-    [
-        "SELECT kind, count(*), sum(id) FROM t WHERE {} GROUP BY kind ORDER BY kind",
-        "SELECT kind, count(DISTINCT id % 7), median(id) FROM t WHERE {} GROUP BY kind ORDER BY kind",
-        "SELECT id, rank() OVER (PARTITION BY kind ORDER BY id DESC) FROM t WHERE {} ORDER BY id LIMIT 20",
-    ],
-)
-def test_one_row_group_is_not_partitioned(both, sql):
-    for condition, is_partitioned in [("id >= 4100 AND id < 4900", False), ("id = 4000", False), ("id >= 4100 AND id < 5001", True)]:
-        both.check(sql.format(condition), ordered=True)
-        assert ("RepartitionExec" in both.ours(f"EXPLAIN {sql.format(condition)}")[-1][-1]) == is_partitioned, condition
 
 
 def test_a_session_keeps_nothing_of_the_statement_before(both):

@@ -288,13 +288,6 @@ impl Cache for LocalCache {
         .boxed()
     }
 
-    fn matching_row_groups(&self, share: &Share) -> Option<Vec<u32>> {
-        flightcache_guard::exempt(|| {
-            let table = self.looked_up().covering(share)?;
-            table.matching_row_groups(&*self.bound(&table, &share.scan).ok()?, share.objects.first()?)
-        })
-    }
-
     fn is_in_process(&self) -> bool {
         self.engine.slot_map().nodes().len() <= 1
     }

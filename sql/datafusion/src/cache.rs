@@ -47,12 +47,6 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    /// The row groups that statistics leave of a share of one object, if the cache can tell at once. Only the server's own can.
-    #[doc(hidden)]
-    fn matching_row_groups(&self, _share: &Share) -> Option<Vec<u32>> {
-        None
-    }
-
     /// Whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its bytes.
     fn is_in_process(&self) -> bool {
         false

@@ -37,8 +37,6 @@ mod prune;
 pub mod rules;
 mod scalars;
 mod single_pass;
-#[doc(hidden)]
-pub mod small_scans;
 mod snapshot;
 mod source;
 pub mod spread;

@@ -161,7 +161,7 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         df_physical::window_topn::WindowTopN::new(),
         // The next rule places sorts by the properties that are left.
         corrections::HideFalseProperties,
-        Around(df_physical::ensure_requirements::EnsureRequirements::new(), tables::small_scans::distribute),
+        df_physical::ensure_requirements::EnsureRequirements::new(),
         df_physical::combine_partial_final_agg::CombinePartialFinalAggregate::new(),
         df_physical::update_aggr_exprs::OptimizeAggregateOrder::new(),
         Around(ProjectionPushdown::new(), physical::push_projections),

@@ -8,7 +8,7 @@ use datafusion::logical_expr::{ExplainFormat, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
-use flightcache_datafusion::{object_runs, small_scans, spread, to_datafusion};
+use flightcache_datafusion::{object_runs, spread, to_datafusion};
 use flightcache_operators::sort_once;
 use flightcache_pipeline::{optimize, optimize_joins};
 use tokio::time::Instant;
@@ -126,11 +126,8 @@ impl PlannedStatement {
             Some(partition) => partition.narrow(self, plan).map_err(to_datafusion)?,
             None => end_joins_with(ended, plan)?,
         };
-        // A statement can still start over when it meets an overwrite, if its rows all come at its end or from one row group.
-        if is_streamed
-            && plan.properties().emission_type != EmissionType::Final
-            && small_scans::rows_of_only_row_group(&plan).is_none()
-        {
+        // A statement whose rows all come at its end can still start over when it meets an overwrite.
+        if is_streamed && plan.properties().emission_type != EmissionType::Final {
             for (scan, may_skip) in spread::requests(&*plan) {
                 self.names.cache_of(&scan.url).confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
             }

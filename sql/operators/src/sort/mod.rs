@@ -12,8 +12,6 @@ pub(crate) mod words;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Operator;
@@ -40,8 +38,6 @@ const MIN_LIMIT: usize = 4 << 10;
 const LIMIT_FACTOR: usize = 4;
 /// What a row takes while it is sorted, apart from a table of distinct strings: its record, and a share of the copies of a bucket.
 const RECORD_BYTES: usize = 40;
-/// Each step of the output visits all runs, so their number must not grow as the rows do. A new run has this part of the rows so far.
-const RUN_SHARE: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Sort {
@@ -66,13 +62,8 @@ impl Sort {
     async fn output(self: Arc<Self>, task: Task, mut input: Batches) -> Result<Batches> {
         let budget = task.budget();
         let mut kept = KeptRows::default();
-        let mut new_batches = 0;
         while let Some(batch) = input.try_next().await? {
             kept.push(batch);
-            new_batches += 1;
-            if new_batches >= kept.rows / task.batch_rows() / RUN_SHARE {
-                join_last(&mut kept.batches, std::mem::take(&mut new_batches), &task);
-            }
             if !kept.fit(&budget) {
                 return task.hand_over(kept.followed_by(input));
             }
@@ -80,7 +71,6 @@ impl Sort {
                 let Some(records) = self.records(&kept, &budget, &task).await? else {
                     return task.hand_over(kept.followed_by(input));
                 };
-                new_batches = 0;
                 let mut first_rows = self.sorted(std::mem::take(&mut kept), records, &task);
                 while let Some(batch) = first_rows.try_next().await? {
                     kept.push(own(&batch)?);
@@ -143,21 +133,6 @@ impl Sort {
         } else {
             within
         })
-    }
-}
-
-/// Makes one run of the last so many batches. They stay apart if their dictionaries or offsets might overflow.
-fn join_last(batches: &mut Vec<RecordBatch>, count: usize, task: &Task) {
-    let first = batches.len() - count;
-    let schema = batches[first].schema();
-    let is_flat = |field: &FieldRef| !field.data_type().is_nested() && !matches!(field.data_type(), DataType::Dictionary(..));
-    if count > 1
-        && schema.fields().iter().all(is_flat)
-        && let Ok(run) = task.timed(|| concat_batches(&schema, &batches[first..]))
-    {
-        batches.truncate(first);
-        batches.push(run);
-        task.count("joined_runs");
     }
 }
 

@@ -136,19 +136,6 @@ impl TableDescription {
         is_of_snapshot && share.objects.iter().all(|object| self.position_of(object).is_some())
     }
 
-    /// The row groups of a share's object that statistics do not rule out. `bound` is from [`Catalog::bind_to`]. `None` unless the
-    /// object's footer is held.
-    #[doc(hidden)]
-    pub fn matching_row_groups(&self, bound: &ScanPlan, share: &ObjectShare) -> Option<Vec<u32>> {
-        let at = self.position_of(share)?;
-        let described = &self.objects[at];
-        let footer = described.footer.as_ref()?;
-        let sources = &bound.with_fields(Arc::clone(&self.plan.objects[at].columns), footer);
-        let row_groups = share.row_groups.as_ref()?;
-        let kept = bound.prune(&[FileCandidates { footer, row_groups, sources, cached: described.facts.as_ref() }]);
-        Some(kept.into_iter().flatten().map(|(number, _)| number).collect())
-    }
-
     /// Its own bytes, without those of its objects.
     pub(super) fn own_bytes(&self) -> u64 {
         (plan_bytes(&self.plan) + 64 * self.objects.len() + 2 * self.plan.ticket_schema().len()) as u64

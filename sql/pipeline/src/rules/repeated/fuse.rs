@@ -1,4 +1,4 @@
-//! Makes one plan of two that have the same rows and other columns (after Bruno et al., "Computation Reuse via Fusion in Amazon Athena", 2022).
+//! Makes one plan of two that have the same rows and other columns.
 //!
 //! The optimizer prunes each copy of a common table expression to the columns that its reader needs. `SELECT k, sum(a) … GROUP BY k` and
 //! `SELECT k, max(b) … GROUP BY k` become `SELECT k, sum(a), max(b) … GROUP BY k` here, if their tables, filters and joins are the same.
