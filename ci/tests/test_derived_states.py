@@ -24,6 +24,8 @@ def table():
         "id": np.arange(ROWS),
         "seen": pa.array(times, pa.timestamp("us")),
         "zoned": pa.array(times, pa.timestamp("us", "Asia/Kolkata")),
+        # The clocks of the Chatham Islands go from 2:45 to 3:45 on 27 September 2026.
+        "chatham": pa.array(times + 203 * 86_400_000_000, pa.timestamp("us", "Pacific/Chatham")),
         "country": column([f"a country with a long name {number}" for number in range(12)]),
         "page": column([f"/page/{number}" for number in range(40)]),
         "status": column([0, 200, 404, 500], pa.int32()),
@@ -122,6 +124,13 @@ def test_hours_of_utc_give_no_days_of_a_zone(both):
     total = own()
     both.ours(f"SELECT date_trunc('hour', zoned), {total} FROM t GROUP BY 1")
     assert counts(both, *(re.sub(r"sum\(.*?\)", total, sql) for sql in (day, theirs))) == (0, GROUPS, 0)
+
+
+def test_an_hour_whose_start_is_skipped_keeps_its_rows(both):
+    total = own()
+    both.ours(f"SELECT date_trunc('hour', chatham), {total} FROM t GROUP BY 1")
+    hours = f"SELECT date_part('hour', {{}}), {total} FROM t GROUP BY 1"
+    assert counts(both, hours.format("chatham"), hours.format("chatham AT TIME ZONE 'Pacific/Chatham'"))[1] == 0
 
 
 def test_sketches_of_few_values_merge_without_keys(both):

@@ -27,7 +27,7 @@ pub(crate) struct Layout {
     pub(crate) keys: Vec<(Digest, Option<ColumnUse>)>,
     /// The digest and the type of each column of states. An average has the digests of a count and a sum.
     pub(crate) states: Vec<(Digest, DataType)>,
-    /// It reads columns as they are, or in buckets of time. So no chosen value of a row can make it fail or take long.
+    /// The aggregate reads columns as they are, or in buckets of time. So no chosen value of a row can make it fail or take long.
     pub(crate) is_plain: bool,
 }
 

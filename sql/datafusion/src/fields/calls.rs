@@ -19,6 +19,7 @@ use super::{FieldPath, access_of, position};
 /// The version of predicates with which the server's own SQL reads nodes of its own release. No client is told it.
 pub(crate) const CALLS_VERSION: u32 = FIELDS_VERSION + 1_000;
 
+const MAX_REPLACEMENT_BYTES: usize = 16;
 const SEPARATOR: &str = " |> ";
 const TYPES: [DataType; 6] =
     [DataType::Utf8, DataType::Utf8View, DataType::LargeUtf8, DataType::Int64, DataType::Float64, DataType::Boolean];
@@ -53,6 +54,13 @@ impl Call {
     }
 }
 
+/// Each replacement may multiply the length of a text. So a column has at most one, and it is short.
+fn grows_little(calls: &[Call]) -> bool {
+    let mut replacements = calls.iter().filter(|call| call.function == "regexp_replace");
+    let is_short = |call: &Call| call.constants.get(1).is_some_and(|with| with.to_string().len() <= MAX_REPLACEMENT_BYTES);
+    replacements.next().is_none_or(is_short) && replacements.next().is_none()
+}
+
 fn is_costly(function: &str) -> bool {
     FUNCTIONS.split(' ').any(|known| known == function)
 }
@@ -73,8 +81,8 @@ impl FieldPath {
         let path = position(columns, text).map(Self::whole).or_else(|| Self::parse(columns, text))?;
         let calls: Vec<Written> = serde_json::from_str(calls).ok()?;
         let is_valid = path.field(columns, text).data_type().is_string() && !path.may_fail() && !calls.is_empty();
-        let calls = calls.into_iter().map(Call::read).collect::<Option<_>>()?;
-        (is_valid && position(columns, name).is_none()).then_some(Self { calls, ..path })
+        let calls = calls.into_iter().map(Call::read).collect::<Option<Vec<_>>>()?;
+        (is_valid && grows_little(&calls) && position(columns, name).is_none()).then_some(Self { calls, ..path })
     }
 
     /// The path of the text that its first call takes.

@@ -80,7 +80,7 @@ fn in_two_steps(aggregate: &Aggregate, calls: &[&AggregateFunction]) -> Result<L
         }
         outer_calls.push(apply(if params.distinct { Arc::clone(func) } else { max_udaf() }, ident(value)).alias(&result));
         let result = ident(result);
-        // Without keys and rows, `max` finds no count.
+        // An aggregate without keys over no rows gives NULL here, where a count is zero.
         let is_count = func.name() == "count";
         results.push(if is_count { when(result.clone().is_not_null(), result).otherwise(lit(0_i64))? } else { result });
     }

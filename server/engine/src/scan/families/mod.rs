@@ -23,9 +23,9 @@ use super::PlannedUnit;
 use crate::plan::{Layout, ScanPlan};
 use crate::reuse::{Digest, KeyWriter, ResultKey};
 
-/// Tables share so many lists of layouts, …
+/// The number of lists of layouts. A hash assigns each table to one.
 const TABLES: usize = 64;
-/// … of at most this length.
+/// A list forgets its least recently used layout beyond this length.
 const LAYOUTS: usize = 64;
 /// A scan tries the states of at most so many layouts.
 const MAX_TRIED: usize = 8;
@@ -92,7 +92,7 @@ impl Published {
     }
 }
 
-/// A hash of the names of a table's columns. A share knows no more of its table that stays the same while the table grows.
+/// A hash of the names of a table's columns. It stands for the table, since a share names only some files, and the snapshot changes.
 fn table_hash(plan: &ScanPlan) -> u64 {
     plan.snapshot.schema.fields().iter().fold(0, |hash, field| xxh3_64_with_seed(field.name().as_bytes(), hash))
 }

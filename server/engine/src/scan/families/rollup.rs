@@ -42,7 +42,7 @@ impl Rollup {
             if let Some(at) = finer.keys.iter().position(|(other, _)| other == digest) {
                 return Some(Key::Same(at));
             }
-            // States without keys exist for no rows too, and an open-ended expression would need a guard.
+            // States without keys have a row even if no row matched, which must make no group. An open-ended key would need a guard.
             let formula = formula.as_ref().filter(|_| !finer.keys.is_empty() && !aggregate.is_open_ended)?;
             formula
                 .columns

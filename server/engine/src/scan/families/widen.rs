@@ -35,7 +35,7 @@ pub(crate) struct Family {
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
     /// The bytes of wider states that were computed or reused.
     pub(in crate::scan) bytes: AtomicU64,
-    /// The rows for which it has wanted wider states.
+    /// The rows for which the statement has wanted wider states.
     pub(in crate::scan) rows: AtomicU64,
 }
 

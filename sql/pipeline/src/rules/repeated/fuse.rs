@@ -156,8 +156,10 @@ fn fuse_joins(a: &Join, b: &Join) -> Option<Fused> {
     // The sides of a semi join may have columns of the same name.
     left.plan.schema().join(right.plan.schema()).ok()?;
     b.left.schema().join(b.right.schema()).ok()?;
-    let names = Names(left.names.0.into_iter().chain(right.names.0).collect());
+    let mut names = Names(left.names.0.into_iter().chain(right.names.0).collect());
     (on == a.on && b.filter.as_ref().and_then(|filter| names.apply(filter)) == a.filter).then_some(())?;
+    // A semi join returns one side, and a join above may have other columns with the names of the hidden one.
+    names.0.retain(|column, _| b.schema.has_column(column));
     let schema = build_join_schema(left.plan.schema(), right.plan.schema(), &a.join_type).ok()?.into();
     Some(Fused { plan: LogicalPlan::Join(Join { left: left.plan.into(), right: right.plan.into(), schema, ..a.clone() }), names })
 }
