@@ -86,6 +86,14 @@ def test_an_invalid_pattern_fails_only_if_a_row_reaches_it(both):
         both.ours(sql.format(2))
 
 
+def test_replacements_that_grow_stay_under_their_condition(both):
+    # Each row that has a digit would take 100 MB.
+    grown = "url"
+    for pattern in ["[0-9]", "z", "z", "z"]:
+        grown = f"regexp_replace({grown}, '{pattern}', '{'z' * 100}', 'g')"
+    both.check(f"SELECT count(CASE WHEN k * 2 = 1 THEN length({grown}) END) FROM t", "SELECT 0")
+
+
 def test_a_caller_computes_no_values_for_rows_that_a_view_hides(tmp_path):
     with team(tmp_path) as started:
         started.grant("cards", "SELECT day, card FROM orders WHERE tenant = 'acme'")
