@@ -23,7 +23,7 @@ mod one_node;
 mod placement;
 mod worker;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,18 +118,7 @@ pub(super) struct ReadyPlan {
 impl ReadyPlan {
     /// On this node alone.
     pub(super) fn here(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Self {
-        // Only plans that are encoded look functions up, so this context does without a copy of their names.
-        let context = TaskContext::new(
-            None,
-            state.session_id().to_owned(),
-            state.config().clone(),
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            Arc::clone(state.runtime_env()),
-        );
-        Self { plan, context: Arc::new(context), nodes: Vec::new(), is_analyzed: false }
+        Self { plan, context: state.task_ctx(), nodes: Vec::new(), is_analyzed: false }
     }
 }
 
