@@ -22,7 +22,8 @@ from oracle.engines import Internal, Refused, comparable, connect, execute
 NUMBERS = itertools.count()
 COLUMN_ZONE = "Asia/Kolkata"
 FIELDS = [{"name": name, "type": kind, "nullable": True, "metadata": {}} for name, kind in [("os", "string"), ("version", "long")]]
-# Each column's type in Delta, and its value. `pick` draws by the row's id, and gives NULL beyond its list. Sums of the floats are exact.
+# Each column's type in Delta, and its value. `pick` draws by the row's id, and gives NULL beyond its list. Sums of the floats are
+# exact.
 COLUMNS = {
     "id": ("long", "range"),
     "wall": ("timestamp_ntz", f"TIMESTAMP '$start' + to_seconds(id * {SECONDS_PER_ROW} - if(draw(id, 1, 50) = 0, 4000, 0))"),
@@ -59,7 +60,8 @@ VIEWS = {
     "masked": "SELECT * REPLACE (CASE WHEN has_role('acme') THEN country END AS country) FROM events",
     "shops": "SELECT * FROM all_shops",
 }
-# DuckDB has another sketch, median of integers and correlation of one row, and truncates both passes of a repeated hour to the second.
+# DuckDB has another sketch, median of integers and correlation of one row, and truncates both passes of a repeated hour to the
+# second.
 NOT_IN_DUCKDB = re.compile(r"approx_distinct|median|corr|date_trunc\('hour', ts\).*St_Johns")
 
 

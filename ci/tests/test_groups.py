@@ -16,7 +16,8 @@ def tables():
     ids = np.arange(ROWS)
     words = pa.array([f"a word that is too long for a view: {number}" for number in range(30_000)])
     many = {"id": ids, "k": ids * 7 % 20_000, "a": words.take(pa.array(ids * 11 % 29_999, mask=ids % 13 == 0)), "b": words.take(ids % 7)}
-    # Each group has three of the values, in one of their orders. Its rows are in one row group for `near`, and in three files for `far`.
+    # Each group has three of the values, in one of their orders. Its rows are in one row group for `near`, and in three files for
+    # `far`.
     triples = list(itertools.product(SPECIAL, repeat=3))
     near = {"k": np.arange(3 * len(triples)) // 3, "x": [x for triple in triples for x in triple]}
     far = {"k": np.arange(3 * len(triples)) % len(triples), "x": [x for column in zip(*triples, strict=True) for x in column]}

@@ -53,7 +53,8 @@ pub fn run(flags: &Flags) -> ExitCode {
         LogFormat::Json => log.json().boxed(),
     };
     let is_audit = |event: &tracing::Metadata<'_>| event.target() == AUDIT_TARGET;
-    // Unless every filter states its most verbose level, libraries build and dispatch hundreds of debug records for each statement.
+    // Unless every filter states its most verbose level, libraries build and dispatch hundreds of debug records for each
+    // statement.
     let log = log.with_filter(filter.and(filter_fn(move |event| !is_audit(event)).with_max_level_hint(LevelFilter::TRACE)));
     // For machines, whatever the log looks like and however little it says.
     let audit = tracing_subscriber::fmt::layer().json().flatten_event(true).with_writer(lines.clone());

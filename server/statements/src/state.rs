@@ -65,7 +65,8 @@ struct StateCopy {
     config: SessionConfig,
 }
 
-/// The session of one statement. Dropping it, also on cancellation or a panic, undoes the statement's changes and makes it a spare.
+/// The session of one statement. Dropping it, also on cancellation or a panic, undoes the statement's changes and makes it a
+/// spare.
 #[derive(Clone)]
 pub(super) struct StatementState {
     /// It is `None` only while it is dropped.

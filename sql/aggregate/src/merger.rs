@@ -55,7 +55,8 @@ impl Merger {
     pub fn without_keys(plan: &Plan, mut states: &[ArrayRef], groups: usize) -> Result<RecordBatch> {
         let mut columns = Vec::new();
         for aggregate in &plan.aggregates {
-            // Only the accumulator of groups reads a sparse sketch. After a dense one it writes a dense one, which the other reads.
+            // Only the accumulator of groups reads a sparse sketch. After a dense one it writes a dense one, which the other
+            // reads.
             let is_sketch = aggregate.fun().name() == "approx_distinct";
             let mut merged = Foreign::new(aggregate, is_sketch)?;
             if is_sketch {

@@ -1,4 +1,5 @@
-//! States whose strings repeat, with those strings in dictionaries. They take less than half the memory, and a filter tests each string once.
+//! States whose strings repeat, with those strings in dictionaries. They take less than half the memory, and a filter tests each
+//! string once.
 
 use std::sync::Arc;
 

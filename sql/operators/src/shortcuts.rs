@@ -136,7 +136,8 @@ impl Shortcut {
             let branches = case.when_then_expr();
             let data_type = branches.first()?.1.data_type(schema).ok()?;
             let has_type = |expr: &Expr, wanted: &DataType| expr.data_type(schema).is_ok_and(|found| found == *wanted);
-            // The first condition sees all rows in any case. `CASE true WHEN` is the form of `AND` and `OR` with checked arithmetic.
+            // The first condition sees all rows in any case. `CASE true WHEN` is the form of `AND` and `OR` with checked
+            // arithmetic.
             let qualifies = case.expr().is_none_or(|base| constant(base) == Some(&true.into()))
                 && branches.len() <= MAX_BRANCHES
                 && (data_type == DataType::Boolean

@@ -10,8 +10,8 @@
 //!   of them choose another's results. Rights are checked while planning, before any look-up.
 //! - **Memory** (`cache.rs`). Results are entries of the one budget, and never take more than an eighth of the capacity.
 //! - **Single flight.** The first request for a key computes in its own task, and later ones wait. If it drops its [`Publisher`], because of an
-//!   error, a cancellation or a panic, one of the waiters takes over. Waits cannot cycle: answers wait for states, states for masks, masks
-//!   for values, and values for chunks.
+//!   error, a cancellation or a panic, one of the waiters takes over. Waits cannot cycle: answers wait for states, states for
+//!   masks, masks for values, and values for chunks.
 //! - **Locks.** One mutex admits a result at a time, so that the share holds. Partitions are locked inside it. It is never held across an await.
 //!
 //! Reading order: `key`, `cache`, `sightings`, `mask`, `compact`.

@@ -82,7 +82,8 @@ enum Step {
 }
 
 impl StatesPublisher {
-    /// Makes it the publisher of the wider states of a row group with so many rows. Those may be more, and their strings are packed.
+    /// Makes it the publisher of the wider states of a row group with so many rows. Those may be more, and their strings are
+    /// packed.
     pub(super) fn for_wider_states(self, rows: usize) -> Self {
         Self { packs: true, max_rows: self.max_rows.max(rows / ROWS_PER_WIDER_STATE), ..self }
     }

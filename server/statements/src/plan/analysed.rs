@@ -206,8 +206,8 @@ fn provider(scan: &TableScan) -> Option<Arc<dyn TableProvider>> {
     source_as_provider(&scan.source).ok()
 }
 
-/// Whether a plan reads tables of the cache. `None` if it reads anything else, such as `information_schema` or a table function, and
-/// for `EXPLAIN` and `DESCRIBE`.
+/// Whether a plan reads tables of the cache. `None` if it reads anything else, such as `information_schema` or a table function,
+/// and for `EXPLAIN` and `DESCRIBE`.
 fn reads_tables(plan: &LogicalPlan, names: &StatementSchema) -> Result<Option<bool>, DataFusionError> {
     let mut has_table = false;
     let mut has_other = false;

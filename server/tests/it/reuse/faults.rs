@@ -127,7 +127,7 @@ async fn time_zones_are_part_of_the_key() {
     }
     // The table gives the same file's column another zone.
     pair.compare(&format!("CREATE EXTERNAL TABLE naive (at TIMESTAMP(6)) STORED AS PARQUET LOCATION '{EVENTS}'")).await;
-    let by_hour = |table: &str| format!("SELECT date_trunc('hour', at), max(id) FROM {table} GROUP BY 1");
+    let by_hour = |table: &str| format!("SELECT date_trunc('hour', at), max(at) FROM {table} GROUP BY 1");
     each_has_its_own_states(&pair, ["events", "naive"].map(by_hour)).await;
     pair.stop().await;
 }

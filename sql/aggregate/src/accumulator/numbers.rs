@@ -46,7 +46,8 @@ impl Numbers {
 pub(super) struct Sums<T> {
     totals: Vec<T>,
     counts: Vec<u64>,
-    /// Further sums and counts of narrow integers. With many groups each row misses the caches, so these are small and side by side.
+    /// Further sums and counts of narrow integers. With many groups each row misses the caches, so these are small and side by
+    /// side.
     pending: Vec<(i64, u64)>,
     /// Whether an addition of integers has left 128 bits.
     pub(super) has_wrapped: bool,

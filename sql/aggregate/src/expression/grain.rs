@@ -33,7 +33,8 @@ impl Grain {
     /// Whether each of its buckets lies within one of `coarser`.
     pub fn refines(&self, coarser: &Self) -> bool {
         let shift = i128::from(coarser.origin_ns) - i128::from(self.origin_ns);
-        // A clock may skip the start of an hour, as on the Chatham Islands. That hour's value then lies in the next, but on the same day.
+        // A clock may skip the start of an hour, as on the Chatham Islands. That hour's value then lies in the next, but on the
+        // same day.
         let is_on_clock = self.zone == coarser.zone && (self.zone.is_none() || coarser.width_ns >= DAY_NS);
         is_on_clock && coarser.width_ns % self.width_ns == 0 && shift % i128::from(self.width_ns) == 0
     }

@@ -46,8 +46,8 @@ pub fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, conf
     if plan.exists(|node| Ok(node.downcast_ref().is_some_and(is_misread)))? { Ok(plan) } else { rule.optimize(plan, config) }
 }
 
-/// A projection above the sort of a result, such as the one that labels instants with the session's zone, gets its batches dealt out to
-/// several partitions, which nothing merges. That repartition is removed while the sort is still marked as the result's.
+/// A projection above the sort of a result, such as the one that labels instants with the session's zone, gets its batches dealt
+/// out to several partitions, which nothing merges. That repartition is removed while the sort is still marked as the result's.
 pub fn keep_result_order(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let mut chain = std::iter::successors(Some(&plan), |node| node.children().first().copied());
     let is_sorted =

@@ -25,7 +25,8 @@ const POOL_SHARE: usize = 4;
 /// Any waiting copy drives that computation, so one that is dropped or paused holds up no other. An error reaches all of them. The computation and
 /// the rows end with the last operator of the plan.
 ///
-/// If the rows outgrow their memory and need not be shared, the first copy takes those so far and reads on, and the others run their own inputs.
+/// If the rows outgrow their memory and need not be shared, the first copy takes those so far and reads on, and the others run
+/// their own inputs.
 pub(super) struct SharedRows {
     computed: OnceLock<Shared<BoxFuture<'static, Computed>>>,
     must_share: bool,

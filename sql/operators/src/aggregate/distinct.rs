@@ -1,6 +1,7 @@
 //! `count(DISTINCT)` for many groups, with `DataFusion`'s states: a list of values for each group.
 //!
-//! One table holds the pairs of group and value. `DataFusion` keeps a set for each group, which takes kilobytes even for one string.
+//! One table holds the pairs of group and value. `DataFusion` keeps a set for each group, which takes kilobytes even for one
+//! string.
 
 use std::sync::Arc;
 

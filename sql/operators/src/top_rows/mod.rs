@@ -9,9 +9,10 @@
 //!                                       rows
 //! ```
 //!
-//! For each partition the operator keeps the three least [words](crate::sort::words) of the first key of the order. A row with a greater word
-//! has three rows before it. All other rows pass, and the window and the filter decide as before. So the operator may stop at any time: when
-//! its memory is full it emits the rows that it holds, and when its table grows too large it lets all further ones pass.
+//! For each partition the operator keeps the three least [words](crate::sort::words) of the first key of the order. A row with a
+//! greater word has three rows before it. All other rows pass, and the window and the filter decide as before. So the operator
+//! may stop at any time: when its memory is full it emits the rows that it holds, and when its table grows too large it lets all
+//! further ones pass.
 //!
 //! `rule.rs` puts the operator of `exec.rs` into a plan, and `leaders.rs` keeps the words.
 

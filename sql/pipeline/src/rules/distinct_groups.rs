@@ -1,8 +1,10 @@
-//! Distinct aggregates as groups, for a statement that has run out of memory. Groups can spill, and the set of one group's values cannot.
+//! Distinct aggregates as groups, for a statement that has run out of memory. Groups can spill, and the set of one group's values
+//! cannot.
 //!
 //! Take `SELECT k, count(DISTINCT a), count(DISTINCT b), sum(c) … GROUP BY k`.
 //!
-//! 1. Each row is repeated for each distinct aggregate, and once for all others. A copy has NULL for the arguments of the other copies.
+//! 1. Each row is repeated for each distinct aggregate, and once for all others. A copy has NULL for the arguments of the other
+//!    copies.
 //! 2. The copies are grouped by `k, a, b`, with `sum(c)`. Each value of `a` or `b` is then in one row for each `k`.
 //! 3. These rows are grouped by `k`, with `count(a)` and `count(b)`. Only one of them has a sum, which `max` finds.
 

@@ -1,9 +1,11 @@
-//! A row group that is aggregated by more keys than it was asked for, so that its states serve other filters too (`scan/families/`).
+//! A row group that is aggregated by more keys than it was asked for, so that its states serve other filters too
+//! (`scan/families/`).
 //!
-//! Wider states cost two or three times as much as those of a selective filter. So the first statement that wants them leaves most of
-//! them to idle time. A later one computes those that are still missing.
+//! Wider states cost two or three times as much as those of a selective filter. So the first statement that wants them leaves
+//! most of them to idle time. A later one computes those that are still missing.
 //!
-//! The wider aggregate sees rows that the filter drops. If it fails, the row group is aggregated as it was asked, and that outcome counts.
+//! The wider aggregate sees rows that the filter drops. If it fails, the row group is aggregated as it was asked, and that
+//! outcome counts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

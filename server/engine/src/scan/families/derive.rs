@@ -47,7 +47,8 @@ impl Scanner {
         Some(derived)
     }
 
-    /// Keeps states that are derived for the second time. A panel that is refreshed then need not go through the finer ones again.
+    /// Keeps states that are derived for the second time. A panel that is refreshed then need not go through the finer ones
+    /// again.
     fn publish_if_repeated(&self, unit: PlannedUnit<'_>, derived: &KeptStates, request: u64) -> Option<()> {
         let key = self.states_key(unit).filter(|key| self.results.sightings().note(key))?;
         let Reuse::Compute(publisher) = self.results.look_up::<KeptStates>(&key, request).now_or_never()? else { return None };

@@ -2,7 +2,8 @@
 //!
 //! 1. The scanner remembers the layouts of the states that were published lately, a fixed number for each table.
 //! 2. A scan that misses its own states tries those of the layouts from which its own follow (`derive.rs`, `rollup.rs`).
-//! 3. If it misses those too, and its filter keeps changing on columns with few values, it groups by these columns as well (`widen.rs`).
+//! 3. If it misses those too, and its filter keeps changing on columns with few values, it groups by these columns as well
+//!    (`widen.rs`).
 //!
 //! A remembered layout only suggests a key to look up. That key has all that determines the states, so a wrong guess is a miss.
 //!
@@ -92,7 +93,8 @@ impl Published {
     }
 }
 
-/// A hash of the names of a table's columns. It stands for the table, since a share names only some files, and the snapshot changes.
+/// A hash of the names of a table's columns. It stands for the table, since a share names only some files, and the snapshot
+/// changes.
 fn table_hash(plan: &ScanPlan) -> u64 {
     plan.snapshot.schema.fields().iter().fold(0, |hash, field| xxh3_64_with_seed(field.name().as_bytes(), hash))
 }

@@ -1,4 +1,5 @@
-//! A scan's states, derived from those of a finer aggregate: its filter is applied to their keys, and its own keys are computed from them.
+//! A scan's states, derived from those of a finer aggregate: its filter is applied to their keys, and its own keys are computed
+//! from them.
 //!
 //! The derived states may have several rows for a group. They are merged like those of several row groups.
 
@@ -42,7 +43,8 @@ impl Rollup {
             if let Some(at) = finer.keys.iter().position(|(other, _)| other == digest) {
                 return Some(Key::Same(at));
             }
-            // States without keys have a row even if no row matched, which must make no group. An open-ended key would need a guard.
+            // States without keys have a row even if no row matched, which must make no group. An open-ended key would need a
+            // guard.
             let formula = formula.as_ref().filter(|_| !finer.keys.is_empty() && !aggregate.is_open_ended)?;
             formula
                 .columns

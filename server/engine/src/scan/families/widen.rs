@@ -1,7 +1,7 @@
 //! When a filter becomes a group key.
 //!
-//! A conjunct *varies* if the same aggregate was asked with another conjunct on the same columns. A row group is then aggregated without that
-//! conjunct, and by its columns as well, provided that:
+//! A conjunct *varies* if the same aggregate was asked with another conjunct on the same columns. A row group is then aggregated
+//! without that conjunct, and by its columns as well, provided that:
 //!
 //! - the footer promises few enough groups;
 //! - all conjuncts that remain were asked before. Otherwise the wider states would not be asked for again either;
@@ -19,9 +19,11 @@ use crate::scan::PlannedUnit;
 use crate::scan::aggregate::MAX_EXCESS_BYPASSES;
 use crate::scan::reused_states::ROWS_PER_STATE;
 
-/// The product of the keys' distinct values may be so many times the rows. Most combinations are rare, and the estimates err upwards.
+/// The product of the keys' distinct values may be so many times the rows. Most combinations are rare, and the estimates err
+/// upwards.
 const SPARSENESS: u64 = 2;
-/// The wider states of one statement take at most the share of results divided by this. More would evict each other at each click.
+/// The wider states of one statement take at most the share of results divided by this. More would evict each other at each
+/// click.
 const SHARE_DIVISOR: u64 = 2;
 
 /// What the scans of one statement know of its family.
@@ -81,7 +83,8 @@ impl Family {
             && self.bytes.load(Ordering::Relaxed) <= results.capacity_bytes() / SHARE_DIVISOR
     }
 
-    /// The wider aggregate for a unit, and the table's columns that it is over. `None` if the unit is to be aggregated as it was asked.
+    /// The wider aggregate for a unit, and the table's columns that it is over. `None` if the unit is to be aggregated as it was
+    /// asked.
     pub(in crate::scan) fn widen(&self, unit: PlannedUnit<'_>, footer: &Footer) -> Option<(Arc<Aggregate>, Vec<usize>)> {
         let plan = unit.plan;
         let added = self.added_keys(unit, footer)?;
@@ -97,7 +100,8 @@ impl Family {
         Some((aggregate, columns))
     }
 
-    /// The columns to group by as well, in the order of their names. There are none if the conjuncts that vary are on keys already.
+    /// The columns to group by as well, in the order of their names. There are none if the conjuncts that vary are on keys
+    /// already.
     fn added_keys(&self, unit: PlannedUnit<'_>, footer: &Footer) -> Option<Vec<usize>> {
         let plan = unit.plan;
         let mut varying = Vec::new();

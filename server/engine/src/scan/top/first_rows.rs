@@ -1,7 +1,7 @@
 //! The first rows of one row group, found one key at a time.
 //!
-//! Example: three rows by `a, b`, where `a` is 5, 2, 9, 5, 5. The third value is 5, so the row with 2 has a place, and the one with
-//! 9 has none. `b` is read only for the three rows with 5, which compete for two places.
+//! Example: three rows by `a, b`, where `a` is 5, 2, 9, 5, 5. The third value is 5, so the row with 2 has a place, and the one
+//! with 9 has none. `b` is read only for the three rows with 5, which compete for two places.
 
 use arrow::array::{Array as _, ArrayRef, BooleanArray, Scalar, UInt64Array};
 use arrow::buffer::BooleanBuffer;

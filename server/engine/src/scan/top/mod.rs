@@ -190,8 +190,8 @@ impl TopScan {
         Arc::clone(scanner).open_selected(Arc::clone(plan), unit.object, group, rows, Delivery::default()).await
     }
 
-    /// Winners tend to win again, and a page is decoded whole for one row. So if an earlier request has read pages of the answer's
-    /// columns, and memory is free, their chunks are loaded and encoded.
+    /// Winners tend to win again, and a page is decoded whole for one row. So if an earlier request has read pages of the
+    /// answer's columns, and memory is free, their chunks are loaded and encoded.
     async fn complete_chunks(&self, unit: Unit, group: &RowGroupRef) -> Result<()> {
         let store = &self.reader.scanner.store;
         let planned = self.reader.planned(unit);

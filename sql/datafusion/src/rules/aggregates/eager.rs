@@ -7,8 +7,8 @@
 //! 3. The join pairs each row of states with the rows of `d` that each of the group's rows would have met.
 //! 4. The final aggregate merges the states. Those that met two rows are merged twice, as the rows would have counted twice.
 //!
-//! If the scan's rows make too many groups, they may still be aggregated between two joins: above the one with a table of days, say, and below
-//! those with a few small tables. The later joins and the keys of their tables then cost once for each group.
+//! If the scan's rows make too many groups, they may still be aggregated between two joins: above the one with a table of days,
+//! say, and below those with a few small tables. The later joins and the keys of their tables then cost once for each group.
 //!
 //! The states are `DataFusion`'s own, so no aggregate is rewritten and no result changes its type.
 

@@ -46,7 +46,8 @@ impl Grouping {
         Some(Self { keys: aggregate.group_expr().expr().to_vec(), measures })
     }
 
-    /// Whether the states of a finer grouping can stand for its own. `DataFusion` has other states of two functions where there is no key.
+    /// Whether the states of a finer grouping can stand for its own. `DataFusion` has other states of two functions where there
+    /// is no key.
     pub(super) fn may_refine(&self) -> bool {
         let has_other_states = |measure: &Measure| matches!(measure.planned.fun().name(), "approx_distinct" | "corr");
         !self.keys.is_empty() || !self.measures.iter().any(has_other_states)

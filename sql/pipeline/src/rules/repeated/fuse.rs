@@ -1,7 +1,8 @@
 //! Makes one plan of two that have the same rows and other columns.
 //!
-//! The optimizer prunes each copy of a common table expression to the columns that its reader needs. `SELECT k, sum(a) … GROUP BY k` and
-//! `SELECT k, max(b) … GROUP BY k` become `SELECT k, sum(a), max(b) … GROUP BY k` here, if their tables, filters and joins are the same.
+//! The optimizer prunes each copy of a common table expression to the columns that its reader needs. The aggregates
+//! `sum(a)` and `max(b)` by the same keys become one aggregate with both here, if their tables, filters and joins
+//! are the same.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -27,7 +28,8 @@ pub(super) struct Fused {
 pub(super) struct Names(HashMap<Column, Column>);
 
 impl Names {
-    /// An expression of the second plan over the fused one. A subquery is refused, since its equality goes by the names of tables.
+    /// An expression of the second plan over the fused one. A subquery is refused, since its equality goes by the names of
+    /// tables.
     pub(super) fn apply(&self, expr: &Expr) -> Option<Expr> {
         let mut is_known = true;
         let renamed = expr.clone().transform_up_dyn(|part| {
@@ -56,7 +58,8 @@ impl Names {
 }
 
 impl Fused {
-    /// The last columns of `second` are at these positions of `plan`. Their types are compared, since constants in two time zones are equal.
+    /// The last columns of `second` are at these positions of `plan`. Their types are compared, since constants in two time zones
+    /// are equal.
     fn new(
         plan: LogicalPlan,
         second: &LogicalPlan,

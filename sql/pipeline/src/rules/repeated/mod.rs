@@ -1,7 +1,7 @@
 //! Computes an aggregate or a window once if a statement has it several times.
 //!
-//! `DataFusion` copies a common table expression to each place that names it. Copies that still have the same rows after optimisation are
-//! fused into one plan (`fuse.rs`), whose rows they share. Nothing is kept beyond the statement.
+//! `DataFusion` copies a common table expression to each place that names it. Copies that still have the same rows after
+//! optimisation are fused into one plan (`fuse.rs`), whose rows they share. Nothing is kept beyond the statement.
 
 mod fuse;
 
@@ -89,7 +89,8 @@ fn is_volatile(plan: &LogicalPlan) -> bool {
     !plan.apply_with_subqueries(until_volatile).is_ok_and(|end| end != TreeNodeRecursion::Stop)
 }
 
-/// Estimates of groups are often far too high, so the size of the result does not count. Copies whose rows do not fit memory run by themselves.
+/// Estimates of groups are often far too high, so the size of the result does not count. Copies whose rows do not fit memory run
+/// by themselves.
 fn is_worth_sharing(shared: &LogicalPlan, statement: &LogicalPlan) -> bool {
     let output = estimate(shared);
     output.is_known && output.work.max(output.rows) >= MIN_WORK_ROWS && is_computed_in_full(shared, statement)
