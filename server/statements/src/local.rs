@@ -240,8 +240,12 @@ impl LocalCache {
             return Ok(bound);
         }
         let bound = Arc::new(self.engine.catalog().bind_to(table, request.clone())?);
-        self.looked_up().add_bound(table, &bound);
-        Ok(bound)
+        // Partitions may bind at the same time. All take the first plan, so that the statement's filter is noted only once.
+        let mut looked_up = self.looked_up();
+        Ok(looked_up.bound(table, request).unwrap_or_else(|| {
+            looked_up.add_bound(table, &bound);
+            bound
+        }))
     }
 
     fn looked_up(&self) -> MutexGuard<'_, TableLookups> {
