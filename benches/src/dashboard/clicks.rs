@@ -30,7 +30,7 @@ pub(super) const CLICK_PANELS: [ClickPanel; 6] = [
     ClickPanel { is_top_list: true, ..panel("top endpoints", &["endpoint"], [REQUESTS, SENT, MAX_MS]) },
 ];
 
-/// What the panels show after a click.
+/// A click sets the filter, the keys and the aggregates of all panels.
 #[derive(Clone, Copy)]
 pub(super) struct Click {
     filter: Option<&'static str>,

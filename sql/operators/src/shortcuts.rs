@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a timestamp as a date | makes a calendar date of each value | divides |
 //! | a timestamp plus an interval without months | the same | adds a duration |
-//! | `CASE` of columns, constants and their sums | filters the rows for each branch, and merges the results | picks from whole columns |
+//! | `CASE` of columns, constants and their sums | filters and merges rows for each branch | picks from whole columns |
 //! | a string that equals a short constant | calls `memcmp` for each row | compares two integers |
 
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What each column of an aggregate's states holds, in terms that other aggregates of the same table can compare.
+//! A layout describes each column of an aggregate's states, so that aggregates of the same table can be compared.
 //!
 //! Columns of the table go by name and type here. Whether a name means the same values is for the key of the states to tell.
 

@@ -43,7 +43,7 @@ pub(super) type States = Vec<RecordBatch>;
 pub(super) struct KeptStates {
     /// Their strings may be packed.
     pub(super) states: States,
-    /// What their computation asked for.
+    /// Computing them would take these reads from the store.
     pub(super) demand: Demand,
     /// The chunks that were aggregated, each with its column of the file.
     pub(super) chunks: Vec<(usize, Range<u64>)>,

@@ -21,7 +21,7 @@ use crate::scan::families::{Family, Rollup};
 use crate::scan::unit_reader::UnitReader;
 use crate::store::RowGroupRef;
 
-/// So many rows of a statement are widened at once in any case. That takes about 10 ms.
+/// So many rows of a statement are widened at once in any case. Small tables thus never depend on idle time.
 const ROWS_AT_ONCE: u64 = 1 << 20;
 
 impl Run {

@@ -26,7 +26,7 @@ const SPARSENESS: u64 = 2;
 /// click.
 const SHARE_DIVISOR: u64 = 2;
 
-/// What the scans of one statement know of its family.
+/// The scans of one statement share the history of its filter, and the count of its wider states.
 #[derive(Default)]
 pub(crate) struct Family {
     /// One for each conjunct of the filter.
@@ -119,7 +119,7 @@ impl Family {
         let few_values = |column: &usize| values(column).filter(|values| *values <= max_values);
         let groups_of = |columns: &[usize]| columns.iter().try_fold(1_u64, |groups, it| groups.checked_mul(few_values(it)?));
         let keys = plain_keys(plan)?;
-        // Of the other keys the footer tells nothing, so only the attempt can.
+        // The footer cannot count the values of computed keys. If they make too many groups, the attempt shows that.
         let mut groups = groups_of(&keys.iter().copied().filter(|key| values(key).is_some()).collect::<Vec<_>>())?;
         varying.sort_by_cached_key(|(is_new, columns)| (!is_new, groups_of(columns)));
         let mut added = None::<Vec<usize>>;
