@@ -99,6 +99,24 @@ def test_no_leaf_is_read_or_kept_twice(lake, url):
         assert found.to_pylist() == expected(paths, lambda row: (at_path(row, ["s", "inner", "n"]) or 0) > 2_000)
 
 
+def test_a_field_of_a_column_that_stays_parquet_is_encoded_apart():
+    """As Arrow, these strings take many times the bytes of their dictionary codes."""
+    kinds = random.Random(1).choices([None] + [{"kind": f"a kind with a long name {at}", "n": 1} for at in range(7)], k=20_000)
+    with counted.lake() as lake:
+        url = lake.put("t.parquet", parquet({"s": kinds}))
+        assert lake.scan(url, columns=["s"]).num_rows == len(kinds)
+        sql = f"SELECT count(*) AS n FROM '{url}' WHERE s.kind LIKE '%1'"
+        right = [{"n": sum(1 for s in kinds if s and s["kind"].endswith("1"))}]
+
+        def is_encoded():
+            assert lake.sql(sql).to_pylist() == right
+            return lake.total("chunks_encoded") == 1
+
+        with lake.free():
+            until(is_encoded, "the field is encoded")
+            assert is_encoded() and lake.scan(url, columns=["s"])["s"].to_pylist() == kinds
+
+
 def test_a_column_with_a_dot_wins_over_a_path(lake):
     url = lake.put("dots.parquet", parquet({"a": [{"b": 1, "c.d": 2}], "a.b": [3]}))
     assert lake.scan(url, columns=["a.b", '"a"."b"', "A.c.d"]).to_pylist() == [{"a.b": 3, '"a"."b"': 1, "A.c.d": 2}]

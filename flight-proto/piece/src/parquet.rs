@@ -154,8 +154,9 @@ impl ParquetChunk {
     }
 
     /// The same in buffers that hold nothing else.
+    #[doc(hidden)]
     #[must_use]
-    pub(crate) fn into_own_memory(self) -> Self {
+    pub fn into_own_memory(self) -> Self {
         let own = |(start, bytes): &(u64, Bytes)| ByteSegments::at(*start, Bytes::copy_from_slice(bytes));
         let pages = self.pages.pieces().iter().map(own).collect();
         Self { metadata: Bytes::copy_from_slice(&self.metadata), pages, ..self }

@@ -66,7 +66,7 @@ impl Selection {
 
     /// The row behind the last selected one.
     pub fn end(&self) -> usize {
-        let last = self.mask().map(|mask| mask.set_slices().last().map_or(0, |(_, end)| end));
+        let last = self.mask().map(|mask| mask.iter().rposition(|is_selected| is_selected).map_or(0, |row| row + 1));
         last.map_or(self.range.end, |end| self.range.start + end)
     }
 

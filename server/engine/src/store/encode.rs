@@ -90,6 +90,7 @@ impl Store {
                     let resident = entry.reshaped(Chunk::Pieces(pieces));
                     let weight = resident.weight_bytes();
                     if weight > entry.weight_bytes().saturating_mul(MAX_GROWTH) {
+                        entry.stays_parquet.store(true, Ordering::Relaxed);
                         store.write_to_disk(&key, &entry, WriteReason::Reused, forget_count);
                         return;
                     }
@@ -115,7 +116,10 @@ impl Store {
                         store.write_to_disk(&key, &encoded, WriteReason::Improved, forget_count);
                     }
                 }
-                Ok(EncodeOutcome::TooLarge) => drop(store.write_to_disk(&key, &entry, WriteReason::Reused, forget_count)),
+                Ok(EncodeOutcome::TooLarge) => {
+                    entry.stays_parquet.store(true, Ordering::Relaxed);
+                    store.write_to_disk(&key, &entry, WriteReason::Reused, forget_count);
+                }
                 // A later use may have it encoded, unless it is evicted before.
                 Ok(EncodeOutcome::Postponed) => {
                     store.write_to_disk(&key, &entry, WriteReason::Reused, forget_count);

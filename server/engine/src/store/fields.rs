@@ -1,16 +1,19 @@
 //! Chunks of fields, and the chunks of the columns around them. The store is asked for a leaf once, whichever comes first.
 //!
 //! - A field whose column is cached is a view of that chunk, and takes no memory of its own.
+//! - If that column is too large to be encoded, a field that is read from it is copied out and encoded by itself.
 //! - A column takes the pages of its resident fields, and replaces these.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, StructArray};
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use flightcache_object::ByteSegments;
 use flightcache_piece::{Chunk, Piece, field_values};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, Populate, Result};
+use flightcache_tiers::memory::Pinned;
 
 use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store, WantedRows};
 
@@ -53,9 +56,35 @@ impl Store {
                 return Ok(chunk.clone());
             }
             let view = view(group, column, holder, chunk).map_err(|error| group.column_error(column, &error))?;
+            self.encode_apart(group, column, holder, &chunk.0, &view);
             Ok(PinnedChunk(self.chunks.detached(ResidentChunk { _viewed: Some(chunk.clone()), ..ResidentChunk::new(view) }, 0)))
         };
         columns.iter().zip(holders).map(of_holder).collect()
+    }
+
+    /// Caches a field under its own key, if it would otherwise be decoded from its column's Parquet pages at each read. A full
+    /// cache takes no such copy, since it would evict what the next statement needs.
+    fn encode_apart(
+        self: &Arc<Self>,
+        group: &RowGroupRef,
+        field: usize,
+        holder: usize,
+        held: &Pinned<ResidentChunk>,
+        view: &Chunk,
+    ) {
+        let (Some(object), Chunk::Parquet(pages)) = (&group.footer.id, view) else { return };
+        let key = group.key(object, field);
+        let pays = held.stays_parquet.load(Ordering::Relaxed) && !group.footer.field(field).data_type().is_nested();
+        if pays
+            && group.populate == Populate::Auto
+            && self.chunks.may_grow(&key, pages.weight_bytes() as u64)
+            && self.chunks.peek(&key).is_none()
+            && self.is_in_memory(&group.key(object, holder), held)
+        {
+            let copy = ResidentChunk::new(Chunk::Parquet(pages.clone().into_own_memory()));
+            let weight_bytes = copy.weight_bytes();
+            self.settle_later(&key, &self.chunks.put(&key, group.request, copy, weight_bytes), group);
+        }
     }
 
     /// The column whose chunk a column is read from: itself, or one around it that is cached or `asked` for too.

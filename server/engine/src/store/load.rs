@@ -38,6 +38,7 @@ impl ResidentChunk {
             uses: AtomicU32::new(1),
             is_reused: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
+            stays_parquet: AtomicBool::new(false),
             growth_bytes: 0.into(),
             history: PageHistory::default(),
             float_bounds: std::sync::OnceLock::new(),

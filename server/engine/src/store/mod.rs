@@ -123,6 +123,8 @@ pub(crate) struct ResidentChunk {
     is_reused: AtomicBool,
     /// It was taken up to be encoded and written to disk, and need not be again.
     is_settled: AtomicBool,
+    /// Encoding would make it too large, so it keeps its Parquet pages for good.
+    stays_parquet: AtomicBool,
     /// It is larger once encoded, and there was no room for that. It is tried again when it may grow by so many bytes.
     growth_bytes: AtomicU64,
     history: PageHistory,
