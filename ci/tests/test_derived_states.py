@@ -7,6 +7,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 from beside_duckdb import pair
+from doors import until
 
 ROWS, GROUP_ROWS = 24_000, 8_000
 GROUPS = ROWS // GROUP_ROWS
@@ -76,6 +77,35 @@ def test_the_third_click_reads_no_chunk(both, keys):
 def test_several_columns_fields_and_a_filter_that_stays(both):
     sql = f"SELECT paid, {own()} FROM t WHERE bytes % 7 > 0 AND device.os = '{{}}' AND status >= {{}} GROUP BY 1"
     assert [counts(both, sql.format(*click))[:2] for click in [("linux", 200), ("mac", 404), ("mac", 200)]] == [(0, 0), (GROUPS, 0), (0, GROUPS)]
+
+
+def test_a_changing_filter_that_cannot_be_a_key_has_to_stay_for_a_click(both):
+    sql = f"SELECT paid, {own('id')} FROM t WHERE bytes > {{}} AND status >= {{}} GROUP BY 1"
+    clicks = [(1, 1), (2, 2), (1, 3), (2, 4), (2, 5), (2, 6)]
+    plans = [both.ours(f"EXPLAIN ANALYZE {sql.format(*click)}") for click in clicks]
+    assert [sum(map(int, re.findall(r"states_widened=(\d+)", str(plan)))) for plan in plans] == [0, 0, 0, 0, GROUPS, 0]
+    both.check(sql.format(2, 404))
+
+
+def test_a_large_table_is_widened_in_idle_time_and_a_failed_attempt_is_not_repeated(tmp_path):
+    group_rows, groups = 1 << 15, 12
+    numbers = np.arange(group_rows * groups)
+    with pair(tmp_path, {"t": {"kind": numbers % 5, "n": numbers}}, row_group_rows=group_rows) as both:
+
+        def published():
+            return both.servers[0].act("stats")[0]["results_published"]
+
+        sql = "SELECT sum(n) FROM t WHERE kind = {}"
+        both.check(sql.format(1))
+        before = published()
+        both.ours(f"EXPLAIN ANALYZE {sql.format(2)}")
+        # Eight row groups are widened at once. The other four publish the states that were asked for, and wider ones later.
+        until(lambda: published() >= before + groups + 4, "idle time has come")
+        assert counts(both, sql.format(3)) == (0, groups, 0)
+        # No footer shows that this key has a value for every other row.
+        sql = "SELECT count(*) FROM (SELECT n // 2, max(n) FROM t WHERE kind = {} GROUP BY 1)"
+        widened = [counts(both, sql.format(click))[0] for click in (1, 2, 3, 4)]
+        assert widened[0] == 0 < widened[1] and widened[2:] == [0, 0]
 
 
 def test_only_the_edge_of_a_window_is_computed(both):

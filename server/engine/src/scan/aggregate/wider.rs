@@ -22,7 +22,7 @@ use crate::scan::unit_reader::UnitReader;
 use crate::store::RowGroupRef;
 
 /// So many rows of a statement are widened at once in any case. Small tables thus never depend on idle time.
-const ROWS_AT_ONCE: u64 = 1 << 20;
+const ROWS_AT_ONCE: u64 = 1 << 18;
 
 impl Run {
     /// A unit's states, derived from wider ones that are computed and published now. `None` if that does not pay, or fails.
@@ -32,7 +32,7 @@ impl Run {
         let Some(family) = Family::of(planned, results) else { return Ok(None) };
         let widen = || {
             (family.is_hopeful(results) && group.populate == Populate::Auto).then_some(())?;
-            let (aggregate, columns) = family.widen(planned, &group.footer)?;
+            let (aggregate, columns) = family.widen(planned, &group.footer, results)?;
             // The filter may be that of a granted view, whose hidden rows the caller's expressions must not see.
             let (layout, _) = aggregate.layout().filter(|(layout, _)| layout.is_plain || !group.meter.is_concealed())?;
             let rollup = Rollup::new(planned.plan, layout)?;
@@ -52,6 +52,7 @@ impl Run {
         if derived.is_none() {
             family.excess_bypasses.fetch_add(1, Ordering::Relaxed);
         }
+        family.note_failures(results);
         Ok(derived)
     }
 
@@ -72,6 +73,7 @@ impl Run {
                 if !matches!(Arc::clone(&run).all_states(&group, &family).await, Ok(Some(_))) {
                     family.excess_bypasses.fetch_add(1, Ordering::Relaxed);
                 }
+                family.note_failures(&scanner.results);
                 group.tally.save_nothing();
             }
         });

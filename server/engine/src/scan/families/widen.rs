@@ -5,7 +5,8 @@
 //!
 //! - the footer promises few enough groups;
 //! - all conjuncts that remain were asked before. Otherwise the wider states would not be asked for again either;
-//! - earlier row groups of the statement have not had too many groups after all, and their states leave room for other results.
+//! - if one of those varies too, an earlier statement has wanted the same wider states. A constant may recur by chance;
+//! - no attempt at these states has found too many groups, and the statement's states leave room for other results.
 
 use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,10 +30,13 @@ const SHARE_DIVISOR: u64 = 2;
 /// The scans of one statement share the history of its filter, and the count of its wider states.
 #[derive(Default)]
 pub(crate) struct Family {
+    /// A hash of the statement without its filter.
+    statement: u64,
     /// One for each conjunct of the filter.
     conjuncts: Vec<History>,
-    /// The wider aggregates, by their added columns. The lock guards the list only.
-    wider: Mutex<Vec<(Vec<usize>, Arc<Aggregate>)>>,
+    /// The wider aggregates by the hash of their added columns and remaining conjuncts, or `None` for one that is not to be
+    /// computed. The lock is held while one is planned, so that a statement notes each once.
+    wider: Mutex<Vec<(u64, Option<Arc<Aggregate>>)>>,
     /// How many more row groups had too many wider states than had few enough.
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
     /// The bytes of wider states that were computed or reused.
@@ -54,12 +58,9 @@ impl Family {
         let (aggregate, conjuncts) = (plan.aggregate.as_ref()?, plan.predicate.as_ref()?.conjuncts());
         let digest = unit.aggregate_digest()?;
         Some(aggregate.family.get_or_init(|| {
-            let with_names = |seed: u64, columns: &[usize]| {
-                columns.iter().fold(seed, |hash, &column| xxh3_64_with_seed(plan.table.field(column).name().as_bytes(), hash))
-            };
-            let statement = with_names(xxh3_64_with_seed(digest, table_hash(plan)), &plan.output);
+            let statement = with_names(plan, xxh3_64_with_seed(digest, table_hash(plan)), &plan.output);
             let sightings = results.sightings();
-            let filtered = conjuncts.iter().map(|conjunct| with_names(statement, conjunct.columns()));
+            let filtered = conjuncts.iter().map(|conjunct| with_names(plan, statement, conjunct.columns()));
             // Two conjuncts of this filter may have the same columns, so all are looked up before any is noted.
             let filtered: Vec<_> = filtered.map(|hash| (hash, sightings.contains(hash))).collect();
             let history = |(conjunct, (columns, were_filtered)): (&Arc<Conjunct>, (u64, bool))| {
@@ -73,7 +74,7 @@ impl Family {
                 History { is_new, varies: sightings.contains(varied) }
             };
             let conjuncts = conjuncts.iter().zip(filtered).map(history).collect();
-            Arc::new(Self { conjuncts, ..Self::default() })
+            Arc::new(Self { statement, conjuncts, ..Self::default() })
         }))
     }
 
@@ -83,26 +84,52 @@ impl Family {
             && self.bytes.load(Ordering::Relaxed) <= results.capacity_bytes() / SHARE_DIVISOR
     }
 
+    /// Keeps later statements from attempts that this one has given up.
+    pub(in crate::scan) fn note_failures(&self, results: &ResultCache) {
+        if self.excess_bypasses.load(Ordering::Relaxed) >= MAX_EXCESS_BYPASSES {
+            for (hash, _) in self.wider.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+                results.sightings().note(failure(*hash));
+            }
+        }
+    }
+
     /// The wider aggregate for a unit, and the table's columns that it is over. `None` if the unit is to be aggregated as it was
     /// asked.
-    pub(in crate::scan) fn widen(&self, unit: PlannedUnit<'_>, footer: &Footer) -> Option<(Arc<Aggregate>, Vec<usize>)> {
+    pub(in crate::scan) fn widen(
+        &self,
+        unit: PlannedUnit<'_>,
+        footer: &Footer,
+        results: &ResultCache,
+    ) -> Option<(Arc<Aggregate>, Vec<usize>)> {
         let plan = unit.plan;
-        let added = self.added_keys(unit, footer)?;
+        let keys = plain_keys(plan)?;
+        let added = self.added_keys(unit, footer, &keys)?;
         let columns: Vec<usize> =
             plan.output.iter().chain(added.iter().filter(|it| !plan.output.contains(it))).copied().collect();
-        let wider = || self.wider.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, known)) = wider().iter().find(|(other, _)| *other == added) {
-            return Some((Arc::clone(known), columns));
+        let mut hash = with_names(plan, xxh3_64_with_seed(plan.request.url.as_bytes(), self.statement), &added);
+        let mut may_recur_by_chance = false;
+        for (at, conjunct) in unit.numbered_conjuncts().filter(|(_, conjunct)| !conjunct.is_hint()) {
+            if !conjunct.columns().iter().all(|column| added.contains(column) || keys.contains(column)) {
+                hash ^= xxh3_64_with_seed(conjunct.canonical()?, self.statement);
+                may_recur_by_chance |= self.conjuncts.get(at)?.varies;
+            }
         }
+        let mut wider = self.wider.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, known)) = wider.iter().find(|(other, _)| *other == hash) {
+            return Some((known.clone()?, columns));
+        }
+        let sightings = results.sightings();
+        let is_wanted = (!may_recur_by_chance || sightings.note(hash)) && !sightings.contains(failure(hash));
         let names = added.iter().map(|&column| plan.table.field(column).name());
-        let aggregate = Arc::new(plan.aggregate.as_ref()?.with_keys(names, &Arc::new(plan.table.project(&columns).ok()?))?);
-        wider().push((added, Arc::clone(&aggregate)));
-        Some((aggregate, columns))
+        let planned = || plan.aggregate.as_ref()?.with_keys(names, &Arc::new(plan.table.project(&columns).ok()?));
+        let aggregate = is_wanted.then(planned).flatten().map(Arc::new);
+        wider.push((hash, aggregate.clone()));
+        Some((aggregate?, columns))
     }
 
     /// The columns to group by as well, in the order of their names. There are none if the conjuncts that vary are on keys
     /// already.
-    fn added_keys(&self, unit: PlannedUnit<'_>, footer: &Footer) -> Option<Vec<usize>> {
+    fn added_keys(&self, unit: PlannedUnit<'_>, footer: &Footer, keys: &[usize]) -> Option<Vec<usize>> {
         let plan = unit.plan;
         let mut varying = Vec::new();
         for (at, conjunct) in unit.numbered_conjuncts().filter(|(_, conjunct)| !conjunct.is_hint()) {
@@ -118,7 +145,6 @@ impl Family {
         let values = |&column: &usize| distinct_values(footer, &unit.object.columns[column], unit.row_group.number);
         let few_values = |column: &usize| values(column).filter(|values| *values <= max_values);
         let groups_of = |columns: &[usize]| columns.iter().try_fold(1_u64, |groups, it| groups.checked_mul(few_values(it)?));
-        let keys = plain_keys(plan)?;
         // The footer cannot count the values of computed keys. If they make too many groups, the attempt shows that.
         let mut groups = groups_of(&keys.iter().copied().filter(|key| values(key).is_some()).collect::<Vec<_>>())?;
         varying.sort_by_cached_key(|(is_new, columns)| (!is_new, groups_of(columns)));
@@ -138,6 +164,15 @@ impl Family {
         added.as_mut()?.sort_unstable_by_key(|&column| plan.table.field(column).name());
         added
     }
+}
+
+fn with_names(plan: &ScanPlan, seed: u64, columns: &[usize]) -> u64 {
+    columns.iter().fold(seed, |hash, &column| xxh3_64_with_seed(plan.table.field(column).name().as_bytes(), hash))
+}
+
+/// The sighting that says that a wider aggregate has too many groups.
+fn failure(wider: u64) -> u64 {
+    xxh3_64_with_seed(b"failed", wider)
 }
 
 /// The table's columns that a plan's aggregate has as keys, with all their values.
