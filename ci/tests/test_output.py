@@ -6,6 +6,7 @@ import io
 import json
 import os
 import pty
+import signal
 import subprocess
 import termios
 import unicodedata
@@ -135,6 +136,25 @@ def test_people_get_headings_and_programs_get_names(server, tmp_path):
     assert field.name == "Int64(1) + Int64(2)" and not field.metadata
 
 
+def test_only_a_terminal_gets_less_than_all(server, tmp_path):
+    query = f"SELECT repeat('x', 250) AS long, {', '.join(f'value + {n} AS c{n}' for n in range(20))} FROM range(10100)"
+    rows = [["x" * 250, *(str(row + n) for n in range(20))] for row in range(10100)]
+    code, printed, errors = run(server, "sql", typed=query)
+    assert (code, errors) == (0, "") and [line.split() for line in printed.splitlines()[4:-1]] == rows
+    assert run(server, "sql", query, "-o", tmp_path / "x.txt")[0] == 0 and (tmp_path / "x.txt").read_text() == printed
+    with open(tmp_path / "x.csv", "w") as out:
+        subprocess.run([BIN / "flightcache", "--server", server.uri, "sql", f"SET timezone = 'UTC'; {query}"], stdout=out, check=True)
+    assert list(csv.reader((tmp_path / "x.csv").read_text().splitlines()))[1:] == rows
+    assert "long values are cut" in at_a_terminal(server, "sql", "SELECT repeat('x', 250)")
+    assert at_a_terminal(server, "sql", "SHOW CREATE TABLE sheet").endswith("/sheet.parquet'\n")
+
+
+def test_help_has_nothing_that_a_shell_would_run(tmp_path):
+    subprocess.run([BIN / "flightcache", "man", tmp_path], check=True)
+    assert {page.name for page in tmp_path.iterdir() if "`" in page.read_text()} == set()
+    assert b"`" not in subprocess.check_output([BIN / "flightcache", "sql", "--help"])
+
+
 def test_commands_in_a_script(server, directory):
     script = f"\\format csv\n\\dt\nSELECT 1 AS one;\\dt SH*;\n\\d sheet\n\\d file://{directory}/sheet.parquet\nSELECT\n\\format\n'\\dt' AS two;\n\\q\nSELECT 3;"
     code, printed, errors = run(server, "sql", typed=script)
@@ -143,7 +163,7 @@ def test_commands_in_a_script(server, directory):
     expected = tables.format("flightcache,public,odd,BASE TABLE\n") + "one\n1\n" + tables.format("") + 2 * columns + "csv\ntwo\n\\dt\n"
     assert (code, printed, errors) == (0, expected, "")
     assert "\\format" in run(server, "sql", "\\?")[1]
-    assert run(server, "sql", typed="\\l\nSELECT 1;") == (1, "", "error: unknown command \\l; there are \\d, \\dt, \\format, \\? and \\q\n")
+    assert run(server, "sql", typed="\\l\nSELECT 1;") == (1, "", "error: unknown command \\l; there are \\d, \\dt, \\format, \\x, \\? and \\q\n")
 
 
 def test_commands_in_the_shell(server, tmp_path):
@@ -153,6 +173,18 @@ def test_commands_in_the_shell(server, tmp_path):
         shell.ask("SELECT 4000 + 711;\r", "4711")
         shell.ask("\\nonsense it's\r", "unknown command")
         shell.ask("\\d sheet\r", "coded")
+        # Tab lists the tables once they are known, and the columns of those that the line names, even after the cursor.
+        assert any(shell.ask("\\d sh\t\r", "coded", "error") == "coded" for _ in range(100))
+        shell.ask("SELECT  FROM \t", "odd    sheet")
+        shell.type("sheet;" + "\x02" * 12 + "\t")
+        shell.until('"=text"')
+        shell.type("nu\t\r")
+        shell.until("Int64")
+        shell.ask("\\x\r", "vertical")
+        shell.ask("SELECT 'a' || chr(10) || 'b' AS two, NULL AS n;\r", "-[ RECORD 1 ]-\r\ntwo | a\r\n    | b\r\nn   | NULL\r\n")
+        shell.ask("SELECT sum(value % 7) FROM range(1000000000000);\r", "running for")
+        shell.process.send_signal(signal.SIGINT)
+        shell.until("\r\x1b[Kerror: cancelled")
         shell.ask("\\format json\r", "\n")
         # The statement that a command interrupts goes on at the next prompt.
         shell.ask("SELECT 4000 + 712\r\\?\r", "Commands end with their line")

@@ -203,7 +203,7 @@ def test_tables_fit_the_terminal(servers):
     texts = ", ".join(f"'{'long ' * 7}' AS c{n}" for n in range(6))
     lines, errors = run_at_a_terminal(servers[1], f"SELECT *, {texts} FROM trips LIMIT 500")
     assert 60 < max(map(len, lines)) <= 80
-    assert errors == "7 of 9 columns shown: name fewer, or use --format csv\nthe first 100 rows shown: --format csv has all\n"
+    assert errors == "7 of 9 columns shown: --format vertical has all\nthe first 100 rows shown: --format csv has all\n"
 
 
 class Shell:
@@ -257,7 +257,7 @@ def test_a_shell(shell, url, tmp_path):
     # What took several lines comes back as one.
     shell.ask("\x1b[A\r", "4711")
     # So do the server's columns and tables, once the shell has learnt them in the background.
-    assert any(shell.ask("SELECT max(zon\t) + 4706 FROM tri\t;\r", "4712", "error") == "4712" for _ in range(100))
+    assert any(shell.ask("FROM tri\t SELECT max(zon\t) + 4706;\r", "4712", "error") == "4712" for _ in range(100))
     shell.until(shell.PROMPT)
     shell.type("\\q\r")
     assert shell.process.wait(timeout=30) == 0

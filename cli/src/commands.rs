@@ -3,20 +3,21 @@
 use clap::ValueEnum as _;
 use flightcache::{Client, Error, Result};
 
-use crate::output::{self, Format, Target};
-use crate::terminal::print_line;
+use crate::output::{self, Format, Layout, Target};
+use crate::terminal::{print_line, print_note};
 
 const HELP: &str = "\
 Statements end with a semicolon and may take several lines.
   SELECT count(*) FROM 's3://lake/trips/';       any URL that the server may read
-  EXPLAIN ANALYZE SELECT …;                      what a statement takes
+  EXPLAIN ANALYZE SELECT …;                      the plan, and the time of each step
 Commands end with their line.
   \\d NAME                                        the columns of a table, a view or a URL
   \\d, \\dt [PATTERN]                              the tables and views, such as \\dt trip*
-  \\format [table|csv|json]                       how answers are printed
+  \\format [table|vertical|csv|json]              how results are printed
+  \\x [on|off]                                    switches between table and vertical
   \\?                                             this help
   \\q                                             ends the shell, as Ctrl-D does
-Tab completes names, the arrow keys recall what was typed, Ctrl-R searches it.
+Tab completes or lists names. The arrow keys recall what was typed, and Ctrl-R searches it.
 Ctrl-C cancels the statement that runs, or clears what is typed.";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub(crate) enum ShellCommand {
     Ask(String),
     /// Sets the format, or prints it.
     Format(Option<Format>),
+    /// Switches between the table and the vertical format.
+    Toggle,
     Help,
     Quit,
 }
@@ -42,21 +45,30 @@ impl ShellCommand {
             ("\\d", table) => Self::Ask(format!("DESCRIBE {table}")),
             ("\\format", "") => Self::Format(None),
             ("\\format", format) => Self::Format(Some(Format::from_str(format, true).map_err(|_| {
-                Error::invalid(format!("unknown format {format:?}; there are table, csv, json, arrow and parquet"))
+                Error::invalid(format!("unknown format {format:?}; there are table, vertical, csv, json, arrow and parquet"))
             })?)),
+            ("\\x", "") => Self::Toggle,
+            ("\\x", "on") => Self::Format(Some(Format::Vertical)),
+            ("\\x", "off") => Self::Format(Some(Format::Table)),
+            ("\\x", _) => return Err(Error::invalid("\\x takes on, off or no argument")),
             ("\\?", "") => Self::Help,
             ("\\q", "") => Self::Quit,
             ("\\?" | "\\q", _) => return Err(Error::invalid(format!("{name} takes no argument"))),
-            _ => return Err(Error::invalid(format!("unknown command {name}; there are \\d, \\dt, \\format, \\? and \\q"))),
+            _ => return Err(Error::invalid(format!("unknown command {name}; there are \\d, \\dt, \\format, \\x, \\? and \\q"))),
         })
     }
 
     /// [`ShellCommand::Quit`] does nothing here.
     pub(crate) async fn run(&self, client: &Client, target: &mut Target) -> Result<()> {
         match self {
-            Self::Ask(statement) => output::sql_uncut(client, statement, target).await,
+            Self::Ask(statement) => output::sql(client, statement, target, Layout::AllRows).await,
             Self::Format(Some(format)) => {
                 target.format = *format;
+                Ok(())
+            }
+            Self::Toggle => {
+                target.format = if target.format == Format::Vertical { Format::Table } else { Format::Vertical };
+                print_note(&format!("the format is {:?}", target.format).to_lowercase());
                 Ok(())
             }
             Self::Format(None) => print_line(&format!("{:?}", target.format).to_lowercase()),
@@ -103,7 +115,7 @@ mod tests {
         assert_eq!(ShellCommand::parse("\\d"), ShellCommand::parse("\\dt"));
         assert_eq!(ShellCommand::parse("\\format CSV"), Ok(ShellCommand::Format(Some(Format::Csv))));
         assert!(tables("a_'*").contains(r"(table_name) ILIKE 'a\_''%'"));
-        for (text, hint) in [("\\x", "\\dt"), ("\\", "\\dt"), ("\\format xml", "csv"), ("\\q now", "no argument")] {
+        for (text, hint) in [("\\y", "\\dt"), ("\\", "\\dt"), ("\\format xml", "csv"), ("\\q now", "no argument")] {
             assert!(ShellCommand::parse(text).unwrap_err().message.contains(hint), "{text}");
         }
     }

@@ -1,15 +1,18 @@
 //! `flightcache`: look at a cache and read and write through it from a terminal, or start one.
 
 mod commands;
+mod completion;
 mod datasets;
 mod formats;
 mod input;
 mod list;
 mod output;
 mod parquet_types;
+mod progress;
 mod put;
 mod rows;
 mod rows_table;
+mod rows_text;
 mod shell;
 mod show;
 mod sizing;
@@ -26,7 +29,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser};
+use clap::builder::{FalseyValueParser, PossibleValuesParser, Resettable, StyledStr, TypedValueParser};
 use clap::parser::ValueSource::CommandLine;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
@@ -44,8 +47,13 @@ use crate::terminal::{print_error, print_exact, print_json, print_line, print_no
 /// As shells say it of a program that Ctrl-C ended.
 const INTERRUPTED: i32 = 130;
 
+const SQL_EXAMPLES: &str = r#"Examples:
+  flightcache sql "SHOW TABLES"
+  flightcache sql "SELECT count(*) FROM 's3://lake/trips/'"
+  flightcache sql "SELECT * FROM trips" -o trips.parquet"#;
+
 #[derive(Parser)]
-#[command(name = "flightcache", version = flightcache_macros::version!(), about = "Read and write through a Flightcache, look after it, or start one")]
+#[command(name = "flightcache", version = flightcache_macros::version!(), about = "Start a Flightcache server, query it, write through it, and manage it")]
 struct Cli {
     #[command(flatten)]
     connect: ConnectArgs,
@@ -56,22 +64,22 @@ struct Cli {
 #[derive(Args)]
 #[command(next_help_heading = "Connection")]
 struct ConnectArgs {
-    /// The server, such as localhost:50051; `grpc+tls://HOST:PORT` to reach it by TLS.
+    /// The server's address, such as localhost:50051. For TLS, write `grpc+tls://HOST:PORT`.
     #[arg(long, env = "FLIGHTCACHE_SERVER", default_value = "grpc://127.0.0.1:50051", global = true)]
     server: String,
-    /// File with a token that says who asks. The token itself may be in `FLIGHTCACHE_TOKEN` instead.
+    /// File with your token. You can put the token itself in `FLIGHTCACHE_TOKEN` instead.
     #[arg(long, env = "FLIGHTCACHE_TOKEN_FILE", value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
-    /// PEM file with those who may sign the server's certificate, instead of those that this system trusts.
+    /// PEM file with the certificate authorities to trust, instead of the system's.
     #[arg(long, env = "FLIGHTCACHE_CA", value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
-    /// PEM file with a certificate that says who asks.
+    /// PEM file with your client certificate.
     #[arg(long, env = "FLIGHTCACHE_CERTIFICATE", value_name = "FILE", global = true)]
     certificate: Option<PathBuf>,
-    /// PEM file with the certificate's key.
+    /// PEM file with the private key of your client certificate.
     #[arg(long, env = "FLIGHTCACHE_KEY", value_name = "FILE", global = true)]
     key: Option<PathBuf>,
-    /// Send the token to other hosts without TLS, too: something else encrypts.
+    /// Allow sending the token to another host without TLS. Use it only if the network is encrypted in another way.
     #[arg(long, env = "FLIGHTCACHE_PLAINTEXT", value_parser = FalseyValueParser::new(), global = true)]
     plaintext: bool,
 }
@@ -96,124 +104,134 @@ impl ConnectArgs {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a server in front of an object store. Other commands then find it on the same host.
+    /// Start a server in front of an object store. By default, the other commands connect to it on this host.
     Serve(Box<Flags>),
-    /// Try a server's configuration without serving. Prints one line for each problem, and exits 1 if there is any.
+    /// Check a server's configuration without starting it. Prints one line for each problem, and exits 1 if there is any.
     Check(Box<Flags>),
-    /// Read rows of an object, a prefix ending in `/`, a glob, or a table.
+    /// Read rows from a table, an object, a glob, or a prefix that ends in /.
     Get {
         #[command(flatten)]
         scan: ScanArgs,
-        /// Row numbers of one object, in the order wanted.
+        /// Read only the rows with these numbers, in this order, such as 7,0,3. Needs a single object.
         #[arg(long, value_delimiter = ',')]
         rows: Option<Vec<u64>>,
-        /// Leave nothing of this read in the cache.
+        /// Do not add what is read to the cache.
         #[arg(long)]
         no_populate: bool,
-        /// How rows come from the server. They are the same in every form.
+        /// How the server sends rows: as cached chunks, or decoded as Arrow. The result is the same.
         #[arg(long, default_value = "chunks", value_parser = transfer())]
         transfer: Transfer,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Write the rows of a file to a dataset in the cluster, or as Parquet to a store.
+    /// Load a file's rows into a scratch dataset in the cluster, or write them to a store as Parquet.
     Put(Box<put::PutArgs>),
-    /// Delete a dataset, or an object under a writable prefix.
+    /// Delete a scratch dataset, or an object under a writable prefix.
     Rm {
-        /// `scratch://NAME`, an object, or a prefix ending in `/`.
+        /// `scratch://NAME`, an object, or a prefix that ends in /.
         url: String,
         /// Delete everything below a prefix.
         #[arg(short, long)]
         recursive: bool,
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Run SQL on the server, over named tables and quoted URLs. Without a statement: a shell, or what standard input says.
+    /// Run SQL on tables and quoted URLs. Without a statement, open a shell or read statements from standard input.
+    #[command(after_help = SQL_EXAMPLES)]
     Sql {
-        /// Such as "SELECT count(*) FROM `'s3://lake/trips/'`", EXPLAIN ANALYZE …, SHOW TABLES.
+        /// The SQL to run. Separate several statements with semicolons.
         statement: Option<String>,
-        /// File with statements, each ended by a semicolon.
+        /// Run the statements in this file. Separate them with semicolons.
         #[arg(short, long, conflicts_with = "statement")]
         file: Option<PathBuf>,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Print the created tables, views, grants and warm rules, as statements that `flightcache sql` replays.
+    /// Print the created tables, views, grants and warm rules, as SQL. To restore them, pass it to the sql command.
     Dump,
     /// List the sources and tables that you may read, or the prefixes, objects and datasets at a URL.
     Ls {
         /// A directory, an object, a glob, or a table's name.
         url: Option<String>,
-        /// Print one JSON array. `--format json` prints one object a line.
+        /// Print one JSON array. For one JSON object on each line, use --format json.
         #[arg(long, conflicts_with_all = ["format", "output"])]
         json: bool,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Show schema, row groups, sizes and what is resident; of an Iceberg or Delta table, its snapshot.
+    /// Show a table's schema, row groups and sizes, and how much is cached. For Iceberg and Delta, also show the snapshot.
     Info {
         #[command(flatten)]
         table: TableArgs,
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Show the server's figures, the hit rates that other capacities would have, and who uses which tables in the cluster.
+    /// Show the server's statistics, its estimated hit rate at other capacities, and the usage by user and by table.
     Stats {
-        /// Those of every server of the cluster.
+        /// Show the statistics of every node of the cluster.
         #[arg(long)]
         cluster: bool,
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Load into the cache, once or by a rule that follows the table.
+    /// Load a table into the cache. With --follow, keep it cached as it changes.
     Warm(Box<warm::WarmArgs>),
-    /// Forget an object, a prefix or a glob; an Iceberg or Delta table in all its versions.
+    /// Remove a table, an object, a prefix or a glob from the cache. Iceberg and Delta tables are removed in all versions.
     Evict {
         #[command(flatten)]
         table: TableArgs,
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Show how the hash slots are shared between the nodes.
+    /// Show how the cluster divides the data (its hash slots) among the nodes.
     Slots {
-        /// Every range of slots, and its owners.
+        /// List every range of slots with the nodes that own it.
         #[arg(long)]
         ranges: bool,
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
     /// Show the nodes of the cluster.
     Nodes {
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Show the SQL statements under way on all nodes: your own, or all if you may manage.
+    /// Show your running SQL statements on all nodes. With the right to manage, show everyone's.
     Statements {
-        /// End one, by its id or the beginning of it.
+        /// Cancel the statement with this id. The first characters are enough.
         #[arg(long, value_name = "ID")]
         cancel: Option<String>,
-        /// End all of one user, such as token:etl.
+        /// Cancel all statements of this user, such as token:etl.
         #[arg(long, value_name = "USER", conflicts_with = "cancel")]
         cancel_user: Option<String>,
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Make an API token: the secret, and the line by which a server's config file knows it.
+    /// Create an API token. Prints the secret for the client, then the line to add to the server's config file.
     Token {
-        /// What the server calls it.
+        /// The token's name in the config file.
         #[arg(default_value = "NAME")]
         name: String,
     },
-    /// Have a node own no slots any more, so that it can be stopped. It stays reachable until then.
+    /// Move a node's slots to the other nodes, so that you can stop it. It stays reachable until you do.
     Drain {
-        /// Its id, or the beginning of it.
+        /// The node's id. The first characters are enough.
         node: String,
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Print what has a shell complete this command: put it where yours looks, such as ~/.local/share/bash-completion/completions/flightcache.
+    /// Print a tab-completion script for your shell.
+    #[command(after_help = "Example:\n  flightcache completions bash > ~/.local/share/bash-completion/completions/flightcache")]
     Completions { shell: Shell },
-    /// Write the manual's pages to a directory, such as ~/.local/share/man/man1.
+    /// Write the man pages to a directory, such as ~/.local/share/man/man1.
     Man { directory: PathBuf },
 }
 
@@ -223,13 +241,13 @@ fn transfer() -> impl TypedValueParser<Value = Transfer> {
 
 #[derive(Args)]
 struct OutputArgs {
-    /// Output format; without it what the file's extension says, or a table.
+    /// The output format. By default, the extension of the output file decides; otherwise it is a table.
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Write to a file instead of standard output: .parquet, .csv, .json, .arrow.
+    /// Write to this file instead of standard output. Its extension may be .parquet, .csv, .json, .arrow or .txt.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Write text to a CSV file as it is. Otherwise text that a spreadsheet would run as a formula, such as =1+1, gets a ' before it.
+    /// Do not escape formulas in a CSV file. By default, text such as =1+1 gets a leading apostrophe, so spreadsheets do not run it.
     #[arg(long)]
     exact_csv: bool,
 }
@@ -247,7 +265,7 @@ struct TableArgs {
     /// A Delta version, or an Iceberg snapshot id, tag or branch.
     #[arg(long, allow_negative_numbers = true)]
     version: Option<String>,
-    /// Read an Iceberg or Delta table as it was then, such as "2026-12-01 00:00:00"; UTC without an offset.
+    /// Use an Iceberg or Delta table as it was at this time, such as "2026-12-01 00:00:00". The default time zone is UTC.
     #[arg(long, conflicts_with = "version")]
     timestamp: Option<String>,
 }
@@ -267,10 +285,10 @@ impl TableArgs {
 struct ScanArgs {
     #[command(flatten)]
     table: TableArgs,
-    /// Columns, in the order wanted.
+    /// Only these columns, in this order, such as fare,tip.
     #[arg(long, value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// SQL boolean expression.
+    /// Only the rows that match this SQL condition, such as "fare > 100".
     #[arg(long)]
     filter: Option<String>,
     /// At most this many rows.
@@ -287,8 +305,18 @@ impl ScanArgs {
 /// What says how to reach a server is nothing that one is told.
 const OF_CLIENTS: [&str; 6] = ["server", "token_file", "ca", "certificate", "key", "plaintext"];
 
+/// Help is made from doc comments, where backticks mark code. A shell would run what is pasted with them, so they are removed.
+fn described(command: clap::Command) -> clap::Command {
+    let plain = |text: Option<&StyledStr>| Resettable::from(text.map(|text| StyledStr::from(text.to_string().replace('`', ""))));
+    let [about, long_about] = [command.get_about(), command.get_long_about()].map(plain);
+    command.about(about).long_about(long_about).mut_subcommands(described).mut_args(|arg| {
+        let [help, long_help] = [arg.get_help(), arg.get_long_help()].map(plain);
+        arg.help(help).long_help(long_help)
+    })
+}
+
 fn main() -> ExitCode {
-    let matches = match Cli::command().try_get_matches() {
+    let matches = match described(Cli::command()).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => match problem_of_check(&error) {
             Some(problem) => return flightcache_server::check::fail(&[problem]),
@@ -323,7 +351,7 @@ fn main() -> ExitCode {
             print_exact(String::from_utf8_lossy(&script).trim_end())
         }
         Command::Man { directory } => std::fs::create_dir_all(directory)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+            .and_then(|()| clap_mangen::generate_to(described(Cli::command()), directory))
             .map_err(|e| Error::invalid(format!("{}: {e}", directory.display()))),
         Command::Token { name } => token::make(name),
         _ => match tokio::runtime::Runtime::new() {

@@ -5,30 +5,46 @@ use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use arrow::array::RecordBatch;
-use arrow::util::display::{ArrayFormatter, FormatOptions};
 use clap::ValueEnum;
+use flightcache::text::printable_lines;
 use flightcache::{Client, Error, Result, ScanRequest, Transfer};
-use futures::TryStreamExt as _;
 
 use crate::formats;
+use crate::progress::Progress;
 use crate::rows::Rows;
-use crate::rows_table::{TABLE_ROWS, write_table};
-use crate::statements::writes_rows;
-use crate::terminal::{counted, data_writer, finish, print_line};
+use crate::rows_table::{Cut, TABLE_ROWS, write_table};
+use crate::rows_text::{each_row, write_vertical, write_whole_table};
+use crate::statements::{shows_definition, writes_rows};
+use crate::terminal::{counted, data_writer, finish, print_line, print_note};
+
+/// On Linux, this link leads to the file that standard output is redirected to.
+const STDOUT_LINK: &str = "/proc/self/fd/1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     Table,
+    /// One line for each column of each row.
+    Vertical,
     Csv,
-    /// One object a line; NULLs are left out.
+    /// One JSON object for each row, without its NULLs.
     Json,
     /// Arrow IPC: the file format for a file, the stream format for standard output.
     Arrow,
     Parquet,
 }
 
+/// How the formats for people show a result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// A terminal gets only the first rows.
+    FirstRows,
+    AllRows,
+    /// The last column has the lines of a plan or a definition, which a table's cells would cut.
+    Lines,
+}
+
 /// Where an answer goes, and as what.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Target {
     pub(crate) format: Format,
     path: Option<PathBuf>,
@@ -36,13 +52,18 @@ pub(crate) struct Target {
     is_device: bool,
     /// A CSV file gets text as it is, even if a spreadsheet would run it.
     is_exact: bool,
+    /// Standard output is redirected to a file whose name chose the format.
+    is_named: bool,
+    pub(crate) is_shell: bool,
 }
 
 impl Target {
     /// Standard output or a file, in a format that may follow from the file's extension.
     pub(crate) fn new(format: Option<Format>, path: Option<PathBuf>, is_exact: bool) -> Result<Self> {
         let is_device = path.as_ref().is_some_and(|path| std::fs::metadata(path).is_ok_and(|existing| !existing.is_file()));
-        let extension = path.as_ref().and_then(|path| path.extension()?.to_str()).map(str::to_ascii_lowercase);
+        let redirected = std::fs::read_link(STDOUT_LINK).ok().filter(|file| path.is_none() && format.is_none() && file.is_file());
+        let extension =
+            path.as_ref().or(redirected.as_ref()).and_then(|path| path.extension()?.to_str()).map(str::to_ascii_lowercase);
         let format = match (format, extension.as_deref()) {
             (Some(format), _) => format,
             (None, Some("parquet")) => Format::Parquet,
@@ -50,6 +71,10 @@ impl Target {
             (None, Some("json" | "jsonl" | "ndjson")) => Format::Json,
             (None, Some("arrow" | "arrows" | "feather" | "ipc")) => Format::Arrow,
             (None, Some("txt")) => Format::Table,
+            (None, Some(other @ ("tsv" | "xls" | "xlsx" | "gz" | "zst" | "orc" | "avro"))) if path.is_none() => {
+                print_note(&format!("warning: the .{other} file gets a text table: add --format csv, or another format"));
+                Format::Table
+            }
             // All rows are read, whoever takes them.
             (None, _) if is_device => Format::Arrow,
             (None, _) => match &path {
@@ -61,22 +86,34 @@ impl Target {
                 }
             },
         };
-        Ok(Self { format, path, is_device, is_exact })
+        let is_named = redirected.is_some() && format != Format::Table;
+        Ok(Self { format, path, is_device, is_exact, is_named, is_shell: false })
     }
 
     pub(crate) fn is_file(&self) -> bool {
         self.path.is_some()
     }
 
-    /// Whether it is text for people, on standard output.
+    /// Whether it is a table on standard output.
     pub(crate) fn is_shown(&self) -> bool {
         self.format == Format::Table && !self.is_file()
+    }
+
+    /// Whether it is text for people on a terminal. No other output is ever cut.
+    fn is_fitted(&self) -> bool {
+        matches!(self.format, Format::Table | Format::Vertical) && !self.is_file() && io::stdout().is_terminal()
+    }
+
+    /// A pipe gets no progress, since its reader may write to the same terminal.
+    fn progress(&self) -> Progress {
+        let is_to_file = if self.is_file() { !self.is_device } else { Path::new(STDOUT_LINK).is_file() };
+        Progress::start(is_to_file || io::stdout().is_terminal(), !is_to_file)
     }
 }
 
 pub(crate) async fn get(client: &Client, mut request: ScanRequest, transfer: Transfer, target: &Target) -> Result<()> {
-    let is_cut = target.format == Format::Table && request.limit.is_none();
-    if is_cut {
+    let layout = if target.is_fitted() && request.limit.is_none() { Layout::FirstRows } else { Layout::AllRows };
+    if layout == Layout::FirstRows {
         // One more than is shown tells whether there is more.
         request.limit = Some(TABLE_ROWS + 1);
     }
@@ -85,62 +122,54 @@ pub(crate) async fn get(client: &Client, mut request: ScanRequest, transfer: Tra
     scan = if let Some(filter) = request.filter { scan.filter(filter) } else { scan };
     scan = if let Some(limit) = request.limit { scan.limit(limit) } else { scan };
     scan = if let Some(rows) = request.rows { scan.rows(rows) } else { scan };
-    let stream = scan.populate(request.populate).transfer(transfer).send().await?;
-    put(Rows::Served(stream), target, is_cut).await
+    let rows = Rows::served(scan.populate(request.populate).transfer(transfer).send(), target.progress()).await?;
+    put(rows, target, layout).await
 }
 
-/// Runs a statement and prints its answer: plans as text, all else in the format asked for.
-pub(crate) async fn sql(client: &Client, statement: &str, target: &Target) -> Result<()> {
-    let mut stream = client.sql(statement).await?;
-    let schema = stream.schema();
+/// Runs a statement and prints its result.
+pub(crate) async fn sql(client: &Client, statement: &str, target: &Target, layout: Layout) -> Result<()> {
+    let mut rows = Rows::served(client.sql(statement), target.progress()).await?;
+    let schema = rows.schema();
     if schema.fields().is_empty() {
-        while stream.try_next().await?.is_some() {}
-        let written = format!("{} written", counted(stream.stats().rows, "row"));
-        return print_line(if writes_rows(statement) { &written } else { "done" });
-    }
-    let is_plan = schema.fields().iter().map(|field| field.name().as_str()).eq(["plan_type", "plan"]);
-    if is_plan && target.is_shown() {
-        return write_plans(&stream.collect().await?);
-    }
-    put(Rows::Served(stream), target, target.format == Format::Table).await
-}
-
-/// Runs a query, and prints all its rows even as a table.
-pub(crate) async fn sql_uncut(client: &Client, query: &str, target: &Target) -> Result<()> {
-    put(Rows::Served(client.sql(query).await?), target, false).await
-}
-
-/// Plans are trees of lines, which a table's cells would cut.
-fn write_plans(batches: &[RecordBatch]) -> Result<()> {
-    let options = FormatOptions::default();
-    for batch in batches {
-        let formatters = batch.columns().iter().map(|array| ArrayFormatter::try_new(array.as_ref(), &options));
-        let formatters = formatters.collect::<std::result::Result<Vec<_>, _>>().map_err(|e| Error::internal(e.to_string()))?;
-        for row in 0..batch.num_rows() {
-            let [kind, plan] = [0, 1].map(|column: usize| formatters[column].value(row).to_string());
-            print_line(&format!("{kind}:\n{}", plan.trim_end()))?;
+        while rows.next().await?.is_some() {}
+        let said = match &rows {
+            Rows::Served(stream, _) if writes_rows(statement) => format!("{} written", counted(stream.stats().rows, "row")),
+            _ => "done".to_owned(),
+        };
+        rows.close();
+        if target.is_named {
+            print_note(&said);
+            return Ok(());
         }
+        return print_line(&said);
     }
-    Ok(())
+    let has_lines = is_plan(&rows) || (target.is_fitted() && shows_definition(statement));
+    put(rows, target, if has_lines { Layout::Lines } else { layout }).await
 }
 
-/// With `is_cut`, a table ends after its first rows.
-pub(crate) async fn put(rows: Rows, target: &Target, is_cut: bool) -> Result<()> {
+fn is_plan(rows: &Rows) -> bool {
+    rows.schema().fields().iter().map(|field| field.name().as_str()).eq(["plan_type", "plan"])
+}
+
+pub(crate) async fn put(rows: Rows, target: &Target, layout: Layout) -> Result<()> {
     let check = |is_terminal: bool| match target.format {
         Format::Arrow | Format::Parquet if is_terminal => {
             Err(Error::invalid(format!("{:?} is not for terminals: add -o FILE", target.format)))
+        }
+        Format::Arrow | Format::Parquet if target.is_named && std::fs::metadata(STDOUT_LINK).is_ok_and(|file| file.len() > 0) => {
+            Err(Error::invalid(format!("standard output is not empty, and {:?} holds only one result in a file", target.format)))
         }
         _ => Ok(is_terminal),
     };
     let Some(path) = &target.path else {
         let out = data_writer(io::stdout(), check(io::stdout().is_terminal())?);
-        return write(rows, target, out, is_cut).await;
+        return write(rows, target, out, layout).await;
     };
     let failed = |e: io::Error| Error::invalid(format!("cannot write {}: {e}", path.display()));
     if target.is_device {
         let device = std::fs::File::options().write(true).open(path).map_err(failed)?;
         let is_terminal = check(device.is_terminal())?;
-        return write(rows, target, data_writer(device, is_terminal), is_cut).await;
+        return write(rows, target, data_writer(device, is_terminal), layout).await;
     }
     // A file that is there already is replaced where it lies, not the link that leads to it.
     let (path, existing) = match std::fs::metadata(path) {
@@ -152,22 +181,46 @@ pub(crate) async fn put(rows: Rows, target: &Target, is_cut: bool) -> Result<()>
     // A new one gets what the umask leaves, as any other.
     let permissions = existing.clone().unwrap_or(Permissions::from_mode(0o666));
     let file = tempfile::Builder::new().permissions(permissions).tempfile_in(directory).map_err(failed)?;
-    write(rows, target, io::BufWriter::new(file.reopen().map_err(failed)?), is_cut).await?;
+    write(rows, target, io::BufWriter::new(file.reopen().map_err(failed)?), layout).await?;
     if let Some(permissions) = existing {
         file.as_file().set_permissions(permissions).map_err(failed)?;
     }
     file.persist(&path).map(drop).map_err(|e| failed(e.error))
 }
 
-async fn write(mut rows: Rows, target: &Target, mut out: impl Write + Send, is_cut: bool) -> Result<()> {
+async fn write(mut rows: Rows, target: &Target, mut out: impl Write + Send, layout: Layout) -> Result<()> {
+    let limit = if layout == Layout::FirstRows && target.is_fitted() { TABLE_ROWS } else { u64::MAX };
+    let is_file = target.is_file() || target.is_named;
+    let columns = rows.schema().fields().len();
+    let mut cut = Cut::default();
     match target.format {
-        Format::Table => return write_table(rows, out, is_cut).await,
+        Format::Table | Format::Vertical if layout == Layout::Lines => {
+            let is_plan = is_plan(&rows);
+            let write = |values: Vec<String>| {
+                let kind = if is_plan { format!("{}:\n", values[0]) } else { String::new() };
+                writeln!(out, "{}", printable_lines(&(kind + values[columns - 1].trim_end())))
+            };
+            each_row(&mut rows, limit, write).await?;
+        }
+        Format::Table if target.is_fitted() => cut = write_table(&mut rows, &mut out, limit).await?,
+        Format::Table => write_whole_table(&mut rows, &mut out).await?,
+        Format::Vertical => cut.rows = write_vertical(&mut rows, &mut out, limit).await?,
         // Pipes and devices lead to programs.
-        Format::Csv => formats::write_csv(&mut rows, &mut out, target.is_file() && !target.is_device && !target.is_exact).await?,
+        Format::Csv => formats::write_csv(&mut rows, &mut out, is_file && !target.is_device && !target.is_exact).await?,
         Format::Json => formats::write_json(&mut rows, &mut out).await?,
-        Format::Arrow => formats::write_arrow(&mut rows, &mut out, target.is_file()).await?,
+        Format::Arrow => formats::write_arrow(&mut rows, &mut out, is_file).await?,
         Format::Parquet => formats::write_parquet(&mut rows, &mut out).await?,
     }
+    finish(out.flush())?;
     rows.close();
-    finish(out.flush())
+    let [vertical, csv] = if target.is_shell { ["\\x", "\\format csv"] } else { ["--format vertical", "--format csv"] };
+    if cut.columns > 0 {
+        print_note(&format!("{} of {columns} columns shown: {vertical} has all", columns - cut.columns));
+    } else if cut.values {
+        print_note(&format!("long values are cut at …: {vertical} has them whole"));
+    }
+    if cut.rows {
+        print_note(&format!("the first {TABLE_ROWS} rows shown: {csv} has all"));
+    }
+    Ok(())
 }

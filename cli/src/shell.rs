@@ -1,43 +1,30 @@
 //! `flightcache sql` without a statement: a shell at a terminal, a script otherwise.
 
-use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{IsTerminal as _, Read as _};
 use std::ops::ControlFlow;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use arrow::array::{AsArray as _, RecordBatch};
-use arrow::compute::cast;
-use arrow::datatypes::DataType;
-use flightcache::text::is_unprintable;
 use flightcache::{Client, Error, ErrorKind, Result};
 use reedline::{
-    ColumnarMenu, Completer, DefaultPrompt, DefaultPromptSegment, EditCommand, Emacs, FileBackedHistory, HISTORY_SIZE, KeyCode,
-    KeyModifiers, Menu as _, Reedline, ReedlineEvent, ReedlineMenu, Signal, Span, Suggestion, ValidationResult, Validator,
+    ColumnarMenu, DefaultPrompt, DefaultPromptSegment, EditCommand, Emacs, FileBackedHistory, HISTORY_SIZE, InputMode, KeyCode,
+    KeyModifiers, Menu as _, MenuBuilder as _, Reedline, ReedlineEvent, ReedlineMenu, Signal, ValidationResult, Validator,
     default_emacs_keybindings,
 };
 
 use crate::commands::ShellCommand;
-use crate::output::{self, Target};
+use crate::completion::Completion;
+use crate::output::{self, Layout, Target};
 use crate::statements::{Step, has_words, split};
 use crate::terminal::{print_error, print_exact, print_line, print_note};
 
 /// Words that stand for commands at a terminal, if nothing else is typed.
 const COMMAND_WORDS: [(&str, &str); 3] = [("help", "\\?"), ("exit", "\\q"), ("quit", "\\q")];
-/// Words that complete, beside names.
-const WORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COPY|COUNT|CREATE EXTERNAL TABLE|CREATE TABLE|DESC|DESCRIBE|DISTINCT|\
-                     DROP TABLE|EXPLAIN|FROM|GROUP BY|HAVING|IN|INNER JOIN|INSERT INTO|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|\
-                     LOCATION|NOT|OR|ORDER BY|SELECT|SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|UNION ALL|\
-                     VERSION AS OF|WHERE|WITH";
-/// The server's own tables and their columns, which no catalog delays.
-const OWN_NAMES: &str = "SELECT table_name FROM information_schema.tables WHERE table_catalog = 'flightcache' \
-                         UNION SELECT column_name FROM information_schema.columns WHERE table_catalog = 'flightcache'";
-/// Catalogs, namespaces and their tables. Columns are left out: the server would open every table.
-const CATALOG_NAMES: &str = "SELECT DISTINCT table_catalog, table_schema, table_name FROM information_schema.tables \
-                             WHERE table_catalog <> 'flightcache' AND table_schema <> 'information_schema'";
+/// The server may find new tables, so Tab's names are listed again after this time.
+const NAMES_TTL: Duration = Duration::from_mins(1);
 
 /// Whether someone sits at a terminal. The line editor reads standard input, asks on standard output where the cursor is, and draws on
 /// standard error.
@@ -96,7 +83,7 @@ pub(crate) async fn dump(client: &Client) -> Result<()> {
 /// Runs one step. Breaks at `\q`.
 async fn take(client: &Client, step: &Step, target: &mut Target) -> Result<ControlFlow<()>> {
     match step {
-        Step::Statement(statement) => output::sql(client, statement, target).await?,
+        Step::Statement(statement) => output::sql(client, statement, target, Layout::FirstRows).await?,
         Step::Command(text) => match ShellCommand::parse(text)? {
             ShellCommand::Quit => return Ok(ControlFlow::Break(())),
             command => command.run(client, target).await?,
@@ -112,17 +99,27 @@ fn typed_steps(text: &str) -> (Vec<Step>, String) {
 }
 
 async fn converse(client: &Client, mut target: Target) -> Result<()> {
-    let names = Names::default();
+    target.is_shell = true;
+    let completion = Completion::new(client.clone());
     // It may take the server a while.
-    tokio::spawn(learn_names(client.clone(), names.clone()));
-    let mut editor = line_editor(names.clone());
-    let prompt = DefaultPrompt::new(DefaultPromptSegment::Basic("flightcache".to_owned()), DefaultPromptSegment::Empty);
+    tokio::spawn(completion.clone().learn_tables(true));
+    let mut learned = Instant::now();
+    let mut editor = line_editor(&completion);
+    let mut warnings = String::new();
     eprintln!("Statements end with a semicolon; \\? helps, \\q ends.");
     loop {
-        let text = match tokio::task::block_in_place(|| editor.read_line(&prompt)) {
+        // The editor owns the screen, so a warning that arrives while someone types becomes the first line of the prompt.
+        warnings.extend(completion.take_warnings().into_iter().map(|warning| warning + "\n"));
+        let prompt =
+            DefaultPrompt::new(DefaultPromptSegment::Basic(format!("{warnings}flightcache")), DefaultPromptSegment::Empty);
+        let signal = tokio::task::block_in_place(|| editor.read_line(&prompt));
+        if !matches!(signal, Ok(Signal::ExternalBreak(_))) {
+            warnings.clear();
+        }
+        let text = match signal {
             Ok(Signal::Success(text)) => text,
             Ok(Signal::CtrlD) => return Ok(()),
-            // Ctrl-C has cleared what was typed.
+            // Ctrl-C has cleared what was typed, or a warning has arrived.
             Ok(_) => continue,
             Err(e) => return Err(Error::internal(format!("the terminal: {e}"))),
         };
@@ -146,8 +143,10 @@ async fn converse(client: &Client, mut target: Target) -> Result<()> {
             }
             let Step::Statement(statement) = step else { continue };
             eprintln!("{:.1?}", started.elapsed());
-            if ["create", "drop"].iter().any(|word| statement.to_ascii_lowercase().starts_with(word)) {
-                tokio::spawn(learn_names(client.clone(), names.clone()));
+            let changes_names = ["create", "drop"].iter().any(|word| statement.to_ascii_lowercase().starts_with(word));
+            if changes_names || learned.elapsed() > NAMES_TTL {
+                learned = Instant::now();
+                tokio::spawn(completion.clone().learn_tables(false));
             }
         }
         if has_words(&rest) {
@@ -157,14 +156,16 @@ async fn converse(client: &Client, mut target: Target) -> Result<()> {
     }
 }
 
-fn line_editor(names: Names) -> Reedline {
-    let menu = ColumnarMenu::default();
+fn line_editor(completion: &Completion) -> Reedline {
+    let menu = ColumnarMenu::default().with_input_mode(InputMode::FullBuffer);
     let mut keys = default_emacs_keybindings();
     keys.add_binding(KeyModifiers::NONE, KeyCode::Tab, ReedlineEvent::Menu(menu.name().to_owned()));
     Reedline::create()
         .with_history(Box::new(open_history().unwrap_or_default()))
         .with_validator(Box::new(UntilSemicolon))
-        .with_completer(Box::new(names))
+        .with_completer(Box::new(completion.clone()))
+        .with_hinter(Box::new(completion.clone()))
+        .with_break_signal(Arc::clone(&completion.has_warnings))
         .with_quick_completions(true)
         .with_menu(ReedlineMenu::EngineCompleter(Box::new(menu)))
         .with_edit_mode(Box::new(Emacs::new(keys)))
@@ -188,72 +189,5 @@ impl Validator for UntilSemicolon {
         let (steps, rest) = typed_steps(text);
         let ends_in_command = matches!(steps.last(), Some(Step::Command(command)) if text.trim_end().trim_end_matches(';').ends_with(command.as_str()));
         if ends_in_command || !has_words(&rest) { ValidationResult::Complete } else { ValidationResult::Incomplete }
-    }
-}
-
-/// Tables and columns, for completion.
-async fn learn_names(client: Client, names: Names) {
-    let mut learned = BTreeSet::new();
-    for query in [OWN_NAMES, CATALOG_NAMES] {
-        // Without them, words still complete.
-        let Ok(batches) = async { client.sql(query).await?.collect().await }.await else { return };
-        let columns = batches.iter().flat_map(RecordBatch::columns);
-        for text in columns.filter_map(|column| cast(column, &DataType::Utf8).ok()) {
-            // A completed name is written to the terminal.
-            let printable = text.as_string::<i32>().iter().flatten().filter(|name| !name.contains(is_unprintable));
-            learned.extend(printable.map(ToOwned::to_owned));
-        }
-        *names.0.lock().unwrap_or_else(PoisonError::into_inner) = learned.iter().cloned().collect();
-    }
-}
-
-/// Completes what is typed.
-#[derive(Clone, Default)]
-struct Names(Arc<Mutex<Vec<String>>>);
-
-impl Completer for Names {
-    /// Always one suggestion, which the editor takes without a menu. A menu would stay while more is typed, and take the Enter that ends a
-    /// statement.
-    fn complete(&mut self, line: &str, end: usize) -> Vec<Suggestion> {
-        let completed = complete(line, &self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        vec![Suggestion { value: completed.unwrap_or_else(|| line.to_owned()), span: Span::new(0, end), ..Suggestion::default() }]
-    }
-}
-
-/// A line whose last word is as long as all names and words that it may become have in common.
-fn complete(line: &str, names: &[String]) -> Option<String> {
-    let is_part = |character: char| character.is_alphanumeric() || character == '_';
-    let begin = line.char_indices().rev().take_while(|(_, character)| is_part(*character)).last()?.0;
-    let typed = &line[begin..];
-    let (word, is_upper) = (typed.to_lowercase(), typed.chars().any(char::is_uppercase));
-    let words = WORDS.split('|').map(|known| if is_upper { known.to_owned() } else { known.to_lowercase() });
-    let fitting: Vec<String> =
-        names.iter().cloned().chain(words).filter(|known| known.to_lowercase().starts_with(&word)).collect();
-    let common = fitting.iter().cloned().reduce(|common, next| {
-        common.chars().zip(next.chars()).take_while(|(one, other)| one.eq_ignore_ascii_case(other)).map(|(one, _)| one).collect()
-    })?;
-    // SQL reads names in lower case, unless they are quoted.
-    let needs_quotes = common.contains(|character: char| character.is_uppercase() || !is_part(character));
-    if fitting.len() == 1 && names.contains(&common) && needs_quotes {
-        let before = line[..begin].strip_suffix('"').unwrap_or(&line[..begin]);
-        return Some(format!("{before}\"{}\"", common.replace('"', "\"\"")));
-    }
-    (common.len() > word.len()).then(|| format!("{}{common}", &line[..begin]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_and_words_complete() {
-        let names = ["trips".to_owned(), "tripwires".to_owned(), "Fare".to_owned()];
-        assert_eq!(complete("select tr", &names).as_deref(), Some("select trip"));
-        assert_eq!(complete("select a.fa", &names).as_deref(), Some("select a.\"Fare\""));
-        assert_eq!(complete("select \"fa", &names).as_deref(), Some("select \"Fare\""));
-        assert_eq!(complete("from prod.sales.tripw", &names).as_deref(), Some("from prod.sales.tripwires"));
-        assert_eq!(complete("SEL", &names).as_deref(), Some("SELECT"));
-        assert_eq!(complete("sel", &names).as_deref(), Some("select"));
-        assert_eq!([complete("select ", &names), complete("select trip", &names), complete("zzz", &names)], [None, None, None]);
     }
 }

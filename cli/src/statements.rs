@@ -92,13 +92,20 @@ pub(crate) fn has_words(text: &str) -> bool {
 pub(crate) fn writes_rows(statement: &str) -> bool {
     use Keyword::{AS, COPY, CREATE, INSERT, OR, REPLACE, TABLE};
 
-    let tokens = Tokenizer::new(&GenericDialect {}, statement).tokenize().unwrap_or_default();
-    let keywords = tokens.iter().filter_map(|token| if let Token::Word(word) = token { Some(word.keyword) } else { None });
-    match &keywords.collect::<Vec<_>>()[..] {
+    match &keywords(statement)[..] {
         [INSERT | COPY, ..] => true,
         [CREATE, TABLE, rest @ ..] | [CREATE, OR, REPLACE, TABLE, rest @ ..] => rest.contains(&AS),
         _ => false,
     }
+}
+
+pub(crate) fn shows_definition(statement: &str) -> bool {
+    keywords(statement).starts_with(&[Keyword::SHOW, Keyword::CREATE])
+}
+
+fn keywords(statement: &str) -> Vec<Keyword> {
+    let tokens = Tokenizer::new(&GenericDialect {}, statement).tokenize().unwrap_or_default();
+    tokens.iter().filter_map(|token| if let Token::Word(word) = token { Some(word.keyword) } else { None }).collect()
 }
 
 #[cfg(test)]

@@ -6,7 +6,11 @@ use comfy_table::{CellAlignment, ContentArrangement, Table};
 
 /// Of terminals, in characters.
 const MIN_WIDTH: u16 = 20;
-pub(crate) const DEFAULT_WIDTH: u16 = 120;
+const DEFAULT_WIDTH: u16 = 120;
+
+pub(crate) fn terminal_width() -> u16 {
+    table(&[], 0).width().unwrap_or(DEFAULT_WIDTH)
+}
 
 /// A table; columns from `numbers` on are aligned right.
 pub(crate) fn table(header: &[&str], numbers: usize) -> Table {

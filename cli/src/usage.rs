@@ -1,5 +1,7 @@
 //! Who uses what, as `stats` shows it.
 
+use std::io::IsTerminal as _;
+
 use bytesize::ByteSize;
 use flightcache::action::{Totals, WithSavings};
 use flightcache::text::printable;
@@ -9,7 +11,7 @@ use crate::show::percent;
 use crate::table::table;
 use crate::terminal::print_line;
 
-/// Of the users and of the tables, so many are shown.
+/// A terminal gets this many users, and this many tables.
 const SHOWN: usize = 10;
 
 /// Adds to the figures that were `printed`. A server of an earlier release knows no usage.
@@ -35,9 +37,10 @@ fn list([what, counted]: [&str; 2], source: &str, all: Vec<(String, u64, WithSav
     if all.is_empty() {
         return Ok(());
     }
-    let more = all.len().saturating_sub(SHOWN);
+    let more = if std::io::stdout().is_terminal() { all.len().saturating_sub(SHOWN) } else { 0 };
+    let shown = all.len() - more;
     let mut rows = table(&[what, counted, "processor", "sent", "from store", "cost", "hit rate", "resident"], 1);
-    for (name, count, totals) in all.into_iter().take(SHOWN) {
+    for (name, count, totals) in all.into_iter().take(shown) {
         rows.add_row([
             printable(&name),
             count.to_string(),

@@ -20,22 +20,22 @@ use crate::terminal::{print_json, print_line};
 pub(crate) struct WarmArgs {
     #[command(flatten)]
     pub(crate) scan: ScanArgs,
-    /// Create a rule by which the cluster keeps the table warm as it changes. It replaces a created rule of the same name.
+    /// Create a rule that keeps the table cached as it changes. It replaces a rule of the same name, unless a config file defines that.
     #[arg(long, conflicts_with = "limit", group = "rules")]
     follow: bool,
-    /// Keep other work from evicting the rule's chunks.
+    /// Protect the data that the rule loads from eviction.
     #[arg(long, requires = "follow", conflicts_with_all = ["list", "unfollow"])]
     pin: bool,
-    /// The time between two listings of the table [default: 30s].
+    /// How often to check the table for changes [default: 30s].
     #[arg(long, requires = "follow", conflicts_with_all = ["list", "unfollow"], value_name = "DURATION", value_parser = WarmRule::parse_every)]
     every: Option<Duration>,
-    /// The rule's name [default: the table as it is written].
+    /// The rule's name [default: the URL argument].
     #[arg(long, requires = "follow", conflicts_with_all = ["list", "unfollow"])]
     name: Option<String>,
-    /// Remove the created rule that the argument names, and its pins.
+    /// Remove a rule that --follow created, and unpin its data. Give the rule's name in place of the URL.
     #[arg(long, conflicts_with_all = ["columns", "filter", "limit"], group = "rules")]
     unfollow: bool,
-    /// Show the rules: what is cached of each table, how far behind it is, and its error.
+    /// List the rules. Each shows how much of its table is cached, how far behind it is, and any error.
     #[arg(long, conflicts_with_all = ["url", "columns", "filter", "limit", "version", "timestamp"], group = "rules")]
     list: bool,
     /// Print rules as JSON.

@@ -1,0 +1,215 @@
+//! Tab in the shell. It completes a word as far as its candidates agree, and lists them below the line.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use datafusion::common::utils::quote_identifier;
+use flightcache::text::is_unprintable;
+use flightcache::{Client, Result};
+use reedline::{Completer, Hinter, History, Span, Suggestion};
+
+use crate::progress::Progress;
+use crate::rows::Rows;
+use crate::rows_text::each_row;
+use crate::table::terminal_width;
+
+const KEYWORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COPY|COUNT|CREATE EXTERNAL TABLE|CREATE TABLE|DESC|DESCRIBE|DISTINCT|\
+                        DROP TABLE|EXPLAIN|FROM|GROUP BY|HAVING|IN|INNER JOIN|INSERT INTO|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|\
+                        LOCATION|NOT|OR|ORDER BY|SELECT|SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|UNION ALL|\
+                        VERSION AS OF|WHERE|WITH";
+const BEFORE_TABLES: [&str; 7] = ["from", "join", "into", "table", "view", "describe", "\\d"];
+const TABLES: &str =
+    "SELECT table_catalog, table_schema, table_name FROM information_schema.tables WHERE table_schema <> 'information_schema'";
+/// Tab waits this long for columns. Later ones are there for the next Tab.
+const COLUMNS_WAIT: Duration = Duration::from_secs(1);
+const LISTED_LINES: usize = 8;
+
+/// Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Completion {
+    client: Client,
+    /// The editor and the tasks that ask the server share this lock. Nobody waits while holding it.
+    known: Arc<Mutex<Known>>,
+    /// Interrupts the editor, so that the shell shows new warnings.
+    pub(crate) has_warnings: Arc<AtomicBool>,
+}
+
+/// Names are spelled as a statement needs them, such as `shop."Orders"`.
+#[derive(Default)]
+struct Known {
+    tables: BTreeSet<String>,
+    /// A table has an entry from the moment its columns are asked for.
+    columns: HashMap<String, Vec<String>>,
+    warnings: BTreeSet<String>,
+    /// The line that the last Tab left, and the list to show below it.
+    listed: (String, String),
+}
+
+impl Completion {
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client, known: Arc::default(), has_warnings: Arc::default() }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn take_warnings(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.known().warnings)
+    }
+
+    /// Lists the tables, and opens none. The server's own come first, since no catalog delays them. After an error, keywords still complete.
+    pub(crate) async fn learn_tables(self, warns: bool) -> Result<()> {
+        self.known().columns.clear();
+        let mut warnings = BTreeSet::new();
+        for filter in [" AND table_catalog = 'flightcache'", ""] {
+            let (names, warned) = self.names(&format!("{TABLES}{filter}"), 3).await?;
+            let short = names.iter().map(|name| name.strip_prefix("flightcache.").unwrap_or(name));
+            let tables = short.map(|name| name.strip_prefix("public.").unwrap_or(name).to_owned());
+            let mut known = self.known();
+            if filter.is_empty() {
+                known.tables.clear();
+            }
+            known.tables.extend(tables);
+            known.warnings.extend(warned.into_iter().filter(|warning| warns && warnings.insert(warning.clone())));
+            self.has_warnings.store(!known.warnings.is_empty(), Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Returns the names that the first `parts` columns of a result make up, and its warnings.
+    async fn names(&self, query: &str, parts: usize) -> Result<(Vec<String>, Vec<String>)> {
+        let mut rows = Rows::served(self.client.sql(query), Progress::start(false, false)).await?;
+        let mut names = Vec::new();
+        let push = |values: Vec<String>| {
+            names.push(values.iter().take(parts).map(|part| quote_identifier(part)).collect::<Vec<_>>().join("."));
+            Ok(())
+        };
+        each_row(&mut rows, u64::MAX, push).await?;
+        // A completed name is written to the terminal.
+        names.retain(|name| !name.contains(is_unprintable));
+        Ok((names, rows.warnings()))
+    }
+
+    /// Returns the columns of the tables that a line names. The server opens only these tables.
+    fn columns(&self, line: &str) -> Vec<String> {
+        let named: BTreeSet<String> = words(line).into_iter().map(|word| plain(&line[word])).collect();
+        let is_named = |table: &str| {
+            ["", "public.", "flightcache.", "flightcache.public."].iter().any(|start| named.contains(&format!("{start}{table}")))
+        };
+        let tables: Vec<String> = self.known().tables.iter().filter(|table| is_named(&plain(table))).cloned().collect();
+        let mut tasks = Vec::new();
+        for table in tables.iter().filter(|table| !self.known().columns.contains_key(*table)).cloned() {
+            self.known().columns.insert(table.clone(), Vec::new());
+            let this = self.clone();
+            tasks.push(tokio::spawn(async move {
+                let (columns, _) = this.names(&format!("DESCRIBE {table}"), 1).await.unwrap_or_default();
+                this.known().columns.insert(table, columns);
+            }));
+        }
+        // The editor runs in `block_in_place`, where waiting is allowed.
+        drop(tokio::runtime::Handle::current().block_on(tokio::time::timeout(COLUMNS_WAIT, futures::future::join_all(tasks))));
+        tables.iter().filter_map(|table| self.known().columns.get(table).cloned()).flatten().collect()
+    }
+
+    /// Returns what the word at `word` may become: columns, then tables, then keywords.
+    fn candidates(&self, line: &str, word: Range<usize>) -> Vec<String> {
+        let before = line[..word.start].split_whitespace().next_back().unwrap_or_default().to_lowercase();
+        let typed = &line[word];
+        let start = plain(typed);
+        let fits = |name: &str| plain(name).starts_with(&start);
+        let mut found = Vec::new();
+        let wants_table = BEFORE_TABLES.contains(&before.as_str());
+        if !wants_table {
+            // A column may follow any alias.
+            let alias = typed.rfind('.').map_or("", |dot| &typed[..=dot]);
+            let columns: BTreeSet<String> = self.columns(line).iter().map(|column| format!("{alias}{column}")).collect();
+            found.extend(columns.into_iter().filter(|column| fits(column)));
+        }
+        let known = self.known();
+        found.extend(known.tables.iter().filter(|table| fits(table)).cloned());
+        if found.is_empty() && wants_table {
+            // `ord` finds `shop.orders`, and `public.tr` finds `trips`.
+            let last = start.strip_prefix("public.").unwrap_or(&start);
+            found.extend(known.tables.iter().filter(|table| plain(table).split('.').any(|part| part.starts_with(last))).cloned());
+        }
+        if found.is_empty() || !wants_table {
+            let keywords = if typed.contains(char::is_uppercase) { KEYWORDS.to_owned() } else { KEYWORDS.to_lowercase() };
+            found.extend(keywords.split('|').filter(|keyword| fits(keyword)).map(str::to_owned));
+        }
+        found
+    }
+}
+
+impl Completer for Completion {
+    /// Always one suggestion, which the editor takes without a menu. A menu would stay while more is typed, and take the Enter that ends a
+    /// statement.
+    fn complete(&mut self, line: &str, end: usize) -> Vec<Suggestion> {
+        let word = words(&line[..end]).pop().filter(|word| word.end == end).unwrap_or(end..end);
+        let found = self.candidates(line, word.clone());
+        let common = found.iter().cloned().reduce(|common, next| {
+            common.chars().zip(next.chars()).take_while(|(one, other)| one == other).map(|(one, _)| one).collect()
+        });
+        let typed = &line[word.clone()];
+        let is_longer = |common: &String| found.len() == 1 || plain(common).contains(&plain(typed));
+        let value = common.filter(is_longer).unwrap_or_else(|| typed.to_owned());
+        self.known().listed = (format!("{}{value}{}", &line[..word.start], &line[end..]), list(&found));
+        vec![Suggestion { value, span: Span::new(word.start, end), ..Suggestion::default() }]
+    }
+}
+
+/// The list is a hint that cannot be accepted. The editor erases it when the line changes.
+impl Hinter for Completion {
+    fn handle(&mut self, line: &str, _: usize, _: &dyn History, _: bool, _: &str) -> String {
+        let mut known = self.known();
+        if known.listed.0 != line {
+            known.listed.1.clear();
+        }
+        known.listed.1.clone()
+    }
+
+    fn complete_hint(&self) -> String {
+        String::new()
+    }
+
+    fn next_hint_token(&self) -> String {
+        String::new()
+    }
+}
+
+/// Lays out several candidates in columns.
+fn list(found: &[String]) -> String {
+    let width = found.iter().map(|name| name.chars().count() + 2).max().unwrap_or(1);
+    let across = (usize::from(terminal_width() - 1) / width).max(1);
+    let line = |names: &[String]| {
+        names.iter().fold("\n".to_owned(), |line, name| line + name + &" ".repeat(width - name.chars().count()))
+    };
+    let lines: String = found.chunks(across).take(LISTED_LINES).map(line).collect();
+    match found.len().saturating_sub(across * LISTED_LINES) {
+        0 if found.len() == 1 => String::new(),
+        0 => lines,
+        more => format!("{lines}\nand {more} more"),
+    }
+}
+
+/// Finds the names in a line, each with its dots and quotes.
+fn words(line: &str) -> Vec<Range<usize>> {
+    let mut words: Vec<Range<usize>> = Vec::new();
+    let mut is_quoted = false;
+    for (at, character) in line.char_indices() {
+        is_quoted ^= character == '"';
+        if is_quoted || character.is_alphanumeric() || "_.\"".contains(character) {
+            let start = words.pop_if(|word| word.end == at).map_or(at, |word| word.start);
+            words.push(start..at + character.len_utf8());
+        }
+    }
+    words
+}
+
+/// Names are compared without their case and quotes.
+fn plain(name: &str) -> String {
+    name.to_lowercase().replace('"', "")
+}

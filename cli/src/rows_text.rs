@@ -1,0 +1,118 @@
+//! Rows as text in which no column or value is cut. They are written as they arrive, so memory does not grow with their number.
+
+use std::io::{self, Write};
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::FieldRef;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use flightcache::Result;
+use flightcache::text::{printable, printable_lines};
+
+use crate::formats::failed;
+use crate::rows::Rows;
+use crate::rows_table::{heading, type_name};
+use crate::terminal::finish;
+use crate::variants;
+
+/// A table's rows are aligned a page at a time. A later page may widen a column.
+const PAGE_ROWS: usize = 10_000;
+const PAGE_BYTES: usize = 16 << 20;
+/// A longer value sticks out of its column, or every row would be padded to its length.
+const MAX_COLUMN_WIDTH: usize = 1000;
+
+/// Calls `write` with the values of each row, up to `limit` rows. Returns whether there were more.
+pub(crate) async fn each_row(rows: &mut Rows, limit: u64, mut write: impl FnMut(Vec<String>) -> io::Result<()>) -> Result<bool> {
+    let mut left = limit;
+    while let Some(batch) = rows.next().await? {
+        let batch: RecordBatch = variants::as_json(&batch)?;
+        let options = FormatOptions::default().with_null("NULL");
+        let columns = batch.columns().iter().map(|array| ArrayFormatter::try_new(array, &options));
+        let columns = columns.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+        for row in 0..batch.num_rows() {
+            let Some(fewer) = left.checked_sub(1) else { return Ok(true) };
+            left = fewer;
+            finish(write(columns.iter().map(|column| column.value(row).to_string()).collect()))?;
+        }
+    }
+    Ok(false)
+}
+
+/// Writes a line for each column of each row, as `psql` does after `\x`. Returns whether there were more than `limit` rows.
+pub(crate) async fn write_vertical(rows: &mut Rows, mut out: impl Write + Send, limit: u64) -> Result<bool> {
+    let names: Vec<String> = rows.schema().fields().iter().map(|field| heading(field, usize::MAX)).collect();
+    let widest = names.iter().map(|name| width(name)).max().unwrap_or(0).min(MAX_COLUMN_WIDTH);
+    let next_line = format!("\n{:widest$} | ", "");
+    let mut number = 0_u64;
+    let write = |values: Vec<String>| {
+        number += 1;
+        writeln!(out, "-[ RECORD {number} ]-")?;
+        names.iter().zip(values).try_for_each(|(name, value)| {
+            let gap = widest.saturating_sub(width(name));
+            writeln!(out, "{name}{:gap$} | {}", "", printable_lines(&value).replace('\n', &next_line))
+        })
+    };
+    let has_more = each_row(rows, limit, write).await?;
+    finish(if number == 0 { writeln!(out, "(0 rows)") } else { Ok(()) }).map(|()| has_more)
+}
+
+/// Writes a table that looks like a terminal's, with one line for each row.
+pub(crate) async fn write_whole_table(rows: &mut Rows, out: impl Write + Send) -> Result<()> {
+    let fields = rows.schema().fields().to_vec();
+    let names = fields.iter().map(|field| heading(field, usize::MAX)).collect();
+    let page = vec![names, fields.iter().map(|field| printable(&type_name(field))).collect()];
+    let mut table = PagedTable { out, widths: vec![1; fields.len()], fields, page, page_bytes: 0, has_header: true };
+    each_row(rows, u64::MAX, |values| table.push(&values)).await?;
+    finish(table.write_page().and_then(|()| table.write_rule("─")))
+}
+
+struct PagedTable<W> {
+    out: W,
+    fields: Vec<FieldRef>,
+    widths: Vec<usize>,
+    page: Vec<Vec<String>>,
+    page_bytes: usize,
+    /// The first page begins with the columns' names and types.
+    has_header: bool,
+}
+
+impl<W: Write> PagedTable<W> {
+    fn push(&mut self, values: &[String]) -> io::Result<()> {
+        self.page_bytes += values.iter().map(|value| size_of::<String>() + value.len()).sum::<usize>();
+        self.page.push(values.iter().map(|value| printable(value)).collect());
+        if self.page.len() < PAGE_ROWS && self.page_bytes < PAGE_BYTES { Ok(()) } else { self.write_page() }
+    }
+
+    fn write_page(&mut self) -> io::Result<()> {
+        let page = std::mem::take(&mut self.page);
+        self.page_bytes = 0;
+        for (at, widest) in self.widths.iter_mut().enumerate() {
+            *widest =
+                page.iter().map(|cells| width(&cells[at])).filter(|width| *width <= MAX_COLUMN_WIDTH).fold(*widest, usize::max);
+        }
+        let has_header = std::mem::take(&mut self.has_header);
+        if has_header {
+            self.write_rule("─")?;
+        }
+        for (row, cells) in page.iter().enumerate() {
+            for (at, cell) in cells.iter().enumerate() {
+                let gap = " ".repeat(self.widths[at].saturating_sub(width(cell)));
+                let [left, right] = if self.fields[at].data_type().is_numeric() { [&gap, cell] } else { [cell, &gap] };
+                write!(self.out, "{}{left}{right} ", if at == 0 { " " } else { "  " })?;
+            }
+            writeln!(self.out)?;
+            if has_header && row == 1 {
+                self.write_rule("═")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_rule(&mut self, line: &str) -> io::Result<()> {
+        writeln!(self.out, "{}", line.repeat(self.widths.iter().map(|width| width + 3).sum::<usize>().saturating_sub(1)))
+    }
+}
+
+/// The number of a terminal's cells that a line takes. Only the table library knows which characters are wide.
+fn width(text: &str) -> usize {
+    if text.is_ascii() { text.len() } else { comfy_table::Table::new().add_row([text]).column_max_content_widths()[0].into() }
+}
