@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::{Access, Port, SecureListener};
-use crate::admin::{Admin, AdminConfig};
+use crate::admin::{Admin, AdminConfig, Ports};
 use crate::cluster::profile::source_setting;
 use crate::cluster::scaling::{self, NodeResources, ScalingAdvisor};
 use crate::cluster::{Cluster, ClusterConfig, Environment, GossipKeys, GossipTiming, Identity, Profile, now_ms};
@@ -229,7 +229,10 @@ impl Server {
             is_loopback: admin_addr.ip().is_loopback(),
             prices: settings.prices,
         };
-        let admin = Admin::with_requests(admin, requests, readiness.flag()).with_reader_timeout(settings.reader_timeout);
+        let ports =
+            Ports { admin: admin_addr, flight: flight_addr, postgres: postgres_addr, advertise: settings.advertise.clone() };
+        let admin =
+            Admin::with_requests(admin, requests, readiness.flag(), Some(ports)).with_reader_timeout(settings.reader_timeout);
         let admin_listener = secure(admin_listener, Port::Admin);
         let admin = admin.serve(admin_listener, stopped.clone());
         let (flight, admin) = (tokio::spawn(flight), tokio::spawn(admin));

@@ -4,25 +4,42 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use flightcache_proto::ErrorKind;
+use prometheus::core::Collector as _;
 use serde::Serialize;
 
 use crate::cluster::now_ms;
 use crate::engine::{Engine, TierCounts};
+use crate::telemetry::metrics::Metrics;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Of an hour.
 const SAMPLES: usize = 361;
+/// These failures are the server's or the store's, and no mistake of the caller.
+const FAULTS: [ErrorKind; 4] = [ErrorKind::Internal, ErrorKind::Unavailable, ErrorKind::Corrupt, ErrorKind::ResourceExhausted];
 
 /// Samples of the last hour, the oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History(Mutex<VecDeque<Sample>>);
 
 /// Counts since the server began, as they were at a time.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Sample {
     at_ms: u64,
     #[serde(flatten)]
     counts: TierCounts,
+    /// Requests that ended in one of the [`FAULTS`].
+    failed: u64,
+}
+
+impl Sample {
+    pub(super) fn new(counts: TierCounts, metrics: &Metrics) -> Self {
+        let is_fault = |status: &str| FAULTS.iter().any(|kind| kind.as_str() == status);
+        let families = metrics.requests.collect();
+        let series = families.iter().flat_map(prometheus::proto::MetricFamily::get_metric);
+        let faults = series.filter(|series| series.get_label().iter().any(|label| is_fault(label.value())));
+        Self { at_ms: now_ms(), counts, failed: faults.map(|series| series.get_counter().get_value() as u64).sum() }
+    }
 }
 
 impl History {
@@ -31,7 +48,7 @@ impl History {
         let mut looks = tokio::time::interval(INTERVAL);
         loop {
             looks.tick().await;
-            self.add(Sample { at_ms: now_ms(), counts: engine.tier_counts() });
+            self.add(Sample::new(engine.tier_counts(), engine.metrics()));
             // What is old makes room for others, though nobody looks.
             engine.slow_requests().forget();
         }
@@ -46,9 +63,9 @@ impl History {
     }
 
     /// All samples, and one of now.
-    pub(super) fn until(&self, now: TierCounts) -> Vec<Sample> {
+    pub(super) fn until(&self, now: Sample) -> Vec<Sample> {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        samples.iter().copied().chain([Sample { at_ms: now_ms(), counts: now }]).collect()
+        samples.iter().copied().chain([now]).collect()
     }
 }
 
@@ -60,9 +77,9 @@ mod tests {
     fn an_hour_is_kept() {
         let history = History::default();
         for at_ms in 0..500 {
-            history.add(Sample { at_ms, counts: TierCounts { memory: at_ms, ..TierCounts::default() } });
+            history.add(Sample { at_ms, counts: TierCounts { memory: at_ms, ..TierCounts::default() }, failed: 0 });
         }
-        let samples = history.until(TierCounts { memory: 500, ..TierCounts::default() });
+        let samples = history.until(Sample { counts: TierCounts { memory: 500, ..TierCounts::default() }, ..Sample::default() });
         assert_eq!((samples.len(), samples[0].at_ms, samples[SAMPLES].counts.memory), (SAMPLES + 1, 139, 500));
     }
 }

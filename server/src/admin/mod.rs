@@ -2,6 +2,7 @@
 
 mod history;
 mod page;
+mod preview;
 mod sources;
 mod sql;
 
@@ -25,6 +26,7 @@ use tower::ServiceExt as _;
 
 use self::history::History;
 use self::page::Page;
+pub(crate) use self::page::Ports;
 use crate::access::{Access, ConnectionInfo, SecureListener, SecureStream};
 use crate::connections::{serve_connections, stop_requested};
 use crate::engine::Engine;
@@ -97,16 +99,21 @@ impl Deadline {
 impl Admin {
     /// Routes over a server; `ready` is false until the data port listens and again while it drains.
     pub fn new(config: AdminConfig, sql: Arc<Sql>, access: Arc<Access>, ready: Arc<AtomicBool>) -> Self {
-        Self::with_requests(config, Arc::new(Requests { sql, access, spans: None }), ready)
+        Self::with_requests(config, Arc::new(Requests { sql, access, spans: None }), ready, None)
     }
 
-    pub(crate) fn with_requests(config: AdminConfig, requests: Arc<Requests>, ready: Arc<AtomicBool>) -> Self {
+    pub(crate) fn with_requests(
+        config: AdminConfig,
+        requests: Arc<Requests>,
+        ready: Arc<AtomicBool>,
+        ports: Option<Ports>,
+    ) -> Self {
         let sql = Arc::clone(&requests.sql);
         let access = Arc::clone(&requests.access);
         let engine = Arc::clone(sql.engine());
         let AdminConfig { timeout, max_connections, host, is_loopback, prices } = config;
         engine.ledger().set_prices(prices.million_requests / 1e6, prices.gigabyte / 1e9);
-        let page = Arc::new(Page { requests, sql, access, history: History::default(), prices, host });
+        let page = Arc::new(Page { requests, sql, access, history: History::default(), prices, host, ports });
         Self { engine, ready, page, is_loopback, timeout, reader_timeout: timeout, max_connections }
     }
 

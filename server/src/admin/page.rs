@@ -3,13 +3,9 @@
 //! Other websites reach this port through the browser of whoever looks at the page. They learn and change nothing ([`admit`]): what has data
 //! answers only to a header that browsers do not let them send, from this server's own origin, and by a name that only this server has.
 
-use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
 
-use arrow::array::Array as _;
-use arrow::util::display::{ArrayFormatter, FormatOptions, ValueFormatter};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{DefaultBodyLimit, Extension, Request, State};
@@ -20,24 +16,28 @@ use axum::routing::{get, post};
 use flightcache_proto::action::{
     Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus, WithSavings,
 };
-use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_variant::variants_as_json;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, Sample};
+use super::preview::answer;
 use super::sources::{self, SourceState};
 use super::{Deadline, Prices};
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::engine::{Hottest, TierCounts};
-use crate::request::{self, Requests};
-use crate::sql::{Handle, Sql};
+use crate::request::Requests;
+use crate::sql::Sql;
 use crate::telemetry::slow_requests::SlowRequest;
 
 const HTML: &str = include_str!("page/index.html");
 const CSS: &str = include_str!("page/page.css");
-const SCRIPT: &str = include_str!("page/page.js");
+const SCRIPT: &str = concat!(
+    include_str!("page/page.js"),
+    include_str!("page/overview.js"),
+    include_str!("page/sql.js"),
+    include_str!("page/sidebar.js")
+);
 
 /// Browsers let a website send it to its own server only.
 const PAGE_HEADER: HeaderName = HeaderName::from_static("x-flightcache-page");
@@ -60,10 +60,6 @@ const MAX_BODY_BYTES: usize = 2 << 20;
 const MAX_LISTED: usize = 100;
 /// Tables that the page names as the hottest, and as many columns.
 const HOTTEST: usize = 25;
-/// Of an answer, what the page shows.
-const MAX_ROWS: usize = 1_000;
-const MAX_CELL_CHARS: usize = 1_000;
-const MAX_ANSWER_BYTES: usize = 4 << 20;
 
 pub(super) struct Page {
     pub(super) requests: Arc<Requests>,
@@ -73,6 +69,16 @@ pub(super) struct Page {
     pub(super) prices: Prices,
     /// The host that others are told, if any is.
     pub(super) host: Option<String>,
+    pub(super) ports: Option<Ports>,
+}
+
+/// Where the server listens, so that the page can show how to connect.
+#[derive(Serialize)]
+pub(crate) struct Ports {
+    pub(crate) admin: SocketAddr,
+    pub(crate) flight: SocketAddr,
+    pub(crate) postgres: Option<SocketAddr>,
+    pub(crate) advertise: Option<String>,
 }
 
 pub(super) fn router(page: Arc<Page>) -> Router {
@@ -180,6 +186,9 @@ struct Figures<'a> {
     sources: Vec<SourceState>,
     warm: Vec<WarmRuleStatus>,
     sizing: Sizing,
+    ports: Option<&'a Ports>,
+    has_tls: bool,
+    needs_token: bool,
 }
 
 #[derive(Serialize)]
@@ -223,7 +232,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         stats: engine.stats_for(&caller),
         tiers,
         prices: page.prices,
-        history: page.history.until(tiers),
+        history: page.history.until(Sample::new(tiers, engine.metrics())),
         statements: usage.statements,
         users,
         table_usage: usage.tables,
@@ -235,6 +244,9 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         sources: sources::states(engine.catalog().sources(), &caller),
         warm,
         sizing: sizing.unwrap_or_default(),
+        ports: page.ports.as_ref(),
+        has_tls: page.access.has_tls(),
+        needs_token: !page.access.is_open(),
     })
 }
 
@@ -256,25 +268,6 @@ struct SqlRequest {
     statement: String,
 }
 
-#[derive(Default, Serialize)]
-struct SqlAnswer {
-    columns: Vec<AnswerColumn>,
-    /// Values as text; none for NULL.
-    rows: Vec<Vec<Option<String>>>,
-    /// There are more.
-    is_cut: bool,
-    elapsed_ms: u64,
-}
-
-#[derive(Serialize)]
-struct AnswerColumn {
-    name: String,
-    /// What the statement says, of a column without a name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    heading: Option<String>,
-    is_number: bool,
-}
-
 async fn sql(
     State(page): State<Arc<Page>>,
     Extension(caller): Extension<Caller>,
@@ -290,75 +283,6 @@ async fn sql(
     // To take the answer.
     deadline.reset();
     answer.map_or_else(|error| refusal(&error), |answer| json(&answer))
-}
-
-/// The first rows of a statement's answer.
-async fn answer(request: request::Request, text: String) -> Result<SqlAnswer> {
-    let started = Instant::now();
-    let mut stream =
-        request::Response::new(request, "http", &text).start(Handle::of(text.trim_end_matches([';', ' ', '\n']))).await?;
-    let column = |field: &Arc<arrow::datatypes::Field>| AnswerColumn {
-        name: field.name().clone(),
-        heading: field.metadata().get(HEADING_METADATA).cloned(),
-        is_number: field.data_type().is_numeric(),
-    };
-    let mut answer = SqlAnswer { columns: stream.schema.fields().iter().map(column).collect(), ..SqlAnswer::default() };
-    let mut bytes = 0;
-    let failed = |error: arrow::error::ArrowError| Error::internal(format!("the answer cannot be shown: {error}"));
-    'all: while let Some(batch) = stream.next().await? {
-        let options = FormatOptions::default().with_display_error(true);
-        let arrays =
-            stream.schema.fields().iter().zip(batch.columns()).map(|(field, array)| Ok(variants_as_json(field, array)?.1));
-        let arrays = arrays.collect::<Result<Vec<_>>>()?;
-        let columns = arrays.iter().map(|column| ArrayFormatter::try_new(column.as_ref(), &options));
-        let columns = columns.collect::<std::result::Result<Vec<_>, _>>().map_err(failed)?;
-        for row in 0..batch.num_rows() {
-            if answer.rows.len() == MAX_ROWS || bytes > MAX_ANSWER_BYTES {
-                answer.is_cut = true;
-                break 'all;
-            }
-            let value = |(column, array): (&ArrayFormatter<'_>, &Arc<dyn arrow::array::Array>)| {
-                array.is_valid(row).then(|| Cell::text(&column.value(row)))
-            };
-            let values: Vec<_> = columns.iter().zip(&arrays).map(value).collect();
-            bytes += values.iter().flatten().map(String::len).sum::<usize>();
-            answer.rows.push(values);
-        }
-    }
-    stream.count(answer.rows.len() as u64, bytes);
-    stream.finish();
-    answer.elapsed_ms = started.elapsed().as_millis() as u64;
-    Ok(answer)
-}
-
-/// The beginning of a value's text: values may be far longer than what is shown.
-#[derive(Default)]
-struct Cell {
-    text: String,
-    chars: usize,
-}
-
-impl Cell {
-    fn text(value: &ValueFormatter<'_>) -> String {
-        let mut cell = Self::default();
-        // It ends early where the cell is full.
-        let _ = value.write(&mut cell);
-        cell.text
-    }
-}
-
-impl fmt::Write for Cell {
-    fn write_str(&mut self, more: &str) -> fmt::Result {
-        for character in more.chars() {
-            if self.chars == MAX_CELL_CHARS {
-                self.text.push('…');
-                return Err(fmt::Error);
-            }
-            self.text.push(character);
-            self.chars += 1;
-        }
-        Ok(())
-    }
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {

@@ -1,30 +1,40 @@
 "use strict";
 // The page of one server. It shows what `api/figures` says, every few seconds, and never takes text for markup.
+// The server sends this file, overview.js, sql.js and sidebar.js as one script.
 
 const INTERVAL_MS = 5000;
+const PATIENCE_MS = 20000;
 const TIERS = [["memory", "memory"], ["disk", "local disk"], ["servers", "other servers"], ["store", "object store"]];
-const BARS = 60;
-const SAMPLE_MS = 10000;
 const FOLDED_CHARS = 200;
 
 const byId = (id) => document.getElementById(id);
 
-/** An element with text and attributes. Text stays text. */
-function make(name, text = "", attributes = {}) {
+/** An element with attributes, and with text or a list of children. Text stays text. */
+function make(name, content = "", attributes = {}) {
   const element = document.createElement(name);
-  element.textContent = text;
+  element.append(...[content].flat());
   for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
   return element;
 }
 
-/** Calls the server. Other websites cannot send this header. */
-async function call(path, body, signal) {
-  const options = { headers: { "x-flightcache-page": "1" }, signal };
-  if (body !== undefined) Object.assign(options, { method: "POST", body: JSON.stringify(body) });
-  const response = await fetch(path, options);
-  const answer = await response.json();
-  if (!response.ok) throw new Error(answer.error);
-  return answer;
+/** Calls the server, and throws its refusal. Other websites cannot send these headers. */
+async function send(path, body, signal, headers = { "x-flightcache-page": "1" }) {
+  const options = body === undefined ? {} : { method: "POST", body: JSON.stringify(body) };
+  // The page's own address may hold a password, which `fetch` refuses.
+  const response = await fetch(new URL(path, location.origin + location.pathname), { ...options, headers, signal });
+  if (response.ok) return response;
+  throw new Error(await response.json().then(({ error }) => error, () => `The request failed with the status ${response.status}.`));
+}
+
+const call = async (...request) => (await send(...request)).json();
+
+const drawn = new WeakMap();
+
+/** Replaces a place's children only if they differ, so that a selection and the focus outlast a refresh. */
+function update(place, children) {
+  const markup = children.map((child) => child.outerHTML).join("");
+  if (drawn.get(place) !== markup) place.replaceChildren(...children);
+  drawn.set(place, markup);
 }
 
 function bytes(count) {
@@ -45,6 +55,7 @@ function duration(ms) {
 }
 
 const count = (number) => number.toLocaleString("en");
+const counted = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
 const dollars = (cost) => cost > 0 && cost < 0.01 ? "< $0.01" : `$${cost.toFixed(2)}`;
 /** A node by the first part of its UUID. One that is alone has an address instead. */
 const shortNode = (id) => id.split("-")[0];
@@ -107,77 +118,6 @@ function showTiles({ tiers, stats, prices }) {
   }));
 }
 
-function shape(name, attributes) {
-  const element = document.createElementNS("http://www.w3.org/2000/svg", name);
-  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
-  return element;
-}
-
-/** The top of a scale for this value: a round number whose half is whole. */
-function scaleTop(highest) {
-  const power = 10 ** Math.floor(Math.log10(Math.max(1, highest)));
-  return [1, 2, 4, 6, 8, 10].map((factor) => factor * power).find((top) => top >= Math.max(2, highest));
-}
-
-/** Bars of each tier's chunks, from the oldest sample to now. The last bar is still growing. */
-function showHits(samples) {
-  const [first, last] = [samples[0], samples.at(-1)];
-  // The last sample is of now, and not one of the regular ones.
-  const step = Math.max(1, Math.ceil((samples.length - 2) / BARS));
-  const bars = [];
-  for (let at = 0; at < samples.length - 1; at += step) {
-    const after = samples[Math.min(at + step, samples.length - 1)];
-    bars.push(TIERS.map(([tier]) => after[tier] - samples[at][tier]));
-  }
-  const top = scaleTop(Math.max(0, ...bars.map((bar) => bar.reduce((sum, part) => sum + part, 0))));
-  const width = Math.max(1, bars.length);
-  const lines = [0, 50, 100].map((y) => shape("line", { x1: 0, x2: width, y1: y, y2: y }));
-  byId("hits").setAttribute("viewBox", `0 0 ${width} 100`);
-  byId("hits").replaceChildren(...lines, ...bars.flatMap((bar, at) => {
-    let y = 100;
-    return bar.map((part, tier) => {
-      const height = (part / top) * 100;
-      y -= height;
-      return shape("rect", { x: at + 0.08, y, width: 0.84, height, class: TIERS[tier][0] });
-    });
-  }));
-  byId("hits-unit").textContent = `chunks per ${(step * SAMPLE_MS) / 1000} s`;
-  byId("hits-scale").replaceChildren(...[top, top / 2, 0].map((value) => make("span", count(value))));
-  byId("hits-times").replaceChildren(...[first, last].map((sample) => make("span", new Date(sample.at_ms).toLocaleTimeString())));
-  const sums = TIERS.map(([tier, name]) => [tier, name, last[tier] - first[tier]]);
-  byId("legend").replaceChildren(...sums.map(([tier, name, sum]) => {
-    const item = document.createElement("li");
-    item.append(make("i", "", { class: tier }), `${name} ${count(sum)}`);
-    return item;
-  }));
-  const all = sums.reduce((total, [, , sum]) => total + sum, 0);
-  const span = duration(Math.max(0, last.at_ms - first.at_ms));
-  byId("hits-summary").textContent = all ? `${count(all)} chunks in the last ${span}.` : `Nothing was read in the last ${span}.`;
-}
-
-/** For each tier, a bar of the hit rate at each capacity, above what the store would have been asked. */
-function showSizing({ points, missing_nodes }) {
-  const plots = ["memory", "disk"].flatMap((tier) => {
-    const bars = points.filter((point) => point.tier === tier && point.asked_bytes).map((point) => {
-      const percent = 100 * (1 - point.store_bytes / point.asked_bytes);
-      const bar = shape("svg", { viewBox: "0 0 1 100", preserveAspectRatio: "none", "aria-hidden": "true" });
-      bar.append(shape("rect", { x: 0, y: 100 - percent, width: 1, height: percent, class: tier }));
-      const item = make("li", "", { class: point.scale === 1 ? "real" : "" });
-      const scale = { 0.25: "¼ ×", 0.5: "½ ×", 1: "now" }[point.scale] ?? `${point.scale} ×`;
-      const costs = [bytes(point.store_bytes), dollars(point.store_cost)].map((text) => make("span", text, { class: "quiet" }));
-      item.append(make("strong", `${percent.toFixed(0)} %`), bar, make("span", scale), make("span", bytes(point.capacity_bytes)), ...costs);
-      return item;
-    });
-    if (!bars.length) return [];
-    const plot = make("figure", "", { id: `sizing-${tier}` });
-    plot.append(make("ol"), make("figcaption", `Capacity of ${tier}, then the bytes read from the store and their cost.`, { class: "quiet" }));
-    plot.firstChild.append(...bars);
-    return [plot];
-  });
-  byId("sizing").replaceChildren(...(plots.length ? plots : [make("p", "Nothing was read yet.", { class: "quiet" })]));
-  byId("sizing-missing").textContent = missing_nodes.length ? `No response from ${missing_nodes.map(shortNode).join(", ")}.` : "";
-}
-
 function showSources(sources) {
   const items = sources.map((source) => {
     const item = document.createElement("li");
@@ -190,26 +130,15 @@ function showSources(sources) {
     if (source.is_stale) item.append(make("p", "Responses come from the cache, beyond the freshness bound."));
     return item;
   });
-  const list = items.length ? items : [make("li", "You may read none of the sources.", { class: "quiet" })];
-  // A cause stays selected while it is being copied.
-  const textOf = (elements) => [...elements].map((element) => element.textContent).join("\n");
-  if (textOf(byId("sources").children) === textOf(list)) return;
-  byId("sources").replaceChildren(...list);
-  const troubled = sources.filter((source) => source.state === "failing" || source.is_stale).length;
-  byId("sources-alert").firstChild.textContent = `${troubled} ${troubled === 1 ? "source is" : "sources are"} failing or stale`;
-  byId("sources-alert").hidden = !troubled;
+  update(byId("sources"), items.length ? items : [make("li", "There is no source that you may read.", { class: "quiet" })]);
 }
 
 /** `nowMs` is the server's time, by which datasets expire. */
 function showDatasets(scratch, nowMs) {
-  const troubled = scratch?.datasets.filter((dataset) => dataset.health !== "healthy").length;
   byId("scratch").hidden = !scratch;
-  byId("datasets-alert").hidden = !troubled;
   if (!scratch) return;
   const { datasets } = scratch;
   const isCut = datasets.length < scratch.dataset_count;
-  const atLeast = isCut && troubled === datasets.length ? "At least " : "";
-  byId("datasets-alert").firstChild.textContent = `${atLeast}${troubled} ${troubled === 1 ? "dataset is" : "datasets are"} degraded or unavailable`;
   const cut = isCut ? ` These are the ${datasets.length} least healthy and largest of ${count(scratch.dataset_count)}; "flightcache ls scratch://" lists all.` : "";
   byId("datasets-summary").textContent = `This node's shards take ${bytes(scratch.stored_bytes)} of ${bytes(scratch.capacity_bytes)}.${cut}`;
   const redundancy = (text) => text.includes("+") ? text : `${text} ${text === "1" ? "copy" : "copies"}`;
@@ -283,6 +212,9 @@ function showSlow(requests) {
 function show(figures) {
   const { stats, nodes, hottest } = figures;
   byId("server").textContent = `version ${stats.version}, up ${duration(stats.uptime_s * 1000)}, node ${shortNode(figures.node)}`;
+  showVerdicts(figures);
+  showNoTables(figures.tables);
+  showConnections(figures);
   showTiles(figures);
   showHits(figures.history);
   showSizing(figures.sizing);
@@ -298,7 +230,6 @@ function show(figures) {
     hottest.columns.map((column) => [column.uses, { number: bytes(column.bytes) }, column.column, { long: column.url }]), "Nothing is in memory.");
   table(byId("nodes"), ["node", "location", "state", "slots", "share"],
     nodes.map((node) => [node.id, node.uri ?? "here", node.state, node.slots, { number: `${(node.share * 100).toFixed(1)} %` }]));
-  byId("tables").textContent = figures.tables.length ? `(${figures.tables.slice(0, 20).join(", ")}${figures.tables.length > 20 ? " …" : ""})` : "";
 }
 
 function complain(error) {
@@ -306,43 +237,34 @@ function complain(error) {
   byId("problem").hidden = !error;
 }
 
+/** The last figures that the server sent. */
+let latest;
+
 async function refresh() {
   try {
-    show(await call("api/figures"));
+    latest = await call("api/figures", undefined, AbortSignal.timeout(PATIENCE_MS));
+    show(latest);
     complain();
   } catch (error) {
-    complain(new Error(error instanceof TypeError ? "The server does not answer. These are its last figures." : error.message));
+    const isSilent = error instanceof TypeError || error.name === "TimeoutError";
+    complain(isSilent ? new Error("The server does not answer. These are its last figures.") : error);
+    verdict("wrong", "failing", "Yes", isSilent ? "The server does not answer." : error.message);
   }
 }
 
-let running;
-
-async function run() {
-  const status = byId("sql-status");
-  running?.abort();
-  running = new AbortController();
-  const { signal } = running;
-  byId("stop").hidden = false;
-  status.textContent = "running …";
-  try {
-    const answer = await call("api/sql", { statement: byId("statement").value }, signal);
-    const cell = (value, column) => value === null ? null : column.is_number ? { number: value } : { long: value };
-    const rows = answer.rows.map((row) => row.map((value, at) => cell(value, answer.columns[at])));
-    table(byId("answer"), answer.columns.map((column) => column.heading ?? column.name), rows);
-    const more = answer.is_cut ? "the first " : "";
-    status.textContent = answer.columns.length ? `${more}${count(answer.rows.length)} ${answer.rows.length === 1 ? "row" : "rows"}, ${duration(answer.elapsed_ms)}` : `done, ${duration(answer.elapsed_ms)}`;
-  } catch (error) {
-    // Another one runs instead.
-    if (running?.signal !== signal) return;
-    byId("answer").replaceChildren();
-    status.textContent = signal.aborted ? "stopped" : error.message;
-  }
-  if (running?.signal === signal) byId("stop").hidden = true;
+/** Shows the view that the address names. */
+function showView() {
+  const links = [...document.querySelectorAll("nav a")];
+  const current = links.find((link) => link.hash === location.hash) ?? links[0];
+  for (const link of links) link.setAttribute("aria-current", link === current ? "page" : "false");
+  for (const view of document.querySelectorAll("main")) view.hidden = `#${view.dataset.view}` !== current.hash;
+  if (current.hash !== "#sql") return;
+  loadTables();
+  byId("statement").focus();
 }
 
-byId("sql").addEventListener("submit", (event) => { event.preventDefault(); run(); });
-byId("statement").addEventListener("keydown", (event) => { if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) { event.preventDefault(); run(); } });
-byId("stop").addEventListener("click", () => running?.abort());
+addEventListener("DOMContentLoaded", showView);
+addEventListener("hashchange", showView);
 document.addEventListener("visibilitychange", () => { if (!document.hidden) refresh(); });
 setInterval(() => { if (!document.hidden) refresh(); }, INTERVAL_MS);
 refresh();

@@ -1,0 +1,157 @@
+// The first screen: the answers to three questions, and the charts behind them.
+
+const BARS = 60;
+const SAMPLE_MS = 10000;
+/** A larger cache is advised if it would raise the hit rate by this much. */
+const WORTHWHILE_GAIN = 0.05;
+
+const percent = (share) => `${(share * 100).toFixed(0)} %`;
+const rateAt = (point) => Math.max(0, 1 - point.store_bytes / point.asked_bytes);
+
+/** Shows an answer in a word or two. Each reason is a line of text or an element. */
+function verdict(id, tone, answer, ...reasons) {
+  update(byId(id), [make("strong", answer, { class: tone }), ...reasons.filter(Boolean).map((reason) => make("p", reason))]);
+}
+
+function showVerdicts(figures) {
+  verdict("helps", ...helps(figures));
+  verdict("fits", ...fits(figures));
+  verdict("wrong", ...wrong(figures));
+}
+
+function helps({ tiers, stats, sizing, nodes, history }) {
+  // Only the sizing curve has the totals of a cluster. Its point at the scale 1 is measured.
+  const all = nodes.length > 1 && sizing.points.find((point) => point.scale === 1 && point.asked_bytes);
+  const asked = all ? all.asked_bytes : tiers.saved_bytes + stats.store_bytes;
+  const saved = all ? Math.max(0, asked - all.store_bytes) : tiers.saved_bytes;
+  if (!asked) return ["quiet", "Too early to tell", "Nothing was read from a source yet. Run a query twice."];
+  const where = all ? ` on ${counted(nodes.length - sizing.missing_nodes.length, "node")}` : nodes.length > 1 ? " on this node" : "";
+  const [tone, answer] = saved >= asked / 2 ? ["up", "Yes"] : saved >= asked / 10 ? ["stale", "A little"] : ["stale", "Not so far"];
+  const [first, last] = [history[0], history.at(-1)];
+  const isIdle = nodes.length === 1 && ["saved_bytes", "store"].every((key) => first[key] === last[key]);
+  return [
+    tone, answer, [make("b", percent(saved / asked)), ` of the bytes asked for${where} came from the cache.`],
+    [make("b", bytes(saved)), " did not have to be read from the store."], isIdle && `Nothing was read in the last ${duration(last.at_ms - first.at_ms)}.`,
+  ];
+}
+
+function fits({ stats, sizing, nodes }) {
+  const points = sizing.points.filter((point) => point.asked_bytes);
+  const real = points.filter((point) => point.scale === 1);
+  const used = [make("b", bytes(stats.resident_bytes)), ` of ${nodes.length > 1 ? "this node's " : ""}${bytes(stats.capacity_bytes)} of memory is in use.`];
+  if (!real.length) return ["quiet", "Too early to tell", used];
+  const now = rateAt(real[0]);
+  const larger = points.filter((point) => point.scale > 1).sort((a, b) => a.scale - b.scale);
+  const best = Math.max(now, ...larger.map(rateAt));
+  if (best - now >= WORTHWHILE_GAIN) {
+    const enough = larger.find((point) => best - rateAt(point) < WORTHWHILE_GAIN / 2);
+    const size = [make("b", bytes(enough.capacity_bytes)), ` of ${enough.tier}${nodes.length > 1 ? " in all" : ""}`];
+    return ["stale", "No", [...size, ` would raise the hit rate from ${percent(now)} to about `, make("b", percent(rateAt(enough))), "."], used];
+  }
+  // A flat curve proves nothing if the data is larger than the largest estimate.
+  const hasOverflowed = stats.evictions || real[0].store_bytes > Math.max(...real.map((point) => point.capacity_bytes));
+  if (hasOverflowed && now < 0.5) return ["stale", "Perhaps not", "Even 8 times the size would add few hits. The data is far larger, or is read only once.", used];
+  return ["up", "Yes", used, `A larger cache would add less than ${WORTHWHILE_GAIN * 100} points to the hit rate.`];
+}
+
+function wrong({ sources, stats, warm, history, nodes, missing_nodes, sizing }) {
+  const failed = history.at(-1).failed - history[0].failed;
+  const span = duration(history.at(-1).at_ms - history[0].at_ms);
+  const datasets = stats.scratch?.datasets ?? [];
+  const damaged = datasets.filter((dataset) => dataset.health !== "healthy").length;
+  const orMore = damaged === datasets.length && damaged < stats.scratch?.dataset_count ? ", or more" : "";
+  const troubles = [
+    [sources.filter((source) => source.state === "failing" || source.is_stale).length, "source is", "sources are", "failing or stale", "#health"],
+    [new Set([...missing_nodes, ...sizing.missing_nodes]).size, "node does", "nodes do", "not respond", "#health"],
+    [damaged, "dataset is", "datasets are", `degraded or unavailable${orMore}`, "#health"],
+    [stats.disk_directories_off, "disk directory is", "disk directories are", "switched off after errors", "#cache"],
+    [warm.filter((rule) => ["failing", "partial"].includes(rule.state)).length, "warm rule is", "warm rules are", "failing or short of room", "#cache"],
+    [failed, "request", "requests", `met a limit or a fault in the last ${span}`, "#activity"],
+  ].filter(([number]) => number > 0).map(([number, one, many, rest, href]) => make("a", `${counted(number, one, many)} ${rest}`, { href }));
+  if (troubles.length) return ["failing", "Yes", ...troubles];
+  const up = sources.filter((source) => source.state === "up").length;
+  const members = nodes.length > 1 ? ` All ${nodes.length} nodes respond.` : "";
+  const checked = sources.length ? [make("b", `${up} of ${sources.length}`), ` ${sources.length === 1 ? "source is" : "sources are"} known to be up.${members}`] : members;
+  return [...(up < sources.length ? ["quiet", "Not so far"] : ["up", "No"]), checked, `No request to this node met a limit or a fault in the last ${span}.`];
+}
+
+let noTables;
+
+/** Shows the server's own warning that it has no tables. The page asks once, as each statement counts as the viewer's usage. */
+async function showNoTables(tables) {
+  if (!tables.length) noTables ??= query("SELECT count(*) FROM information_schema.tables").then(({ warnings }) => warnings, () => void (noTables = null));
+  const warnings = tables.length ? [] : (await noTables) ?? [];
+  update(byId("no-tables"), warnings.map(({ message }) => make("span", message)));
+  byId("no-tables").hidden = !warnings.length;
+}
+
+function shape(name, attributes) {
+  const element = document.createElementNS("http://www.w3.org/2000/svg", name);
+  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
+  return element;
+}
+
+/** The top of a scale for this value: a round number whose half is whole. */
+function scaleTop(highest) {
+  const power = 10 ** Math.floor(Math.log10(Math.max(1, highest)));
+  return [1, 2, 4, 6, 8, 10].map((factor) => factor * power).find((top) => top >= Math.max(2, highest));
+}
+
+/** Bars of each tier's chunks, from the oldest sample to now. The last bar is still growing. */
+function showHits(samples) {
+  const [first, last] = [samples[0], samples.at(-1)];
+  // The last sample is of now, and not one of the regular ones.
+  const step = Math.max(1, Math.ceil((samples.length - 2) / BARS));
+  const bars = [];
+  for (let at = 0; at < samples.length - 1; at += step) {
+    const after = samples[Math.min(at + step, samples.length - 1)];
+    bars.push(TIERS.map(([tier]) => after[tier] - samples[at][tier]));
+  }
+  const top = scaleTop(Math.max(0, ...bars.map((bar) => bar.reduce((sum, part) => sum + part, 0))));
+  const width = Math.max(1, bars.length);
+  const lines = [0, 50, 100].map((y) => shape("line", { x1: 0, x2: width, y1: y, y2: y }));
+  byId("hits").setAttribute("viewBox", `0 0 ${width} 100`);
+  byId("hits").replaceChildren(...lines, ...bars.flatMap((bar, at) => {
+    let y = 100;
+    return bar.map((part, tier) => {
+      const height = (part / top) * 100;
+      y -= height;
+      return shape("rect", { x: at + 0.08, y, width: 0.84, height, class: TIERS[tier][0] });
+    });
+  }));
+  byId("hits-unit").textContent = `chunks per ${(step * SAMPLE_MS) / 1000} s`;
+  byId("hits-scale").replaceChildren(...[top, top / 2, 0].map((value) => make("span", count(value))));
+  byId("hits-times").replaceChildren(...[first, last].map((sample) => make("span", new Date(sample.at_ms).toLocaleTimeString())));
+  const sums = TIERS.map(([tier, name]) => [tier, name, last[tier] - first[tier]]);
+  byId("legend").replaceChildren(...sums.map(([tier, name, sum]) => {
+    const item = document.createElement("li");
+    item.append(make("i", "", { class: tier }), `${name} ${count(sum)}`);
+    return item;
+  }));
+  const all = sums.reduce((total, [, , sum]) => total + sum, 0);
+  const span = duration(Math.max(0, last.at_ms - first.at_ms));
+  byId("hits-summary").textContent = all ? `${count(all)} chunks in the last ${span}.` : `Nothing was read in the last ${span}.`;
+}
+
+/** For each tier, a bar of the hit rate at each capacity, above what the store would have been asked. */
+function showSizing({ points, missing_nodes }) {
+  const plots = ["memory", "disk"].flatMap((tier) => {
+    const bars = points.filter((point) => point.tier === tier && point.asked_bytes).map((point) => {
+      const height = 100 * rateAt(point);
+      const bar = shape("svg", { viewBox: "0 0 1 100", preserveAspectRatio: "none", "aria-hidden": "true" });
+      bar.append(shape("rect", { x: 0, y: 100 - height, width: 1, height, class: tier }));
+      const item = make("li", "", { class: point.scale === 1 ? "real" : "" });
+      const scale = { 0.25: "¼ ×", 0.5: "½ ×", 1: "now" }[point.scale] ?? `${point.scale} ×`;
+      const costs = [bytes(point.store_bytes), dollars(point.store_cost)].map((text) => make("span", text, { class: "quiet" }));
+      item.append(make("strong", percent(rateAt(point))), bar, make("span", scale), make("span", bytes(point.capacity_bytes)), ...costs);
+      return item;
+    });
+    if (!bars.length) return [];
+    const plot = make("figure", "", { id: `sizing-${tier}` });
+    plot.append(make("ol"), make("figcaption", `Capacity of ${tier}, then the bytes read from the store and their cost.`, { class: "quiet" }));
+    plot.firstChild.append(...bars);
+    return [plot];
+  });
+  byId("sizing").replaceChildren(...(plots.length ? plots : [make("p", "Nothing was read yet.", { class: "quiet" })]));
+  byId("sizing-missing").textContent = missing_nodes.length ? `No response from ${missing_nodes.map(shortNode).join(", ")}.` : "";
+}

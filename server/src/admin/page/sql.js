@@ -1,0 +1,107 @@
+// The SQL view: it runs one statement at a time, and shows or saves its rows.
+
+const FORMATS = { csv: "text/csv", json: "application/json" };
+/** A download runs its statement again, so only one that starts as a query may be downloaded. Comments may come first, unless they nest. */
+const QUERY = /^(?:[\s(]|--[^\n]*\n|\/\*(?:(?!\/\*|\*\/)[^])*\*\/)*(?:select|with|from|values|table|show|describe|desc|explain)\b/i;
+
+/** Sends a statement as any HTTP client would, so that the response has all rows. */
+const sendWhole = (statement, format, signal) => send("api/sql", { statement }, signal, { "content-type": FORMATS.json, accept: FORMATS[format] });
+const query = async (statement) => (await sendWhole(statement, "json")).json();
+const notice = (text, tone = "") => make("p", text, { class: `notice ${tone}` });
+
+/** Aborts the request in flight. That closes its connection, at which the server ends the statement. */
+let running;
+/** The query whose rows are shown. */
+let shownQuery;
+
+function showButtons() {
+  const hadFocus = document.activeElement;
+  byId("run").disabled = Boolean(running);
+  byId("stop").disabled = !running;
+  for (const format in FORMATS) byId(`download-${format}`).disabled = Boolean(running) || !shownQuery;
+  if (hadFocus.disabled) byId(running ? "stop" : "statement").focus();
+}
+
+/** Does `work`, which takes a signal and returns the status to show, unless other work is in flight. */
+async function perform(doing, work) {
+  if (running) return;
+  running = new AbortController();
+  const status = byId("sql-status");
+  const started = performance.now();
+  const elapsed = () => duration(performance.now() - started);
+  const timer = setInterval(() => (status.textContent = `${doing} for ${elapsed()} …`), 1000);
+  status.textContent = `${doing} …`;
+  try {
+    const working = work(running.signal);
+    showButtons();
+    status.textContent = await working;
+  } catch (error) {
+    status.textContent = `${running.signal.aborted ? "Cancelled" : "Failed"} after ${elapsed()}`;
+    const message = error instanceof TypeError ? "The connection to the server broke before the result was complete." : error.message;
+    if (!running.signal.aborted) byId("sql-notices").append(notice(message, "failing"));
+  }
+  clearInterval(timer);
+  running = undefined;
+  showButtons();
+}
+
+function showOrigins(stats) {
+  const fromStore = Math.max(0, stats.chunks_missed - stats.chunks_from_disk - stats.chunks_pulled);
+  const chunks = { memory: stats.chunks_hit, disk: stats.chunks_from_disk, servers: stats.chunks_pulled, store: fromStore };
+  const reused = (stats.masks_reused ?? 0) + (stats.states_reused ?? 0);
+  const read = stats.store_requests ? `${bytes(stats.store_bytes)} from the store in ${counted(stats.store_requests, "request")}` : "no request to the store";
+  const origins = [
+    ...TIERS.map(([tier, name]) => chunks[tier] && [make("i", "", { class: tier }), `${name}: ${counted(chunks[tier], "chunk")}`]),
+    stats.answers_reused && [make("i", "", { class: "reused" }), "the whole result was reused"],
+    reused && [make("i", "", { class: "reused" }), `reused results: ${counted(reused, "row group")}`],
+    read,
+  ];
+  byId("origins").replaceChildren(...origins.filter(Boolean).map((origin) => make("li", origin)));
+}
+
+async function run(statement, signal) {
+  shownQuery = undefined;
+  for (const id of ["answer", "origins", "sql-notices"]) byId(id).replaceChildren();
+  remember(statement);
+  const answer = await call("api/sql", { statement }, signal);
+  const { columns, rows } = answer;
+  // Values arrive as text, so no digit is lost to a JavaScript number.
+  const cell = (value, at) => value === null ? null : columns[at].is_number ? { number: value } : make("div", value, { class: value.includes("\n") ? "lines" : "" });
+  table(byId("answer"), columns.map((column) => column.heading ?? column.name), rows.map((row) => row.map(cell)), columns.length ? "No rows." : "");
+  showOrigins(answer.stats);
+  const notices = answer.warnings.map(({ message }) => message);
+  if (answer.is_cut) notices.push(`Only the first ${counted(rows.length, "row is", "rows are")} shown. There are more, and a download has them all.`);
+  if (answer.has_cut_values) notices.push("Long values are cut, and end in “…”. A download has them whole.");
+  byId("sql-notices").append(...notices.map((text) => notice(text)));
+  if (QUERY.test(statement)) shownQuery = statement;
+  else loadTables();
+  return `${columns.length ? `${answer.is_cut ? "First " : ""}${counted(rows.length, "row")}` : "Done"} in ${duration(answer.elapsed_ms)}`;
+}
+
+/** Saves a file only once it is complete: the server cuts the connection after a late error. */
+async function download(format, signal) {
+  const response = await sendWhole(shownQuery, format, signal);
+  const file = await response.blob();
+  const link = make("a", "", { href: URL.createObjectURL(file), download: `result.${format}` });
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60000);
+  const warning = response.headers.get("flightcache-warning");
+  return `Saved ${link.download}, ${bytes(file.size)}${warning ? `, with a warning: ${warning}` : ""}`;
+}
+
+byId("editor").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const { value, selectionStart, selectionEnd } = byId("statement");
+  const statement = value.slice(selectionStart, selectionEnd).trim() || value.trim();
+  if (statement) perform("Running", (signal) => run(statement, signal));
+});
+byId("stop").addEventListener("click", () => running?.abort());
+for (const format in FORMATS) byId(`download-${format}`).addEventListener("click", () => perform("Downloading", (signal) => download(format, signal)));
+document.addEventListener("keydown", (event) => {
+  // In the filter, and in an input method, Escape has another meaning.
+  if (location.hash !== "#sql" || event.isComposing) return;
+  if (event.key === "Escape" && event.target !== byId("table-filter")) running?.abort();
+  if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
+  event.preventDefault();
+  byId("editor").requestSubmit();
+});
