@@ -335,7 +335,7 @@ impl Client {
         retrying(|| async { self.bodies(name, json(body)?).await?.try_collect().await }).await
     }
 
-    async fn bodies(&self, name: &str, body: Vec<u8>) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
+    pub(crate) async fn bodies(&self, name: &str, body: Vec<u8>) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
         let (routes, server) = (Arc::clone(&self.routes), self.routes.contact());
         let begun = routes.unless_lost(&server, bodies(self.channel(&server), name, body)).await;
         let mut results = begun.inspect_err(|error| routes.turn_from(&server, error))?;

@@ -42,6 +42,8 @@ pub mod datafusion;
 mod delete;
 mod direct;
 mod distributed;
+#[doc(hidden)]
+pub mod download;
 pub mod exchange;
 mod hedge;
 mod memory;

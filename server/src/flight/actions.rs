@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::do_get::describe;
-use super::list;
+use super::{download, list};
 use crate::access::Caller;
 use crate::sql::Sql;
 use crate::store::peers::FooterAnswer;
@@ -142,7 +142,13 @@ pub(super) async fn run(
         _ => {
             return Err(Error::invalid(format!(
                 "unknown action {name:?}; there are {}",
-                action::ALL.iter().chain(action::MORE).map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
+                action::ALL
+                    .iter()
+                    .chain(action::MORE)
+                    .chain([&download::LISTED])
+                    .map(|(name, _)| *name)
+                    .collect::<Vec<_>>()
+                    .join(", ")
             )));
         }
     };
@@ -174,7 +180,7 @@ pub(super) fn audited<T>(caller: &Caller, what: &str, url: &str, answer: Result<
     answer
 }
 
-fn parse<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T> {
+pub(super) fn parse<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|e| Error::invalid(format!("{name}: its body is not the JSON it takes: {e}")))
 }
 

@@ -17,6 +17,7 @@ mod chunk_set;
 mod deadline;
 mod do_get;
 mod do_put;
+mod download;
 mod encode;
 mod exchange;
 mod list;

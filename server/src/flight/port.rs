@@ -271,6 +271,7 @@ impl FlightPort {
             request.extensions_mut().insert(LocalClient);
         }
         request.extensions_mut().insert(Arc::clone(bytes));
+        request.extensions_mut().insert(ours.clone());
         request.extensions_mut().insert(ours.caller);
         request.extensions_mut().insert(ours.meter);
         let response = self.routes.call(request).unwrap_or_else(|never: Infallible| match never {}).await;

@@ -22,7 +22,7 @@ use super::encode::encapsulated_schema;
 use super::port::LocalClient;
 use super::request_memory::{RequestBytes, parsed_bytes};
 use super::status::status;
-use super::{sql, view_scans};
+use super::{download, sql, view_scans};
 use crate::access::{Access, Caller, bearer_of};
 use crate::catalog::PackedFooter;
 use crate::engine::Engine;
@@ -255,6 +255,7 @@ impl FlightService for FlightcacheService {
 
     async fn do_action(&self, request: Request<Action>) -> TonicResult<TonicStream<ActionResult>> {
         let (caller, meter) = (self.count("do_action", caller(&request))?, meter(&request));
+        let admitted = request.extensions().get::<crate::request::Request>().cloned().zip(counted(&request));
         let Action { r#type, body } = request.into_inner();
         meter.describe("flightcache.action", &r#type);
         caller.asks(&r#type, "");
@@ -262,16 +263,19 @@ impl FlightService for FlightcacheService {
             None => view_scans::act(&self.sql, &r#type, &body, &caller, &meter).await,
             results => results,
         };
-        let results = match results {
-            Some(results) => results.map(|results| futures::stream::iter(results).map(Ok).boxed()),
-            None => actions::run(&self.sql, &r#type, &body, &caller, &meter).await,
+        let results = match (results, admitted) {
+            (Some(results), _) => results.map(|results| futures::stream::iter(results).map(Ok).boxed()),
+            (None, Some((request, memory))) if r#type == flightcache::download::ACTION => {
+                download::run(self.sql.engine(), &body, request, &memory).await
+            }
+            (None, _) => actions::run(&self.sql, &r#type, &body, &caller, &meter).await,
         };
         let results = self.count("do_action", results)?;
         Ok(Response::new(results.map_err(|error| status(&error)).boxed()))
     }
 
     async fn list_actions(&self, _: Request<Empty>) -> TonicResult<TonicStream<ActionType>> {
-        let types = action::ALL.into_iter().chain(action::MORE.iter().copied()).chain(sql::ACTIONS);
+        let types = action::ALL.into_iter().chain(action::MORE.iter().copied()).chain([download::LISTED]).chain(sql::ACTIONS);
         let types =
             types.map(|(name, description)| Ok(ActionType { r#type: name.to_owned(), description: description.to_owned() }));
         Ok(Response::new(futures::stream::iter(types).boxed()))

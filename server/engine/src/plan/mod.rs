@@ -149,6 +149,12 @@ impl Catalog {
         &self.tables
     }
 
+    /// The limits that all reads of the stores share.
+    #[doc(hidden)]
+    pub fn fetch_limits(&self) -> &FetchLimits {
+        &self.limits
+    }
+
     pub(crate) fn footers(&self) -> &Arc<FooterCache> {
         &self.footers
     }
