@@ -153,7 +153,8 @@ def test_a_view_is_a_table_without_a_location(server):
         subprocess.run([*command, "sql", "DROP VIEW listed"], check=True)
 
 
-def test_an_older_server_is_named_as_the_cause(server):
+@pytest.mark.parametrize("words", [["ls"], ["put", "s3://lake/t.csv", "scratch://t"]])
+def test_an_older_server_is_named_as_the_cause(server, words):
     [slot_map] = server.act("slot_map")
 
     class Older(flight.FlightServerBase):
@@ -163,5 +164,5 @@ def test_an_older_server_is_named_as_the_cause(server):
             return [json.dumps(slot_map).encode()]
 
     with Older("grpc://127.0.0.1:0") as older:
-        done = subprocess.run([BIN / "flightcache", "--server", f"grpc://127.0.0.1:{older.port}", "ls"], capture_output=True, text=True)
+        done = subprocess.run([BIN / "flightcache", "--server", f"grpc://127.0.0.1:{older.port}", *words], capture_output=True, text=True)
     assert done.returncode == 1 and "too old" in done.stderr, done.stderr

@@ -11,6 +11,8 @@ import re
 import signal
 import subprocess
 import termios
+import types
+import zipfile
 
 import pyarrow as pa
 import pyarrow.csv
@@ -50,13 +52,44 @@ def test_formats_from_files_and_pipes(cli, form):
     assert "cannot be read" in cli.refusal(members[:-20])
 
 
+def zipped(files, method=zipfile.ZIP_DEFLATED, is_streamed=False):
+    """A streamed archive has data descriptors and ZIP64 sizes."""
+    out = io.BytesIO()
+    with zipfile.ZipFile(types.SimpleNamespace(write=out.write, flush=out.flush) if is_streamed else out, "w", method) as archive:
+        for name, data in files.items():
+            with archive.open(name, "w", force_zip64=is_streamed) as entry:
+                entry.write(data)
+    return out.getvalue()
+
+
+@pytest.mark.parametrize("form", ["parquet", "csv", "jsonl", "arrow", "arrows"])
+def test_a_zip_with_one_file(cli, form):
+    files = {"d/": b"", "d/.DS_Store": b"x", f"d/t.{form}": saved(form), f"__MACOSX/d/._t.{form}": b"x"}
+    for name, data in [("t.zip", zipped(files, zipfile.ZIP_STORED)), (None, zipped(files, is_streamed=True))]:
+        table, notes = cli.put(data, name=name)
+        assert (table.to_pydict(), notes) == (TABLE.to_pydict(), "")
+
+
+def test_other_zips(cli):
+    one = {"t.csv": b"a\n1\n"}
+    stored = zipped(one, zipfile.ZIP_STORED)
+    flags = stored.index(b"PK\x01\x02") + 8
+    for data, cause in [
+        (zipped({**one, "u.txt": b"a\n2\n"}), 'several files: "t.csv", "u.txt"'), (zipped({}), "no data file"), (stored[:-30], "cut off"),
+        (zipped({"[Content_Types].xml": b"<"}), "workbook"), (zipped(one, zipfile.ZIP_BZIP2), "BZIP2"), (zipped({"t.zip": stored}), "packed again"),
+        (stored[:flags] + b"\x01" + stored[flags + 1:], "encrypted"), (stored.replace(b"a\n1", b"a\n2"), "checksum"),
+    ]:
+        assert cause in cli.refusal(data)
+    table, notes = cli.put(zipped({"README.txt": b"x", **one}))
+    assert table.to_pydict() == {"a": [1]} and '"README.txt" in the archive is left out' in notes
+
+
 def test_an_input_that_is_not_whole_writes_nothing(cli):
     stream = saved("arrows")
     assert all("cut off" in cli.refusal(stream[:-cut]) for cut in (8, 100))
     assert "more bytes follow" in cli.refusal(stream * 2)
     assert all("cannot be read" in cli.refusal(saved(form)[:-20]) for form in ("parquet", "arrow"))
     assert "standard input: it is empty" in cli.refusal(b"")
-    assert "t.xlsx: it is a workbook" in cli.refusal(b"PK\x03\x04...", name="t.xlsx")
     assert "--delimiter does not apply" in cli.refusal(stream, "--delimiter", ";")
     assert "put FILE URL" in cli.run("put", "scratch://t", "t.csv", status=1)[1]
 

@@ -1,7 +1,8 @@
-"""CSV and JSON lines as people save them: the right values, a warning where that is a guess, or the line and the cause."""
+"""CSV and JSON as people save them: the right values, a warning where that is a guess, or the line and the cause."""
 
 import csv
 import io
+import json
 import math
 import random
 from datetime import UTC, date, datetime, time
@@ -166,7 +167,13 @@ def test_the_first_column(cli, text, flags, values, warning):
     ('{"a": 1}\n{"a": 2', "", 2, "ends within"),
     ('{"a": 1} {"a": 2}', "", 1, "invalid JSON"),
     ('{"a": Nan}', "", 1, "Nan"),
-    ('[{"a": 1}]', "", 1, "jq"),
+    ('{\n"rows": [{"a": 1}]\n}', "", 1, "jq"),
+    ('[{"a": 1}, 2]', "", 1, "item 2 of the array: it is 2"),
+    ('[{"a": 1},\n{"a": 1.5}]', "--type a=int", 2, "item 2 of the array"),
+    ('[{"a": 1},\n{\n"a": x}]', "", 3, "item 2 of the array: invalid JSON"),
+    ('[{"a": 1} {"a": 2}]', "", 1, "invalid JSON"),
+    ('[{"a": 1},\n{"a": 2}', "", 2, "cut off"),
+    ('[{"a": 1}]\n{"a": 2}', "", 2, "follows the end"),
     pytest.param('{"a":' * 100 + "1" + "}" * 100, "", 1, "nested", id="deep"),
     pytest.param("a\n" + "x" * (17 << 20), "", 2, "16 MiB", id="long"),
 ])
@@ -174,6 +181,23 @@ def test_the_first_column(cli, text, flags, values, warning):
 def test_refusals(cli, text, flags, line, cause):
     error = cli.refusal(text, *flags.split())
     assert cause in error and (line is None or f"line {line}: " in error)
+
+
+@pytest.mark.parametrize("encoding, indent", [("utf-8", None), ("utf-8-sig", 2), ("utf-16", 0), ("cp932", None)])
+def test_a_json_array_is_read_in_parts(cli, encoding, indent):
+    # In Shift JIS, the second bytes of these characters are a backslash, a bracket and a brace.
+    rows = [{"n": n, "text": 'ソゾマ,"]}\\' * (n % 9), "in": [{"x": [n, None]}]} for n in range(2000)]
+    pages = "".join(json.dumps(page, indent=indent, ensure_ascii=False) for page in (rows, [], rows[:1]))
+    assert cli.put(pages.encode(encoding), "--encoding", encoding)[0].to_pylist() == rows + rows[:1]
+
+
+def test_a_word_that_is_null_in_some_columns_only(cli):
+    text = "delay,tail,note,wait\nNULL,N1,x,1\nNA,NA,None,NA\n2,N2,y,3\n"
+    table, notes = cli.put(text)
+    assert table["tail"][1].as_py() == "NA" and notes.count("stays text") == 1
+    assert """NA is NULL in "delay", "wait", but stays text in "tail". --null 'NA'""" in notes
+    table, notes = cli.put(text, "--null", "NA")
+    assert table["tail"][1].as_py() is None and "stays text" not in notes
 
 
 @pytest.mark.slow

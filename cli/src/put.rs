@@ -7,17 +7,19 @@ use bytesize::ByteSize;
 use clap::Args;
 use flightcache::text::printable;
 use flightcache::write::{SCRATCH_ROOT, parse_ttl};
-use flightcache::{Client, Error, ErrorKind, PutMode, Redundancy, Result, Written};
+use flightcache::{Client, Error, ErrorKind, PutBuilder, PutMode, Redundancy, Result, Written};
+use futures::StreamExt as _;
 
-use crate::input::{Input, InputArgs, Progress};
+use crate::input::{Input, InputArgs, Progress, download};
 use crate::list::time;
+use crate::rows::Rows;
 use crate::terminal::{counted, print_json, print_line, print_note};
 
 const SHOWN_COLUMNS: usize = 100;
 
 #[derive(Args)]
 pub(crate) struct PutArgs {
-    /// Parquet, CSV, JSON lines or Arrow, also with gzip or zstd; - for standard input.
+    /// Parquet, CSV, JSON or Arrow, also in gzip, zstd or ZIP. A path, a URL in a source of the server, or - for standard input.
     file: std::path::PathBuf,
     /// `scratch://NAME`, or an object under a writable prefix. An append to a store takes a prefix ending in `/`.
     url: String,
@@ -55,25 +57,42 @@ pub(crate) async fn put(client: &Client, args: PutArgs) -> Result<()> {
 /// Returns the schema of text too.
 async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<(Written, Option<SchemaRef>)> {
     let PutArgs { file, url, mode, ttl, redundancy, token, input, .. } = args;
-    if file.to_string_lossy().contains("://") && !file.exists() {
-        return Err(Error::invalid(format!("{} is no local file: the order is `flightcache put FILE URL`", file.display())));
-    }
-    let input = blocking(move || Input::open(&file, input, progress)).await?;
+    let send = |mut put: PutBuilder| {
+        if let Some(ttl) = ttl {
+            put = put.ttl(ttl);
+        }
+        if let Some(redundancy) = redundancy {
+            put = put.redundancy(redundancy);
+        }
+        if let Some(token) = token {
+            put = put.token(token);
+        }
+        put.mode(mode).send()
+    };
+    let input = match file.to_str().filter(|text| text.contains("://") && !file.exists()).map(str::to_owned) {
+        None => blocking(move || Input::open(&file, input, progress)).await?,
+        Some(_) if !url.contains("://") => {
+            return Err(Error::invalid(format!("{url} is no URL: the order is `flightcache put FILE URL`")));
+        }
+        Some(from) if input.is_scan(&from)? => {
+            let mut rows = client.scan(from).send().await?;
+            // The put only gets a channel, so that the scan's warnings can be read afterwards.
+            let (sender, batches) = futures::channel::mpsc::channel(0);
+            let put = send(client.put_stream(url, rows.schema(), batches));
+            let (_, written) = futures::join!(rows.by_ref().map(Ok).forward(sender), put);
+            Rows::Served(rows).close();
+            return Ok((written?, None));
+        }
+        Some(from) => {
+            let copy = download(client, &from, &progress).await?;
+            blocking(move || Input::downloaded(from, copy, input, progress)).await?
+        }
+    };
     let is_text = input.is_text();
     let table = if mode == PutMode::Append && is_text { existing_schema(client, &url).await? } else { None };
     let reader = blocking(move || input.reader(table)).await?;
     let guessed = is_text.then(|| reader.schema());
-    let mut put = client.put(url, reader).mode(mode);
-    if let Some(ttl) = ttl {
-        put = put.ttl(ttl);
-    }
-    if let Some(redundancy) = redundancy {
-        put = put.redundancy(redundancy);
-    }
-    if let Some(token) = token {
-        put = put.token(token);
-    }
-    Ok((put.send().await?, guessed))
+    Ok((send(client.put(url, reader)).await?, guessed))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {

@@ -4,6 +4,7 @@ use arrow::array::timezone::Tz;
 use arrow::datatypes::{DataType, Decimal128Type, Field, SchemaRef, TimeUnit, validate_decimal_precision_and_scale};
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
+use flightcache::download::has_data_extension;
 use flightcache::{Error, Result};
 use flightcache_server::table::column_position;
 
@@ -16,7 +17,7 @@ pub(super) enum InputFormat {
     Parquet,
     Csv,
     Tsv,
-    /// One object a line.
+    /// An array of objects, or one object a line.
     #[value(aliases = ["jsonl", "ndjson"])]
     Json,
     /// Arrow IPC, as a file or a stream.
@@ -82,6 +83,12 @@ pub(crate) struct InputArgs {
 }
 
 impl InputArgs {
+    /// Whether a URL is read by a scan, as Parquet and tables are. Other files are downloaded.
+    pub(crate) fn is_scan(&self, url: &str) -> Result<bool> {
+        let is_scan = self.format.map_or_else(|| !has_data_extension(url), |format| format == InputFormat::Parquet);
+        if is_scan { self.check(InputFormat::Parquet).map(|()| true).map_err(|e| super::within(url, e)) } else { Ok(false) }
+    }
+
     /// Refuses a flag that the format would ignore.
     pub(super) fn check(&self, format: InputFormat) -> Result<()> {
         let of_csv = [

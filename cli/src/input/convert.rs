@@ -12,7 +12,7 @@ use flightcache::{Error, Result};
 
 use super::date::{DateOrder, Moment, time_of_day};
 use super::number::{DecimalMark, Number, is_digits, is_non_finite};
-use super::{at_line, quoted};
+use super::{Place, at_line, quoted};
 
 /// What programs write for NULL. In a column of text these are text: NA is Namibia too.
 const NULL_WORDS: [&str; 9] = ["", "NA", "N/A", "n/a", "#N/A", "NULL", "null", "None", "\\N"];
@@ -33,12 +33,17 @@ pub(super) fn is_null_word(text: &str) -> bool {
     text.len() <= 4 && NULL_WORDS.contains(&text)
 }
 
+/// The constant that equals `text`, unless that is empty or no word for NULL.
+pub(super) fn null_word(text: &str) -> Option<&'static str> {
+    NULL_WORDS[1..].iter().copied().find(|word| *word == text)
+}
+
 pub(super) fn is_text(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
 }
 
 /// `lines` has the line of each value.
-pub(super) fn convert(texts: &StringArray, lines: &[u64], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
+pub(super) fn convert(texts: &StringArray, lines: &[Place], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
     let data_type = field.data_type();
     let failed = |e| Error::invalid(format!("column {:?}: {e}", field.name()));
     if is_text(data_type) {
@@ -69,12 +74,12 @@ pub(super) fn convert(texts: &StringArray, lines: &[u64], field: &Field, spellin
     }
 }
 
-pub(super) fn misfit(line: u64, value: &str, field: &Field) -> Error {
+pub(super) fn misfit(line: Place, value: &str, field: &Field) -> Error {
     at_line(line, format!("{value} does not fit the column {:?} of type {}", field.name(), field.data_type()))
 }
 
 /// Refuses NULL in a column that is declared without.
-pub(super) fn check_nulls(array: ArrayRef, lines: &[u64], field: &Field) -> Result<ArrayRef> {
+pub(super) fn check_nulls(array: ArrayRef, lines: &[Place], field: &Field) -> Result<ArrayRef> {
     match array.nulls().filter(|_| !field.is_nullable()).and_then(|nulls| nulls.iter().position(|is_valid| !is_valid)) {
         Some(row) => Err(at_line(lines[row], format!("the column {:?} needs a value", field.name()))),
         None => Ok(array),

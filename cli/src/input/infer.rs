@@ -6,12 +6,12 @@
 //! 2. If both remain and give different values, the way that the file's other columns show counts.
 //! 3. Otherwise the column is ambiguous.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit};
 
-use super::convert::is_null_word;
+use super::convert::{is_null_word, null_word};
 use super::date::{DateOrder, Moment};
 use super::number::{DecimalMark, Number, is_digits, is_non_finite};
 use super::quoted;
@@ -156,6 +156,8 @@ pub(super) struct Evidence {
     /// Cells that are neither empty nor a word for NULL.
     pub(super) values: u64,
     pub(super) null_word: Example,
+    /// Every word for NULL that a cell has.
+    pub(super) null_words: BTreeSet<&'static str>,
     /// A cell that equals the first one of its column.
     pub(super) repeated_name: Example,
     /// The [`shape`] of the first value.
@@ -189,6 +191,7 @@ impl Evidence {
     /// `text` is trimmed. A stated `order` is the only way to read dates.
     pub(super) fn observe(&mut self, line: u64, text: &str, order: Option<DateOrder>) {
         if is_null_word(text) {
+            self.null_words.extend(null_word(text));
             return self.null_word.note(!text.is_empty(), line, text);
         }
         if self.values == 0 {

@@ -10,6 +10,8 @@ use super::{InputArgs, Progress, at_line, unreadable};
 
 /// The longest line, and the longest row of several lines.
 pub(super) const MAX_LINE_BYTES: usize = 16 << 20;
+/// A part of a line ends at the first comma beyond this size.
+const PART_BYTES: usize = 64 << 10;
 /// So many bytes beyond ASCII in a row suggest another script's code page.
 const FOREIGN_RUN_BYTES: usize = 4;
 
@@ -46,6 +48,8 @@ pub(super) struct Lines {
     guessed_at: Option<u64>,
     /// That of the last line read, from 1.
     pub(super) number: u64,
+    /// The last part that was read did not end its line.
+    is_within_line: bool,
 }
 
 impl Lines {
@@ -67,26 +71,40 @@ impl Lines {
             Some(encoding) if encoding == UTF_16BE => Box::new(BufReader::new(Utf16::new(input, u16::from_be_bytes))),
             _ => Box::new(input),
         };
-        let mut lines = Self { input, encoding, guessed_at: None, number: 0 };
+        let mut lines = Self { input, encoding, guessed_at: None, number: 0, is_within_line: false };
         while lines.number < args.skip_lines && lines.read()?.is_some() {}
         Ok(lines)
     }
 
     /// The next line, with its LF, CRLF or CR.
     pub(super) fn read(&mut self) -> Result<Option<String>> {
+        self.read_until_comma_after(usize::MAX)
+    }
+
+    /// The next line, or the next part of a long one. A part ends in a comma, which no encoding has within a character.
+    pub(super) fn read_part(&mut self) -> Result<Option<String>> {
+        self.read_until_comma_after(PART_BYTES)
+    }
+
+    fn read_until_comma_after(&mut self, min_bytes: usize) -> Result<Option<String>> {
+        let number = self.number + u64::from(!self.is_within_line);
         let mut line = Vec::new();
         loop {
             let available = self.input.fill_buf().map_err(unreadable)?;
             let bytes = match line.last() {
                 Some(b'\n') => 0,
                 Some(b'\r') => usize::from(available.starts_with(b"\n")),
+                Some(b',') if line.len() >= min_bytes => 0,
+                _ if line.len() >= min_bytes => {
+                    memchr::memchr3(b'\n', b'\r', b',', available).map_or(available.len(), |at| at + 1)
+                }
                 _ => memchr::memchr2(b'\n', b'\r', available).map_or(available.len(), |at| at + 1),
             };
             if bytes == 0 {
                 break;
             }
             if line.len() + bytes > MAX_LINE_BYTES {
-                return Err(at_line(self.number + 1, format!("it is longer than {} MiB", MAX_LINE_BYTES >> 20)));
+                return Err(at_line(number, format!("it is longer than {} MiB", MAX_LINE_BYTES >> 20)));
             }
             line.extend_from_slice(&available[..bytes]);
             self.input.consume(bytes);
@@ -94,7 +112,8 @@ impl Lines {
         if line.is_empty() {
             return Ok(None);
         }
-        self.number += 1;
+        self.number = number;
+        self.is_within_line = line.ends_with(b",");
         self.decode(line).map(Some)
     }
 

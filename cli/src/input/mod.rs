@@ -1,12 +1,12 @@
 //! The input of `flightcache put`, as record batches.
 //!
 //! ```text
-//!  source.rs: file, pipe, gzip --+--> parquet.rs, ipc.rs -------------------------------------------------------+--> batches
+//!  source.rs, zip.rs: the bytes -+--> parquet.rs, ipc.rs -------------------------------------------------------+--> batches
 //!                                +--> lines.rs: encodings --> csv/, json/ --> 1. infer.rs --> 2. convert.rs ----+
 //! ```
 //!
 //! Text is read twice: all values decide the types, and then they are converted. Each pass holds one batch at most. A value that would
-//! lose something is an error with its line, and a guess that may be wrong is a warning. Everything here blocks.
+//! lose something is an error with its line, and a guess that may be wrong is a warning. All but [`download`] blocks.
 
 mod args;
 mod convert;
@@ -20,9 +20,11 @@ mod number;
 mod parquet;
 mod progress;
 mod source;
+mod zip;
 
 use std::cell::Cell;
 use std::fmt::Display;
+use std::fs::File;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::sync::Once;
@@ -36,6 +38,7 @@ pub(crate) use self::args::InputArgs;
 use self::args::InputFormat;
 pub(crate) use self::progress::Progress;
 use self::source::Source;
+pub(crate) use self::source::download;
 
 /// Of text: the most columns, nested ones included.
 const MAX_COLUMNS: usize = 20_000;
@@ -62,6 +65,17 @@ impl Input {
         let path = Some(path).filter(|path| *path != Path::new("-"));
         let name = path.map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
         let source = Source::open(path).map_err(|e| within(&name, e))?;
+        Self::new(name, source, args, progress)
+    }
+
+    /// Reads the copy of a URL's bytes that [`download`] has made.
+    pub(crate) fn downloaded(url: String, copy: File, args: InputArgs, progress: Progress) -> Result<Self> {
+        let source = Source::of_file(copy).map_err(|e| within(&url, e))?;
+        Self::new(url, source, args, progress)
+    }
+
+    fn new(mut name: String, source: Source, args: InputArgs, progress: Progress) -> Result<Self> {
+        let source = source.unpacked(&mut name, &progress).map_err(|e| within(&name, e))?;
         let format = args.format.map_or_else(|| source.format(&name), Ok).map_err(|e| within(&name, e))?;
         args.check(format).map_err(|e| within(&name, e))?;
         Ok(Self { name, source, format, args, progress })
@@ -117,8 +131,24 @@ fn within(name: &str, cause: impl Display) -> Error {
     Error::invalid(format!("{name}: {cause}"))
 }
 
-fn at_line(line: u64, cause: impl Display) -> Error {
-    Error::invalid(format!("line {line}: {cause}"))
+/// Where a row of text begins. An item of a JSON array has its number too, from 1, since one line may hold them all.
+#[derive(Clone, Copy)]
+struct Place {
+    line: u64,
+    item: Option<u64>,
+}
+
+impl From<u64> for Place {
+    fn from(line: u64) -> Self {
+        Self { line, item: None }
+    }
+}
+
+fn at_line(place: impl Into<Place>, cause: impl Display) -> Error {
+    Error::invalid(match place.into() {
+        Place { line, item: None } => format!("line {line}: {cause}"),
+        Place { line, item: Some(item) } => format!("line {line}: item {item} of the array: {cause}"),
+    })
 }
 
 fn unreadable(cause: impl Display) -> Error {

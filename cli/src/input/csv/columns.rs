@@ -1,6 +1,6 @@
 //! The names, types and spellings of a CSV file's columns, with an error or a warning for whatever is in doubt.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use arrow::datatypes::{DataType, Field};
 use flightcache::Result;
@@ -12,6 +12,8 @@ use crate::input::number::DecimalMark;
 use crate::input::{InputArgs, Progress, at_line, quoted};
 
 const POINT: usize = DecimalMark::Point as usize;
+/// A warning names so many columns.
+const MAX_NAMED_COLUMNS: usize = 10;
 
 pub(super) struct Column {
     /// Its position in the file.
@@ -62,10 +64,27 @@ pub(super) fn decide(
     }
     args.check_types(|name| names.contains(name))?;
     columns.sort_by_cached_key(|column| args.position(column.field.name()));
-    for warning in &decider.warnings {
-        progress.warn(warning);
+    for warning in decider.warnings.into_iter().chain(mixed_nulls(&columns, evidence)) {
+        progress.warn(&warning);
     }
     Ok(columns)
+}
+
+/// A warning for each word that is NULL in some columns and text in others.
+fn mixed_nulls(columns: &[Column], evidence: &[Evidence]) -> impl Iterator<Item = String> {
+    let mut by_word: BTreeMap<&str, [Vec<String>; 2]> = BTreeMap::new();
+    for Column { index, field, .. } in columns {
+        for word in &evidence[*index].null_words {
+            by_word.entry(word).or_default()[usize::from(is_text(field.data_type()))].push(quoted(field.name()));
+        }
+    }
+    by_word.into_iter().filter(|(_, sides)| sides.iter().all(|names| !names.is_empty())).map(|(word, sides)| {
+        let [nulls, texts] = sides.map(|names| match names.len().saturating_sub(MAX_NAMED_COLUMNS) {
+            0 => names.join(", "),
+            more => format!("{} and {more} more", names[..MAX_NAMED_COLUMNS].join(", ")),
+        });
+        format!("{word} is NULL in {nulls}, but stays text in {texts}. --null '{word}' makes it NULL in every column")
+    })
 }
 
 /// Refuses a first row that looks like a title, or like data. Only the first column may lack a name, as the index of pandas does.

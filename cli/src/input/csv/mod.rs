@@ -54,7 +54,7 @@ fn batch(rows: &mut Rows, columns: &[Column], schema: &SchemaRef) -> Result<Opti
     let mut bytes = 0;
     while bytes < BATCH_BYTES && lines.len() * columns.len() < BATCH_VALUES {
         let Some(line) = rows.advance()? else { break };
-        lines.push(line);
+        lines.push(line.into());
         bytes += rows.bytes();
         for (column, texts) in columns.iter().zip(&mut texts) {
             texts.append_option(rows.value(column.index));

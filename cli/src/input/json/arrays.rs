@@ -12,8 +12,8 @@ use flightcache_server::table::column_position;
 
 use super::shape::described;
 use super::value::Value;
-use crate::input::at_line;
 use crate::input::convert::{Spelling, convert, misfit};
+use crate::input::{Place, at_line};
 
 /// The most values of one level of a batch, NULLs included. Only a long array of objects with ever different keys gets there.
 const MAX_VALUES: usize = 16 << 20;
@@ -21,7 +21,7 @@ const MAX_VALUES: usize = 16 << 20;
 /// An array for each field, from objects and NULLs. `lines` has the line of each value.
 pub(super) fn members(
     objects: Vec<Value>,
-    lines: &[u64],
+    lines: &[Place],
     fields: &Fields,
     spelling: impl Fn(usize) -> Spelling,
 ) -> Result<Vec<ArrayRef>> {
@@ -43,7 +43,7 @@ pub(super) fn members(
     columns.into_iter().enumerate().map(|(at, values)| array(values, lines, &fields[at], spelling(at))).collect()
 }
 
-fn array(values: Vec<Value>, lines: &[u64], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
+fn array(values: Vec<Value>, lines: &[Place], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
     if let Some(row) = values.iter().position(|value| !has_form(value, field.data_type())) {
         return Err(misfit(lines[row], &described(&values[row]), field));
     }
@@ -85,7 +85,7 @@ fn has_form(value: &Value, data_type: &DataType) -> bool {
 }
 
 /// The items of all lists, or the entries of all maps, and where those of each begin.
-fn items(values: Vec<Value>, lines: &[u64], item: &Field, spelling: Spelling) -> Result<(OffsetBuffer<i32>, ArrayRef)> {
+fn items(values: Vec<Value>, lines: &[Place], item: &Field, spelling: Spelling) -> Result<(OffsetBuffer<i32>, ArrayRef)> {
     let entry = |(key, value)| {
         let names = flightcache_piece::children(item.data_type()).iter().map(|field| field.name().clone());
         Value::Object(names.zip([Value::Text(key), value]).collect())

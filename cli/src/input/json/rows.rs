@@ -1,0 +1,150 @@
+//! The objects of JSON lines or of a JSON array, one at a time.
+
+use flightcache::Result;
+
+use super::shape::described;
+use super::value::Value;
+use crate::input::lines::{Lines, MAX_LINE_BYTES};
+use crate::input::{Place, at_line, quoted};
+
+const FORMS: &str = "JSON has to be an array of objects, or one object a line: \
+                     `jq -c .` makes such lines, and `jq .KEY` takes an array out of an object";
+
+pub(super) struct Row {
+    pub(super) entries: Vec<(String, Value)>,
+    pub(super) place: Place,
+    pub(super) text_bytes: usize,
+}
+
+pub(super) struct Rows {
+    pub(super) lines: Lines,
+    /// `None` for JSON lines.
+    array: Option<Array>,
+}
+
+/// Finds where the items of an array end, and leaves their syntax to the parser. Arrays may follow each other, as pages of an API do.
+#[derive(Default)]
+struct Array {
+    /// The part of a line that is being split, and the offset of its unread rest.
+    part: String,
+    offset: usize,
+    is_open: bool,
+    items: u64,
+}
+
+/// Whether the first character opens an array.
+pub(super) fn is_array(mut lines: Lines) -> Result<bool> {
+    while let Some(part) = lines.read_part()? {
+        if let Some(first) = part.chars().find(|c| !is_blank(*c)) {
+            return Ok(first == '[');
+        }
+    }
+    Ok(false)
+}
+
+/// Files keep their byte order marks when they are joined, and DOS ends them with Ctrl-Z.
+fn is_blank(c: char) -> bool {
+    c.is_whitespace() || matches!(c, '\u{feff}' | '\x1a')
+}
+
+impl Rows {
+    pub(super) fn new(lines: Lines, is_array: bool) -> Self {
+        Self { lines, array: is_array.then(Array::default) }
+    }
+
+    /// Skips blank lines.
+    pub(super) fn next(&mut self) -> Result<Option<Row>> {
+        if let Some(array) = &mut self.array {
+            return array.next(&mut self.lines);
+        }
+        while let Some(line) = self.lines.read()? {
+            if !line.chars().all(is_blank) {
+                return parse(line.trim_start_matches('\u{feff}').trim_end(), self.lines.number.into()).map(Some);
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Array {
+    fn next(&mut self, lines: &mut Lines) -> Result<Option<Row>> {
+        let Some(place) = self.skip_to_item(lines)? else { return Ok(None) };
+        let mut text = String::new();
+        let mut depth = 0_usize;
+        let mut is_in_string = false;
+        let mut is_escaped = false;
+        while text.len() <= MAX_LINE_BYTES && self.fill(lines)? {
+            let rest = &self.part[self.offset..];
+            let end = rest.bytes().position(|byte| {
+                is_in_string ^= byte == b'"' && !is_escaped;
+                is_escaped = byte == b'\\' && !is_escaped;
+                match byte {
+                    _ if is_in_string => {}
+                    b',' | b']' if depth == 0 => return true,
+                    b'{' | b'[' => depth += 1,
+                    b'}' | b']' => depth = depth.saturating_sub(1),
+                    _ => {}
+                }
+                false
+            });
+            text.push_str(&rest[..end.unwrap_or(rest.len())]);
+            self.offset += end.unwrap_or(rest.len());
+            if end.is_some() {
+                break;
+            }
+        }
+        // A missing quote or comma makes an item long too. The parser then names that cause.
+        if text.len() > MAX_LINE_BYTES && Value::parse(&text).err().is_none_or(|error| error.is_eof()) {
+            return Err(at_line(place, format!("it is longer than {} MiB", MAX_LINE_BYTES >> 20)));
+        }
+        parse(&text, place).map(Some)
+    }
+
+    /// Reads up to the first character of the next item.
+    fn skip_to_item(&mut self, lines: &mut Lines) -> Result<Option<Place>> {
+        while self.fill(lines)? {
+            let rest = self.part[self.offset..].trim_start_matches(is_blank);
+            self.offset = self.part.len() - rest.len();
+            match (rest.bytes().next(), self.is_open) {
+                (None, _) => continue,
+                (Some(b'['), false) | (Some(b']'), true) => self.is_open = !self.is_open,
+                (Some(b','), true) => {}
+                (_, false) => return Err(at_line(lines.number, format!("{} follows the end of the array", quoted(rest)))),
+                (_, true) => {
+                    self.items += 1;
+                    return Ok(Some(Place { line: lines.number, item: Some(self.items) }));
+                }
+            }
+            self.offset += 1;
+        }
+        if self.is_open { Err(at_line(lines.number, "the array is not closed, so the input seems cut off")) } else { Ok(None) }
+    }
+
+    /// Returns false at the end of the input.
+    fn fill(&mut self, lines: &mut Lines) -> Result<bool> {
+        if self.offset == self.part.len() {
+            self.part = lines.read_part()?.unwrap_or_default();
+            self.offset = 0;
+        }
+        Ok(!self.part.is_empty())
+    }
+}
+
+fn parse(text: &str, mut place: Place) -> Result<Row> {
+    let cause = match Value::parse(text) {
+        Ok(Value::Object(entries)) => return Ok(Row { entries, place, text_bytes: text.len() }),
+        Ok(other) => format!("it is {}. {FORMS}", described(&other)),
+        Err(error) if error.is_eof() => format!("it ends within a value. {FORMS}"),
+        Err(error) => {
+            let lines_before = error.line().saturating_sub(1);
+            let line = text.split('\n').nth(lines_before).unwrap_or_default();
+            let rest = &line[line.floor_char_boundary(error.column().saturating_sub(1))..];
+            // An item may begin anywhere in its line, so the parser's column would mislead.
+            let byte = if place.item.is_some() { String::new() } else { format!(" at byte {}", error.column()) };
+            let position = format!(" at line {} column {}", error.line(), error.column());
+            place.line += lines_before as u64;
+            format!("invalid JSON: {}{byte}: {}", error.to_string().trim_end_matches(&position), quoted(rest))
+        }
+    };
+    Err(at_line(place, cause))
+}
