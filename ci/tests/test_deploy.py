@@ -22,7 +22,7 @@ KUBERNETES = "1.35"
 EVERYTHING = {
     "nodes": 5,
     "image": {"repository": "registry.example/flightcache", "tag": "2", "pullSecrets": ["registry"]},
-    "sources": [{"url": "s3://lake/", "freshness": "immutable", "options": {"endpoint_url": "http://minio:9000", "allow_http": "true"}}, {"url": "file:///data/"}],
+    "sources": [{"url": "s3://lake/", "freshness": "immutable", "options": {"endpoint_url": "http://minio:9000", "allow_http": "true"}}, {"url": "file:///data/", "discover": True}],
     "tables": {"trips": "s3://lake/trips/", "with space": "s3://lake/x.parquet"},
     "settings": {"capacity": "1TiB", "reserve": "2GiB", "drain": "90s", "replicas": 2, "protected_share": 0.5, "store_requests": 128},
     "credentialsSecret": "lake",

@@ -152,6 +152,15 @@ def test_commands_and_flags_are_there(page):
     assert alone - there <= FOREIGN_FLAGS
 
 
+def test_the_first_server_of_each_guide_discovers_tables():
+    first = {}
+    for page in (README, DOCS / "tutorial.md", *DOCS.glob("guides/*.md")):
+        text = page.read_text().replace("\\\n", " ")
+        if command := re.search(r"^(cargo )?flightcache( serve|-server) .*--source .*", text, re.MULTILINE):
+            first[name_of(page)] = command[0]
+    assert first and [name for name, command in first.items() if "--discover" not in command] == []
+
+
 def test_metrics_that_are_named_exist():
     declared = "".join((ROOT / name).read_text() for name in repository_files() if re.search(r"/metrics(/\w+)?\.rs$", name))
     named = {name for page in MANUAL for name in re.findall(r"`(flightcache_[a-z_]+)`", page.read_text())}

@@ -101,8 +101,8 @@ def is_installed(command):
     return command.split()[0] not in ("psql", "curl") or shutil.which(command.split()[0])
 
 
-def test_the_readme_in_its_order(newcomer, trips):
-    """The quickstart, what it proposes, and the commands and lines of README.md, each in its turn."""
+def test_the_readme(newcomer, trips):
+    """Runs the quickstart, what it proposes, and the examples of README.md. The two commands for a bucket come last, on the same port."""
     printed = newcomer.start("cargo quickstart --speed 200", "Ctrl-C ends it.")
     # The usual ports may be taken.
     address = re.search(r"grpc://(\S+)", printed)[1]
@@ -115,9 +115,9 @@ def test_the_readme_in_its_order(newcomer, trips):
     page = (ROOT / "README.md").read_text().replace("127.0.0.1:50051", address).replace("my-bucket", "lake")
     for port, scheme in [(50052, "http"), (50054, "postgresql")]:
         page = page.replace(f"127.0.0.1:{port}", re.search(f"{scheme}://([^/]+)", printed)[1])
-    first, *blocks = re.findall(r"```(sh|python)\n(.*?)```", page, re.DOTALL)
-    assert first == ("sh", "cargo quickstart\n")
-    for language, block in blocks:
+    serve, query, quickstart, *examples = re.findall(r"```(sh|python)\n(.*?)```", page, re.DOTALL)
+    assert quickstart == ("sh", "cargo quickstart\n")
+    for language, block in [*examples, serve, query]:
         if language == "python":
             (newcomer.folder / "lines.py").write_text(block)
             newcomer.run(".venv/bin/python lines.py")

@@ -14,6 +14,7 @@ image:
 nodes: 3
 
 # What may be read: url (s3://, gs://, az://, abfss://), and if wanted freshness, staleIfError and options (such as endpoint_url or role_arn).
+# discover: true finds the tables of a source (docs/reference/discovery.md).
 # No secrets here: see credentialsSecret.
 # The option int96: ns keeps the nanoseconds of INT96 timestamps.
 sources:

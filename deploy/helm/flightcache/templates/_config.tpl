@@ -50,6 +50,9 @@ stale_if_error = {{ toJson . }}
 
 [[source]]
 url = {{ toJson .url }}
+{{- if .discover }}
+discover = true
+{{- end }}
 {{- with .freshness }}
 freshness = {{ toJson . }}
 {{- end }}
