@@ -44,7 +44,8 @@ impl Rows {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let Self::Served(stream, _) = self else { return Vec::new() };
         let stale = stream.stats().stale.then_some("stale: the store or catalog did not confirm the cached data in time");
-        stale.into_iter().map(|warning| format!("warning: {}", printable(warning))).collect()
+        let warnings = stream.warnings().into_iter().map(|warning| warning.message).chain(stale.map(str::to_owned));
+        warnings.map(|warning| format!("warning: {}", printable(&warning))).collect()
     }
 
     /// Stops reading, and prints the response's warnings.

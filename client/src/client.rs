@@ -87,7 +87,8 @@ impl Client {
     /// ```
     #[must_use]
     pub fn within(&self, span: SpanContext) -> Self {
-        Self { context: CallContext { span: Some(span), ..CallContext::default() }, ..self.clone() }
+        let on_warning = self.context.on_warning.clone();
+        Self { context: CallContext { span: Some(span), on_warning, ..CallContext::default() }, ..self.clone() }
     }
 
     /// Schema, row groups, sizes and what is resident, by object. The first object of an Iceberg or Delta table has its snapshot.

@@ -51,6 +51,6 @@ impl Client {
                 Payload::Schema(_) | Payload::Nothing => Ok(None),
             })
         });
-        Ok(ScanStream { schema, stats, batches: batches.boxed(), is_planned_stale: false })
+        Ok(ScanStream { schema, stats, batches: batches.boxed(), is_planned_stale: false, warnings: Arc::default() })
     }
 }

@@ -59,6 +59,7 @@ pub mod scan;
 mod share;
 mod sql;
 mod warm;
+mod warnings;
 
 pub use client::Client;
 pub use connect::{ConnectOptions, Credentials};
@@ -66,7 +67,8 @@ pub use exchange::{Exchange, RowTemplate};
 pub use flightcache_proto::table::TableSummary;
 pub use flightcache_proto::write::{Deleted, PutMode, Redundancy, Written};
 pub use flightcache_proto::{
-    Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, action, listing, table, text, write,
+    Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, Warning, action, listing, table, text,
+    write,
 };
 pub use put::PutBuilder;
 pub use scan::{ScanBuilder, ScanStream, Transfer};

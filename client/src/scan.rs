@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use flightcache_proto::table::{at_timestamp, at_version};
-use flightcache_proto::{Populate, Result, ScanRequest, ScanStats};
+use flightcache_proto::{Populate, Result, ScanRequest, ScanStats, Warning};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
@@ -16,6 +16,7 @@ use crate::client::Client;
 pub use crate::receive::Transfer;
 use crate::retry::retrying;
 use crate::share::StatsByShare;
+use crate::warnings::Warnings;
 use crate::{direct, planned};
 
 /// A scan to be sent.
@@ -35,6 +36,7 @@ pub struct ScanStream {
     pub(crate) batches: BoxStream<'static, Result<RecordBatch>>,
     /// The flight's metadata says `stale`. Its shares need not.
     pub(crate) is_planned_stale: bool,
+    pub(crate) warnings: Warnings,
 }
 
 impl Client {
@@ -132,17 +134,18 @@ impl ScanBuilder {
     /// Plans the scan and starts reading.
     pub async fn send(self) -> Result<ScanStream> {
         let Self { client, request, transfer, is_direct } = self;
+        let (client, warnings) = client.collecting_warnings();
         let stats: StatsByShare = Arc::default();
         if is_direct && let Some(opened) = retrying(|| direct::open(&client, &request, transfer)).await? {
             let schema = Arc::clone(&opened.schema);
             let batches = direct::read(client, request, transfer, opened, Arc::clone(&stats)).boxed();
-            return Ok(ScanStream { schema, stats, batches, is_planned_stale: false });
+            return Ok(ScanStream { schema, stats, batches, is_planned_stale: false, warnings });
         }
         let info = retrying(|| planned::plan(&client, &request)).await?;
         let schema = Arc::new(planned::schema_of(&info)?);
         let is_planned_stale = serde_json::from_slice::<ScanStats>(&info.app_metadata).is_ok_and(|planning| planning.stale);
         let batches = planned::read(client, request, transfer, info, Arc::clone(&schema), Arc::clone(&stats)).boxed();
-        Ok(ScanStream { schema, stats, batches, is_planned_stale })
+        Ok(ScanStream { schema, stats, batches, is_planned_stale, warnings })
     }
 }
 
@@ -156,6 +159,11 @@ impl ScanStream {
     pub fn stats(&self) -> ScanStats {
         let shares: ScanStats = self.stats.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().sum();
         ScanStats { stale: shares.stale || self.is_planned_stale, ..shares }
+    }
+
+    /// The server's warnings. All of them are known once the first batch has come, or the stream has ended.
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// All batches.

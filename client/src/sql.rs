@@ -74,24 +74,25 @@ impl Client {
     /// In a cluster, a statement that only scans, filters and projects much of a table is read from all nodes at once.
     pub async fn sql(&self, statement: impl Into<String>) -> Result<ScanStream> {
         let command = CommandStatementQuery { query: statement.into(), transaction_id: None }.as_any().encode_to_vec();
-        let mut info = retrying(|| plan(self, &command, &[EXACT_TYPES, PARTITIONS])).await?;
+        let (client, warnings) = self.clone().collecting_warnings();
+        let mut info = retrying(|| plan(&client, &command, &[EXACT_TYPES, PARTITIONS])).await?;
         let stats = StatsByShare::default();
         if info.endpoint.len() > 1 {
             let schema = Arc::new(schema_of(&info)?);
-            match read_partitions(self, &info, &schema, &stats).await {
-                Ok(batches) => return Ok(ScanStream { schema, stats, batches, is_planned_stale: false }),
+            match read_partitions(&client, &info, &schema, &stats).await {
+                Ok(batches) => return Ok(ScanStream { schema, stats, batches, is_planned_stale: false, warnings }),
                 Err(error) if matches!(error.kind, ErrorKind::Cancelled | ErrorKind::ResourceExhausted) => return Err(error),
                 // An owner is out of reach, or the table has changed. Such a statement changes nothing, so it can be sent again.
                 Err(_) => {}
             }
             stats.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            info = retrying(|| plan(self, &command, &[EXACT_TYPES])).await?;
+            info = retrying(|| plan(&client, &command, &[EXACT_TYPES])).await?;
         }
         let schema = Arc::new(schema_of(&info)?);
         let ticket = info.endpoint.pop().and_then(|endpoint| endpoint.ticket);
         let ticket = ticket.ok_or_else(|| Error::internal("the statement's flight has no ticket"))?.ticket;
-        let batches = read(self.clone(), self.routes.contact(), ticket, Arc::clone(&schema), Arc::clone(&stats));
-        Ok(ScanStream { schema, stats, batches, is_planned_stale: false })
+        let batches = read(client, self.routes.contact(), ticket, Arc::clone(&schema), Arc::clone(&stats));
+        Ok(ScanStream { schema, stats, batches, is_planned_stale: false, warnings })
     }
 }
 

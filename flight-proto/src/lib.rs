@@ -37,6 +37,7 @@ pub mod table;
 pub mod text;
 pub mod thrift;
 pub mod ticket;
+pub mod warning;
 pub mod write;
 
 pub use byte_segments::ByteSegments;
@@ -49,6 +50,7 @@ pub use slot::{Part, SLOT_COUNT, Slot};
 pub use slot_map::SlotMap;
 pub use span::SpanContext;
 pub use ticket::{ObjectShare, Share, Ticket};
+pub use warning::Warning;
 
 /// Serialized `FileDescriptorSet` of Arrow Flight and `flightcache.v1`, for gRPC server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

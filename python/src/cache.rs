@@ -49,7 +49,7 @@ pub(crate) fn connect(
     let home = ProcessRuntime::here()?;
     let files = [token_file, ca, certificate, key];
     let connected = async { options(token, files.clone(), plaintext)?.connect(&location).await };
-    let client = home.wait(py, connected)?;
+    let client = home.wait(py, connected)?.on_warning(crate::runtime::queue_warning);
     let engine = Engine::new(&client).map_err(|e| exception(py, &of_query(&e)))?;
     Ok(Cache { home, location, files, plaintext, open: Mutex::new(Some((client, engine))) })
 }
@@ -127,7 +127,7 @@ fn builder(client: &Client, url: String, arguments: ScanArguments) -> ScanBuilde
 }
 
 /// Not by `warnings.warn`: programs may have turned those into exceptions.
-fn warn(py: Python<'_>, warning: Option<&str>) -> PyResult<()> {
+pub(crate) fn warn(py: Python<'_>, warning: Option<&str>) -> PyResult<()> {
     let Some(warning) = warning else { return Ok(()) };
     py.import("logging")?.call_method1("getLogger", ("flightcache",))?.call_method1("warning", ("%s", warning)).map(drop)
 }

@@ -18,6 +18,7 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
+use flightcache_frontend::error::hint;
 use flightcache_frontend::{identifiers, number_placeholders, time_travel};
 use flightcache_functions::set_time_zone;
 use flightcache_macros::async_impl;
@@ -125,7 +126,11 @@ impl Engine {
         }
         in_catalogs.add_named(&named);
         in_catalogs.register(&mut state, &self.tables.client)?;
-        let plan = identifiers::plan_statement(&state, statement, sql).await?;
+        let plan = identifiers::plan_statement(&state, statement, sql).await.map_err(|error| {
+            let mut names = self.tables.registered.table_names();
+            names.extend(self.tables.of_server().keys().cloned());
+            hint::for_table(error, |schema, table| hint::near_tables(schema, table, names.iter().map(|name| ("public", &**name))))
+        })?;
         let mut plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
         // `DataFusion` would analyse and optimise the query twice, and then mix up the columns that each pass has added.

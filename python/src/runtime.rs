@@ -1,9 +1,10 @@
 //! The threads that do the work, and waiting for them: without the GIL, and not longer than until Ctrl-C.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use flightcache::{Error, Result};
+use flightcache::{Error, Result, Warning};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Runtime};
@@ -15,6 +16,13 @@ const SIGNALS_EVERY: Duration = Duration::from_millis(50);
 
 /// A runtime and the process whose threads it has. Never dropped: that would wait for the threads, which a fork does not have.
 static RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
+
+/// Servers' warnings arrive on threads that must not wait for the GIL, so the next wait to end logs them. The lock guards the set only.
+static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+pub(crate) fn queue_warning(warning: &Warning) {
+    WARNINGS.lock().unwrap_or_else(PoisonError::into_inner).insert(warning.message.clone());
+}
 
 /// The runtime of one process.
 #[derive(Clone, Copy)]
@@ -57,7 +65,7 @@ impl ProcessRuntime {
     ) -> Result<T, Failure> {
         let runtime = self.runtime()?;
         py.check_signals()?;
-        py.detach(|| {
+        let done = py.detach(|| {
             runtime.block_on(async {
                 let mut work = std::pin::pin!(work);
                 loop {
@@ -70,7 +78,10 @@ impl ProcessRuntime {
                     }
                 }
             })
-        })
+        });
+        let warnings = std::mem::take(&mut *WARNINGS.lock().unwrap_or_else(PoisonError::into_inner));
+        warnings.iter().try_for_each(|warning| crate::cache::warn(py, Some(warning)))?;
+        done
     }
 }
 

@@ -66,7 +66,7 @@ pub fn run(flags: &Flags) -> ExitCode {
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| tracing::field::display(backtrace));
         tracing::error!(backtrace, "{panic}");
     }));
-    for warning in &warnings {
+    for warning in warnings.iter().chain(&crate::check::memory_problems(&settings)) {
         tracing::warn!("{warning}");
     }
     // Connections are open files, and so are batches that wait on disk between two operators. A process has 1,024 at most, unless it asks for more.

@@ -44,6 +44,7 @@ pub(crate) struct CallContext {
     pub(crate) span: Option<SpanContext>,
     /// Whom a server asks for.
     pub(crate) user: Option<HeaderValue>,
+    pub(crate) on_warning: Option<crate::warnings::WarningHandler>,
 }
 
 /// Who asks, as one server is told.
@@ -81,10 +82,15 @@ impl Service<Request<Body>> for AuthorizedChannel {
         if let Some(user) = &self.context.user {
             request.headers_mut().insert(USER_HEADER, user.clone());
         }
-        let Some(identity) = self.identity.clone() else { return self.channel.call(request).boxed() };
-        // It is this one that is ready, not its clone.
-        let next = self.channel.clone();
-        identity.send(std::mem::replace(&mut self.channel, next), request).boxed()
+        let response = if let Some(identity) = self.identity.clone() {
+            // It is this one that is ready, not its clone.
+            let next = self.channel.clone();
+            identity.send(std::mem::replace(&mut self.channel, next), request).boxed()
+        } else {
+            self.channel.call(request).boxed()
+        };
+        let Some(handler) = self.context.on_warning.clone() else { return response };
+        response.inspect(move |response| response.iter().for_each(|response| handler.read(response.headers()))).boxed()
     }
 }
 

@@ -64,6 +64,11 @@ pub fn run(flags: &Flags) -> ExitCode {
     }
 }
 
+/// A server warns of this problem at its start.
+pub(crate) fn memory_problems(settings: &Settings) -> Vec<String> {
+    memory::check(settings, memory_limit_bytes()).problems
+}
+
 /// Prints problems as [`run`] does, and returns its exit code. For a flag or variable that does not parse.
 pub fn fail(problems: &[String]) -> ExitCode {
     print_lines(problems.iter().map(String::as_str));

@@ -35,7 +35,7 @@ use super::message::Message;
 use super::put::{PutBudget, PutCall, PutMessages};
 use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{CountedBody, RequestBudget, RequestBytes};
-use super::response::AnyBody;
+use super::response::{AnyBody, with_warnings};
 use super::session_cookie::{SessionCookie, SupersededCookies};
 use super::status::{error_of, status};
 use super::write_buffer::BufferedStream;
@@ -219,7 +219,8 @@ impl FlightPort {
                     ours.caller = cookie.caller();
                     (cookie, Arc::clone(&self.superseded), self.engine.slot_map().nodes().len() > 1)
                 });
-                let routed = pin!(self.route(request, ours.clone(), bytes));
+                let meter = Arc::clone(&ours.meter);
+                let routed = pin!(self.route(request, ours.clone(), bytes).map(|response| with_warnings(response, &meter)));
                 // A probe has no credentials to renew.
                 let routed = if is_health { Ok(routed.await) } else { ours.during(routed).await };
                 let mut response = routed.unwrap_or_else(|revoked| {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
+use flightcache_proto::warning::WARNING_HEADER;
 use futures::{Stream, StreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
@@ -17,6 +18,9 @@ use tonic::Status;
 use super::message::Message;
 use super::status::caused_status;
 use crate::telemetry::meter::ScanMeter;
+
+/// Clients of gRPC may refuse more than 8 KiB of headers.
+const WARNING_BYTES: usize = 4 << 10;
 
 pub(super) type AnyBody = UnsyncBoxBody<Message, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -42,6 +46,17 @@ pub(super) fn response_of<E: Into<CausedError> + Send>(
     };
     let mut response = Response::new(AnyBody::new(StreamBody::new(frames)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+/// Adds the request's warnings to the headers of its response. A reader that stops early would miss them in the trailers.
+pub(super) fn with_warnings(mut response: Response<AnyBody>, meter: &ScanMeter) -> Response<AnyBody> {
+    let warnings = meter.warnings();
+    for warning in &warnings {
+        if let Ok(value) = HeaderValue::from_str(&warning.to_header(WARNING_BYTES / warnings.len())) {
+            response.headers_mut().append(WARNING_HEADER, value);
+        }
+    }
     response
 }
 

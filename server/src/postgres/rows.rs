@@ -241,7 +241,7 @@ impl Rows {
 /// Sends the warnings after the first `sent` as notices.
 pub(super) fn warn(response: &Response, sent: &mut usize, writer: &mut Writer) -> Result<()> {
     let warnings = response.warnings();
-    warnings.iter().skip(std::mem::replace(sent, warnings.len())).try_for_each(|warning| writer.warn("01000", warning.message))
+    warnings.iter().skip(std::mem::replace(sent, warnings.len())).try_for_each(|warning| writer.warn("01000", &warning.message))
 }
 
 fn changed_type() -> Failure {

@@ -7,24 +7,16 @@ use std::time::Instant;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use flightcache_proto::cause::Result;
-use flightcache_proto::{Error, ErrorKind};
+use flightcache_proto::{Error, ErrorKind, Warning};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use serde::Serialize;
 
 use super::{Request, RequestSpan, count_failure};
 use crate::sql::{Handle, PreparedStatement};
 use crate::telemetry::answer_report::{AnswerReport, Question};
 
-/// What a reader should know of rows that it gets. Flight has the same facts in a response's statistics.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Warning {
-    pub(crate) code: &'static str,
-    pub(crate) message: &'static str,
-}
-
-const STALE: Warning =
-    Warning { code: "stale", message: "the rows may be stale: the store is unavailable, so cached data is served" };
+/// Flight has this fact in a response's statistics instead.
+const STALE: &str = "the rows may be stale: the store is unavailable, so cached data is served";
 
 /// A statement, from before its planning. Dropping it stops the work, and reports how it ended.
 pub(crate) struct Response {
@@ -110,7 +102,8 @@ impl Response {
 
     /// The warnings so far. Later batches may add to the end of the list.
     pub(crate) fn warnings(&self) -> Vec<Warning> {
-        self.request.meter.snapshot().stale.then_some(STALE).into_iter().collect()
+        let meter = &self.request.meter;
+        meter.warnings().into_iter().chain(meter.snapshot().stale.then(|| Warning::new("stale", STALE))).collect()
     }
 
     /// Counts what was sent.

@@ -64,6 +64,7 @@ mod statement_limits;
 mod statement_list;
 mod statement_registry;
 mod subqueries;
+mod suggestions;
 mod supervisor;
 mod system;
 mod table_changes;

@@ -84,6 +84,10 @@ impl LocalCache {
         &self.files
     }
 
+    pub(super) fn tables(&self) -> &flightcache_table::Tables {
+        self.engine.catalog().tables()
+    }
+
     pub(super) fn caller(&self) -> &Caller {
         &self.caller
     }

@@ -158,7 +158,7 @@ impl RunRequest {
                 Ok(None)
             }
             StatementRequest::Change(change) => {
-                let mut change = self.sql.change(change, &self.caller).boxed();
+                let mut change = self.sql.change(change, &self.caller, &self.meter).boxed();
                 // Connections to other nodes must not be made on the job's threads, which the next statement gets.
                 let at_io = std::future::poll_fn(|cx| {
                     let _entered = self.sql.io.enter();

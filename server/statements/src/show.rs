@@ -99,6 +99,7 @@ fn listing(listed: Listed, catalog: Option<&str>, schema: Option<&str>, pattern:
 /// A table's or a view's own name, and the statement that creates it.
 async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: &StatementSchema) -> Result<(String, String)> {
     let unknown = || Error::new(ErrorKind::NotFound, format!("no {kind} {:?}", name.table));
+    let unknown = || flightcache_frontend::error::hint::suggesting(unknown(), names.suggestions(&name.schema, &name.table));
     let no_view = || Error::invalid(format!("{:?} is a table, not a view: write SHOW CREATE TABLE", name.table));
     if &*name.catalog != CATALOG {
         let (found, _) = names.catalogs().find(&name.catalog, &name.schema, &name.table).await?.ok_or_else(unknown)?;

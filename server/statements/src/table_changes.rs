@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::action::WarmRulesRequest;
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::write::SCRATCH_ROOT;
@@ -46,7 +47,7 @@ impl Sql {
         }
         self.check_undeclared(change, caller)?;
         match change {
-            NameChange::Create { definition: Definition::Table(url), .. } => {
+            NameChange::Create { definition: Definition::Table(url, _), .. } => {
                 Ok(self.engine.catalog().tables().resolve(url, caller).map(drop)?)
             }
             _ => Ok(()),
@@ -98,7 +99,7 @@ impl Sql {
         self.dataset_to_drop(name, caller)
     }
 
-    pub(super) async fn change(&self, statement: Statement, caller: &Caller) -> Result<(), CausedError> {
+    pub(super) async fn change(&self, statement: Statement, caller: &Caller, meter: &ScanMeter) -> Result<(), CausedError> {
         self.check(&statement, caller)?;
         match statement {
             Statement::Query(_) | Statement::Show(_) | Statement::Write => {
@@ -108,7 +109,7 @@ impl Sql {
             Statement::Name(change) => {
                 let summary = change.summary();
                 caller.transaction().check_change(&summary)?;
-                let Some(change) = self.resolved(change, caller).await? else { return Ok(()) };
+                let Some(change) = self.resolved(change, caller, meter).await? else { return Ok(()) };
                 flightcache_guard::exempt_future(self.apply(change, summary, caller)).await?;
             }
         }
@@ -116,7 +117,12 @@ impl Sql {
     }
 
     /// Opens a new table, or plans a new view: what it reads has to be there. `None` if there is nothing to do.
-    async fn resolved(&self, mut change: NameChange, caller: &Caller) -> Result<Option<NameChange>, CausedError> {
+    async fn resolved(
+        &self,
+        mut change: NameChange,
+        caller: &Caller,
+        meter: &ScanMeter,
+    ) -> Result<Option<NameChange>, CausedError> {
         if let NameChange::Create { name, definition, if_not_exists, .. } = &mut change {
             // The name would hide a dataset that this node does not serve yet.
             if let Some(scratch) = self.engine.scratch() {
@@ -124,7 +130,15 @@ impl Sql {
             }
             let names = self.names(&Handle::default(), caller, &Arc::default());
             match definition {
-                Definition::Table(text) => drop(names.open(text).await.map_err(|e| from_datafusion(&e))?),
+                Definition::Table(text, stated) => {
+                    names.open(text).await.map_err(|e| from_datafusion(&e))?;
+                    let open = names.cache().open(text).await?;
+                    let (format, url) = open.table().format_and_location();
+                    if format != stated {
+                        meter.warn("other_format", url, &format!("STORED AS {stated} is ignored: {url} is read as {format}"));
+                    }
+                    names.cache().meter().warnings().iter().for_each(|warning| meter.warn(&warning.code, url, &warning.message));
+                }
                 Definition::View(_) if *if_not_exists && self.tables.get(name, caller).is_some() => return Ok(None),
                 Definition::View(view) => NameResolver::new(Arc::new(names)).define(name, view).await?,
             }
@@ -150,7 +164,7 @@ impl Sql {
             }
             NameChange::Create { name, definition, if_not_exists, or_replace, .. } => {
                 let text = match definition {
-                    Definition::Table(text) => text,
+                    Definition::Table(text, _) => text,
                     Definition::View(view) => view.to_text()?,
                 };
                 // The view may have got an owner while it was planned.

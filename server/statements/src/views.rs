@@ -210,7 +210,7 @@ impl NameResolver {
     async fn plan(&self, definition: &ViewDefinition, is_new: bool) -> Result<View> {
         let failed = |error: DataFusionError| from_datafusion(&error);
         let (state, parsed) = self.parse(definition).await?;
-        let plan = logical_plan(&state, parsed, &definition.query).await?;
+        let plan = logical_plan(&state, parsed, &definition.query, &self.names).await?;
         let depth = self.resolved.depth() + 1;
         if depth > MAX_DEPTH {
             return Err(too_deep().into());

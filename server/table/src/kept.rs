@@ -65,6 +65,7 @@ impl Tables {
                     Directory::Object(object) => drop(self.sources.object(object.url(), caller)?),
                     Directory::Listed(_) => drop(self.sources.resolve(directory.url(), caller)?),
                 }
+                directory.warn(footers.meter());
                 TableFiles::Directory(directory.clone())
             }
             KeptFiles::Versioned(pinned) => TableFiles::Versioned(self.open_pinned(&definition, pinned, caller, footers).await?),

@@ -29,6 +29,7 @@ mod open;
 mod rules;
 mod snapshot;
 mod sql_types;
+mod suggestions;
 mod versioned;
 mod view;
 
@@ -226,7 +227,7 @@ impl Tables {
     /// What a URL, a name or a definition's text stands for, and where that lies. Denied if the caller may not read it. No I/O.
     pub fn resolve(&self, table: &str, caller: &Caller) -> Result<(TableDefinition, UrlTarget)> {
         let definition = self.definition(table, caller)?;
-        let target = self.sources.resolve(definition.url(), caller)?;
+        let target = self.target(definition.url(), caller)?;
         Ok((definition, target))
     }
 
@@ -235,7 +236,7 @@ impl Tables {
         self.catch_up_for(table).await;
         let definition = self.definition(table, caller)?;
         let (url, scope) = match self.catalogs.parse(definition.url()) {
-            None => (definition.url().to_owned(), self.scope(caller)),
+            None => return Ok((definition.url().to_owned(), self.target(definition.url(), caller)?)),
             Some(name) => match self.catalogs.load_for(&name, caller, Instant::now(), &ScanMeter::preliminary()).await? {
                 (CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _, scope) => (location, scope),
                 (CatalogTable::Parquet(declared), _, scope) => (declared.url().to_owned(), scope),

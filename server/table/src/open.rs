@@ -80,7 +80,7 @@ impl Tables {
     }
 
     async fn open_url(&self, definition: TableDefinition, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
-        let mut target = self.sources.resolve(definition.url(), caller)?;
+        let mut target = self.target(definition.url(), caller)?;
         if let UrlTarget::Object(object) = &target
             && iceberg::is_metadata_file(object.url())
         {
@@ -116,6 +116,7 @@ impl Tables {
             let message = format!("{}: it has no versions, as it is neither an Iceberg nor a Delta table", definition.url());
             return Err(Error::invalid(message));
         }
+        directory.warn(footers.meter());
         Ok(Table { definition, files: TableFiles::Directory(directory) })
     }
 

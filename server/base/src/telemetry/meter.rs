@@ -1,6 +1,7 @@
 //! What one request took: rows, chunks by tier, and time by stage. The meter also says whose request it is, for the scheduler and the ledger.
 
 mod demand;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use flightcache_guard::{Payer, Share, Threads, exempt};
 use flightcache_proto::action::{StoreReads, Totals};
-use flightcache_proto::{Result, ScanStats, SpanContext};
+use flightcache_proto::{Result, ScanStats, SpanContext, Warning};
 
 #[doc(hidden)]
 pub use self::demand::RequestDemand;
+#[doc(hidden)]
+pub use self::warnings::LEFT_OUT;
 use crate::caller::{Caller, Weight, literal_part};
 use crate::telemetry::ledger::{Bill, Ledger};
 use crate::telemetry::spans::RequestTrace;
@@ -43,6 +46,8 @@ struct Charges {
     is_statement: Option<bool>,
     demand: RequestDemand,
     saved: StoreReads,
+    /// Each has its subject.
+    warnings: Vec<(String, Warning)>,
 }
 
 /// The figures of the ledger that a meter counts where the work is done.

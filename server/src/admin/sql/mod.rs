@@ -119,7 +119,7 @@ pub(super) async fn respond(
         }
         Err(error) => return refusal(&error),
     };
-    let warnings: Vec<_> = running.response.warnings().iter().map(|warning| (WARNING_HEADER, warning.code)).collect();
+    let warnings: Vec<_> = running.response.warnings().into_iter().map(|warning| (WARNING_HEADER, warning.code)).collect();
     let mut encoder = Encoder::new(format, running);
     let chunks = async_stream::stream! {
         let mut has_more = encoder.begin().map(|()| true);

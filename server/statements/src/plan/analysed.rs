@@ -18,7 +18,7 @@ use datafusion::logical_expr::builder::LogicalTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_datafusion::CachedTable;
-use flightcache_datafusion::error::Because as _;
+use flightcache_datafusion::error::{Because as _, hint};
 use flightcache_dialect::Headings;
 use flightcache_dialect::parameters::{self, Bound};
 use flightcache_engine::plan::sql_schema;
@@ -59,10 +59,10 @@ pub(crate) struct AnalysedStatement {
 }
 
 impl AnalysedStatement {
-    pub(super) async fn new(state: &SessionState, parsed: Parsed, handle: &Handle) -> Result<Self> {
+    pub(super) async fn new(state: &SessionState, parsed: Parsed, handle: &Handle, names: &StatementSchema) -> Result<Self> {
         let failed = |error: DataFusionError| from_datafusion(&error);
         let headings = Headings::new(&parsed, &handle.sql);
-        let plan = logical_plan(state, parsed, &handle.sql).await?;
+        let plan = logical_plan(state, parsed, &handle.sql, names).await?;
         let outer_names = files::outer_names(&plan).map_err(failed)?;
         let values = handle.values()?;
         let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
@@ -193,9 +193,15 @@ impl AnalysedStatement {
 }
 
 /// Plans a statement or a view's query, which was parsed from `sql`. The plan is bounded and changes nothing. It is not analysed.
-pub(crate) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str) -> Result<LogicalPlan> {
+pub(crate) async fn logical_plan(
+    state: &SessionState,
+    parsed: Parsed,
+    sql: &str,
+    names: &StatementSchema,
+) -> Result<LogicalPlan> {
     let failed = |error: DataFusionError| from_datafusion(&error);
-    let plan = identifiers::plan_statement(state, parsed, sql).await.map_err(failed)?;
+    let plan = identifiers::plan_statement(state, parsed, sql).await;
+    let plan = plan.map_err(|error| failed(hint::for_table(error, |schema, table| names.suggestions(schema, table))))?;
     size::check(&plan).because(Cause::StatementLimit).map_err(failed)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;

@@ -141,7 +141,7 @@ pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) 
         return Ok(cached.analysed);
     }
     let (state, parsed) = resolver.parse(view).await?;
-    let statement = CachedStatement::new(AnalysedStatement::new(&state, parsed, &handle).await?, &handle, names)?;
+    let statement = CachedStatement::new(AnalysedStatement::new(&state, parsed, &handle, names).await?, &handle, names)?;
     Ok(statement.keep(&handle, &context, names))
 }
 
@@ -182,7 +182,7 @@ async fn analyse(
     }
     state
         .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(names)), ListingScope::of(&parsed))));
-    AnalysedStatement::new(&state, parsed, handle).await
+    AnalysedStatement::new(&state, parsed, handle, names).await
 }
 
 impl PlannedStatement {

@@ -19,6 +19,7 @@ use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDia
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 use flightcache_base::caller::Caller;
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::error::hint;
 use flightcache_frontend::time_travel;
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -63,6 +64,13 @@ impl Statement {
     }
 
     pub(super) fn parse_in(sql: &str, grammar: Grammar) -> Result<Self, CausedError> {
+        Self::read(sql, grammar).map_err(|CausedError { error, cause }| {
+            let url = (cause == Some(Cause::Syntax)).then(|| hint::quoted_url(sql)).flatten();
+            hint::suggesting(error, url.into_iter().collect()).because(cause)
+        })
+    }
+
+    fn read(sql: &str, grammar: Grammar) -> Result<Self, CausedError> {
         let mut tokens = tokenize(sql)?;
         let mut words = Words::of_one_statement(&tokens)?;
         if let Some(statement) = session::parse(words, grammar) {

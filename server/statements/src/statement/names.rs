@@ -45,8 +45,8 @@ pub(crate) enum NameChange {
 
 #[derive(Debug)]
 pub(crate) enum Definition {
-    /// The text of a [`TableDefinition`].
-    Table(String),
+    /// The text of a [`TableDefinition`], and the format that `STORED AS` states, in capitals.
+    Table(String, String),
     /// It is not planned yet.
     View(ViewDefinition),
 }
@@ -55,7 +55,7 @@ impl NameChange {
     /// The statement in short, for messages.
     pub(crate) fn summary(&self) -> String {
         match self {
-            Self::Create { name, definition: Definition::Table(_), .. } => format!("CREATE EXTERNAL TABLE {name:?}"),
+            Self::Create { name, definition: Definition::Table(..), .. } => format!("CREATE EXTERNAL TABLE {name:?}"),
             Self::Create { name, definition: Definition::View(_), .. } => format!("CREATE VIEW {name:?}"),
             Self::Drop { kind, name, .. } => format!("DROP {} {name:?}", kind.keyword()),
             Self::Grants { name, .. } => format!("a change of the grants of {name:?}"),
@@ -162,7 +162,7 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     Ok(NameChange::Create {
         name,
         schema: None,
-        definition: Definition::Table(table.to_string()),
+        definition: Definition::Table(table.to_string(), create.file_type.to_ascii_uppercase().replace("DELTATABLE", "DELTA")),
         if_not_exists: create.if_not_exists,
         or_replace: create.or_replace,
     })

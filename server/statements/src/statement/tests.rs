@@ -59,7 +59,7 @@ fn all_else_is_refused() {
 fn tables_are_named() {
     let create = Statement::parse("CREATE OR REPLACE EXTERNAL TABLE Trips STORED AS PARQUET LOCATION 's3://lake/trips/'");
     assert!(
-        matches!(create, Ok(Statement::Name(NameChange::Create { name, definition: Definition::Table(url), or_replace: true, if_not_exists: false, .. })) if name == "trips" && url == "s3://lake/trips/")
+        matches!(create, Ok(Statement::Name(NameChange::Create { name, definition: Definition::Table(url, _), or_replace: true, if_not_exists: false, .. })) if name == "trips" && url == "s3://lake/trips/")
     );
     for format in ["ICEBERG", "Delta", "DELTATABLE"] {
         assert_eq!(kind(&format!("CREATE EXTERNAL TABLE t STORED AS {format} LOCATION 's3://lake/t/'")), None, "{format}");

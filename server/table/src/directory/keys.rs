@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use flightcache_object::{KeyMatch, ListedObject, MAX_OBJECTS, Pattern, unreadable_key};
 use flightcache_proto::{Error, ErrorKind, Result};
 
+use super::foreign::ForeignFiles;
 use crate::LeftOut;
 use crate::iceberg::is_metadata_file;
 use crate::versioned::Format;
@@ -27,7 +28,7 @@ pub(super) struct KeySorter<'a> {
     by_match: BTreeMap<KeyMatch, SortedKeys>,
     /// Set once the directory that the pattern names has turned out an Iceberg or Delta table.
     pub(super) format: Option<Format>,
-    /// Set once it has turned out a Hudi table, or to hold tables.
+    /// Set once it has turned out a Hudi or `DuckLake` table, or to hold tables.
     other_format: Option<Error>,
 }
 
@@ -36,6 +37,9 @@ pub(super) struct KeySorter<'a> {
 pub(super) struct SortedKeys {
     pub(super) objects: Vec<ListedObject>,
     pub(super) left_out: LeftOut,
+    pub(super) foreign: ForeignFiles,
+    /// The objects with another extension. They are tried as Parquet, unless another kind of match is read instead.
+    doubtful: ForeignFiles,
     /// The pattern names the files or their extension, so each has to be Parquet.
     pub(super) are_named: bool,
     /// The directory is a table of this format. Then there are no objects: its metadata names them.
@@ -78,6 +82,7 @@ impl<'a> KeySorter<'a> {
         } else if object.size == 0 {
             EMPTY
         } else if !below.is_empty() && extension(url) == Extension::Other {
+            keys.foreign.add(url);
             OTHER_EXTENSION
         } else if let Some(key) = odd_key {
             if keys.are_named || has_parquet_extension(url) {
@@ -95,6 +100,9 @@ impl<'a> KeySorter<'a> {
             keys.refusal = Some(error);
             return Ok(0);
         } else {
+            if below.is_empty() && extension(url) == Extension::Other {
+                keys.doubtful.add(url);
+            }
             let bytes = object.weight_bytes();
             keys.objects.push(object);
             return Ok(bytes);
@@ -121,19 +129,28 @@ impl<'a> KeySorter<'a> {
             let mut keys = kinds.remove(at);
             let others: usize = kinds.iter().map(|keys| keys.objects.len()).sum();
             keys.left_out.extend((others > 0).then(|| (OTHER_MATCH.to_owned(), others as u64)));
+            for other in kinds {
+                keys.foreign.merge(other.doubtful);
+            }
             return keys.refusal.take().map_or(Ok(keys), Err);
         }
-        let left_out: LeftOut = kinds.into_iter().flat_map(|keys| keys.left_out).collect();
-        Err(self.pattern.glob_error().cloned().unwrap_or_else(|| no_files(self.pattern.url(), &left_out)))
+        let mut foreign = ForeignFiles::default();
+        let mut left_out = LeftOut::new();
+        for keys in kinds {
+            foreign.merge(keys.foreign);
+            left_out.extend(keys.left_out);
+        }
+        Err(self.pattern.glob_error().cloned().unwrap_or_else(|| no_files(self.pattern.url(), &left_out, &foreign)))
     }
 }
 
-pub(super) fn no_files(url: &str, left_out: &LeftOut) -> Error {
+pub(super) fn no_files(url: &str, left_out: &LeftOut, foreign: &ForeignFiles) -> Error {
     let reasons: Vec<String> = left_out.iter().map(|(reason, count)| format!("; {count} left out ({reason})")).collect();
-    Error::new(ErrorKind::NotFound, format!("{url}: no Parquet objects there{}", reasons.concat()))
+    let foreign = foreign.describe(url).map(|files| format!("; {files}")).unwrap_or_default();
+    Error::new(ErrorKind::NotFound, format!("{url}: no Parquet objects there{}{foreign}", reasons.concat()))
 }
 
-pub(super) fn has_parquet_extension(url: &str) -> bool {
+pub(crate) fn has_parquet_extension(url: &str) -> bool {
     extension(url) == Extension::Parquet
 }
 
@@ -141,28 +158,30 @@ fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || name.starts_with('_') && !name.contains('=')
 }
 
-/// The extension of a URL's last segment, before a codec's suffix. Numbers are none, as in `part.0001`, nor is Spark's `.c000`.
+fn is_among(known: &[&str], end: &str) -> bool {
+    known.iter().any(|known| end.eq_ignore_ascii_case(known))
+}
+
 fn extension(url: &str) -> Extension {
+    let kind = |end| if is_among(&PARQUET_EXTENSIONS, end) { Extension::Parquet } else { Extension::Other };
+    file_extension(url).map_or(Extension::None, kind)
+}
+
+/// The extension of a URL's last segment, before a codec's suffix. Numbers are none, as in `part.0001`, nor is Spark's `.c000`.
+pub(super) fn file_extension(url: &str) -> Option<&str> {
     let name = url.rsplit('/').next().unwrap_or_default();
-    let is_among = |known: &[&str], end: &str| known.iter().any(|known| end.eq_ignore_ascii_case(known));
     let name = name.rsplit_once('.').filter(|(_, end)| is_among(&CODEC_SUFFIXES, end)).map_or(name, |(name, _)| name);
-    let Some((_, end)) = name.rsplit_once('.') else { return Extension::None };
+    let (_, end) = name.rsplit_once('.')?;
     let is_number =
         end.strip_prefix('c').filter(|rest| !rest.is_empty()).unwrap_or(end).bytes().all(|byte| byte.is_ascii_digit());
     let is_word = !is_number && end.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if is_among(&PARQUET_EXTENSIONS, end) {
-        Extension::Parquet
-    } else if is_word && end.len() <= MAX_EXTENSION_BYTES {
-        Extension::Other
-    } else {
-        Extension::None
-    }
+    (is_word && end.len() <= MAX_EXTENSION_BYTES).then_some(end)
 }
 
-/// The format of the directory, if a key shows that it is a table. A Hudi table is refused, and so is a directory that holds tables: their
-/// Parquet files include dead rows.
+/// The format of the directory, if a key shows that it is a table. Hudi and `DuckLake` tables are refused, and so is a directory
+/// that holds tables: their Parquet files include dead rows.
 fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
-    let (directories, name) = below.rsplit_once('/')?;
+    let (directories, name) = below.rsplit_once('/').unwrap_or(("", below));
     let named = url.len() - below.len();
     let mut table = named;
     for directory in directories.split('/') {
@@ -182,14 +201,27 @@ fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
             Some(_) => "which has to be read by its own URL",
             None => "which is not supported",
         };
-        let table = &url[..table];
-        let message = format!(
-            "{table} is {kind} table, {consequence}: its Parquet files include deleted and replaced rows. \
-             The glob {table}**/*.parquet reads these raw files"
-        );
-        return Some(Err(Error::new(ErrorKind::Unsupported, message)));
+        return Some(Err(refusal(&url[..table], kind, consequence)));
     }
-    None
+    // The table ends where its partitions begin.
+    let own: usize = directories.split_terminator('/').take_while(|name| !name.contains('=')).map(|name| name.len() + 1).sum();
+    is_ducklake_file(url, name).then(|| Err(refusal(&url[..named + own], "a DuckLake", "which is not supported")))
+}
+
+/// The metadata of `DuckLake` is in a database, so only the keys tell. Its files are `ducklake-UUID.parquet`, and
+/// `ducklake-UUID-delete.parquet` or `.puffin`. By default they lie below the database's name with `.files` appended.
+fn is_ducklake_file(url: &str, name: &str) -> bool {
+    let id = name.strip_prefix("ducklake-").and_then(|rest| rest.split_once('.')).map(|(id, _)| id.trim_end_matches("-delete"));
+    id.is_some_and(|id| id.len() == 36 && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))
+        || url.contains(".ducklake.files/") && has_parquet_extension(name)
+}
+
+fn refusal(table: &str, kind: &str, consequence: &str) -> Error {
+    let message = format!(
+        "{table} is {kind} table, {consequence}: its Parquet files include deleted and replaced rows. \
+         The glob {table}**/*.parquet reads these raw files"
+    );
+    Error::new(ErrorKind::Unsupported, message)
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use futures::TryStreamExt as _;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
+use super::foreign::ForeignFiles;
 use super::keys::{KeySorter, SortedKeys};
 use super::partitions::{REMEMBERED, Selections};
 use crate::LeftOut;
@@ -42,6 +43,7 @@ pub(crate) struct ListedFiles {
     pub(super) id: u64,
     pub(super) partitions: Vec<Field>,
     pub(super) left_out: LeftOut,
+    pub(super) foreign: ForeignFiles,
     /// See [`SortedKeys::are_named`].
     pub(super) are_named: bool,
     /// For each file, whether it has turned out not to be Parquet.
@@ -241,7 +243,7 @@ async fn read(
     };
     let sorted = sorted.await;
     meter.store_request("list objects", asked_at.into_std(), pattern.url(), "all", &[]);
-    let SortedKeys { objects, left_out, are_named, format, .. } = sorted?;
+    let SortedKeys { objects, left_out, foreign, are_named, format, .. } = sorted?;
     let listing = Listing::new(pattern, objects, asked_at);
     let mut id = Xxh3Default::new();
     for (at, object) in listing.listed().iter().enumerate() {
@@ -252,6 +254,7 @@ async fn read(
         id: id.digest(),
         partitions: HiveColumns::infer((0..listing.object_count()).map(|at| listing.path_in_source(at))).fields(),
         left_out,
+        foreign,
         are_named,
         is_not_parquet: listing.listed().iter().map(|_| AtomicBool::new(false)).collect(),
         selections: Selections::new(),

@@ -11,10 +11,11 @@ use flightcache_object::{Freshness, ObjectRef, Pattern, Revalidation, Subject, U
 use flightcache_proto::{ErrorKind, Result};
 
 use super::Directory;
-use super::keys::has_parquet_extension;
+use super::foreign::{ForeignFiles, explained};
+use super::keys::{has_parquet_extension, no_files};
 use super::listings::ListingCache;
 use crate::versioned::Format;
-use crate::{DataFile, FooterReader, Tables};
+use crate::{DataFile, FooterReader, LeftOut, Tables};
 
 /// What is at a URL.
 pub(crate) enum Found {
@@ -134,12 +135,17 @@ impl Lookup {
                 || error.kind == ErrorKind::Denied && (glob.is_some() || !has_parquet_extension(&key))
                 || error.kind == ErrorKind::Corrupt && footers.is_empty(&object).await;
             if !may_be_directory {
-                return Err(error);
+                return Err(explained(error, &DataFile::new(object), footers).await);
             }
             not_found = glob.is_none().then_some(error);
         }
         let pattern = glob.unwrap_or_else(|| object.as_directory());
+        let nothing = no_files(pattern.url(), &LeftOut::new(), &ForeignFiles::default());
         match (listings.list(key, pattern, arrived_at, ttl, footers.meter()).await, not_found) {
+            // A directory with other files is more telling than the lack of an object.
+            (Err(error), Some(not_found)) if error.kind == not_found.kind && error.kind == nothing.kind && error != nothing => {
+                Err(error)
+            }
             (Err(error), Some(not_found)) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => Err(not_found),
             (listed, _) => listed.map(Directory::Listed),
         }

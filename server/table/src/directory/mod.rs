@@ -7,6 +7,7 @@
 //!
 //! SQL needs a schema before it knows its filters. `partial.rs` gives it one from the first and the last file.
 
+mod foreign;
 mod keys;
 mod listings;
 mod lookup;
@@ -19,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{Field, Schema};
+use flightcache_base::telemetry::meter::{LEFT_OUT, ScanMeter};
 use flightcache_object::{HiveColumns, ObjectRef};
 use flightcache_proto::{ErrorKind, Result};
 use flightcache_tiers::memory::Pinned;
@@ -26,7 +28,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
-use self::keys::{NOT_PARQUET, has_parquet_extension, no_files};
+use self::foreign::{ForeignFiles, explained};
+pub(super) use self::keys::has_parquet_extension;
+use self::keys::{NOT_PARQUET, no_files};
 use self::listings::ListedFiles;
 pub(crate) use self::listings::ListedVersions;
 pub(super) use self::listings::ListingCache;
@@ -87,6 +91,15 @@ impl Directory {
     pub(super) fn modified_ms(&self, object: &ObjectRef) -> Option<i64> {
         let Self::Listed(files) = self else { return None };
         files.listing.find(object).map(|listed| listed.modified_ms)
+    }
+
+    /// Warns the request of the data files that are known not to be Parquet.
+    pub(super) fn warn(&self, meter: &ScanMeter) {
+        if let Self::Listed(listed) = self
+            && let Some(files) = foreign_files(listed).describe(&listed.url)
+        {
+            meter.warn(LEFT_OUT, &listed.url, &format!("rows of {} are left out: {files}", listed.url));
+        }
     }
 
     /// A snapshot without files, if the schema is declared completely.
@@ -154,9 +167,13 @@ impl Directory {
         let not_parquet = listed.is_not_parquet.iter().filter(|is_not| is_not.load(Ordering::Relaxed)).count();
         if not_parquet > 0 {
             left_out.insert(NOT_PARQUET.to_owned(), not_parquet as u64);
+            self.warn(footers.meter());
         }
         if opened.is_empty() && !declaration.is_complete {
-            return Err(read.into_iter().find_map(|(_, _, head)| head.err()).unwrap_or_else(|| no_files(&listed.url, &left_out)));
+            return Err(match read.into_iter().find_map(|(_, file, head)| Some((head.err()?, file))) {
+                Some((error, file)) => explained(error, &file, footers).await,
+                None => no_files(&listed.url, &left_out, &foreign_files(listed)),
+            });
         }
         let is_partial = read.len() + not_parquet < selected.len() && !declaration.is_complete;
         let files = read.into_iter().filter(|(at, ..)| selected.value(*at)).map(|(_, file, _)| file).collect();
@@ -165,6 +182,15 @@ impl Directory {
         snapshot.is_partial = is_partial;
         Ok(snapshot)
     }
+}
+
+/// The files that their names or their contents have shown not to be Parquet.
+fn foreign_files(listed: &ListedFiles) -> ForeignFiles {
+    let mut files = listed.foreign.clone();
+    for (at, _) in listed.is_not_parquet.iter().enumerate().filter(|(_, is_not)| is_not.load(Ordering::Relaxed)) {
+        files.add(listed.listing.object(at).0.url());
+    }
+    files
 }
 
 /// The snapshot of files that a ticket names without a schema.

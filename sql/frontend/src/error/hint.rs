@@ -1,39 +1,134 @@
-//! The hint in the error for an unknown function. `DataFusion` always names the nearest one, however far that is.
+//! Suggestions in the errors for unknown functions and tables, and for URLs without quotes. They change no error's kind or cause.
 
-use datafusion::common::utils::datafusion_strsim::levenshtein;
+use std::collections::BTreeSet;
+
+use datafusion::common::{DataFusionError, TableReference};
+use datafusion::execution::SessionState;
+use flightcache_proto::Error;
+use flightcache_proto::cause::CausedError;
+
+use super::{from_datafusion, labelled};
+use crate::time_travel::split_name;
 
 const UNKNOWN: &str = "Invalid function '";
 const HINT: &str = "'.\nDid you mean '";
+const NOT_FOUND: &str = "' not found";
+const MAX_SUGGESTIONS: usize = 3;
+const MAX_NAME_BYTES: usize = 1 << 10;
+const SWAP_COST: usize = 3;
+const EDIT_COST: usize = 4;
 
-/// Drops "Did you mean …?" from an error's text, unless the name is a near miss. Other texts are returned as they are.
+/// Drops "Did you mean …?" from an error's text, unless the name is a near miss. `DataFusion` names one however far it is.
 pub(crate) fn without_far_hint(message: String) -> String {
     let shortened = || {
         let (before, rest) = message.split_once(UNKNOWN)?;
         let (typed, rest) = rest.split_once(HINT)?;
         let (suggested, after) = rest.split_once("'?")?;
-        (!is_near(&typed.to_lowercase(), suggested))
+        (slip(typed, suggested).is_none() || suggested.starts_with("checked_"))
             .then(|| format!("{before}{UNKNOWN}{typed}'. SHOW FUNCTIONS lists those that exist{after}"))
     };
     shortened().unwrap_or(message)
 }
 
-/// Whether a name may be a slip of the fingers for another: a wrong letter, two swapped ones, or two wrong ones in a long name.
-fn is_near(typed: &str, known: &str) -> bool {
-    let letters = |name: &str| {
-        let mut letters: Vec<char> = name.chars().collect();
-        letters.sort_unstable();
-        letters
+/// Names the nearest function of any kind in the error for an unknown one. The planner compares only scalar functions, unless the
+/// call has a window.
+pub(crate) fn for_function(error: DataFusionError, state: &SessionState) -> DataFusionError {
+    let DataFusionError::Plan(message) = error.find_root() else { return error };
+    let mut known: Vec<&str> = vec!["unnest"];
+    let (typed, start) = if let Some((typed, _)) = message.strip_prefix(UNKNOWN).and_then(|rest| rest.split_once(HINT)) {
+        known.extend(state.scalar_functions().keys().chain(state.higher_order_functions().keys()).map(String::as_str));
+        known.extend(state.aggregate_functions().keys().chain(state.window_functions().keys()).map(String::as_str));
+        (typed, format!("{UNKNOWN}{typed}'"))
+    } else if let Some(typed) = message.strip_prefix("table function '").and_then(|rest| rest.strip_suffix(NOT_FOUND)) {
+        known.extend(["json_each", "json_array_elements", "json_object_keys", "parquet_scan"]);
+        (typed, message.clone())
+    } else {
+        return error;
     };
-    // Another number makes another function: `sha384` is no misspelling.
+    // The PostgreSQL dialect turns a table function into a scalar one.
+    known.extend(state.table_functions().keys().map(String::as_str).chain(["read_parquet"]));
+    // These are the planner's own.
+    known.retain(|name| !name.starts_with('_') && !name.starts_with("checked_"));
+    let nearest = known.into_iter().filter_map(|name| Some((slip(typed, name).filter(|cost| *cost > 0)?, name))).min();
+    nearest.map_or(error, |(_, name)| DataFusionError::Plan(format!("{start}.\nDid you mean '{name}'?")))
+}
+
+/// Adds suggestions to the planner's error for an unknown table. `suggest` gets the schema and the name.
+pub fn for_table(error: DataFusionError, suggest: impl FnOnce(&str, &str) -> Vec<String>) -> DataFusionError {
+    let DataFusionError::Plan(message) = error.find_root() else { return error };
+    let name = message.strip_prefix("table '").and_then(|rest| rest.strip_suffix(NOT_FOUND)?.split_once('.')?.1.split_once('.'));
+    let Some((schema, table)) = name else { return error };
+    let suggestions = suggest(schema, split_name(table).0);
+    if suggestions.is_empty() {
+        return error;
+    }
+    let CausedError { error, cause } = from_datafusion(&error);
+    labelled(suggesting(error, suggestions).because(cause))
+}
+
+/// The tables that are nearest to a name, as SQL spells them. `known` has the schema and the name of each.
+pub fn near_tables<'a>(schema: &str, typed: &str, known: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
+    let near = known.filter_map(|(of, table)| {
+        let cost = slip(typed, table).into_iter().chain(slip(typed.trim_end_matches('/'), &format!("{of}.{table}"))).min()?;
+        let name = if of == "public" { TableReference::bare(table) } else { TableReference::partial(of, table) };
+        Some(((cost, slip(schema, of).is_none()), name.to_quoted_string()))
+    });
+    let near: BTreeSet<_> = near.collect();
+    let least = near.first().map(|(cost, _)| *cost);
+    near.into_iter().filter(|(cost, _)| Some(*cost) == least).map(|(_, name)| name).collect()
+}
+
+/// Appends the first suggestions to an error's message.
+pub fn suggesting(mut error: Error, mut suggestions: Vec<String>) -> Error {
+    suggestions.dedup();
+    suggestions.truncate(MAX_SUGGESTIONS);
+    if !suggestions.is_empty() {
+        error.message = format!("{}. Did you mean {}?", error.message, suggestions.join(" or "));
+    }
+    error
+}
+
+/// The quoted form of the first URL or path that lacks its quotes, for a statement with a syntax error.
+pub fn quoted_url(sql: &str) -> Option<String> {
+    let unquoted = sql.split(['\'', '"']).step_by(2);
+    let words = unquoted.flat_map(|part| part.split(|letter: char| letter.is_whitespace() || "();".contains(letter)));
+    let mut is_table = false;
+    let url = words.filter(|word| !word.is_empty()).find(|word| {
+        let is_path = std::mem::replace(&mut is_table, ["from", "join"].iter().any(|key| word.eq_ignore_ascii_case(key)));
+        let is_url = word.contains("://") && !word.starts_with("http");
+        // A URL with `@` or `?` may have a secret, and errors are logged.
+        (is_url || is_path && word.contains('/')) && word.starts_with(char::is_alphabetic) && !word.contains(['@', '?'])
+    });
+    url.filter(|url| url.len() <= MAX_NAME_BYTES).map(|url| format!("'{}'", url.trim_end_matches(',')))
+}
+
+/// The cost of the slip of the fingers that makes one name of another, if there is one: a wrong, missing, extra or swapped letter,
+/// or two of those in a long name. A swap costs a little less than the others, and letter case costs nothing.
+fn slip(typed: &str, known: &str) -> Option<usize> {
+    // Another number makes another name: `sha384` is no misspelling.
     let digits = |name: &str| name.chars().filter(char::is_ascii_digit).collect::<String>();
-    let length = typed.chars().count().max(known.chars().count());
-    let is_close = || match levenshtein(typed, known) {
-        0 | 1 => length >= 4,
-        2 => length >= 10 || letters(typed) == letters(known),
-        _ => false,
+    if typed.len().abs_diff(known.len()) > 8 || typed.len() > MAX_NAME_BYTES || digits(typed) != digits(known) {
+        return None;
+    }
+    let [typed, known] = [typed, known].map(|name| name.to_lowercase().chars().collect::<Vec<_>>());
+    let allowed = match typed.len().max(known.len()) {
+        ..4 => SWAP_COST,
+        4..10 => EDIT_COST,
+        _ => 2 * EDIT_COST,
     };
-    // The `checked_` functions are the planner's own.
-    !known.starts_with("checked_") && digits(typed) == digits(known) && is_close()
+    cost_within(&typed, &known, allowed)
+}
+
+/// Tries each edit at the first difference. `allowed` bounds the recursion.
+fn cost_within(a: &[char], b: &[char], allowed: usize) -> Option<usize> {
+    let same = a.iter().zip(b).take_while(|(a, b)| a == b).count();
+    let [a, b] = [&a[same..], &b[same..]];
+    if a == b {
+        return Some(0);
+    }
+    let is_swap = matches!((a, b), ([a0, a1, ..], [b0, b1, ..]) if a0 == b1 && a1 == b0);
+    let edits = [(1, 1, EDIT_COST), (1, 0, EDIT_COST), (0, 1, EDIT_COST)].into_iter().chain(is_swap.then_some((2, 2, SWAP_COST)));
+    edits.filter_map(|(x, y, cost)| Some(cost + cost_within(a.get(x..)?, b.get(y..)?, allowed.checked_sub(cost)?)?)).min()
 }
 
 #[cfg(test)]

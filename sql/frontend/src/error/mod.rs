@@ -5,7 +5,8 @@
 //!
 //! `wordings.rs` finds the cause of a library's error, and `messages.rs` makes its text fit for users.
 
-mod hint;
+#[doc(hidden)]
+pub mod hint;
 mod messages;
 #[cfg(test)]
 mod tests;

@@ -24,7 +24,7 @@ const TOO_LARGE: Meaning = (ResourceExhausted, None);
 /// Each row has the start of a message, its end, and its meaning. The first row that matches counts.
 pub(super) const WORDINGS: &[(&str, &str, Meaning)] = &[
     ("table '", "' not found", (NotFound, Some(Cause::UnknownTable))),
-    ("table function '", "' not found", invalid(Cause::UnknownFunction)),
+    ("table function '", "", invalid(Cause::UnknownFunction)),
     ("Invalid function '", "", invalid(Cause::UnknownFunction)),
     ("Function '", "", invalid(Cause::UnknownFunction)),
     ("Cannot coerce ", "", invalid(Cause::UnknownFunction)),

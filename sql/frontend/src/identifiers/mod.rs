@@ -35,6 +35,7 @@ use self::keywords::Trials;
 use self::paths::VariantNames;
 use self::wide_dividends::WideDividends;
 pub(crate) use self::wide_dividends::is_wide as is_wide_dividend;
+use crate::error::hint;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
@@ -101,7 +102,10 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
     let parse_again = || parse_exactly(state, tokenize(state, sql)?);
     let (mut plan, mut tokens) = match attempt::plan(state, statement, parse_again).await {
         Ok(plan) if !keywords::may_name_column(state, sql, Some(&plan)) => (plan, None),
-        first => Box::pin(plan_respelled(state, sql, first)).await.map(|(plan, tokens)| (plan, Some(tokens)))?,
+        first => {
+            let (plan, tokens) = Box::pin(plan_respelled(state, sql, first)).await.map_err(|e| hint::for_function(e, state))?;
+            (plan, Some(tokens))
+        }
     };
     for name in scopes::doubtful_outer_names(&plan)? {
         let tokens = match &mut tokens {

@@ -41,7 +41,7 @@ impl RequestDemand {
 
 #[doc(hidden)]
 impl ScanMeter {
-    fn of_request(&self) -> &Self {
+    pub(super) fn of_request(&self) -> &Self {
         self.whole.as_deref().map_or(self, Self::of_request)
     }
 

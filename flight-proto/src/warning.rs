@@ -1,0 +1,42 @@
+//! Warnings that come with a successful response.
+
+use std::fmt::Write as _;
+
+use serde::{Deserialize, Serialize};
+
+/// A Flight response has this header once for each [`Warning`], as JSON.
+pub const WARNING_HEADER: &str = "flightcache-warning";
+
+/// Something that the reader of a response should know, such as that a table's folder has files whose rows are left out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Warning {
+    /// For programs, such as `left_out`.
+    pub code: String,
+    /// For people.
+    pub message: String,
+}
+
+impl Warning {
+    /// Unprintable characters of the message are escaped, since it may quote keys.
+    pub fn new(code: &str, message: &str) -> Self {
+        Self { code: code.to_owned(), message: crate::text::printable(message) }
+    }
+
+    /// The value of [`WARNING_HEADER`], in ASCII. The message is cut after about `max_bytes`.
+    #[doc(hidden)]
+    pub fn to_header(&self, max_bytes: usize) -> String {
+        let mut json = format!(r#"{{"code":"{}","message":""#, self.code);
+        for character in self.message.chars() {
+            if json.len() >= max_bytes {
+                return json + "...\"}";
+            } else if matches!(character, ' '..='~') && !matches!(character, '"' | '\\') {
+                json.push(character);
+            } else {
+                // Writing to a string cannot fail.
+                let _ = character.encode_utf16(&mut [0; 2]).iter().try_for_each(|unit| write!(json, "\\u{unit:04x}"));
+            }
+        }
+        json + "\"}"
+    }
+}

@@ -1,0 +1,40 @@
+//! Suggestions for a text that names no table. They are made only of names and sources that the caller may see.
+
+use flightcache_base::caller::Caller;
+use flightcache_datafusion::error::hint::{near_tables, suggesting};
+use flightcache_object::UrlTarget;
+use flightcache_proto::Result;
+
+use crate::Tables;
+
+impl Tables {
+    /// Resolves a URL. If it is none, the error suggests what may have been meant.
+    pub(super) fn target(&self, url: &str, caller: &Caller) -> Result<UrlTarget> {
+        self.sources.resolve(url, caller).map_err(|error| {
+            if url.contains("://") {
+                return error;
+            }
+            let names = self.names.names(caller);
+            let known = names.iter().map(|name| caller.split_schema(name).unwrap_or(("public", name)));
+            suggesting(error, [near_tables("public", url, known), self.urls_of_path(url, caller)].concat())
+        })
+    }
+
+    /// The URLs, in quotes, that a path such as `shop/orders/` may stand for. No I/O.
+    #[doc(hidden)]
+    pub fn urls_of_path(&self, path: &str, caller: &Caller) -> Vec<String> {
+        if !path.contains(['/', '*']) && !crate::directory::has_parquet_extension(path) {
+            return Vec::new();
+        }
+        let path = path.trim_start_matches("./").trim_start_matches('/');
+        let urls = self.sources.iter().filter_map(|source| {
+            let root = source.root();
+            let (scheme, place) = root.split_once("://").filter(|(scheme, _)| *scheme != "scratch")?;
+            // The path may repeat the end of the root, such as the bucket.
+            let starts = place.match_indices('/').map(|(at, _)| at + 1);
+            let new = std::iter::once(0).chain(starts).find(|&at| path.starts_with(&place[at..]))?;
+            Some(format!("{scheme}://{}{path}", &place[..new]))
+        });
+        urls.filter(|url| caller.may_read_table(url)).map(|url| format!("'{}'", url.replace('\'', "''"))).collect()
+    }
+}
