@@ -137,7 +137,7 @@ def test_people_get_headings_and_programs_get_names(server, tmp_path):
 
 
 def test_only_a_terminal_gets_less_than_all(server, tmp_path):
-    query = f"SELECT repeat('x', 250) AS long, {', '.join(f'value + {n} AS c{n}' for n in range(20))} FROM range(10100)"
+    query = f"SELECT repeat('x', 250) AS long, {', '.join(f'value + {n} AS c{n}' for n in range(20))} FROM range(10100) ORDER BY c0"
     rows = [["x" * 250, *(str(row + n) for n in range(20))] for row in range(10100)]
     code, printed, errors = run(server, "sql", typed=query)
     assert (code, errors) == (0, "") and [line.split() for line in printed.splitlines()[4:-1]] == rows

@@ -57,7 +57,9 @@ impl Completion {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn take_warnings(&self) -> BTreeSet<String> {
+    /// Drops the last line's list of candidates, and returns the warnings that were not shown yet.
+    pub(crate) fn begin_prompt(&self) -> BTreeSet<String> {
+        self.known().listed.1.clear();
         std::mem::take(&mut self.known().warnings)
     }
 

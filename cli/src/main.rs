@@ -148,7 +148,7 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Print the created tables, views, grants and warm rules, as SQL. To restore them, pass it to the sql command.
+    /// Print the created tables, views, grants and warm rules, as SQL. The sql command restores them from it.
     Dump,
     /// List the sources and tables that you may read, or the prefixes, objects and datasets at a URL.
     Ls {
@@ -347,7 +347,7 @@ fn main() -> ExitCode {
         Command::Completions { shell } => {
             // It panics where it cannot write.
             let mut script = Vec::new();
-            clap_complete::generate(*shell, &mut Cli::command(), "flightcache", &mut script);
+            clap_complete::generate(*shell, &mut described(Cli::command()), "flightcache", &mut script);
             print_exact(String::from_utf8_lossy(&script).trim_end())
         }
         Command::Man { directory } => std::fs::create_dir_all(directory)

@@ -21,9 +21,9 @@ const SHOWN_COLUMNS: usize = 100;
 pub(crate) struct PutArgs {
     /// Parquet, CSV, JSON or Arrow, also in gzip, zstd or ZIP. A path, a URL in a source of the server, or - for standard input.
     file: std::path::PathBuf,
-    /// `scratch://NAME`, or an object under a writable prefix. An append to a store takes a prefix ending in `/`.
+    /// `scratch://NAME`, or an object under a writable prefix. To append in a store, give a prefix that ends in /.
     url: String,
-    /// What to do if it exists: replace, create (fail) or append.
+    /// What to do if the URL already has data: replace it, append to it, or fail (create).
     #[arg(long, default_value = "replace")]
     mode: PutMode,
     /// How long a scratch dataset lives, such as 90m or 2d.
@@ -32,7 +32,7 @@ pub(crate) struct PutArgs {
     /// How a scratch dataset is stored: 1, 2 or 3 copies, or data and parity shards such as 4+2.
     #[arg(long)]
     redundancy: Option<Redundancy>,
-    /// Makes an append safe to repeat: another one with the same text adds nothing. It is no credential.
+    /// Make an append safe to repeat: a second append with the same token adds nothing. This is not an access token.
     #[arg(long, value_name = "TEXT")]
     token: Option<String>,
     /// Print the acknowledgement as JSON.

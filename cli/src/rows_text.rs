@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 
-use arrow::array::RecordBatch;
 use arrow::datatypes::FieldRef;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use flightcache::Result;
@@ -19,18 +18,23 @@ const PAGE_ROWS: usize = 10_000;
 const PAGE_BYTES: usize = 16 << 20;
 /// A longer value sticks out of its column, or every row would be padded to its length.
 const MAX_COLUMN_WIDTH: usize = 1000;
+/// Ctrl-C is noticed only at a yield, and a batch may be large.
+const ROWS_BETWEEN_YIELDS: u64 = 1000;
 
 /// Calls `write` with the values of each row, up to `limit` rows. Returns whether there were more.
 pub(crate) async fn each_row(rows: &mut Rows, limit: u64, mut write: impl FnMut(Vec<String>) -> io::Result<()>) -> Result<bool> {
     let mut left = limit;
     while let Some(batch) = rows.next().await? {
-        let batch: RecordBatch = variants::as_json(&batch)?;
+        let batch = variants::as_json(&batch)?;
         let options = FormatOptions::default().with_null("NULL");
         let columns = batch.columns().iter().map(|array| ArrayFormatter::try_new(array, &options));
         let columns = columns.collect::<Result<Vec<_>, _>>().map_err(failed)?;
         for row in 0..batch.num_rows() {
             let Some(fewer) = left.checked_sub(1) else { return Ok(true) };
             left = fewer;
+            if left.is_multiple_of(ROWS_BETWEEN_YIELDS) {
+                tokio::task::yield_now().await;
+            }
             finish(write(columns.iter().map(|column| column.value(row).to_string()).collect()))?;
         }
     }
@@ -112,7 +116,8 @@ impl<W: Write> PagedTable<W> {
     }
 }
 
-/// The number of a terminal's cells that a line takes. Only the table library knows which characters are wide.
+/// The number of a terminal's cells that a line takes. Only the table library knows the widths beyond Latin letters.
 fn width(text: &str) -> usize {
-    if text.is_ascii() { text.len() } else { comfy_table::Table::new().add_row([text]).column_max_content_widths()[0].into() }
+    let is_latin = text.chars().all(|character| character < '\u{300}');
+    if is_latin { text.chars().count() } else { comfy_table::Table::new().add_row([text]).column_max_content_widths()[0].into() }
 }

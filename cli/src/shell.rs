@@ -109,7 +109,7 @@ async fn converse(client: &Client, mut target: Target) -> Result<()> {
     eprintln!("Statements end with a semicolon; \\? helps, \\q ends.");
     loop {
         // The editor owns the screen, so a warning that arrives while someone types becomes the first line of the prompt.
-        warnings.extend(completion.take_warnings().into_iter().map(|warning| warning + "\n"));
+        warnings.extend(completion.begin_prompt().into_iter().map(|warning| warning + "\n"));
         let prompt =
             DefaultPrompt::new(DefaultPromptSegment::Basic(format!("{warnings}flightcache")), DefaultPromptSegment::Empty);
         let signal = tokio::task::block_in_place(|| editor.read_line(&prompt));

@@ -28,7 +28,7 @@ pub(super) enum InputFormat {
 #[command(next_help_heading = "Input")]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(crate) struct InputArgs {
-    /// Without it, the first bytes and the extension decide.
+    /// The input's format. By default, it is detected from the first bytes and the extension.
     #[arg(long, value_enum)]
     pub(super) format: Option<InputFormat>,
     /// A column's type: text, int, float, decimal(P,S), bool, date, time, timestamp, timestamptz, or Arrow's, such as Int16. May be repeated.
@@ -44,13 +44,13 @@ pub(crate) struct InputArgs {
                 iso-8859-15, gbk, euc-kr, or another label of the WHATWG Encoding Standard]"
     )]
     pub(super) encoding: Option<&'static Encoding>,
-    /// Leave out so many lines at the start, such as a title.
+    /// Skip this many lines at the start, such as a title.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(super) skip_lines: u64,
     /// How to read 01/02/2026.
     #[arg(long, value_enum)]
     pub(super) date_order: Option<DateOrder>,
-    /// The zone of times without an offset in a column of instants, such as UTC or Europe/Zurich.
+    /// The time zone to assume for a timestamptz value that has no offset, such as UTC or Europe/Zurich.
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     time_zone: Option<Tz>,
     /// CSV: the character between cells, or `tab`.
@@ -68,7 +68,7 @@ pub(crate) struct InputArgs {
     /// CSV: the first row is data. Columns are named by their positions.
     #[arg(long, conflicts_with = "header")]
     pub(super) no_header: bool,
-    /// CSV: a quote is a character like any other.
+    /// CSV: treat quotes as ordinary characters.
     #[arg(long)]
     pub(super) no_quotes: bool,
     /// CSV: keep the rows whose cells are all empty.
