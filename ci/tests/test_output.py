@@ -149,6 +149,16 @@ def test_only_a_terminal_gets_less_than_all(server, tmp_path):
     assert at_a_terminal(server, "sql", "SHOW CREATE TABLE sheet").endswith("/sheet.parquet'\n")
 
 
+def test_warnings_reach_a_reader_that_leaves_early(server, directory):
+    (directory / "mixed").mkdir()
+    pq.write_table(pa.table({"n": range(100_000)}), directory / "mixed/1.parquet")
+    (directory / "mixed/left\x1b.csv").write_text("n\n1\n")
+    for arguments in [["get", f"file://{directory}/mixed/"], ["sql", f"FROM 'file://{directory}/mixed/'"]]:
+        command = ["sh", "-c", '"$@" | head -1', "sh", BIN / "flightcache", "--server", server.uri, *arguments]
+        [warning] = subprocess.run(command, capture_output=True, text=True).stderr.splitlines()
+        assert warning.startswith("warning: ") and ".csv" in warning and "\x1b" not in warning
+
+
 def test_help_has_nothing_that_a_shell_would_run(tmp_path):
     subprocess.run([BIN / "flightcache", "man", tmp_path], check=True)
     assert {page.name for page in tmp_path.iterdir() if "`" in page.read_text()} == set()

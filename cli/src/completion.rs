@@ -63,7 +63,7 @@ impl Completion {
         std::mem::take(&mut self.known().warnings)
     }
 
-    /// Lists the tables, and opens none. The server's own come first, since no catalog delays them. After an error, keywords still complete.
+    /// Lists the tables, and opens none. The server's own come first, since no catalog delays them.
     pub(crate) async fn learn_tables(self, warns: bool) -> Result<()> {
         self.known().columns.clear();
         let mut warnings = BTreeSet::new();
@@ -147,8 +147,8 @@ impl Completion {
 }
 
 impl Completer for Completion {
-    /// Always one suggestion, which the editor takes without a menu. A menu would stay while more is typed, and take the Enter that ends a
-    /// statement.
+    /// Always one suggestion, which the editor takes without a menu. A menu would stay while more is typed, and take the Enter
+    /// that ends a statement.
     fn complete(&mut self, line: &str, end: usize) -> Vec<Suggestion> {
         let word = words(&line[..end]).pop().filter(|word| word.end == end).unwrap_or(end..end);
         let found = self.candidates(line, word.clone());

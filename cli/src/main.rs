@@ -247,7 +247,7 @@ struct OutputArgs {
     /// Write to this file instead of standard output. Its extension may be .parquet, .csv, .json, .arrow or .txt.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Do not escape formulas in a CSV file. By default, text such as =1+1 gets a leading apostrophe, so spreadsheets do not run it.
+    /// Do not escape formulas in a CSV file. By default, text such as =1+1 gets a leading apostrophe, so no spreadsheet runs it.
     #[arg(long)]
     exact_csv: bool,
 }
@@ -265,7 +265,7 @@ struct TableArgs {
     /// A Delta version, or an Iceberg snapshot id, tag or branch.
     #[arg(long, allow_negative_numbers = true)]
     version: Option<String>,
-    /// Use an Iceberg or Delta table as it was at this time, such as "2026-12-01 00:00:00". The default time zone is UTC.
+    /// Use an Iceberg or Delta table as it was at this time, such as "2026-12-01 00:00:00". The default zone is UTC.
     #[arg(long, conflicts_with = "version")]
     timestamp: Option<String>,
 }

@@ -133,10 +133,10 @@ pub(crate) async fn sql(client: &Client, statement: &str, target: &Target, layou
     if schema.fields().is_empty() {
         while rows.next().await?.is_some() {}
         let said = match &rows {
-            Rows::Served(stream, _) if writes_rows(statement) => format!("{} written", counted(stream.stats().rows, "row")),
+            Rows::Served(stream, ..) if writes_rows(statement) => format!("{} written", counted(stream.stats().rows, "row")),
             _ => "done".to_owned(),
         };
-        rows.close();
+        rows.warn();
         if target.is_named {
             print_note(&said);
             return Ok(());
@@ -212,7 +212,7 @@ async fn write(mut rows: Rows, target: &Target, mut out: impl Write + Send, layo
         Format::Parquet => formats::write_parquet(&mut rows, &mut out).await?,
     }
     finish(out.flush())?;
-    rows.close();
+    rows.warn();
     let [vertical, csv] = if target.is_shell { ["\\x", "\\format csv"] } else { ["--format vertical", "--format csv"] };
     if cut.columns > 0 {
         print_note(&format!("{} of {columns} columns shown: {vertical} has all", columns - cut.columns));

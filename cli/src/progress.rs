@@ -9,8 +9,8 @@ use crate::terminal::counted;
 const FIRST_DRAW: Duration = Duration::from_millis(500);
 const BETWEEN_DRAWS: Duration = Duration::from_millis(100);
 
-/// Dropping it erases the line, so an error or Ctrl-C leaves no trace. A bar of `indicatif` would: it fills its line, so the echo of
-/// Ctrl-C moves the cursor to the next one.
+/// Dropping it erases the line, so an error or Ctrl-C leaves no trace. A bar of `indicatif` would: it fills its line, so the
+/// echo of Ctrl-C moves the cursor to the next one.
 pub(crate) struct Progress {
     started: Instant,
     /// `None` if the line is never shown.

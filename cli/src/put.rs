@@ -80,7 +80,7 @@ async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<(Wri
             let (sender, batches) = futures::channel::mpsc::channel(0);
             let put = send(client.put_stream(url, rows.schema(), batches));
             let (_, written) = futures::join!(rows.by_ref().map(Ok).forward(sender), put);
-            Rows::Served(rows, crate::progress::Progress::start(false, false)).close();
+            Rows::Served(rows, crate::progress::Progress::start(false, false), Vec::new()).warn();
             return Ok((written?, None));
         }
         Some(from) => {

@@ -1,5 +1,7 @@
 //! Rows on their way to the output.
 
+use std::io::IsTerminal as _;
+
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use flightcache::text::printable;
@@ -11,8 +13,8 @@ use crate::progress::Progress;
 use crate::terminal::print_note;
 
 pub(crate) enum Rows {
-    /// The response to a scan or a statement.
-    Served(ScanStream, Progress),
+    /// The response to a scan or a statement, and its warnings that were printed.
+    Served(ScanStream, Progress, Vec<String>),
     Listed(SchemaRef, BoxStream<'static, Result<RecordBatch>>),
 }
 
@@ -20,21 +22,27 @@ impl Rows {
     pub(crate) async fn served(request: impl Future<Output = Result<ScanStream>>, mut progress: Progress) -> Result<Self> {
         let stream = progress.during(request).await?;
         progress.erase();
-        Ok(Self::Served(stream, progress))
+        Ok(Self::Served(stream, progress, Vec::new()))
     }
 
     pub(crate) fn schema(&self) -> SchemaRef {
         match self {
-            Self::Served(stream, _) => stream.schema(),
+            Self::Served(stream, ..) => stream.schema(),
             Self::Listed(schema, _) => SchemaRef::clone(schema),
         }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>> {
         match self {
-            Self::Served(stream, progress) => {
+            Self::Served(stream, progress, _) => {
+                // Ctrl-C is noticed only at a yield, and batches may be ready for seconds on end.
+                tokio::task::yield_now().await;
                 let batch = progress.during(stream.try_next()).await?;
                 progress.count(batch.as_ref().map(RecordBatch::num_rows));
+                // A reader such as `head` may end the program before the last row.
+                if !std::io::stdout().is_terminal() {
+                    self.warn();
+                }
                 Ok(batch)
             }
             Self::Listed(_, batches) => batches.try_next().await,
@@ -42,18 +50,20 @@ impl Rows {
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let Self::Served(stream, _) = self else { return Vec::new() };
+        let Self::Served(stream, ..) = self else { return Vec::new() };
         let stale = stream.stats().stale.then_some("stale: the store or catalog did not confirm the cached data in time");
         let warnings = stream.warnings().into_iter().map(|warning| warning.message).chain(stale.map(str::to_owned));
         warnings.map(|warning| format!("warning: {}", printable(&warning))).collect()
     }
 
-    /// Stops reading, and prints the response's warnings.
-    pub(crate) fn close(self) {
+    /// Prints the warnings that are new.
+    pub(crate) fn warn(&mut self) {
         let warnings = self.warnings();
-        drop(self);
-        for warning in warnings {
-            print_note(&warning);
+        let Self::Served(_, progress, printed) = self else { return };
+        for warning in warnings.iter().filter(|warning| !printed.contains(warning)) {
+            progress.erase();
+            print_note(warning);
         }
+        *printed = warnings;
     }
 }

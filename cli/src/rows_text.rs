@@ -18,8 +18,6 @@ const PAGE_ROWS: usize = 10_000;
 const PAGE_BYTES: usize = 16 << 20;
 /// A longer value sticks out of its column, or every row would be padded to its length.
 const MAX_COLUMN_WIDTH: usize = 1000;
-/// Ctrl-C is noticed only at a yield, and a batch may be large.
-const ROWS_BETWEEN_YIELDS: u64 = 1000;
 
 /// Calls `write` with the values of each row, up to `limit` rows. Returns whether there were more.
 pub(crate) async fn each_row(rows: &mut Rows, limit: u64, mut write: impl FnMut(Vec<String>) -> io::Result<()>) -> Result<bool> {
@@ -32,9 +30,6 @@ pub(crate) async fn each_row(rows: &mut Rows, limit: u64, mut write: impl FnMut(
         for row in 0..batch.num_rows() {
             let Some(fewer) = left.checked_sub(1) else { return Ok(true) };
             left = fewer;
-            if left.is_multiple_of(ROWS_BETWEEN_YIELDS) {
-                tokio::task::yield_now().await;
-            }
             finish(write(columns.iter().map(|column| column.value(row).to_string()).collect()))?;
         }
     }

@@ -20,7 +20,7 @@ use crate::terminal::{print_json, print_line};
 pub(crate) struct WarmArgs {
     #[command(flatten)]
     pub(crate) scan: ScanArgs,
-    /// Create a rule that keeps the table cached as it changes. It replaces a rule of the same name, unless a config file defines that.
+    /// Create a rule that keeps the table cached as it changes. It replaces a created rule of the same name.
     #[arg(long, conflicts_with = "limit", group = "rules")]
     follow: bool,
     /// Protect the data that the rule loads from eviction.
