@@ -1,6 +1,7 @@
 //! The server's Iceberg REST and Glue catalogs in `Cache.sql`: `prod.sales.orders`. A nested namespace is the schema `"a.b"`.
+//! The schemas of the server's own tables, as in `shop.orders`, are added to the session's default catalog.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::catalog::{
@@ -41,8 +42,8 @@ impl CatalogTables {
     }
 
     /// Adds the tables that a statement names in full. The server says whether they exist when they are opened.
-    pub(crate) fn add_named(&mut self, references: &[TableReference]) {
-        for reference in references {
+    pub(crate) fn add_named(&mut self, default_catalog: &str, references: &[TableReference]) {
+        for reference in references.iter().filter(|reference| reference.catalog() != Some(default_catalog)) {
             let TableReference::Full { catalog, schema, table } = reference else { continue };
             let (name, as_of) = time_travel::split_name(table);
             let parts = std::iter::once(&**catalog).chain(schema.split('.')).chain([name]);
@@ -52,22 +53,41 @@ impl CatalogTables {
         }
     }
 
-    /// Adds the catalogs to the state that plans the statement. The session's own catalogs hide the server's.
+    /// Adds the server's own tables that have a schema, and so a name such as `shop/orders`, to a catalog.
+    pub(crate) fn add_in_schemas(&mut self, catalog: &str, own: &BTreeMap<String, String>, references: &[TableReference]) {
+        for (name, text) in own {
+            if let Some((schema, table)) = name.split_once('/') {
+                self.insert(catalog, schema, table, CatalogTable { text: text.clone(), is_named: false });
+            }
+        }
+        for reference in references.iter().filter(|it| it.catalog().is_none_or(|named| named == catalog)) {
+            let (name, as_of) = time_travel::split_name(reference.table());
+            if let Some((schema, text)) = reference.schema().and_then(|it| Some((it, own.get(&format!("{it}/{name}"))?))) {
+                let text = as_of.map_or_else(|| text.clone(), |as_of| as_of.text(text));
+                self.insert(catalog, schema, reference.table(), CatalogTable { text, is_named: true });
+            }
+        }
+    }
+
+    /// Adds the catalogs to the state that plans the statement. The session's own catalogs and schemas hide the server's.
     pub(crate) fn register(self, state: &mut SessionState, client: &Client) -> Result<()> {
         let own = Arc::clone(state.catalog_list());
-        let own_names: BTreeSet<String> = own.catalog_names().into_iter().collect();
         let all = MemoryCatalogProviderList::new();
-        for (name, schemas) in self.0.into_iter().filter(|(name, _)| !own_names.contains(name)) {
+        for (name, catalog) in own.catalog_names().into_iter().filter_map(|name| Some((name.clone(), own.catalog(&name)?))) {
+            all.register_catalog(name, catalog);
+        }
+        let default_catalog = &state.config_options().catalog.default_catalog;
+        for (name, schemas) in self.0.into_iter().filter(|(name, _)| name == default_catalog || own.catalog(name).is_none()) {
             let catalog = MemoryCatalogProvider::new();
             for (schema, tables) in schemas {
                 catalog.register_schema(&schema, Arc::new(CatalogSchema { client: client.clone(), tables }))?;
             }
-            all.register_catalog(name, Arc::new(catalog));
-        }
-        for name in own_names {
-            if let Some(catalog) = own.catalog(&name) {
-                all.register_catalog(name, catalog);
+            if let Some(own) = own.catalog(&name) {
+                for (name, schema) in own.schema_names().into_iter().filter_map(|name| Some((name.clone(), own.schema(&name)?))) {
+                    catalog.register_schema(&name, schema)?;
+                }
             }
+            all.register_catalog(name, Arc::new(catalog));
         }
         state.register_catalog_list(Arc::new(all));
         Ok(())

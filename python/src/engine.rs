@@ -29,6 +29,8 @@ use crate::writes::{Place, WriteRouter};
 
 /// How long a statement that lists tables waits for the server's catalogs.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
+/// Any wait has the server search its sources for new tables, if it discovers them.
+const DISCOVERY_WAIT: Duration = Duration::from_millis(1);
 
 /// A session whose tables are those that are registered, those that the server has names for, and any URL: `FROM 's3://lake/trips/*.parquet'`.
 #[derive(Clone)]
@@ -106,9 +108,24 @@ impl Engine {
         // The server's names may change at any time.
         let named = state.resolve_table_references(&statement)?;
         let mut in_catalogs = CatalogTables::default();
-        if named.iter().any(|name| self.tables.may_be_of_server(name.table())) {
+        let defaults = state.config_options().catalog.clone();
+        let in_schema =
+            |name: &TableReference| name.schema().filter(|schema| *schema != defaults.default_schema).map(str::to_owned);
+        let is_own = |name: &TableReference| self.session.table_exist(name.clone()).unwrap_or(false);
+        if named.iter().any(|name| self.tables.may_be_of_server(name.table()) || in_schema(name).is_some() && !is_own(name)) {
             let wait = if lists_tables(&statement, &named) { CATALOG_WAIT } else { Duration::ZERO };
-            let tables = self.tables.client.tables(wait).await.map_err(to_datafusion)?;
+            let mut tables = self.tables.client.tables(wait).await.map_err(to_datafusion)?;
+            let is_unknown = |name: &TableReference| {
+                let table = time_travel::split_name(name.table()).0;
+                let listed = in_schema(name).map_or_else(|| table.to_owned(), |schema| format!("{schema}/{table}"));
+                name.catalog().is_none()
+                    && name.schema() != Some(INFORMATION_SCHEMA)
+                    && !(is_url(table) || is_own(name) || state.table_functions().contains_key(table))
+                    && matches!(text_among(&tables, &listed), Ok(None))
+            };
+            if wait.is_zero() && named.iter().any(is_unknown) {
+                tables = self.tables.client.tables(DISCOVERY_WAIT).await.map_err(to_datafusion)?;
+            }
             // A catalog's table stands for its own name.
             let (listed, mut own): (BTreeMap<_, _>, BTreeMap<_, _>) = tables.into_iter().partition(|(name, text)| name == text);
             for text in listed.into_values() {
@@ -122,9 +139,10 @@ impl Engine {
                     }
                 }
             }
+            in_catalogs.add_in_schemas(&defaults.default_catalog, &own, &named);
             *self.tables.of_server() = own;
         }
-        in_catalogs.add_named(&named);
+        in_catalogs.add_named(&defaults.default_catalog, &named);
         in_catalogs.register(&mut state, &self.tables.client)?;
         let plan = identifiers::plan_statement(&state, statement, sql).await.map_err(|error| {
             let mut names = self.tables.registered.table_names();
@@ -218,7 +236,7 @@ fn is_url(name: &str) -> bool {
 impl SchemaProvider for SessionTables {
     fn table_names(&self) -> Vec<String> {
         let mut names = self.registered.table_names();
-        names.extend(self.of_server().keys().filter(|name| !self.table_exist(name)).cloned());
+        names.extend(self.of_server().keys().filter(|name| !self.table_exist(name) && !name.contains('/')).cloned());
         names
     }
 

@@ -10,7 +10,7 @@ use tracing_subscriber::filter::{FilterExt as _, LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::access::AUDIT_TARGET;
+use crate::access::{AUDIT_TARGET, Caller};
 use crate::cluster::Identity;
 use crate::server::Server;
 use crate::settings::{Flags, LogFormat, Settings};
@@ -118,6 +118,10 @@ async fn serve(flags: &Flags, settings: &Settings, lines: &LogWriter) -> ExitCod
                 "the data directory is new, and no node has created tables, views, grants or warm rules: if there were any, \
                  replay a `flightcache dump`"
             );
+        }
+        let names = server.engine().catalog().tables().names();
+        if !names.discovers() && settings.catalogs.is_empty() && names.names(&Caller::everybody()).is_empty() {
+            tracing::info!("this server has no tables: --discover finds those in its sources. Until then, query URLs");
         }
         println!("flightcache-server ready {addresses}");
         std::future::pending::<()>().await;

@@ -32,7 +32,7 @@ use crate::postgres::PostgresPort;
 use crate::readiness::Readiness;
 use crate::reload::Reloader;
 use crate::scratch::ClusterHost;
-use crate::settings::{Flags, Settings, host_of};
+use crate::settings::{Flags, Settings, SourceSettings, host_of};
 use crate::span_export::SpanExporter;
 use crate::sql::{PLAN_VERSION, Sql};
 use crate::telemetry::metrics::Metrics;
@@ -166,6 +166,11 @@ impl Server {
             settings.freshness,
             settings.store_timeout,
         )?;
+        let roots = |is_on| -> Vec<String> {
+            let sources = settings.sources.iter().filter(|source| source.discover() == Some(is_on));
+            sources.map(SourceSettings::root_url).collect()
+        };
+        catalog.tables().discover(&roots(true), &roots(false));
         // It holds for the process, so one server's default must not undo another's choice.
         if !settings.sql_unwind {
             flightcache_guard::set_unwinding(false);
@@ -392,7 +397,7 @@ pub(crate) fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<Sou
         let source = SourceConfig {
             url: &source.url,
             freshness: source.freshness.unwrap_or(settings.freshness),
-            options: &source.options,
+            options: &source.options_without_discover(),
             timeout: settings.store_timeout,
             retries: settings.store_retries,
             follows_links: settings.access.is_none(),
@@ -483,7 +488,9 @@ fn shared_settings(settings: &Settings) -> Vec<(String, String)> {
     let writable = settings.writable.iter().map(|prefix| (format!("writable {prefix}"), true.to_string()));
     let max_ttl = humantime::format_duration(settings.scratch_max_ttl);
     let scratch = settings.has_scratch().then(|| (source_setting(SCRATCH_ROOT), format!("max ttl {max_ttl}")));
-    let named = sources.chain(scratch).chain(writable).chain(tables).chain(catalogs);
+    let searched = settings.sources.iter().filter(|source| source.discover() == Some(true));
+    let searched = searched.map(|source| (format!("discover {}", source.root_url()), true.to_string()));
+    let named = sources.chain(searched).chain(scratch).chain(writable).chain(tables).chain(catalogs);
     named.chain(rest.map(|(name, value)| (name.to_owned(), value))).collect()
 }
 

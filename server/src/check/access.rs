@@ -5,7 +5,6 @@ use flightcache_proto::Result;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_table::CatalogTableName;
 
-use super::sources::root_of;
 use super::{Findings, certificate};
 use crate::access::{Access, AccessSettings, Caller};
 use crate::cluster::GossipKeys;
@@ -24,7 +23,8 @@ pub(super) async fn check(settings: &Settings) -> Findings {
         }
     }
     let scratch = settings.has_scratch().then(|| SCRATCH_ROOT.to_owned());
-    let roots: Vec<String> = settings.sources.iter().map(root_of).chain(scratch.clone()).collect();
+    let roots: Vec<String> =
+        settings.sources.iter().map(crate::settings::SourceSettings::root_url).chain(scratch.clone()).collect();
     let writable: Vec<String> = settings.writable.iter().cloned().chain(scratch).collect();
     for role in &access.roles {
         for prefix in role.read.iter().filter(|prefix| !grants_anything(prefix, &roots)) {

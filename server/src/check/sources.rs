@@ -1,13 +1,12 @@
 //! One listing of each source.
 
-use flightcache_base::url::canonical;
 use flightcache_proto::Result;
 use futures::future::join_all;
 
 use super::Findings;
 use crate::object::SourceRegistry;
 use crate::server::open_sources;
-use crate::settings::{Settings, SourceSettings};
+use crate::settings::Settings;
 use crate::telemetry::metrics::Metrics;
 
 /// The sources after their check.
@@ -29,12 +28,6 @@ impl CheckedSources {
     }
 }
 
-/// The canonical URL of a source, ending in `/`.
-pub(super) fn root_of(source: &SourceSettings) -> String {
-    let url = canonical(&source.url);
-    if url.ends_with('/') { url.into_owned() } else { format!("{url}/") }
-}
-
 /// Opens and lists all sources, concurrently.
 pub(super) async fn check(settings: &Settings, metrics: &Metrics) -> Result<(CheckedSources, Findings)> {
     let open = |sources| open_sources(&Settings { sources, ..settings.clone() }, metrics);
@@ -47,7 +40,7 @@ pub(super) async fn check(settings: &Settings, metrics: &Metrics) -> Result<(Che
             Ok(_) => usable.push(source.clone()),
             Err(error) => {
                 findings.problems.push(problem(&source.url, &error.message));
-                failing.push(root_of(source));
+                failing.push(source.root_url());
             }
         }
     }

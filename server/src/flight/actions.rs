@@ -63,7 +63,7 @@ pub(super) async fn run(
             let bounds = engine.catalog().bounds(&request.url, &request.column, caller).await;
             vec![to_result(&audited(caller, name, &request.url, bounds)?)]
         }
-        action::SOURCES => return Ok(sources(sql, body, caller)),
+        action::SOURCES => return Ok(sources(sql, body, caller).await),
         action::LIST => {
             let request: Option<ListRequest> = if body.is_empty() { None } else { parse(name, body)? };
             let url = request.unwrap_or_default().url;
@@ -155,9 +155,12 @@ pub(super) async fn run(
     Ok(futures::stream::iter(results).boxed())
 }
 
-fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, Result<ActionResult>> {
+async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, Result<ActionResult>> {
     // Any body is taken: a client may send one that says nothing.
     let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
+    if request.catalog_wait_ms > 0 {
+        sql.engine().catalog().tables().names().discover().await;
+    }
     let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().catalog().sources_info(caller) };
     let catalogs = sql.external_catalogs(caller);
     // Clients ping with this action, and wait for the headers only. So the catalogs are asked within the stream.

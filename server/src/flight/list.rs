@@ -23,6 +23,7 @@ pub(super) async fn pages(sql: &Sql, url: Option<&str>, caller: &Caller) -> Resu
             if let Some(scratch) = sql.engine().scratch() {
                 scratch.catch_up().await;
             }
+            tables.names().discover().await;
             sources_and_tables(sql, caller)
         }
         Some(url) if url.contains("://") => tables.sources().browse(url, caller)?,
@@ -40,7 +41,8 @@ fn sources_and_tables(sql: &Sql, caller: &Caller) -> EntryPages {
     let named = |name: String| {
         let definition = texts.get(&name).and_then(|text| TableDefinition::parse(text).ok());
         let location = definition.map(|definition| definition.url().to_owned()).filter(|url| url.contains("://"));
-        table_entry(name, location)
+        let split = sql.engine().catalog().tables().names().split_schema(&name, caller);
+        table_entry(split.map_or_else(|| name.clone(), |(schema, table)| format!("{schema}.{table}")), location)
     };
     // The tables of writers' schemas are listed below `scratch://`.
     let in_public = sql.table_names(caller).into_iter().filter(|name| caller.split_schema(name).is_none());

@@ -50,6 +50,13 @@ impl Node {
         self.entries().iter().find(|(key, _)| key_name(key) == name).map(|(_, node)| node)
     }
 
+    /// Removes a key that [`Settings`](super::Settings) has no field for.
+    pub(super) fn take(&mut self, name: &str) -> Option<Self> {
+        let Value::Table(entries) = &mut self.value else { return None };
+        let at = entries.iter().position(|(key, _)| key_name(key) == name)?;
+        Some(entries.remove(at).1)
+    }
+
     pub(super) fn get_mut(&mut self, name: &str) -> Option<&mut Self> {
         let Value::Table(entries) = &mut self.value else { return None };
         entries.iter_mut().find(|(key, _)| key_name(key) == name).map(|(_, node)| node)

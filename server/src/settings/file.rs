@@ -11,6 +11,7 @@ use serde::Deserialize as _;
 use super::document::Node;
 use super::file_error::FileError;
 use super::paths::BaseDirectory;
+use super::sources::DISCOVER;
 use super::{Settings, lists, tables, views, warm};
 use crate::table::CatalogSettings;
 
@@ -20,6 +21,8 @@ pub(super) struct ConfigFile<'a> {
     path: &'a Path,
     base: BaseDirectory,
     pub(super) root: Node,
+    /// The default of the sources' `discover`, once the settings are read.
+    pub(super) discover: Option<bool>,
 }
 
 impl<'a> ConfigFile<'a> {
@@ -30,13 +33,15 @@ impl<'a> ConfigFile<'a> {
             return Err(failed(path, format!("a configuration file has at most {} MiB", MAX_FILE_BYTES >> 20)));
         }
         let root = Node::parse(&bytes).map_err(|error| failed(path, error))?;
-        Ok(Self { path, base: BaseDirectory::of(path), root })
+        Ok(Self { path, base: BaseDirectory::of(path), root, discover: None })
     }
 
     /// The defaults, overridden by the file. Paths are resolved.
     pub(super) fn settings(&mut self) -> Result<Settings> {
         self.resolve_urls().map_err(|error| failed(self.path, error))?;
-        let declared = views::take_section(&mut self.root);
+        let declared = self.root.take(views::SECTION);
+        let discover = self.root.take(DISCOVER).map(|value| bool::deserialize(&value)).transpose();
+        self.discover = discover.map_err(|error| failed(self.path, error.under(DISCOVER)))?;
         let mut settings = Settings::deserialize(&self.root).map_err(|error| failed(self.path, error))?;
         views::add(declared.as_ref(), &mut settings.tables).map_err(|error| failed(self.path, error))?;
         settings.disk = lists::disks(&settings.disk, lists::Origin::File);

@@ -9,8 +9,9 @@ use flightcache_proto::{Error, Result};
 use super::file::ConfigFile;
 use super::lists::{self, Origin};
 use super::paths::BaseDirectory;
+use super::sources::DISCOVER;
 use super::warnings::{self, Written};
-use super::{Settings, SourceSettings, host_of};
+use super::{Settings, SourceSettings, host_of, values};
 
 /// Command line of `flightcache-server`.
 #[derive(Clone, Debug, Parser)]
@@ -26,8 +27,20 @@ pub struct Flags {
     /// Print the resulting settings as TOML and exit.
     #[arg(long)]
     pub print_config: bool,
+    /// Find the tables in the sources, and name them by their paths: `shop/orders/` becomes `shop.orders`. A source's own
+    /// `discover` wins [default: off].
+    #[arg(long, env = "FLIGHTCACHE_DISCOVER", value_name = "BOOL", value_parser = switch_or_empty)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    discover: Option<Switch>,
     #[command(flatten)]
     given: GivenSettings,
+}
+
+/// An empty variable counts as unset.
+type Switch = Option<bool>;
+
+fn switch_or_empty(text: &str) -> Result<Switch, String> {
+    (!text.is_empty()).then(|| values::boolean(text)).transpose()
 }
 
 /// The settings that flags and variables name. They are applied to those of the file.
@@ -68,16 +81,22 @@ impl Flags {
 
     /// The settings, and a warning for each that is obsolete or probably a mistake, such as a size without a unit.
     pub fn settings_and_warnings(&self) -> Result<(Settings, Vec<String>)> {
+        let mut discover = self.discover.flatten();
         let (mut settings, mut written) = match &self.config {
             Some(path) => {
                 let mut file = ConfigFile::read(path)?;
-                (file.settings()?, Written::in_file(&file.root))
+                let settings = file.settings()?;
+                discover = discover.or(file.discover);
+                (settings, Written::in_file(&file.root))
             }
             None => (Settings::default(), Written::default()),
         };
         written.override_with(&self.given.0);
         let mut warnings: Vec<String> = written.warnings().collect();
         self.given.apply(&mut settings, &mut warnings)?;
+        for source in settings.sources.iter_mut().filter(|_| discover == Some(true)) {
+            source.options.entry(DISCOVER.to_owned()).or_insert_with(|| true.to_string());
+        }
         if let Some(headers) = std::env::var_os("OTEL_EXPORTER_OTLP_HEADERS").filter(|headers| !headers.is_empty()) {
             settings.otlp_headers = Some(headers.to_string_lossy().into_owned());
         }

@@ -1,5 +1,5 @@
-//! A source as the configuration file has it: a URL, or a table. There, `int96`, `stale_if_error` and `full_schema` are keys of
-//! their own.
+//! A source as the configuration file has it: a URL, or a table. There, `discover`, `int96`, `stale_if_error` and `full_schema`
+//! are keys of their own.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,13 +15,18 @@ use super::masks::is_secret_option;
 use super::{SourceSettings, values};
 use crate::object::{FULL_SCHEMA_OPTION, Freshness, INT96_OPTION, STALE_IF_ERROR_OPTION};
 
+/// [`Settings`](super::Settings) and [`SourceSettings`] are released and can gain no field, so this setting is kept as an option
+/// of each source.
+pub(super) const DISCOVER: &str = "discover";
 /// The fields of [`SourceEntry`].
-const KEYS: &[&str] = &["url", "freshness", "stale_if_error", "int96", "full_schema", "options"];
+const KEYS: &[&str] = &["url", "discover", "freshness", "stale_if_error", "int96", "full_schema", "options"];
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SourceEntry {
     url: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    discover: Option<bool>,
     #[serde(default, with = "keys::freshness")]
     freshness: Option<Freshness>,
     #[serde(default, deserialize_with = "stale_if_error", skip_serializing_if = "Option::is_none")]
@@ -35,6 +40,24 @@ pub(super) struct SourceEntry {
 }
 
 impl SourceSettings {
+    /// Whether its tables are discovered, if it says so.
+    pub(crate) fn discover(&self) -> Option<bool> {
+        self.options.get(DISCOVER)?.parse().ok()
+    }
+
+    /// Its options without that setting. Any other value stays, for the store to refuse.
+    pub(crate) fn options_without_discover(&self) -> BTreeMap<String, String> {
+        let mut options = self.options.clone();
+        options.retain(|name, _| name != DISCOVER || self.discover().is_none());
+        options
+    }
+
+    /// Its canonical URL, ending in `/`.
+    pub(crate) fn root_url(&self) -> String {
+        let url = canonical(&self.url);
+        if url.ends_with('/') { url.into_owned() } else { format!("{url}/") }
+    }
+
     /// What all spellings of its URL have in common.
     pub(super) fn root(&self) -> String {
         canonical(&self.url).trim_end_matches('/').to_owned()
@@ -42,7 +65,8 @@ impl SourceSettings {
 }
 
 impl From<SourceEntry> for SourceSettings {
-    fn from(SourceEntry { url, freshness, stale_if_error, int96, full_schema, mut options }: SourceEntry) -> Self {
+    fn from(SourceEntry { url, discover, freshness, stale_if_error, int96, full_schema, mut options }: SourceEntry) -> Self {
+        options.extend(discover.map(|is_on| (DISCOVER.to_owned(), is_on.to_string())));
         options.extend(full_schema.map(|is_on| (FULL_SCHEMA_OPTION.to_owned(), is_on.to_string())));
         options.extend(int96.map(|unit| (INT96_OPTION.to_owned(), unit)));
         options.extend(stale_if_error.map(|window| (STALE_IF_ERROR_OPTION.to_owned(), window)));
@@ -51,12 +75,15 @@ impl From<SourceEntry> for SourceSettings {
 }
 
 impl From<SourceSettings> for SourceEntry {
-    fn from(SourceSettings { url, freshness, mut options }: SourceSettings) -> Self {
+    fn from(source: SourceSettings) -> Self {
+        let discover = source.discover();
+        let mut options = source.options_without_discover();
         let stale_if_error = options.remove(STALE_IF_ERROR_OPTION);
         // Any other value stays an option, for the source to refuse.
         let full_schema = options.get(FULL_SCHEMA_OPTION).and_then(|text| text.parse().ok());
         options.retain(|name, _| name != FULL_SCHEMA_OPTION || full_schema.is_none());
-        Self { url, freshness, stale_if_error, int96: options.remove(INT96_OPTION), full_schema, options }
+        let int96 = options.remove(INT96_OPTION);
+        Self { url: source.url, discover, freshness: source.freshness, stale_if_error, int96, full_schema, options }
     }
 }
 
@@ -123,7 +150,9 @@ impl<'de> DeserializeSeed<'de> for OptionValue<'_> {
                 let Scalar(text) = Scalar::deserialize(deserializer)?;
                 values::duration_or_off(&text).map(keys::duration_text).map_err(de::Error::custom)
             }
-            "url" | "freshness" => Err(de::Error::custom("this key belongs to the [[source]]: move it above [source.options]")),
+            "url" | "freshness" | DISCOVER => {
+                Err(de::Error::custom("this key belongs to the [[source]]: move it above [source.options]"))
+            }
             key if is_setting(key) => Err(de::Error::custom(MISPLACED)),
             // As a number, a secret such as `0x1f` or `1e5` would lose its spelling.
             key if is_secret_option(key) => String::deserialize(deserializer),

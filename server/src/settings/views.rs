@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
-use super::document::{Node, Value, key_name};
+use super::document::{Node, Value};
 use super::file_error::{FileError, MISPLACED, is_setting};
 use crate::sql::{SqlConfig, declare_views};
 use crate::table::{Grants, ViewDefinition};
@@ -21,13 +21,6 @@ pub(super) struct Entry {
     owner: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     grants: BTreeSet<String>,
-}
-
-/// Takes the section out of a file, as [`Settings`] has no field for it.
-pub(super) fn take_section(root: &mut Node) -> Option<Node> {
-    let Value::Table(entries) = &mut root.value else { return None };
-    let at = entries.iter().position(|(key, _)| key_name(key) == SECTION)?;
-    Some(entries.remove(at).1)
 }
 
 /// Checks the views of the section, and adds them to the tables.

@@ -244,6 +244,10 @@ impl StatementSchema {
         &self.cache
     }
 
+    pub(super) fn registry(&self) -> &TableRegistry {
+        &self.tables
+    }
+
     pub(super) fn catalogs(&self) -> &ExternalCatalogs {
         &self.catalogs
     }
@@ -310,12 +314,23 @@ impl StatementSchema {
     pub(super) fn registered_name(&self, schema: &str, table: &str) -> Option<String> {
         let in_schema = |schema: &str| match schema {
             SCHEMA => Some(table.to_owned()),
-            _ => self.cache.caller().has_schema(schema).then(|| name_in_schema(schema, table)),
+            _ => self.tables.has_schema(schema, self.cache.caller()).then(|| name_in_schema(schema, table)),
         };
         if !schema.contains(SCHEMA_SEPARATOR) {
             return in_schema(schema);
         }
         schema.split(SCHEMA_SEPARATOR).filter_map(in_schema).find(|name| !matches!(self.named(name), Ok(None)))
+    }
+
+    /// Has the sources searched again, if a name of the server's own catalog is unknown.
+    pub(super) async fn discover(&self, schema: &str, table: &str) {
+        let is_known =
+            |name: String| self.given.contains_key(&name) || !matches!(self.tables.find(&name, self.cache.caller()), Ok(None));
+        let is_function = self.states.base().table_functions().contains_key(table);
+        if self.tables.discovers() && !is_url(table) && !is_function && !self.registered_name(schema, table).is_some_and(is_known)
+        {
+            self.tables.discover().await;
+        }
     }
 
     /// The views with an owner that the caller may see.
@@ -385,7 +400,7 @@ impl StatementSchema {
         // A handle has a name as the statement spells it.
         let is_unknown = |name: &str| self.tables.spellings(name, caller).is_empty();
         let given = self.given.iter().filter(|(name, text)| self.may_use_given(text) && is_unknown(name));
-        by_schema(given.map(|(name, _)| name.clone()).chain(self.tables.names(caller)), caller)
+        by_schema(given.map(|(name, _)| name.clone()).chain(self.tables.names(caller)), &self.tables, caller)
     }
 
     async fn resolve(&self, catalog: &str, schema: &str, name: &str) -> PlanResult<Option<ResolvedTable>> {
@@ -438,12 +453,16 @@ impl StatementSchema {
 }
 
 /// Sorts the registry's names into schemas. Those in which the caller may read or write are there even if they are empty.
-pub(super) fn by_schema(names: impl IntoIterator<Item = String>, caller: &Caller) -> BTreeMap<String, BTreeSet<String>> {
+pub(super) fn by_schema(
+    names: impl IntoIterator<Item = String>,
+    tables: &TableRegistry,
+    caller: &Caller,
+) -> BTreeMap<String, BTreeSet<String>> {
     let is_open = |url: &str| caller.may_read(url) || caller.may_write(url);
     let open = caller.schemas().filter(|schema| is_open(&format!("{SCRATCH_ROOT}{schema}/")));
     let mut schemas: BTreeMap<_, _> = open.chain([SCHEMA]).map(|schema| (schema.to_owned(), BTreeSet::new())).collect();
     for name in names {
-        let (schema, table) = caller.split_schema(&name).unwrap_or((SCHEMA, &name));
+        let (schema, table) = tables.split_schema(&name, caller).unwrap_or((SCHEMA, &name));
         schemas.entry(schema.to_owned()).or_default().insert(table.to_owned());
     }
     schemas

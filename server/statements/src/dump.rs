@@ -82,7 +82,8 @@ impl Sql {
     fn dump_view(&self, name: String, view: &ViewDefinition, caller: &Caller, script: &mut Script) {
         let is_restorable = view.urls.iter().all(|url| !url.starts_with(SCRATCH_ROOT))
             && view.names.keys().all(|read| read.starts_with(ViewDefinition::OF_CATALOG) || self.is_restored(read, script));
-        let spelled = qualified(&name, caller);
+        // A discovered schema may be missing when the script runs, so a name in it stays one quoted word.
+        let spelled = qualified(&name, caller.split_schema(&name));
         let columns = in_parentheses(&view.columns.iter().map(|column| identifier(column)).collect::<Vec<_>>());
         let dialect = if view.is_postgres() { " WITH (dialect = 'postgres')" } else { "" };
         script.add(is_restorable, &format!("CREATE VIEW {spelled}{columns}{dialect} AS {}", view.query));
@@ -100,7 +101,9 @@ impl Sql {
     fn is_restored(&self, name: &str, script: &Script) -> bool {
         let is_durable = |urls: BTreeSet<String>| urls.iter().all(|url| !url.starts_with(SCRATCH_ROOT));
         let configured = self.tables.get(name, &Caller::everybody()).filter(|_| self.tables.is_configured(name));
-        script.restored.contains(name) || configured.is_some_and(|named| self.tables.urls_of(&named.text).is_ok_and(is_durable))
+        script.restored.contains(name)
+            || self.tables.is_discovered(name, &Caller::everybody())
+            || configured.is_some_and(|named| self.tables.urls_of(&named.text).is_ok_and(is_durable))
     }
 }
 

@@ -6,7 +6,7 @@
 //! 2. It keeps the tables that its filters on catalog, schema and name select.
 //! 3. For `columns` it opens those, several at a time. A table or view that cannot be read has no columns, and is no error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, StringArray};
@@ -72,6 +72,7 @@ impl InformationSchema {
         let mut names = if is_wanted { catalogs.table_names().await } else { TableNames::new() };
         match self.scope {
             ListingScope::All => {
+                self.names.registry().discover().await;
                 names.insert(CATALOG.to_owned(), self.names.own_names());
             }
             ListingScope::Named => {
@@ -79,6 +80,15 @@ impl InformationSchema {
                     let schemas = names.entry(name.catalog.to_string()).or_default();
                     schemas.entry(name.schema.to_string()).or_default().insert(name.table.to_string());
                 }
+            }
+        }
+
+        if table == "tables" && self.scope == ListingScope::All {
+            let cache = self.names.cache();
+            let is_empty =
+                names.values().flat_map(BTreeMap::values).all(BTreeSet::is_empty) && (is_wanted || catalogs.names().is_empty());
+            for warning in self.names.registry().listing_warnings(is_empty, cache.caller()) {
+                cache.meter().warn("missing_tables", &warning, &warning);
             }
         }
 
@@ -108,7 +118,7 @@ impl InformationSchema {
     fn unplanned_view(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
         let named =
             if catalog == CATALOG { self.names.named(&self.names.registered_name(schema, name)?).ok()?? } else { return None };
-        let definition = show::create_view(&named.name, &ViewDefinition::parse(&named.text).ok()?, self.names.cache().caller());
+        let definition = show::create_view(&named.name, &ViewDefinition::parse(&named.text).ok()?, &self.names);
         Some(Arc::new(ViewTable::new(LogicalPlan::default(), self.names.may_read_tables_of(&named).then_some(definition))))
     }
 }

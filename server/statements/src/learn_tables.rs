@@ -93,6 +93,7 @@ impl Sql {
         let profile = self.engine.cluster().profile(&node.id);
         let is_configured = |name: &str| {
             self.tables.is_configured(name)
+                || self.tables.is_discovered(name, &Caller::everybody())
                 || profile.as_ref().is_some_and(|profile| profile.settings.contains_key(&format!("table {name}")))
         };
         Ok(ours.keys().chain(theirs.keys()).all(|name| ours.get(name) == theirs.get(name) || is_configured(name)))

@@ -146,7 +146,7 @@ impl Sql {
 
     /// The tables and views that the caller may see, by schema.
     pub fn tables_by_schema(&self, caller: &Caller) -> BTreeMap<String, BTreeSet<String>> {
-        by_schema(self.table_names(caller), caller)
+        by_schema(self.table_names(caller), &self.tables, caller)
     }
 
     /// Names of the views that the caller may see.

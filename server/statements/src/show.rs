@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 
 use datafusion::common::ResolvedTableReference;
 use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
-use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
@@ -51,7 +50,7 @@ fn grants(names: &StatementSchema) -> Result<String> {
     let mut rows = String::new();
     for view in names.owned_views() {
         let Some(grants) = ViewDefinition::parse(&view.text)?.grants else { continue };
-        let (schema, name) = caller.split_schema(&view.name).unwrap_or((SCHEMA, &view.name));
+        let (schema, name) = split(&view.name, names).unwrap_or((SCHEMA, &view.name));
         let roles = grants.readers.iter().filter(|role| **role != grants.owner).chain([&grants.owner]);
         for role in roles.filter(|role| caller.may_manage() || caller.role_names().any(|own| own == *role)) {
             let privilege = if *role == grants.owner { "OWNER" } else { "SELECT" };
@@ -111,6 +110,7 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: 
         let statement = create_table(&identifier(&found.table), &open.table().definition().clone().at(location), format)?;
         return Ok((found.table, statement));
     }
+    names.discover(&name.schema, &name.table).await;
     let registered = names.registered_name(&name.schema, &name.table).ok_or_else(unknown)?;
     let named = names.named(&registered).map_err(|e| from_datafusion(&e))?.ok_or_else(unknown)?;
     let caller = names.cache().caller();
@@ -119,7 +119,7 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: 
             let message = format!("the query of view {:?} needs the right `read` on all its tables", name.table);
             return Err(caller.denied(&named.name, &message));
         }
-        (NameKind::View, _) => create_view(&named.name, &ViewDefinition::parse(&named.text)?, caller),
+        (NameKind::View, _) => create_view(&named.name, &ViewDefinition::parse(&named.text)?, names),
         (NameKind::Table, NameKind::View) => return Err(no_view()),
         (NameKind::Table, NameKind::Table) if named.name.contains("://") => {
             return Err(Error::invalid("SHOW CREATE TABLE takes a table's name; DESCRIBE takes a URL too"));
@@ -131,10 +131,10 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: 
                 Err(error) if error.kind == ErrorKind::NotFound => "PARQUET",
                 Err(error) => return Err(error),
             };
-            create_table(&qualified(&named.name, caller), &TableDefinition::parse(&named.text)?, format)?
+            create_table(&qualified(&named.name, split(&named.name, names)), &TableDefinition::parse(&named.text)?, format)?
         }
     };
-    Ok((caller.split_schema(&named.name).map_or(&*named.name, |(_, table)| table).to_owned(), statement))
+    Ok((split(&named.name, names).map_or(&*named.name, |(_, table)| table).to_owned(), statement))
 }
 
 pub(super) fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
@@ -154,16 +154,18 @@ pub(super) fn create_table(name: &str, table: &TableDefinition, format: &str) ->
     Ok(format!("{statement} LOCATION {location}{options}"))
 }
 
-pub(super) fn create_view(name: &str, view: &ViewDefinition, caller: &Caller) -> String {
+pub(super) fn create_view(name: &str, view: &ViewDefinition, names: &StatementSchema) -> String {
     let columns: Vec<String> = view.columns.iter().map(String::as_str).map(identifier).collect();
-    format!("CREATE VIEW {}{} AS {}", qualified(name, caller), in_parentheses(&columns), view.query)
+    format!("CREATE VIEW {}{} AS {}", qualified(name, split(name, names)), in_parentheses(&columns), view.query)
 }
 
-/// A name of the registry as SQL spells it.
-pub(super) fn qualified(name: &str, caller: &Caller) -> String {
-    caller
-        .split_schema(name)
-        .map_or_else(|| identifier(name), |(schema, table)| format!("{}.{}", identifier(schema), identifier(table)))
+fn split<'a>(name: &'a str, names: &StatementSchema) -> Option<(&'a str, &'a str)> {
+    names.registry().split_schema(name, names.cache().caller())
+}
+
+/// A name of the registry as SQL spells it, given its schema and table if it is outside `public`.
+pub(super) fn qualified(name: &str, split: Option<(&str, &str)>) -> String {
+    split.map_or_else(|| identifier(name), |(schema, table)| format!("{}.{}", identifier(schema), identifier(table)))
 }
 
 pub(super) fn in_parentheses(items: &[String]) -> String {

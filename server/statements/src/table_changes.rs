@@ -34,8 +34,11 @@ impl Sql {
         if let Some(url) = self.dropped_dataset(change, caller) {
             return Ok(self.engine.writer().check(&url, caller)?);
         }
+        // Only a manager learns which schemas were discovered.
+        let has_schema =
+            |schema| if caller.may_manage() { self.tables.has_schema(schema, caller) } else { caller.has_schema(schema) };
         match change {
-            NameChange::Create { schema: Some(schema), .. } if !caller.has_schema(schema) => {
+            NameChange::Create { schema: Some(schema), .. } if !has_schema(schema) => {
                 self.check_schema(schema, caller)?;
                 return Err(no_schema(schema));
             }
@@ -139,7 +142,11 @@ impl Sql {
                     }
                     names.cache().meter().warnings().iter().for_each(|warning| meter.warn(&warning.code, url, &warning.message));
                 }
-                Definition::View(_) if *if_not_exists && self.tables.get(name, caller).is_some() => return Ok(None),
+                Definition::View(_)
+                    if *if_not_exists && self.tables.get(name, caller).is_some() && !self.tables.is_discovered(name, caller) =>
+                {
+                    return Ok(None);
+                }
                 Definition::View(view) => NameResolver::new(Arc::new(names)).define(name, view).await?,
             }
         }

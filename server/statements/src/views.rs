@@ -92,6 +92,9 @@ impl NameResolver {
         let mut view = None;
         let reference = ResolvedTableReference { catalog: catalog.into(), schema: schema.into(), table: name.into() };
         let (unversioned, as_of) = time_travel::split_name(name);
+        if catalog == CATALOG {
+            self.names.discover(schema, unversioned).await;
+        }
         if catalog == CATALOG
             && let Some(name) = self.names.registered_name(schema, unversioned)
         {

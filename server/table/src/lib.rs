@@ -6,7 +6,7 @@
 //!                                       mapping.rs: where the table's columns are in one file, with conversion.rs for other types
 //! ```
 //!
-//! A format finds the files of a [`Table`], and makes its snapshot. `versioned/` has what Iceberg and Delta share.
+//! `discovery/` finds names for the tables in the sources. A format finds the files of a [`Table`], and makes its snapshot. `versioned/` has what Iceberg and Delta share.
 //!
 //! Reading order: [`Snapshot`], `open`, `directory`, `mapping`, [`Conversion`], `versioned`.
 
@@ -17,6 +17,7 @@ mod definition;
 mod deleted_rows;
 mod delta;
 mod directory;
+mod discovery;
 mod extension_types;
 mod field_names;
 mod file_metadata;
@@ -197,10 +198,20 @@ impl Tables {
         &self.names
     }
 
-    /// A name may be that of a dataset which this node has yet to hear of.
+    /// Begins to find the tables in the sources with these roots. The sources in `excluded` are left out.
+    #[doc(hidden)]
+    pub fn discover(&self, roots: &[String], excluded: &[String]) {
+        self.names.discovery.start(&self.sources, roots, excluded);
+    }
+
+    /// A name may be that of a dataset which this node has yet to hear of, or of a table that it has yet to discover.
     async fn catch_up_for(&self, table: &str) {
         if !table.contains("://") && !self.names.is_configured(table) {
             self.names.catch_up().await;
+            let name = TableDefinition::parse(table).map(|asked| asked.url().to_owned()).unwrap_or_default();
+            if self.catalogs.parse(&name).is_none() && matches!(self.names.find(&name, &Caller::everybody()), Ok(None)) {
+                self.names.discover().await;
+            }
         }
     }
 
@@ -303,6 +314,7 @@ impl Tables {
     /// Invalidates the listings that a URL may be in, or be of, and what is known of the newest state of a table there.
     pub fn invalidate(&self, url: &str) {
         self.listings.invalidate_around(&HashSet::from([url]));
+        self.names.discovery.expire(url);
         let directory = format!("{url}/");
         self.invalidate_heads(|location| directory.starts_with(location));
     }

@@ -2,9 +2,11 @@
 //! [`ViewDefinition`], as text.
 //!
 //! Created names are a last-writer-wins map (`records.rs`), which replicates to all nodes of a cluster and is stored in the data directory
-//! (`file.rs`). Scratch datasets are tables too (`datasets.rs`). `rights.rs` says who sees which name.
+//! (`file.rs`). Scratch datasets are tables too (`datasets.rs`), and so are those found in the sources (`discovered.rs`).
+//! `rights.rs` says who sees which name.
 
 mod datasets;
+mod discovered;
 mod file;
 mod records;
 mod rights;
@@ -30,9 +32,11 @@ pub use self::records::History;
 pub use self::records::MAX_NAME_BYTES;
 use self::records::{MAX_CREATED, Records, check_lengths};
 pub use self::rights::{is_in_own_schema, name_in_schema};
+use super::discovery::Discovery;
 use super::view::ViewDefinition;
 
 /// The names that a server knows. A configured name hides a created one. Both hide a dataset of that name in any letter case.
+/// All three hide a discovered table.
 ///
 /// Readers take an immutable state from a `watch` channel, and never wait for the disk. The lock of `file` orders changes: it is held from
 /// copying the state until the changed copy is stored and published.
@@ -41,6 +45,7 @@ pub struct TableRegistry {
     configured: watch::Sender<Arc<BTreeMap<String, String>>>,
     created: watch::Sender<Arc<Records>>,
     datasets: Datasets,
+    pub(super) discovery: Arc<Discovery>,
     /// `None` without a data directory.
     /// The lock is held across awaits, while a change is applied to a copy, synced and published. Readers never take it.
     file: Arc<Mutex<Option<TableFile>>>,
@@ -152,7 +157,10 @@ impl TableRegistry {
         let (text, is_created) = match (self.configured().get(name), self.created().text(name)) {
             (Some(text), _) => (text.clone(), false),
             (None, Some(text)) => (text.to_owned(), true),
-            (None, None) => (self.datasets.url(name).filter(|_| is_table_name(name, caller) && !self.is_defined(name))?, false),
+            (None, None) => {
+                let dataset = self.datasets.url(name).filter(|_| is_table_name(name, caller) && !self.is_defined(name));
+                (dataset.or_else(|| self.discovered_url(name, caller))?, false)
+            }
         };
         let named = NamedDefinition { name: name.to_owned(), text, is_created };
         self.may_see(name, &named.text, caller).then_some(named)
@@ -179,7 +187,7 @@ impl TableRegistry {
         let spellings = self.spellings(name, caller);
         match (table_spelling(&spellings, name)?, name.split_once('.')) {
             (Some(spelling), _) => Ok(self.get(spelling, caller)),
-            (None, Some((schema, table))) if !table.contains('.') && caller.has_schema(schema) => {
+            (None, Some((schema, table))) if !table.contains('.') && self.has_schema(schema, caller) => {
                 self.find(&name_in_schema(schema, table), caller)
             }
             (None, _) => Ok(None),
@@ -206,12 +214,16 @@ impl TableRegistry {
         let configured = self.configured();
         let created = self.created();
         let mut datasets = self.datasets.tables(caller);
-        if !datasets.is_empty() {
-            let defined = self.defined_names();
-            datasets.retain(|(name, _)| !defined.contains(&name.to_lowercase()));
+        let discovered = self.discovery.names();
+        let mut taken = HashSet::new();
+        if !datasets.is_empty() || !discovered.is_empty() {
+            taken = self.defined_names();
+            datasets.retain(|(name, _)| !taken.contains(&name.to_lowercase()));
+            taken.extend(datasets.iter().map(|(name, _)| name.to_lowercase()));
         }
         let visible = created.tables().filter(|(name, _)| !configured.contains_key(*name));
         let all = configured.iter().chain(visible).chain(datasets.iter().map(|(name, url)| (name, url)));
+        let all = all.chain(discovered.iter().filter(|(name, _)| !taken.contains(*name)));
         let wanted = all.filter(|(name, text)| is_wanted(name, text) && self.may_see(name, text, caller));
         let mut names: Vec<String> = wanted.map(|(name, _)| name.clone()).collect();
         names.sort_unstable();
@@ -232,6 +244,7 @@ impl TableRegistry {
             return if known == text || if_not_exists { Ok(()) } else { exists(known) };
         }
         if !self.is_defined(name)
+            && !self.is_discovered(&name.to_lowercase(), &Caller::everybody())
             && let Some(dataset) = self.spellings(name, &Caller::everybody()).pop().or_else(|| self.datasets.url(name))
         {
             let message = format!("table {dataset:?} already exists, and holds written rows: drop it first");
@@ -280,6 +293,10 @@ impl TableRegistry {
     pub fn unknown(&self, name: &str, kind: NameKind, caller: &Caller) -> Error {
         match self.spellings(name, caller).first() {
             Some(other) if self.is_configured(other) => not_droppable(other),
+            Some(other) if self.is_discovered(other, caller) => Error::invalid(format!(
+                "table {:?} was discovered in a source, and goes when its files do",
+                other.replace('/', ".")
+            )),
             Some(other) => {
                 let message = format!("no {kind} {name:?}; to drop {other:?}, write its name in double quotes");
                 Error::new(ErrorKind::NotFound, message)

@@ -192,6 +192,12 @@ impl Writer {
         if token.as_ref().is_some_and(|token| *mode != PutMode::Append || !(1..=MAX_TOKEN_BYTES).contains(&token.len())) {
             return Err(Error::invalid(format!("{url}: a token needs mode append, and has 1 to {MAX_TOKEN_BYTES} bytes")));
         }
+        // The dataset would take the table's place in every statement, also within granted views.
+        if let Some(name) = url.strip_prefix(SCRATCH_ROOT).filter(|name| flightcache_table::is_table_name(name, &call.caller))
+            && self.catalog.tables().names().is_discovered(&name.to_lowercase(), &call.caller)
+        {
+            return Err(Error::invalid(format!("{url} would hide a table that was discovered in a source: choose another name")));
+        }
         let layout = Layout::new(&call.schema).map_err(|error| about(url, &error))?;
         let _admitted = call.unless_cancelled(self.budget.admit(url)).await?;
         match destination {

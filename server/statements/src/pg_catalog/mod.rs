@@ -71,7 +71,7 @@ impl StatementSchema {
             search_path: session.search_path.clone(),
             is_default: session.database == CATALOG
                 && session.search_path.iter().any(|schema| schema == SCHEMA)
-                && !session.search_path.iter().any(|schema| self.cache().caller().has_schema(schema)),
+                && !session.search_path.iter().any(|schema| self.registry().has_schema(schema, self.cache().caller())),
         })
     }
 
@@ -113,6 +113,7 @@ impl StatementSchema {
         let list = async || {
             let scope = self.scope();
             let names = if scope.database == CATALOG {
+                self.registry().discover().await;
                 let query = |schema: &str, name: &str| {
                     let named = self.named(&self.registered_name(schema, name)?).ok()??;
                     let view = ViewDefinition::parse(&named.text).ok()?;

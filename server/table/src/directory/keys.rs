@@ -154,7 +154,11 @@ pub(crate) fn has_parquet_extension(url: &str) -> bool {
     extension(url) == Extension::Parquet
 }
 
-fn is_hidden(name: &str) -> bool {
+pub(crate) fn has_no_extension(url: &str) -> bool {
+    extension(url) == Extension::None
+}
+
+pub(crate) fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || name.starts_with('_') && !name.contains('=')
 }
 
@@ -210,7 +214,7 @@ fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
 
 /// The metadata of `DuckLake` is in a database, so only the keys tell. Its files are `ducklake-UUID.parquet`, and
 /// `ducklake-UUID-delete.parquet` or `.puffin`. By default they lie below the database's name with `.files` appended.
-fn is_ducklake_file(url: &str, name: &str) -> bool {
+pub(crate) fn is_ducklake_file(url: &str, name: &str) -> bool {
     let id = name.strip_prefix("ducklake-").and_then(|rest| rest.split_once('.')).map(|(id, _)| id.trim_end_matches("-delete"));
     id.is_some_and(|id| id.len() == 36 && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))
         || url.contains(".ducklake.files/") && has_parquet_extension(name)

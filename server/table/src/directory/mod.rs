@@ -29,8 +29,8 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
 use self::foreign::{ForeignFiles, explained};
-pub(super) use self::keys::has_parquet_extension;
 use self::keys::{NOT_PARQUET, no_files};
+pub(crate) use self::keys::{has_no_extension, has_parquet_extension, is_ducklake_file, is_hidden};
 use self::listings::ListedFiles;
 pub(crate) use self::listings::ListedVersions;
 pub(super) use self::listings::ListingCache;

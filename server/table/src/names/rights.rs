@@ -75,7 +75,10 @@ impl TableRegistry {
                 match configured.get(&name).map(String::as_str).or_else(|| created.text(&name)) {
                     text if is_left_out(&name, text) => {}
                     Some(text) => pending.extend(visited.insert(name).then_some(text)),
-                    None => urls.extend(former_urls.into_iter().chain(self.datasets.url(&name))),
+                    None => {
+                        let current = self.datasets.url(&name).or_else(|| self.discovery.names().get(&name).cloned());
+                        urls.extend(former_urls.into_iter().chain(current));
+                    }
                 }
             }
         }

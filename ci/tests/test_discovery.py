@@ -1,0 +1,181 @@
+"""`--discover`: which paths become which tables, at what cost, for whom, and what wins a name."""
+
+import contextlib
+import os
+import subprocess
+import tomllib
+
+import psycopg
+import pyarrow as pa
+import pyarrow.flight as flight
+import pytest
+from access import digest_of, section
+from bucket import bucket
+from conftest import BIN, Server
+from counted import Lake, parquet
+from doors import until, write
+from tenants import User
+
+LISTED = "SELECT table_schema || '.' || table_name AS name FROM information_schema.tables WHERE table_schema <> 'information_schema'"
+ONE = parquet({"n": [1]})
+DUCKLAKE = "ducklake-01975f2e-8c1a-7b3e-9d41-0a1b2c3d4e5f.parquet"
+# Each file has one row, so a table has as many rows as it has files here.
+TABLES = {
+    "public.trips": ["trips/a.parquet", "trips/b.parquet"],
+    "public.zones": ["zones.snappy.parquet"],
+    "public.athena": ["athena/20260301_000000_0001"],
+    "public.spark": ["spark.parquet/part-0.parquet", "spark.parquet/late/part-1.parquet"],
+    "public.logs": ["logs/2025/12/a.parquet", "logs/2026/01/a.parquet"],
+    "shop.orders": ["shop/orders/day=2/hour=1/a.parquet", "shop/orders/day=3/hour=1/a.parquet"],
+    "shop.cities": ["shop/cities.parquet"],
+    "shop.städte_2026": ["shop/Städte (2026).PARQUET"],
+    "raw_sales.line_items": ["Raw/sales.db/line-items/a.parquet"],
+    "system_.queries": ["system/queries/a.parquet"],
+}
+NO_TABLES = {
+    **dict.fromkeys(["_temporary/a.parquet", "hudi/p/a.parquet", "hudi/.hoodie/hoodie.properties", f"duck/main/t/{DUCKLAKE}"], ONE),
+    **dict.fromkeys(["README.md", "LICENSE", "csv/day=1/a.csv", "shop/orders/day=1/hour=1/a.csv", "trips/_SUCCESS"], b"n"),
+    "empty/a.parquet": b"",
+}
+LAKE = {key: ONE for keys in TABLES.values() for key in keys} | NO_TABLES
+
+
+@contextlib.contextmanager
+def serving(objects, *flags, source="s3://lake/"):
+    with bucket() as store:
+        store.objects.update(objects)
+        server = Server("--source", source, "--postgres", "127.0.0.1:0", *flags, env=store.env)
+        try:
+            yield Lake(store, [server])
+        finally:
+            server.stop()
+
+
+def listed(lake):
+    return set(lake.sql(LISTED)["name"].to_pylist())
+
+
+def count(lake, table):
+    return lake.sql(f"SELECT count(*) FROM {table}")[0][0].as_py()
+
+
+def warnings(lake):
+    found = []
+    with psycopg.connect(lake.server.postgres, autocommit=True) as connection:
+        connection.add_notice_handler(lambda notice: found.append(notice.message_primary))
+        connection.execute("SHOW TABLES")
+    return " ".join(found)
+
+
+def test_paths_become_tables_without_a_footer_being_read():
+    with serving(LAKE, "--discover") as lake:
+        assert listed(lake) == set(TABLES) and not lake.store.opened and not warnings(lake)
+        assert {name: count(lake, name) for name in TABLES} == {name: len(keys) for name, keys in TABLES.items()}
+        assert lake.scan("Shop.Orders", columns=["day"]).to_pylist() == [{"day": 2}, {"day": 3}]
+        assert "shop.cities" in [entry["name"] for page in lake.server.act("list") for entry in page["entries"]]
+        assert "TABLE shop.cities " in lake.sql("SHOW CREATE TABLE shop.cities")["definition"][0].as_py()
+        with psycopg.connect(lake.server.postgres, options="-c search_path=shop") as connection:
+            assert connection.execute("SELECT count(*) FROM orders").fetchall() == [(2,)]
+
+
+def test_delta_and_iceberg_are_tables_and_their_folders_are_not():
+    keys = ["d/_delta_log/0.json", "d/0A/a.parquet", "i/metadata/v1.metadata.json", "i/data/a.parquet", "n/metadata/a.parquet", "n/data/a.parquet"]
+    with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
+        assert listed(lake) == {"public.d", "public.i", "n.metadata", "n.data"}
+
+
+@pytest.mark.parametrize(("keys", "tables"), [
+    (["day=1/a.parquet"], {"public.t"}),
+    (["trips_2026-01.parquet", "trips_2026-02.parquet"], {"public.t"}),
+    (["part.parquet", "partsupp.parquet", "t1.parquet"], {"public.part", "public.partsupp", "public.t1"}),
+])
+def test_a_source_may_be_one_table(keys, tables):
+    with serving({f"t/{key}": ONE for key in keys}, "--discover", source="s3://lake/t/") as lake:
+        assert listed(lake) == tables
+
+
+def test_colliding_paths_all_get_a_name():
+    keys = ["a_b/1.parquet", "a_b/2.parquet", "a_b.parquet", "A-B/1.parquet"]
+    with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
+        assert sorted((len(name), count(lake, name)) for name in listed(lake)) == [(10, 2), (17, 1), (17, 1)]
+
+
+def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):
+    (tmp_path / "c.toml").write_text('discover = true\n[tables]\nTrips = "s3://lake/zones.snappy.parquet"\n"shop/cities" = "s3://lake/logs/"')
+    with serving(LAKE, "--config", tmp_path / "c.toml", "--scratch-capacity", "8MiB") as lake:
+        assert (count(lake, "trips"), count(lake, "shop.cities")) == (1, 2) and "public.trips" not in listed(lake)
+        lake.sql("CREATE EXTERNAL TABLE shop.orders STORED AS PARQUET LOCATION 's3://lake/athena/'")
+        lake.sql("CREATE VIEW IF NOT EXISTS logs AS SELECT * FROM shop.orders")
+        assert count(lake, "logs") == 1
+        lake.sql("DROP TABLE shop.orders")
+        assert count(lake, "logs") == 2
+        for statement, cause in [("DROP TABLE zones", "discovered"), ("CREATE OR REPLACE TABLE zones AS SELECT 1 AS n", "would hide")]:
+            with pytest.raises((pa.ArrowInvalid, flight.FlightError), match=cause):
+                lake.sql(statement)
+
+
+def test_tables_come_and_go_and_an_outage_drops_none(monkeypatch):
+    with serving({"a/1.parquet": ONE}, "--discover", "--freshness", "always", "--store-retries", "0") as lake:
+        assert listed(lake) == {"public.a"}
+        lake.put("new/b/1.parquet", ONE)
+        del lake.store.objects["a/1.parquet"]
+        until(lambda: listed(lake) == {"new.b"}, "the listing follows the bucket")
+        monkeypatch.setattr(lake.store.RequestHandlerClass, "list", lambda self, *_: self.respond(503))
+        until(lambda: "may be missing" in warnings(lake), "the failed search is told")
+        assert listed(lake) == {"new.b"}
+
+
+def test_a_table_that_the_server_writes_is_found_at_once(tmp_path):
+    with serving({}, "--discover", "--writable", tmp_path, source=tmp_path) as lake:
+        assert "there are no tables" in warnings(lake)
+        lake.sql(f"COPY (SELECT 1 AS n) TO 'file://{tmp_path}/shop/new/1.parquet'")
+        until(lambda: listed(lake) == {"shop.new"}, "the write is seen before the staleness bound")
+
+
+def test_the_cost_does_not_grow_with_files_or_partitions():
+    keys = [f"wide/{at}.parquet" for at in range(3_000)] + [f"deep/day={at}/hour=0/a.parquet" for at in range(3_000)]
+    with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
+        assert listed(lake) == {"public.wide", "public.deep"}
+        # These are the root, one page of each table, two levels of one partition, and the check of the source.
+        until(lambda: lake.total("store_requests") >= 5, "the requests are counted")
+        assert lake.total("store_requests") <= 6
+
+
+def test_a_search_ends_at_its_limits_and_says_so(tmp_path):
+    write(tmp_path, {f"t{at:04}/a.parquet": ONE for at in range(2_100)})
+    with serving({}, "--discover", source=tmp_path) as lake:
+        until(lambda: "2000 requests" in warnings(lake), "the search ends")
+        assert 1_980 <= len(listed(lake)) < 2_000
+
+
+def test_each_caller_sees_what_they_may_read(tmp_path):
+    rights = {"all": ["s3://lake/"], "shop": ["s3://lake/shop/orders/"], "none": []}
+    roles = [{"name": name, "tokens": {name: digest_of(f"fct_{name}")}, "read": read} for name, read in rights.items()]
+    (tmp_path / "c.toml").write_text(section(roles))
+    with serving(LAKE, "--discover", "--config", tmp_path / "c.toml") as lake:
+        seen = {name: {row[0] for row in User(lake.server, f"fct_{name}").sql(LISTED)} for name in rights}
+        assert seen == {"all": set(TABLES), "shop": {"shop.orders"}, "none": set()}
+        command = [BIN / "flightcache", "--server", lake.server.uri, "sql"]
+
+        def response(statement):
+            done = subprocess.run([*command, statement], env={**os.environ, "FLIGHTCACHE_TOKEN": "fct_none"}, capture_output=True, text=True)
+            return done.stdout + done.stderr
+
+        assert "shop" not in response("SHOW SCHEMAS")
+        for statement in ["SELECT * FROM {}.cities", "CREATE VIEW {}.v AS SELECT 1", "DROP TABLE {}.cities", "SELECT * FROM {}.citeis"]:
+            assert response(statement.format("shop")).replace("shop", "shoe") == response(statement.format("shoe"))
+
+
+def test_without_the_flag_nothing_is_listed_and_the_flag_is_named():
+    with serving(LAKE) as lake:
+        assert not listed(lake) and "--discover" in warnings(lake)
+
+
+def test_a_source_overrides_the_flag(tmp_path):
+    (tmp_path / "c.toml").write_text('[[source]]\nurl = "s3://lake/shop/"\ndiscover = false\n[[source]]\nurl = "s3://lake/Raw/"')
+    with serving(LAKE, "--discover", "--config", tmp_path / "c.toml") as lake:
+        assert listed(lake) == {name for name in TABLES if not name.startswith("shop.")}
+    for value, expected in [("1", True), ("off", None), ("", None)]:
+        command = [BIN / "flightcache-server", "--print-config", "--config", tmp_path / "c.toml"]
+        printed = subprocess.check_output(command, env={**os.environ, "FLIGHTCACHE_DISCOVER": value}, text=True)
+        assert [source.get("discover") for source in tomllib.loads(printed)["source"]] == [False, expected], value

@@ -1,0 +1,168 @@
+//! Tables that nobody declared, found by listing the sources.
+//!
+//! ```text
+//!  source --walk.rs: listings by delimiter--> locations --naming.rs--> names, which the registry shows behind all others
+//! ```
+//!
+//! Each node searches by itself, and stores nothing. The first search begins with the server. A later one begins when a request
+//! lists tables or misses a name, and the last one is older than the source's listings may be. An idle server thus costs nothing.
+//!
+//! A search runs in a task of its own, so a request that leaves disturbs nobody. If it panics, the earlier tables stay.
+//!
+//! Tests: `ci/tests/test_discovery.py`.
+
+mod naming;
+mod walk;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use flightcache_object::SourceRegistry;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use self::walk::{Found, Walk};
+
+/// Requests wait for a source's first search until it has run for so long, …
+const FIRST_WAIT: Duration = Duration::from_secs(10);
+/// … and for a later one until it has run for so long. Then they go on with the tables that are known.
+const LATER_WAIT: Duration = Duration::from_secs(2);
+/// A search of more requests than these delays the next one by [`PAUSE`] for each further request. That bounds the cost of a
+/// large bucket with a short staleness bound.
+const FREE_REQUESTS: usize = 100;
+const PAUSE: Duration = Duration::from_millis(100);
+/// A search that has left folders out after an error is repeated no later than this.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// The URLs of tables, by their names in the registry. All names are in lower case.
+pub(crate) type Names = BTreeMap<String, String>;
+
+/// It finds nothing until it is started.
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    /// The lock guards the states only, and is never held across an await. Names are published under it, so they stay in order.
+    searches: Mutex<Vec<Search>>,
+    runtime: OnceLock<Handle>,
+    names: watch::Sender<Arc<Names>>,
+}
+
+#[derive(Debug)]
+struct Search {
+    walk: Arc<Walk>,
+    /// `None` until the first search has ended.
+    found: Option<Found>,
+    /// The next search is due at the second time, or at the first if the source is known to have changed.
+    earliest: Instant,
+    due: Instant,
+    has_changed: bool,
+    /// The search in flight: its end, and until when requests wait for that.
+    running: Option<(CancellationToken, Instant)>,
+}
+
+impl Discovery {
+    /// Begins to search the sources with these roots, in the current runtime. The folders in `excluded` are left out.
+    pub(crate) fn start(self: &Arc<Self>, sources: &SourceRegistry, roots: &[String], excluded: &[String]) {
+        // A source within another is searched as a folder of that one, unless an excluded one lies between them.
+        let is_outermost = |root: &&String| {
+            let around = roots.iter().chain(excluded).filter(|other| other != root && root.starts_with(*other));
+            around.max_by_key(|other| other.len()).is_none_or(|other| excluded.contains(other))
+        };
+        let search = |root: &String| Search {
+            walk: Arc::new(Walk::new(sources, root, excluded)),
+            found: None,
+            earliest: Instant::now(),
+            due: Instant::now(),
+            has_changed: false,
+            running: None,
+        };
+        if !roots.is_empty() && self.runtime.set(Handle::current()).is_ok() {
+            *self.searches() = roots.iter().filter(is_outermost).map(search).collect();
+            self.begin_due();
+        }
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.runtime.get().is_some()
+    }
+
+    pub(crate) fn names(&self) -> Arc<Names> {
+        Arc::clone(&self.names.borrow())
+    }
+
+    /// The roots of the sources whose tables may not all be known, each with the cause.
+    pub(crate) fn gaps(&self) -> Vec<(String, String)> {
+        let gap = |search: &Search| {
+            let cause = search.found.as_ref().map_or(Some("the search has not ended yet".to_owned()), |found| found.gap.clone());
+            Some((search.walk.root().to_owned(), cause?))
+        };
+        self.searches().iter().filter_map(gap).collect()
+    }
+
+    /// Makes the search of each source due in which this server has changed something.
+    pub(crate) fn expire(&self, url: &str) {
+        self.searches().iter_mut().for_each(|search| search.has_changed |= url.starts_with(search.walk.root()));
+    }
+
+    /// Begins the searches that are due, and waits a little for all that are in flight.
+    pub(crate) async fn refresh(self: &Arc<Self>) {
+        let Some(runtime) = self.runtime.get() else { return };
+        for (ended, deadline) in self.begin_due() {
+            // A statement's threads have no timer.
+            let _ = runtime.spawn(async move { timeout_at(deadline, ended.cancelled()).await }).await;
+        }
+    }
+
+    /// Returns the searches in flight that are worth waiting for.
+    fn begin_due(self: &Arc<Self>) -> Vec<(CancellationToken, Instant)> {
+        let Some(runtime) = self.runtime.get() else { return Vec::new() };
+        let now = Instant::now();
+        let mut searches = self.searches();
+        for (at, search) in searches.iter_mut().enumerate() {
+            let due = if search.has_changed { search.earliest } else { search.due };
+            if due <= now && search.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled()) {
+                search.has_changed = false;
+                let ended = CancellationToken::new();
+                search.running = Some((ended.clone(), now + if search.found.is_some() { LATER_WAIT } else { FIRST_WAIT }));
+                let (discovery, walk, ends) = (Arc::downgrade(self), Arc::clone(&search.walk), ended.drop_guard());
+                runtime.spawn(async move {
+                    let found = walk.run().await;
+                    if let Some(discovery) = discovery.upgrade() {
+                        discovery.publish(at, found, now);
+                    }
+                    drop(ends);
+                });
+            }
+        }
+        let running = searches.iter().filter_map(|search| search.running.clone());
+        running.filter(|(ended, deadline)| !ended.is_cancelled() && now < *deadline).collect()
+    }
+
+    fn publish(&self, at: usize, mut found: Found, began: Instant) {
+        let mut searches = self.searches();
+        let search = &mut searches[at];
+        let ttl = if found.failed.is_empty() { search.walk.ttl() } else { search.walk.ttl().min(RETRY) };
+        search.earliest = began + PAUSE * found.requests.saturating_sub(FREE_REQUESTS) as u32;
+        search.due = search.earliest.max(began + ttl);
+        let earlier = search.found.take().unwrap_or_default();
+        // An outage drops no table.
+        let was_missed = |url: &&String| found.failed.iter().any(|folder| url.starts_with(folder));
+        found.tables.extend(earlier.tables.iter().filter(was_missed).cloned().collect::<Vec<_>>());
+        let source = search.walk.root();
+        if let Some(cause) = found.gap.as_ref().filter(|_| found.gap != earlier.gap) {
+            flightcache_base::log!(warn, source, cause, "some tables may not have been discovered");
+        }
+        if found.tables != earlier.tables || earlier.requests == 0 {
+            flightcache_base::log!(info, source, tables = found.tables.len(), requests = found.requests, "discovered tables");
+        }
+        search.found = Some(found);
+        let tables = searches.iter().filter_map(|search| Some((search.walk.root(), &search.found.as_ref()?.tables)));
+        self.names.send_replace(Arc::new(naming::names(tables)));
+    }
+
+    fn searches(&self) -> MutexGuard<'_, Vec<Search>> {
+        self.searches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,83 @@
+//! A table's name follows from its path below its source: `shop/orders/` is `shop.orders`, and `Raw/sales.db/line-items.parquet`
+//! is `raw_sales.line_items`.
+
+use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Names;
+use crate::directory::has_parquet_extension;
+use crate::names::{MAX_NAME_BYTES, name_in_schema};
+
+const DEFAULT_SCHEMA: &str = "public";
+const RESERVED_SCHEMAS: [&str; 3] = ["information_schema", "pg_catalog", "system"];
+/// Writers put these before `.parquet`.
+const CODECS: [&str; 7] = ["snappy", "zstd", "zst", "gz", "gzip", "lz4", "br"];
+
+/// Names the tables of several sources, each given by its root.
+///
+/// Of those that want one name, it goes to the first by: a path that spells it exactly, a folder before a file, the order of the
+/// sources, the URL. The others get a suffix from their URL, which no further table changes.
+pub(super) fn names<'a>(sources: impl Iterator<Item = (&'a str, &'a BTreeSet<String>)>) -> Names {
+    let mut wanted = Vec::new();
+    for (source, (root, urls)) in sources.enumerate() {
+        for url in urls {
+            let (name, is_exact) = name_of(root, url);
+            wanted.push((!is_exact, !url.ends_with('/'), source, url, name));
+        }
+    }
+    wanted.sort_unstable();
+    let mut names = Names::new();
+    let mut beaten = Vec::new();
+    for (.., url, name) in wanted {
+        match names.entry(name) {
+            Entry::Occupied(taken) => beaten.push((format!("{}_{:06x}", taken.key(), xxh3_64(url.as_bytes()) >> 40), url)),
+            Entry::Vacant(free) => {
+                free.insert(url.clone());
+            }
+        }
+    }
+    for (name, url) in beaten {
+        names.entry(name).or_insert_with(|| url.clone());
+    }
+    names.retain(|name, _| name.len() <= MAX_NAME_BYTES);
+    names
+}
+
+/// The name that a table wants, and whether its path spells that exactly. A source that is one table has its last folder's name.
+fn name_of(root: &str, url: &str) -> (String, bool) {
+    let path = url[root.len()..].trim_end_matches('/');
+    let path = if path.is_empty() { root.trim_end_matches('/').rsplit('/').next().unwrap_or_default() } else { path };
+    let (folders, last) = path.rsplit_once('/').unwrap_or(("", path));
+    let stem = stem(last);
+    let table = identifier(stem);
+    let folders_of_schema = folders.split('/').filter(|folder| !folder.is_empty());
+    let schema: Vec<String> = folders_of_schema.map(|folder| identifier(folder.strip_suffix(".db").unwrap_or(folder))).collect();
+    let schema = schema.join("_");
+    let is_exact = table == stem && schema == folders;
+    match schema.as_str() {
+        "" | DEFAULT_SCHEMA => (table, is_exact && schema.is_empty()),
+        reserved if RESERVED_SCHEMAS.contains(&reserved) => (name_in_schema(&format!("{schema}_"), &table), false),
+        _ => (name_in_schema(&schema, &table), is_exact),
+    }
+}
+
+/// A name without Parquet's extension and a codec's. Spark gives folders such names too.
+fn stem(name: &str) -> &str {
+    let without_codec =
+        |name: &'_ str| name.rsplit_once('.').filter(|(_, end)| CODECS.contains(&&*end.to_lowercase())).map(|it| it.0.len());
+    if !has_parquet_extension(name) {
+        return name;
+    }
+    let name = &name[..without_codec(name).unwrap_or(name.len())];
+    let name = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
+    &name[..without_codec(name).unwrap_or(name.len())]
+}
+
+/// Lower case, with one `_` for each run of characters that are neither letters nor digits nor `_`.
+fn identifier(name: &str) -> String {
+    let lower = name.to_lowercase();
+    let words: Vec<&str> = lower.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty()).collect();
+    if words.is_empty() { "_".to_owned() } else { words.join("_") }
+}
