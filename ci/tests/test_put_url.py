@@ -15,7 +15,7 @@ from conftest import BIN, Server
 from doors import until
 
 CSV = b"a\n1\n2\n"
-LARGE = b"".join(b"%07d\n" % n for n in range(1000)) * 5000
+LARGE = b"".join(b"%07d\n" % n for n in range(1000)) * 1100
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +29,7 @@ def lake(tmp_path_factory):
         options = flight.FlightCallOptions(headers=[(b"authorization", f"Bearer {token}".encode())])
         command = [BIN / "flightcache", "--server", server.uri]
         yield types.SimpleNamespace(
-            objects=store.objects,
+            objects=store.objects, store=store,
             run=lambda *words: subprocess.run([*command, *words], env={"FLIGHTCACHE_TOKEN": token}, capture_output=True, text=True),
             download=lambda key: server.client.do_action(("flightcache.download", json.dumps({"url": f"s3://lake/{key}"}).encode()), options),
             audited=lambda key: [(line["outcome"], line["bytes"]) for line in map(json.loads, filter(lambda text: key in text, (directory / "log").open()))],
@@ -44,7 +44,7 @@ def test_files_and_tables(lake):
     for number, key in enumerate(["t.CSV", "_y=1/t.json.gz", "t/0.parquet", "t/"]):
         done = lake.run("put", f"s3://lake/open/{key}", f"scratch://t{number}")
         assert lake.run("get", f"scratch://t{number}", "--format", "csv").stdout == CSV.decode(), done.stderr
-    until(lambda: ("ok", len(CSV)) in lake.audited("open/t.CSV"))
+    until(lambda: ("ok", len(CSV)) in lake.audited("open/t.CSV"), "an audit line")
     lake.objects["open/empty.csv"] = b""
     for key, cause in [("empty.csv", "it is empty"), ("absent.csv", "no such object"), ("*.csv", "Name one file")]:
         assert cause in lake.run("put", f"s3://lake/open/{key}", "scratch://none").stderr
@@ -55,15 +55,14 @@ def test_only_data_files_that_the_caller_may_read_are_sent(lake, key):
     lake.objects[key] = CSV
     with pytest.raises(flight.FlightUnauthorizedError):
         list(lake.download(key))
-    until(lambda: len(lake.audited(key)) == 1)
+    until(lambda: len(lake.audited(key)) == 1, "one audit line")
 
 
-def test_a_download_has_one_version(lake):
+def test_a_download_has_one_version(lake, monkeypatch):
     lake.objects["open/large.csv"] = LARGE
     size, *parts = (result.body.to_pybytes() for result in lake.download("open/large.csv"))
     assert int(size) == len(LARGE) and b"".join(parts) == LARGE
-    results = lake.download("open/large.csv")
-    next(results)
-    lake.objects["open/large.csv"] = LARGE[::-1]
+    # The store overwrites the object when it records the first read.
+    monkeypatch.setattr(lake.store, "reads", types.SimpleNamespace(append=lambda key: lake.objects.update({key: LARGE[::-1]})))
     with pytest.raises((flight.FlightError, pa.ArrowException), match="overwritten"):
-        list(results)
+        list(lake.download("open/large.csv"))

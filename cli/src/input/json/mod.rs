@@ -1,4 +1,4 @@
-//! JSON lines, or an array of objects. `rows.rs` splits them, `value.rs` parses, `shape.rs` decides the types, and `arrays.rs` converts.
+//! JSON lines or an array of objects: `rows.rs` splits, `value.rs` parses, `shape.rs` decides types, and `arrays.rs` converts.
 
 mod arrays;
 mod rows;

@@ -22,7 +22,7 @@ pub(super) struct Rows {
     array: Option<Array>,
 }
 
-/// Finds where the items of an array end, and leaves their syntax to the parser. Arrays may follow each other, as pages of an API do.
+/// Finds where the items of an array end, and leaves their syntax to the parser. Several arrays may follow each other.
 #[derive(Default)]
 struct Array {
     /// The part of a line that is being split, and the offset of its unread rest.
