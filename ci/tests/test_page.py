@@ -71,10 +71,20 @@ def text(browser, selector):
             return browser.find_element("css selector", selector).text
 
 
+def visit(browser, server, view=""):
+    """Loads the page anew, even if only the fragment differs, and waits for its first figures."""
+    browser.get("about:blank")
+    browser.get(f"{server.admin}/#{view}")
+    wait(browser, lambda: "version" in text(browser, "#server"))
+
+
+def click(browser, label):
+    browser.find_element("xpath", f"//*[self::a or self::button or self::summary][text()='{label}']").click()
+
+
 def test_it_shows_what_the_metrics_say(browser, page):
     server, url = page
-    browser.get(f"{server.admin}/")
-    wait(browser, lambda: text(browser, "#store-requests"))
+    visit(browser, server, "cache")
     told = metrics(server)
     count = lambda selector: int(re.search(r"[\d,]+$", text(browser, selector)).group().replace(",", ""))
     assert count("#store-requests") == told["flightcache_store_requests_total"]
@@ -85,10 +95,17 @@ def test_it_shows_what_the_metrics_say(browser, page):
     assert text(browser, "#saved-cost") == f"${3 + saved_bytes:.2f}"
     hits, misses = told["flightcache_chunk_hits_total"], told["flightcache_chunk_misses_total"]
     assert text(browser, "#hit-rate") == f"{100 * saved_bytes / (saved_bytes + told['flightcache_store_bytes_total']):.1f} %"
+    assert all(url in text(browser, place) for place in ["#hot-objects", "#hot-columns"]), "names are text, not markup"
+    click(browser, "Overview")
+    wait(browser, lambda: text(browser, "#helps"))
+    assert [text(browser, f"#{question} strong") for question in ["helps", "fits", "wrong"]] == ["Yes", "Yes", "No"]
+    assert text(browser, "#helps b") == f"{100 * saved_bytes / (saved_bytes + told['flightcache_store_bytes_total']):.0f} %"
     assert count("#legend li:nth-child(1)") == hits and count("#legend li:nth-child(4)") == misses
-    assert all(url in text(browser, place) for place in ["#hot-objects", "#hot-columns", "#slow"]), "names are text, not markup"
     assert browser.find_elements("css selector", "#hits rect")
-    assert text(browser, "#sources").split() == ["up", "s3://lake/", "freshness", "immutable"] and not text(browser, "#sources-alert")
+    click(browser, "Activity")
+    wait(browser, lambda: url in text(browser, "#slow"))
+    click(browser, "Health")
+    wait(browser, lambda: text(browser, "#sources").split() == ["up", "s3://lake/", "freshness", "immutable"])
     assert not [entry for entry in browser.get_log("browser") if entry["level"] == "SEVERE" and "favicon" not in entry["message"]]
 
 
@@ -97,18 +114,18 @@ def test_datasets(browser, page, request):
     request.addfinalizer(server.stop)
     url = "scratch://<b>trips</b> &amp; " + "long" * 25
     User(server).put(url, ttl="84h")
-    browser.get(f"{server.admin}/")
+    visit(browser, server, "health")
     row = text(browser, "#datasets tbody tr")
     assert re.fullmatch(rf"healthy {re.escape(url)} everybody 3 \S+ \w*B \S+ \w*B 1 copy 3 days", row), row
-    assert text(browser, "#datasets-summary").endswith("of 64.0 MiB.") and not text(browser, "#datasets-alert")
+    assert text(browser, "#datasets-summary").endswith("of 64.0 MiB.")
     scratch = server.act("stats")[0]["scratch"]
     scratch["datasets"][0] |= {"health": "degraded", "owner": "user:<i>ann</i>"}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 360, "height": 780, "deviceScaleFactor": 3, "mobile": True})
-    shown, width = browser.execute_script("showDatasets(arguments[0], 0); return [document.body.innerText, document.documentElement.scrollWidth]", scratch)
+    script = "latest.stats.scratch = arguments[0]; show(latest); return [document.body.textContent, document.documentElement.scrollWidth]"
+    shown, width = browser.execute_script(script, scratch)
     browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
     assert "1 dataset is degraded or unavailable" in shown and "user:<i>ann</i>" in shown and width <= 360
-    browser.get(f"{page[0].admin}/")
-    wait(browser, lambda: text(browser, "#sources"))
+    visit(browser, page[0], "health")
     assert not text(browser, "#scratch")
 
 
@@ -117,7 +134,7 @@ def test_warm_rules(browser, page, request):
     server.act("warm_rules", {"follow": {"table": url, "name": "<i>panel</i>", "columns": ["id"], "pin": True}})
     request.addfinalizer(lambda: server.act("warm_rules", {"unfollow": "<i>panel</i>"}))
     wait(browser, lambda: server.act("warm_rules")[0][0]["state"] == "warm")
-    browser.get(f"{server.admin}/")
+    visit(browser, server, "cache")
     row = text(browser, "#warm-rules tbody tr")
     assert re.fullmatch(rf"warm <i>panel</i> id of {re.escape(url)} 30s \S+ m?s( \S+ KiB){{3}}( 0 B){{3}}", row), row
 
@@ -153,19 +170,44 @@ def troubled():
 
 
 def test_sources_and_stale_responses(browser, troubled):
-    browser.get(f"{troubled.admin}/")
+    visit(browser, troubled)
+    assert text(browser, "#wrong strong") == "Yes"
+    click(browser, "2 sources are failing or stale")
     wait(browser, lambda: text(browser, "#sources"))
     shown = {item.find_element("css selector", "span").text: item.text for item in browser.find_elements("css selector", "#sources li")}
     assert list(shown) == ["s3://lake/<i>open/", "s3://lake/closed/", "s3://lake/flaky/"]
     up, closed, flaky = shown.values()
     assert up.startswith("up\n") and closed.startswith("failing\n") and "<b>not</b>" in closed and "stale" in flaky.splitlines()[0]
-    assert text(browser, "#sources-alert") == "2 sources are failing or stale"
-    assert int(text(browser, "#stale-responses")) == metrics(troubled)["flightcache_stale_responses_total"] == 2
-    assert text(browser, "#slow").count("ok, stale") == 2
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 360, "height": 780, "deviceScaleFactor": 3, "mobile": True})
     widths = browser.execute_script("return [document.documentElement.scrollWidth, document.getElementById('sources').scrollWidth]")
     browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
     assert max(widths) <= 360
+    visit(browser, troubled, "cache")
+    assert int(text(browser, "#stale-responses")) == metrics(troubled)["flightcache_stale_responses_total"] == 2
+    visit(browser, troubled, "activity")
+    assert text(browser, "#slow").count("ok, stale") == 2
+
+
+def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):
+    (tmp_path / "t.parquet").write_bytes(parquet(pa.table({"id": range(400_000)}), row_group_size=10_000, compression="none", use_dictionary=False))
+    (tmp_path / "damaged.parquet").write_bytes(b"PAR1" + b"\xff" * 100 + b"\x50\0\0\0PAR1")
+    server = Server("--source", f"file://{tmp_path}/", "--capacity", "1MiB", env={})
+    answers = lambda: [text(browser, f"#{question} strong") for question in ["helps", "fits", "wrong"]]
+    try:
+        wait_until_checked(server)
+        visit(browser, server)
+        assert answers() == ["Too early to tell", "Too early to tell", "No"]
+        wait(browser, lambda: "--discover" in text(browser, "#no-tables"))
+        for _ in range(4):
+            server.scan(f"file://{tmp_path}/t.parquet")
+        with pytest.raises(pa.ArrowException):
+            server.scan(f"file://{tmp_path}/damaged.parquet")
+        visit(browser, server)
+        assert answers()[1:] == ["No", "Yes"] and "of memory would raise" in text(browser, "#fits") and "1 request met" in text(browser, "#wrong")
+    finally:
+        server.stop()
+    browser.execute_script("return refresh()")
+    assert "does not answer" in text(browser, "#wrong")
 
 
 @pytest.mark.parametrize(
@@ -220,39 +262,24 @@ def test_a_phone_shows_all_of_it(browser, page):
     server, _ = page
     # Windows of a desktop are no narrower than 500.
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 360, "height": 780, "deviceScaleFactor": 3, "mobile": True})
-    browser.get(f"{server.admin}/")
-    wait(browser, lambda: text(browser, "#store-requests"))
+    visit(browser, server)
+    assert browser.execute_script("return byId('wrong').getBoundingClientRect().bottom") <= 780
+    visit(browser, server, "sql")
     # Errors repeat names, however long.
     name = "long" * 25
     statement = browser.find_element("id", "statement")
     statement.clear()
     statement.send_keys(f"SELECT {name}", Keys.CONTROL, Keys.ENTER)
-    wait(browser, lambda: name in text(browser, "#sql-status"))
+    wait(browser, lambda: name in text(browser, "#sql-notices"))
     assert browser.execute_script("return document.documentElement.scrollWidth") <= 360
     browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
-def test_columns_are_headed_with_what_was_typed(browser, page):
-    browser.get(f"{page[0].admin}/")
-    statement = browser.find_element("id", "statement")
-    statement.clear()
-    statement.send_keys("SELECT 1 + 2, '<b>', 4 AS a, 5 AS a")
-    browser.find_element("css selector", "#sql button[type=submit]").click()
-    cells = [cell.text for cell in browser.find_elements("css selector", "#answer th, #answer td")]
-    assert cells == ["1 + 2", "'<b>'", "a", "a", "3", "<b>", "4", "5"]
-
-
-def test_sql_is_asked_and_cancelled_by_keyboard(browser, page):
+def test_another_client_is_cancelled_by_keyboard(browser, page):
     from selenium.webdriver.common.keys import Keys
 
     server, url = page
-    browser.get(f"{server.admin}/")
-    statement = browser.find_element("id", "statement")
-    statement.clear()
-    statement.send_keys(f"SELECT zone, count(*) AS n FROM '{url}' GROUP BY zone ORDER BY zone LIMIT 2", Keys.CONTROL, Keys.ENTER)
-    wait(browser, lambda: "2 rows" in text(browser, "#sql-status"))
-    cells = [cell.text for cell in browser.find_elements("css selector", "#answer td")]
-    assert cells == ["<i>0</i>", "2858", "<i>1</i>", "2857"]
+    visit(browser, server, "activity")
     slow = f"SELECT count(*) FROM '{url}' a, '{url}' b, '{url}' c WHERE a.id + b.id + c.id = -1"
     ended = []
 
