@@ -19,8 +19,8 @@ ROWS = 1_500
 def lake(tmp_path_factory):
     folder = tmp_path_factory.mktemp("page-sql")
     (folder / "t.parquet").write_bytes(parquet(pa.table({"id": range(ROWS), COLUMN: [f"=<i>{at}</i>" for at in range(ROWS)]})))
-    tables = ["--table", f"order=file://{folder}/t.parquet"]
-    server = Server("--source", f"file://{folder}/", *tables, "--postgres", "127.0.0.1:0", "--scratch-capacity", "16MiB", env={})
+    (folder / "server.toml").write_text(f'[tables]\norder = "file://{folder}/t.parquet"\n')
+    server = Server("--source", f"file://{folder}/", "--config", folder / "server.toml", "--postgres", "127.0.0.1:0", "--scratch-capacity", "16MiB", env={})
     yield server
     server.stop()
 

@@ -30,8 +30,8 @@ function helps({ tiers, stats, sizing, nodes, history }) {
   const [first, last] = [history[0], history.at(-1)];
   const isIdle = nodes.length === 1 && ["saved_bytes", "store"].every((key) => first[key] === last[key]);
   return [
-    tone, answer, [make("b", percent(saved / asked)), ` of the bytes asked for${where} came from the cache.`],
-    [make("b", bytes(saved)), " did not have to be read from the store."], isIdle && `Nothing was read in the last ${duration(last.at_ms - first.at_ms)}.`,
+    tone, answer, [make("b", percent(saved / asked)), ` of the bytes${where} came from the cache.`],
+    [make("b", bytes(saved)), " of reads from the store were saved."], isIdle && `Nothing was read in the last ${duration(last.at_ms - first.at_ms)}.`,
   ];
 }
 
@@ -51,7 +51,7 @@ function fits({ stats, sizing, nodes }) {
   // A flat curve proves nothing if the data is larger than the largest estimate.
   const hasOverflowed = stats.evictions || real[0].store_bytes > Math.max(...real.map((point) => point.capacity_bytes));
   if (hasOverflowed && now < 0.5) return ["stale", "Perhaps not", "Even 8 times the size would add few hits. The data is far larger, or is read only once.", used];
-  return ["up", "Yes", used, `A larger cache would add less than ${WORTHWHILE_GAIN * 100} points to the hit rate.`];
+  return ["up", "Yes", used, `More would add under ${WORTHWHILE_GAIN * 100} points of hit rate.`];
 }
 
 function wrong({ sources, stats, warm, history, nodes, missing_nodes, sizing }) {
@@ -147,10 +147,8 @@ function showSizing({ points, missing_nodes }) {
       return item;
     });
     if (!bars.length) return [];
-    const plot = make("figure", "", { id: `sizing-${tier}` });
-    plot.append(make("ol"), make("figcaption", `Capacity of ${tier}, then the bytes read from the store and their cost.`, { class: "quiet" }));
-    plot.firstChild.append(...bars);
-    return [plot];
+    const caption = make("figcaption", `Capacity of ${tier}, then the bytes read from the store and their cost.`, { class: "quiet" });
+    return [make("figure", [make("ol", bars), caption], { id: `sizing-${tier}` })];
   });
   byId("sizing").replaceChildren(...(plots.length ? plots : [make("p", "Nothing was read yet.", { class: "quiet" })]));
   byId("sizing-missing").textContent = missing_nodes.length ? `No response from ${missing_nodes.map(shortNode).join(", ")}.` : "";

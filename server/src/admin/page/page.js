@@ -12,7 +12,7 @@ const byId = (id) => document.getElementById(id);
 /** An element with attributes, and with text or a list of children. Text stays text. */
 function make(name, content = "", attributes = {}) {
   const element = document.createElement(name);
-  element.append(...[content].flat());
+  if (content !== "") element.append(...[content].flat());
   for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
   return element;
 }
@@ -243,13 +243,14 @@ let latest;
 async function refresh() {
   try {
     latest = await call("api/figures", undefined, AbortSignal.timeout(PATIENCE_MS));
-    show(latest);
-    complain();
   } catch (error) {
     const isSilent = error instanceof TypeError || error.name === "TimeoutError";
     complain(isSilent ? new Error("The server does not answer. These are its last figures.") : error);
     verdict("wrong", "failing", "Yes", isSilent ? "The server does not answer." : error.message);
+    return;
   }
+  complain();
+  show(latest);
 }
 
 /** Shows the view that the address names. */
