@@ -152,11 +152,11 @@ def test_only_a_terminal_gets_less_than_all(server, tmp_path):
 def test_warnings_reach_a_reader_that_leaves_early(server, directory):
     (directory / "mixed").mkdir()
     pq.write_table(pa.table({"n": range(100_000)}), directory / "mixed/1.parquet")
-    (directory / "mixed/left\x1b.csv").write_text("n\n1\n")
+    (directory / "mixed/left\u202e.csv").write_text("n\n1\n")
     for arguments in [["get", f"file://{directory}/mixed/"], ["sql", f"FROM 'file://{directory}/mixed/'"]]:
         command = ["sh", "-c", '"$@" | head -1', "sh", BIN / "flightcache", "--server", server.uri, *arguments]
         [warning] = subprocess.run(command, capture_output=True, text=True).stderr.splitlines()
-        assert warning.startswith("warning: ") and ".csv" in warning and "\x1b" not in warning
+        assert warning.startswith("warning: ") and ".csv" in warning and "\u202e" not in warning
 
 
 def test_help_has_nothing_that_a_shell_would_run(tmp_path):
@@ -174,6 +174,15 @@ def test_commands_in_a_script(server, directory):
     assert (code, printed, errors) == (0, expected, "")
     assert "\\format" in run(server, "sql", "\\?")[1]
     assert run(server, "sql", typed="\\l\nSELECT 1;") == (1, "", "error: unknown command \\l; there are \\d, \\dt, \\format, \\x, \\? and \\q\n")
+
+
+def test_the_shell_says_that_there_are_no_tables(tmp_path):
+    with contextlib.ExitStack() as stack:
+        server = Server("--source", f"file://{tmp_path}/", env={})
+        stack.callback(server.stop)
+        shell = Shell(server, tmp_path)
+        stack.callback(shell.process.kill)
+        shell.until("--discover")
 
 
 def test_commands_in_the_shell(server, tmp_path):

@@ -138,7 +138,7 @@ impl Completion {
             let last = start.strip_prefix("public.").unwrap_or(&start);
             found.extend(known.tables.iter().filter(|table| plain(table).split('.').any(|part| part.starts_with(last))).cloned());
         }
-        if found.is_empty() || !wants_table {
+        if !wants_table {
             let keywords = if typed.contains(char::is_uppercase) { KEYWORDS.to_owned() } else { KEYWORDS.to_lowercase() };
             found.extend(keywords.split('|').filter(|keyword| fits(keyword)).map(str::to_owned));
         }
