@@ -153,7 +153,7 @@ def test_each_caller_sees_what_they_may_read(tmp_path):
     roles = [{"name": name, "tokens": {name: digest_of(f"fct_{name}")}, "read": read} for name, read in rights.items()]
     (tmp_path / "c.toml").write_text(section(roles))
     with serving(LAKE, "--discover", "--config", tmp_path / "c.toml") as lake:
-        seen = {name: {row[0] for row in User(lake.server, f"fct_{name}").sql(LISTED)} for name in rights}
+        seen = {name: {row[0] for row in User(lake.server, f"fct_{name}").rows(LISTED)} for name in rights}
         assert seen == {"all": set(TABLES), "shop": {"shop.orders"}, "none": set()}
         command = [BIN / "flightcache", "--server", lake.server.uri, "sql"]
 

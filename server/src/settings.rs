@@ -71,14 +71,16 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_LISTEN", value_name = "ADDR", value_parser = values::address_or_port)]
     #[serde(with = "keys::address_or_port")]
     pub listen: SocketAddr,
-    /// Unix socket that serves the same to clients of the same host, as `grpc+unix://PATH`. Who may use it is up to its directory.
+    /// Also serve Flight on this Unix socket, for clients on the same host: `grpc+unix://PATH`. The permissions of its directory
+    /// decide who may connect.
     #[arg(long, env = "FLIGHTCACHE_LISTEN_UNIX", value_name = "PATH")]
     pub listen_unix: Option<PathBuf>,
     /// Address at which to speak `PostgreSQL`'s protocol, for BI tools and drivers. Off by default.
     #[arg(long, env = "FLIGHTCACHE_POSTGRES", value_name = "ADDR", value_parser = values::address_or_port)]
     #[serde(with = "keys::address_or_port")]
     pub postgres: Option<SocketAddr>,
-    /// Connections served at a time on each port, and over the Unix socket. The next ones wait to be accepted, or are refused by --postgres.
+    /// Most connections on each port, and on the Unix socket. Further ones wait, except on the --postgres port, which refuses
+    /// them.
     #[arg(long, env = "FLIGHTCACHE_CONNECTIONS", value_name = "N")]
     pub connections: usize,
     /// Time a new connection has to begin to speak HTTP/2; on the admin port, to ask and to take its answer.
@@ -98,44 +100,43 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_ADMIN", value_name = "ADDR", value_parser = values::address_or_port)]
     #[serde(with = "keys::address_or_port")]
     pub admin: SocketAddr,
-    /// Address of both ports where `listen` is not set and either `[access]` or `open` is. The container image sets it to 0.0.0.0.
+    /// Host address of the Flight and admin ports if `listen` is not set. It applies only with `[access]` or `open`. The
+    /// container image sets it to 0.0.0.0.
     #[arg(long, env = "FLIGHTCACHE_DEFAULT_HOST", value_name = "IP")]
     pub default_host: Option<IpAddr>,
-    /// Flight location told to clients, such as `grpc+tcp://cache-0.example:50051` [default: the listen address, unless that is a
-    /// wildcard].
+    /// Flight address that clients and other nodes are told to use, such as `grpc+tcp://cache-0.example:50051` [default: the
+    /// listen address, unless that is a wildcard].
     #[arg(long, env = "FLIGHTCACHE_ADVERTISE", value_name = "URI")]
     pub advertise: Option<String>,
-    /// Capacity of the cache, such as 4GiB, or 50% of the memory that this process may use: column chunks, footers and Bloom
-    /// filters.
+    /// Memory for the cache, such as 4GiB, or 50% of what this process may use.
     #[arg(long, env = "FLIGHTCACHE_CAPACITY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub capacity: ByteSize,
-    /// Bytes beyond the capacity for loads under way and evicted chunks that streams still hold [default: a quarter of the
+    /// Memory beyond the capacity, for running loads and for evicted chunks that are still being read [default: a quarter of the
     /// capacity, at least 256 MiB].
     #[arg(long, env = "FLIGHTCACHE_RESERVE", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub reserve: Option<ByteSize>,
-    /// Directory on a local disk that the cache goes on in: larger than memory, and warm after a restart. Repeatable.
+    /// Directory on a local disk that extends the cache beyond memory, and keeps it warm across restarts. Repeatable.
     #[arg(long, env = "FLIGHTCACHE_DISK", value_name = "DIR", num_args = 1..)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disk: Vec<PathBuf>,
-    /// Bytes on all of these disks together, such as 500GiB, shared equally.
+    /// Total size of the cache on disk, such as 500GiB. It is divided equally among the disks.
     #[arg(long, env = "FLIGHTCACHE_DISK_CAPACITY", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub disk_capacity: ByteSize,
-    /// Bytes written to them a second, and a day, such as 200MiB or 200MiB,5TiB.
+    /// Most bytes written to the disks per second, and optionally per day: 200MiB, or 200MiB,5TiB.
     #[arg(long, env = "FLIGHTCACHE_DISK_WRITE_LIMIT", value_name = "BYTES", value_parser = values::write_limit)]
     #[serde(with = "keys::write_limit")]
     pub disk_write_limit: WriteLimit,
-    /// Cores that the program uses at most, for its threads, the partitions of SQL and the recommended nodes; 0 for all that the
-    /// system offers.
+    /// Most cores to use; 0 for all.
     #[arg(long, env = "FLIGHTCACHE_CORES", value_name = "N")]
     pub cores: usize,
-    /// Partitions of the chunk cache, each with a lock of its own. There is at least one for each GiB of the capacity, up to
-    /// 1,024.
+    /// Number of independently locked parts of the cache. There is at least one for each GiB of capacity, up to 1,024.
     #[arg(long, env = "FLIGHTCACHE_PARTITIONS", value_name = "N")]
     pub partitions: usize,
-    /// Share of the capacity that is kept from scans for chunks used more than once; 0 is plain LRU.
+    /// Share of the capacity that is reserved for chunks used more than once, so that a large scan cannot evict them; 0 is plain
+    /// LRU.
     #[arg(long, env = "FLIGHTCACHE_PROTECTED_SHARE", value_name = "0..1", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub protected_share: f64,
@@ -151,16 +152,16 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_WARM_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub warm_rate: ByteSize,
-    /// Keep the rows that match a filter, the states of aggregates and small results, in up to an eighth of the capacity, and reuse them
-    /// for all users.
+    /// Cache computed results too, in up to an eighth of the capacity, and reuse them for all users.
     #[arg(long, env = "FLIGHTCACHE_REUSE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub reuse: bool,
-    /// Staleness bound of sources that state none: immutable, always, or a time such as 60s.
+    /// How stale cached data may be: a time such as 60s, `always` to check the store on each request, or `immutable`. A source
+    /// can set its own.
     #[arg(long, env = "FLIGHTCACHE_FRESHNESS", value_name = "BOUND")]
     #[serde(with = "keys::freshness")]
     pub freshness: Freshness,
-    /// Requests to object stores under way at a time.
+    /// Most concurrent requests to object stores.
     #[arg(long, env = "FLIGHTCACHE_STORE_REQUESTS", value_name = "N")]
     pub store_requests: usize,
     /// How long an object store may stay silent during a request, such as 30s. A body that keeps arriving never times out.
@@ -183,23 +184,24 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_MEMORY_WAIT", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub memory_wait: Duration,
-    /// SQL statements that run at a time; the next waits for one to end, as long as a load for memory.
+    /// Most concurrent SQL statements. Further ones wait for up to --memory-wait.
     #[arg(long, env = "FLIGHTCACHE_SQL_STATEMENTS", value_name = "N")]
     pub sql_statements: usize,
-    /// How long a SQL statement may run, the time that its reader takes included, such as 10m; 0 for no limit.
+    /// How long a SQL statement may run, including the time that its client takes to read, such as 10m; 0 for no limit.
     #[arg(long, env = "FLIGHTCACHE_SQL_TIMEOUT", value_name = "DURATION", value_parser = values::duration_or_off)]
     #[serde(with = "keys::duration_or_off")]
     pub sql_timeout: Duration,
-    /// End a stopped statement or filter within a call, by refusing it memory. If off, that call goes on and may take any memory.
+    /// Interrupt a cancelled statement even inside a long function call. If off, that call runs to its end and may take any
+    /// amount of memory.
     #[arg(long, env = "FLIGHTCACHE_SQL_UNWIND", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub sql_unwind: bool,
-    /// Memory for all running SQL statements together, beyond the cache: sorts, joins, aggregates. What needs more spills [default: half of
-    /// what capacity, reserve and scratch datasets leave of the host's or cgroup's memory, at least 512 MiB].
+    /// Memory for the sorts, joins and aggregates of all SQL statements, beyond the cache. Larger ones spill to disk [default:
+    /// half of the host's or cgroup's memory after capacity, reserve and scratch datasets, at least 512 MiB].
     #[arg(long, env = "FLIGHTCACHE_SQL_MEMORY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub sql_memory: ByteSize,
-    /// Statements that read a table of more bytes than this, as Arrow, run on all nodes of the cluster; others on the one that is asked.
+    /// In a cluster, a statement runs on all nodes if it reads a table larger than this, as Arrow. Otherwise it runs on one.
     #[arg(long, env = "FLIGHTCACHE_SQL_ONE_NODE", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub sql_one_node: ByteSize,
@@ -207,14 +209,14 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SQL_SPILL", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub sql_spill: ByteSize,
-    /// Directory they spill to [default: the system's for temporary files].
+    /// Directory for the spill files of SQL statements [default: the system's temporary directory].
     #[arg(long, env = "FLIGHTCACHE_SQL_SPILL_DIRECTORY", value_name = "DIR")]
     pub sql_spill_directory: Option<PathBuf>,
     /// How long running requests may go on after SIGTERM, such as 30s.
     #[arg(long, env = "FLIGHTCACHE_DRAIN", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub drain: Duration,
-    /// How much of that time the ports stay open after /readyz fails, for load balancers to notice [default: 5s, at most half of
+    /// How long the ports stay open after SIGTERM makes /readyz fail, so that load balancers notice [default: 5s, at most half of
     /// the drain; 0s if all ports are on loopback addresses].
     #[arg(long, env = "FLIGHTCACHE_DRAIN_DELAY", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
@@ -229,10 +231,10 @@ pub struct Settings {
     /// `OTEL_EXPORTER_OTLP_HEADERS` wins over them. There is no flag for it: others on this host can read a command line.
     #[arg(skip)]
     pub otlp_headers: Option<String>,
-    /// PEM file with those who may sign the collector's certificate, instead of those that this system trusts.
+    /// PEM file of the authorities that may sign the collector's certificate [default: those that this system trusts].
     #[arg(long, env = "FLIGHTCACHE_OTLP_CA", value_name = "FILE")]
     pub otlp_ca: Option<PathBuf>,
-    /// Share of the requests that have spans, of those whose client has not decided it.
+    /// Share of requests that are traced, unless their client decides it.
     #[arg(long, env = "FLIGHTCACHE_OTLP_RATIO", value_name = "0..1", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub otlp_ratio: f64,
@@ -242,7 +244,7 @@ pub struct Settings {
     /// Log filter, such as info or `flightcache_server=debug`: as `tracing`'s `EnvFilter` takes it.
     #[arg(long, env = "FLIGHTCACHE_LOG", value_name = "FILTER")]
     pub log: String,
-    /// Name of the cluster to take part in [default: the node is alone].
+    /// Name of the cluster to join [default: none; the node runs alone].
     #[arg(long, env = "FLIGHTCACHE_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
     /// Gossip address of another node. A name may mean several addresses, and is resolved again every 5 s. Repeatable.
@@ -253,18 +255,17 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_GOSSIP", value_name = "ADDR", value_parser = values::address)]
     #[serde(with = "keys::address")]
     pub gossip: Option<SocketAddr>,
-    /// Directory that keeps the node's name, the tables made by CREATE EXTERNAL TABLE and the shards of scratch datasets; without it
-    /// the node has another name after each start.
+    /// Directory that keeps the node's identity, created tables and scratch datasets across restarts.
     #[arg(long, env = "FLIGHTCACHE_DATA_DIRECTORY", value_name = "DIR")]
     pub data_directory: Option<PathBuf>,
-    /// Share of the slots this node wants, against the others' weights [default: the capacity in MiB].
+    /// This node's share of the cached data, relative to the other nodes' weights [default: the capacity in MiB].
     #[arg(long, env = "FLIGHTCACHE_WEIGHT", value_name = "N")]
     pub weight: Option<u64>,
-    /// Owners of each slot. Where nodes differ, the highest counts.
+    /// Number of nodes that cache each row group. If nodes differ, the highest value applies.
     #[arg(long, env = "FLIGHTCACHE_REPLICAS", value_name = "N")]
     pub replicas: u32,
-    /// Bytes a second that this node takes from the others, at least 1MiB [default: as many as the network carries]. What would
-    /// have to wait for long is read from the store.
+    /// Most bytes per second to fetch from other nodes, at least 1MiB. A read that would wait long goes to the store instead
+    /// [default: no limit].
     #[arg(long, env = "FLIGHTCACHE_PEER_BANDWIDTH", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub peer_bandwidth: Option<ByteSize>,
@@ -272,8 +273,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_GOSSIP_INTERVAL", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub gossip_interval: Duration,
-    /// A node that crashed is taken for gone within this time, such as 5s, and not before a third of it; at least 21 times the
-    /// time between rounds of gossip.
+    /// Longest time to detect a crashed node, such as 5s. Detection takes at least a third of it. It must be at least 21 gossip
+    /// intervals.
     #[arg(long, env = "FLIGHTCACHE_DETECTION_BOUND", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub detection_bound: Duration,
@@ -299,7 +300,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_DELAY", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub scratch_repair_delay: Duration,
-    /// Says that the cluster's other nodes are gone, so this one serves its datasets without hearing from them [default: off].
+    /// Serve this node's datasets without waiting for the other nodes. Use it only if those are gone for good [default: off].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_ALONE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub scratch_alone: bool,
@@ -328,7 +329,7 @@ pub struct Settings {
     /// What the object store charges, for the page on the admin port.
     #[arg(skip)]
     pub prices: Prices,
-    /// Let whoever reaches the server do everything: needed to listen beyond this host without an `access` section in the
+    /// Allow anyone who reaches the server to do everything. To listen beyond this host, set this or an `[access]` section in the
     /// config file.
     #[arg(long, env = "FLIGHTCACHE_OPEN", value_name = "BOOL", value_parser = values::boolean)]
     #[arg(action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
