@@ -5,12 +5,11 @@ import os
 import subprocess
 import tomllib
 
+import adbc_driver_flightsql.dbapi as adbc
 import psycopg
-import pyarrow as pa
-import pyarrow.flight as flight
 import pytest
 from access import digest_of, section
-from bucket import bucket
+from bucket import Handler, bucket
 from conftest import BIN, Server
 from counted import Lake, parquet
 from doors import until, write
@@ -110,7 +109,7 @@ def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):
         lake.sql("DROP TABLE shop.orders")
         assert count(lake, "logs") == 2
         for statement, cause in [("DROP TABLE zones", "discovered"), ("CREATE OR REPLACE TABLE zones AS SELECT 1 AS n", "would hide")]:
-            with pytest.raises((pa.ArrowInvalid, flight.FlightError), match=cause):
+            with pytest.raises(adbc.Error, match=cause):
                 lake.sql(statement)
 
 
@@ -120,7 +119,7 @@ def test_tables_come_and_go_and_an_outage_drops_none(monkeypatch):
         lake.put("new/b/1.parquet", ONE)
         del lake.store.objects["a/1.parquet"]
         until(lambda: listed(lake) == {"new.b"}, "the listing follows the bucket")
-        monkeypatch.setattr(lake.store.RequestHandlerClass, "list", lambda self, *_: self.respond(503))
+        monkeypatch.setattr(Handler, "list", lambda self, *_: self.respond(503))
         until(lambda: "may be missing" in warnings(lake), "the failed search is told")
         assert listed(lake) == {"new.b"}
 
@@ -132,13 +131,13 @@ def test_a_table_that_the_server_writes_is_found_at_once(tmp_path):
         until(lambda: listed(lake) == {"shop.new"}, "the write is seen before the staleness bound")
 
 
-def test_the_cost_does_not_grow_with_files_or_partitions():
-    keys = [f"wide/{at}.parquet" for at in range(3_000)] + [f"deep/day={at}/hour=0/a.parquet" for at in range(3_000)]
+def test_the_cost_does_not_grow_with_files_or_partitions(monkeypatch):
+    asked, respond = [], Handler.list
+    monkeypatch.setattr(Handler, "list", lambda self, prefix, *rest: (asked.append(prefix), respond(self, prefix, *rest)))
+    keys = [f"wide/{at}.parquet" for at in range(3_000)] + [f"deep/day={at:04}/hour=0/a.parquet" for at in range(3_000)]
     with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
-        assert listed(lake) == {"public.wide", "public.deep"}
-        # These are the root, one page of each table, two levels of one partition, and the check of the source.
-        until(lambda: lake.total("store_requests") >= 5, "the requests are counted")
-        assert lake.total("store_requests") <= 6
+        assert listed(lake) == listed(lake) == {"public.wide", "public.deep"}
+        assert sorted(filter(None, asked)) == ["deep/", "deep/day=0999/", "deep/day=0999/hour=0/", "wide/"]
 
 
 def test_a_search_ends_at_its_limits_and_says_so(tmp_path):

@@ -58,6 +58,20 @@ def test_only_data_files_that_the_caller_may_read_are_sent(lake, key):
     until(lambda: len(lake.audited(key)) == 1, "one audit line")
 
 
+@pytest.mark.parametrize("is_writable", [False, True])
+def test_readers_and_read_only_servers_get_no_download(tmp_path, is_writable):
+    token, digest = new_token()
+    (tmp_path / "t.csv").write_bytes(CSV)
+    (tmp_path / "server.toml").write_text(section([{"name": "reader", "read": [f"file://{tmp_path}/"], "tokens": {"reader": digest}}]))
+    server = Server("--source", tmp_path, *(("--scratch-capacity", "8MiB", "--config", tmp_path / "server.toml") if is_writable else ()))
+    options = flight.FlightCallOptions(headers=[(b"authorization", f"Bearer {token}".encode())])
+    try:
+        with pytest.raises(flight.FlightUnauthorizedError, match="only a put"):
+            list(server.client.do_action(("flightcache.download", json.dumps({"url": f"file://{tmp_path}/t.csv"}).encode()), options))
+    finally:
+        server.stop()
+
+
 def test_a_download_has_one_version(lake, monkeypatch):
     lake.objects["open/large.csv"] = LARGE
     size, *parts = (result.body.to_pybytes() for result in lake.download("open/large.csv"))

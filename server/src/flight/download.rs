@@ -52,6 +52,12 @@ pub(super) async fn run(
     let caller = request.caller.clone();
     caller.asks(ACTION, &url);
     let object = engine.catalog().tables().sources().object(&url, &caller)?;
+    // The right `read` has always meant Parquet only, and only a put needs more.
+    if !engine.writer().is_enabled() || !caller.is_writer() {
+        let message =
+            "only a put reads files other than Parquet, so this needs --writable or --scratch-capacity, and the right `write`";
+        return Err(caller.denied(&url, &format!("{url}: {message}")));
+    }
     check_data_file(&object, &caller)?;
     memory.grow(RANGE_BYTES + RESULT_BYTES)?;
     let limits = engine.catalog().fetch_limits().clone();

@@ -38,6 +38,13 @@ impl Sql {
         let has_schema =
             |schema| if caller.may_manage() { self.tables.has_schema(schema, caller) } else { caller.has_schema(schema) };
         match change {
+            NameChange::Create { schema: Some(schema), definition: Definition::Table(..), .. }
+                if !has_schema(schema) || caller.has_schema(schema) =>
+            {
+                let message =
+                    format!("an external table is in the schema public or in a discovered one, and {schema:?} lies outside them");
+                return Err(Error::invalid(message).into());
+            }
             NameChange::Create { schema: Some(schema), .. } if !has_schema(schema) => {
                 self.check_schema(schema, caller)?;
                 return Err(no_schema(schema));

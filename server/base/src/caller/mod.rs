@@ -203,6 +203,12 @@ impl Caller {
         self.is_everybody() || literal_part(url).is_some_and(|part| writable.any(|allowed| covers(allowed, part)))
     }
 
+    /// Whether there is any URL that the caller may write.
+    #[doc(hidden)]
+    pub fn is_writer(&self) -> bool {
+        self.is_everybody() || self.rights.roles.iter().any(|role| !role.write.is_empty())
+    }
+
     /// Denied, and audited, unless [`Caller::may_write`] holds. The error does not tell whether the URL exists.
     pub fn check_write(&self, url: &str) -> Result<()> {
         if self.may_write(url) {

@@ -23,7 +23,7 @@ const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
 pub(crate) enum NameChange {
     Create {
         name: String,
-        /// The writer's schema that the statement names.
+        /// The schema that the statement names, unless that is `public`.
         schema: Option<String>,
         definition: Definition,
         if_not_exists: bool,
@@ -128,9 +128,7 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     let [url] = <[String; 1]>::try_from(create.locations)
         .map_err(|urls| Error::invalid(format!("CREATE EXTERNAL TABLE takes one LOCATION, not {}", urls.len())))?;
     let reference = object_name_to_table_reference(create.name, true).map_err(|e| from_datafusion(&e))?;
-    if reference.schema().is_some_and(|schema| schema != SCHEMA) {
-        return Err(Error::invalid(format!("{reference} lies outside {CATALOG}.{SCHEMA}, which has all external tables")));
-    }
+    let schema = reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned);
     let name = new_name(&reference)?;
     let plain = |column: &&ColumnDef| {
         column
@@ -161,7 +159,7 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     }
     Ok(NameChange::Create {
         name,
-        schema: None,
+        schema,
         definition: Definition::Table(table.to_string(), create.file_type.to_ascii_uppercase().replace("DELTATABLE", "DELTA")),
         if_not_exists: create.if_not_exists,
         or_replace: create.or_replace,
