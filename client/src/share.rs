@@ -2,6 +2,8 @@
 //!
 //! The rows of a share come in the same order whoever is asked, of the same versions of its objects. So what breaks off is asked for
 //! again, and what was delivered already is passed over, as long as the versions are the same ([`ScanStats::versions`]).
+//!
+//! Tests: `client/tests/client/owners.rs`.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //!
 //! [`Error`] was released with all its fields public, so it cannot get another. A function that must keep the cause
 //! returns this module's [`Result`]. `?` converts both ways, and a function that returns [`Error`] drops the cause.
+//!
+//! Tests: `sql/frontend/src/error/tests.rs`, `ci/tests/test_error_causes.py`.
 
 use std::borrow::Borrow;
 use std::ops::Deref;

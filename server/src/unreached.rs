@@ -10,6 +10,8 @@
 //!
 //! If no node has reached a store, none lags, so a cluster that starts during an outage is ready. The store's first response ends
 //! all this.
+//!
+//! Tests: `ci/tests/test_outage_restarts.py`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! What nodes tell each other, and who is alive, by chitchat: gossip over UDP with scuttlebutt reconciliation and a failure detector
 //! (Hayashibara et al., "The φ Accrual Failure Detector", 2004).
+//!
+//! Tests: `server/cluster/src/tests.rs`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

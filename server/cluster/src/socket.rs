@@ -1,4 +1,6 @@
 //! The gossip socket, which lets in only what may be of this cluster. With a cluster secret it is a [`SealedSocket`] inside.
+//!
+//! Tests: `server/cluster/src/tests.rs`, `server/cluster/src/tests/sealed.rs`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;

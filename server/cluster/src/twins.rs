@@ -6,6 +6,8 @@
 //! 3. If their heartbeats keep rising, it does not start. If they stand still, this is a restart.
 //!
 //! Twins that meet later, after a partition, are settled by `ThisNode::settle_twin`.
+//!
+//! Tests: `server/cluster/src/tests/twins.rs`, `ci/tests/test_definitions.py`.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Starting work over when an object has changed under it. Planning, scans and statements all do that here.
+//!
+//! Tests: `server/tests/it/faults.rs`, `ci/tests/test_lake_changes.py`.
 
 use std::borrow::Borrow;
 

@@ -12,6 +12,8 @@
 //! other replaces it with 7, the result has 7 and 9.
 //!
 //! A part's layout, and each placement within it, is a last-writer-wins register. Repair changes those.
+//!
+//! Tests: `server/scratch/tests/cluster/model.rs`, `ci/tests/test_lab_datasets.py`.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -2,6 +2,8 @@
 //!
 //! Other websites reach this port through the browser of whoever looks at the page. They learn and change nothing ([`admit`]): what has data
 //! answers only to a header that browsers do not let them send, from this server's own origin, and by a name that only this server has.
+//!
+//! Tests: `server/tests/it/page.rs`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

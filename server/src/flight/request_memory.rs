@@ -8,6 +8,8 @@
 //!
 //! Each connection has a few bytes of its own, which are not taken from the server's budget. So small requests are answered even
 //! while others hold all of it.
+//!
+//! Tests: `server/tests/it/port_bounds.rs`.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -6,6 +6,8 @@
 //! | `ID~EXPIRY~ZONE~CHECK` | a session with a time zone. `EXPIRY` is in seconds since 1970, and `CHECK` is a digest of the rest and the caller's name |
 //!
 //! The digest needs no secret: a session grants nothing that its caller could not set.
+//!
+//! Tests: `ci/tests/test_sessions.py`.
 
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -8,6 +8,8 @@
 //!
 //! `response.rs` takes a statement through these steps for the doors that encode rows themselves.
 //! `span.rs` ends a request's span.
+//!
+//! Tests: `ci/tests/test_requests.py`.
 
 mod renewal;
 mod response;

@@ -1,6 +1,8 @@
 //! The created definitions as a script: tables, then each view with its grants after the views that it reads, then warm rules.
 //!
 //! A script stops at its first error. So statements that need more than the configuration file and the stores come last.
+//!
+//! Tests: `ci/tests/test_definitions.py`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

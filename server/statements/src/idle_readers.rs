@@ -3,6 +3,8 @@
 //! 1. The reader has asked for nothing for [`IDLE_AFTER`], and its channel is full, so the statement's operators wait.
 //! 2. The statement exchanges its turn for a place among the paused ones. They are limited, as it keeps its memory and threads.
 //! 3. When the reader asks again, it gets no batch until the statement has a turn. So the operators go on waiting until then.
+//!
+//! Tests: `ci/tests/test_connections.py`.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //! A partition's ticket is the statement and a [`Partition`]. Any node can redeem it: it plans the statement for its caller as always, and then
 //! leaves out the row groups of other slots. All partitions have to read the same table, although they are planned at other times and places.
 //! So a ticket names the snapshot of an Iceberg or Delta table, and the objects of any other. Objects that have been added since are left out.
+//!
+//! Tests: `ci/tests/test_sql_partitions.py`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! A connection to the `PostgreSQL` port has its own value of each. On the other doors, a session has its own `TimeZone`, and any
 //! other value is accepted only if the setting has it already.
+//!
+//! Tests: `ci/tests/test_session_statements.py`.
 
 use std::sync::Arc;
 

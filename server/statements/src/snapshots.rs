@@ -6,6 +6,8 @@
 //!    fails it with `Changed`, unless the cache still has the kept version. So does a name that has another definition.
 //!
 //! Plans, reused answers and the tasks of other nodes name the versions that their statement has opened, so they need no more.
+//!
+//! Tests: `ci/tests/test_repeatable_read.py`.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

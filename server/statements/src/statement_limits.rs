@@ -7,6 +7,8 @@
 //! 2. `time_travel::parse_statements` bounds the tree's real depth, far lower, before anything else walks it.
 //! 3. [`check_statement`] bounds what makes a deep plan of a flat tree.
 //! 4. `size.rs` bounds what the optimizer can make of the plan.
+//!
+//! Tests: `ci/tests/test_sql_limits.py`.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;

@@ -4,6 +4,8 @@
 //! 2. The view's query is planned as a statement of its own, so it sees none of the outer statement's names. It opens its tables through the
 //!    same [`StatementSchema`]: rights, snapshots and the answer's key are those of the outer statement.
 //! 3. The planner inlines that plan like a subquery. Filters and columns then move through it.
+//!
+//! Tests: `ci/tests/test_views.py`, `ci/tests/test_grants.py`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, HashSet};

@@ -9,6 +9,8 @@
 //! `discovery/` finds names for the tables in the sources. A format finds the files of a [`Table`], and makes its snapshot. `versioned/` has what Iceberg and Delta share.
 //!
 //! Reading order: [`Snapshot`], `open`, `directory`, `mapping`, [`Conversion`], `versioned`.
+//!
+//! Tests: `ci/tests/test_lakes.py`, `ci/tests/test_random_lakes.py`, `server/tests/it/directories.rs`.
 
 mod catalogs;
 mod common_type;

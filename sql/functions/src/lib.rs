@@ -7,6 +7,8 @@
 //!
 //! Reading order: `function`, `forms`, `arguments`; then the tables in `time`, `format`, `text`, `printf`, `regexp`, `values` and `json`; then
 //! `aggregates`, `corrections` and `variant`.
+//!
+//! Tests: `sql/functions/src/tests.rs`, `sql/pipeline/cases/functions/`, `ci/tests/test_functions.py`.
 
 mod aggregates;
 mod arguments;

@@ -14,6 +14,8 @@
 //! `top_rows/` and `compact_batches.rs` are operators of their own, which physical rules put into a plan.
 //!
 //! Reading order: `substitute`, `task`, `keys/`, then any operator.
+//!
+//! Tests: `ci/tests/test_operators.py`, `ci/tests/test_groups.py`.
 
 mod aggregate;
 mod compact_batches;

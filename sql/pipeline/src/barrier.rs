@@ -6,6 +6,8 @@
 //!
 //! Take the view `SELECT id, code::INT AS n FROM t WHERE tenant = 'a'`, and the filter `id > 7 AND n = 5`. The barrier lies between the view's
 //! projection and its filter. `id > 7` passes it. `n = 5` arrives as `code::INT = 5`, and stays above.
+//!
+//! Tests: `ci/tests/test_two_lakes.py`, `ci/tests/test_grants.py`.
 
 use std::fmt;
 use std::sync::Arc;

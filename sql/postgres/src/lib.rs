@@ -8,6 +8,8 @@
 //! All differences are settled while a statement is planned. So a plan needs no dialect, and views of both dialects mix.
 //!
 //! Reading order: [`Type`], [`values`], [`use_dialect`], [`catalog`].
+//!
+//! Tests: `sql/pipeline/cases/postgres/`, `ci/tests/test_postgres_sql.py`, `ci/tests/test_postgres_tools.py`.
 
 pub mod catalog;
 mod kernels;

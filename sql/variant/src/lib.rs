@@ -9,6 +9,8 @@
 //!
 //! The formats are those of `VariantEncoding.md` and `VariantShredding.md` in Apache's parquet-format. `schema.rs` finds variants
 //! among Arrow's and Parquet's types.
+//!
+//! Tests: `sql/variant/src/tests.rs`, `ci/tests/test_variant.py`.
 
 mod cast;
 mod extraction;

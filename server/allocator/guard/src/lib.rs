@@ -23,6 +23,8 @@
 //!
 //! Reading order: `job`, `guard`, `progress`, `armed`, `allocator`, `initializer`, `account`, `blocks`, `threads`, `watchdog`,
 //! `scheduler`, `pause`, `kernel`.
+//!
+//! Tests: `server/allocator/tests/guard.rs`, `server/tests/it/guard.rs`, `ci/tests/test_hostile.py`.
 
 mod account;
 mod allocator;

@@ -3,6 +3,8 @@
 //! ```text
 //!  events --tracing-subscriber--> LogWriter: a bounded queue, which drops lines when it is full --thread--> standard error
 //! ```
+//!
+//! Tests: `ci/tests/test_log.py`.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -5,6 +5,8 @@
 //! | INT96 | nanoseconds, which wrap around outside the years 1677 to 2262 | microseconds, or checked nanoseconds |
 //! | INTERVAL | days and milliseconds | months too |
 //! | UUID, JSON, VARIANT | plain bytes, text and structs | Arrow's extension types |
+//!
+//! Tests: `ci/tests/test_lakes.py`, `server/tests/it/older_nodes.rs`.
 
 use std::ops::Range;
 

@@ -3,6 +3,8 @@
 //! Where nothing is known of an object, its footer is looked for on disk, then asked of other servers, before the store is asked. An answer
 //! counts only if the store confirmed its version recently enough for what is asked here. Of the one on disk, nobody knows when that was:
 //! unless the source is immutable, or a listing names its version, the store is asked whether it changed.
+//!
+//! Tests: `server/tests/it/footers.rs`.
 
 mod pins;
 mod second_hand;

@@ -10,6 +10,8 @@
 //! | … and the file's column with its reading and conversion, or the constant | names mean nothing: Iceberg can swap two over the same files |
 //!
 //! Expressions and types are hashed once for a plan. A row group adds a few bytes for each column.
+//!
+//! Tests: `server/tests/it/reuse.rs`, `ci/tests/test_reuse.py`, `ci/tests/test_families.py`.
 
 use std::sync::Arc;
 

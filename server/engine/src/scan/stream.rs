@@ -2,6 +2,8 @@
 //!
 //! Units are opened ahead of the reader. With a limit, that begins with one at a time and doubles, as the first ones may be enough.
 //! The tasks of its units belong to the scan: dropping the scan aborts them.
+//!
+//! Tests: `server/tests/it/memory.rs`, `server/tests/it/faults.rs`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

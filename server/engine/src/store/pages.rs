@@ -9,6 +9,8 @@
 //!
 //! Pages stay Parquet, and go neither to the disk nor to other nodes. Loads follow the rules of `load.rs` for cancellation and
 //! errors.
+//!
+//! Tests: `ci/tests/test_pages.py`.
 
 mod estimate;
 mod header;

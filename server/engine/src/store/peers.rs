@@ -14,6 +14,8 @@
 //!  scan/, a row group of other owners --owners.rs, DoGet--> its scan there --> rows, or an aggregate's states
 //!  drain, SIGTERM --> hand_over.rs --DoGet, warm--> answer.rs of the next owner --> its load --> pull.rs, from here
 //! ```
+//!
+//! Tests: `server/tests/it/peers.rs`, `server/tests/it/peer_faults.rs`.
 
 mod answer;
 mod footers;

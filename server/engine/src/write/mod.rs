@@ -10,6 +10,8 @@
 //!
 //! Each put and delete is a task of its own. If its caller leaves before the commit, or anything fails or panics, it removes what it has sent.
 //! From the commit on it runs to its end, so that no node misses the change.
+//!
+//! Tests: `ci/tests/test_put_flight.py`, `ci/tests/test_put_store.py`.
 
 mod append;
 mod budget;

@@ -1,4 +1,6 @@
 //! Keeps the credentials of a request out of the text of its response. Stores, proxies and login services echo what they refuse.
+//!
+//! Tests: `ci/tests/test_aws_secrets.py`, `ci/tests/test_cloud_credentials.py`.
 
 use std::collections::HashSet;
 

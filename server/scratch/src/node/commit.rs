@@ -8,6 +8,8 @@
 //! has its own arbiter. Nothing else depends on claims, as manifests merge.
 //!
 //! A commit runs in a task of its own, which outlives a cancelled caller. The claim of a writer that dies or panics lapses.
+//!
+//! Tests: `server/scratch/tests/cluster/writes.rs`, `server/scratch/tests/cluster/faults.rs`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};

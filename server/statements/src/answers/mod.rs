@@ -6,6 +6,8 @@
 //! 3. On a miss it runs, and collects its batches while they are few (`collector.rs`). Statements with the same key wait for it.
 //!
 //! The answers are kept in the cache of `reuse/`. So are the values of subqueries that a key depends on (`subqueries.rs`).
+//!
+//! Tests: `server/tests/it/answers.rs`, `ci/tests/test_answers.py`, `ci/tests/test_format_rights.py`.
 
 mod collector;
 mod key;

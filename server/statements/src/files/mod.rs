@@ -9,6 +9,8 @@
 //!
 //! A statement that fails on the way, as for a name that these files lack, is analysed with all files. `plan/analysis.rs` runs
 //! the steps, and caches their outcome with the statement.
+//!
+//! Tests: `ci/tests/test_few_requests.py`.
 
 mod extremes;
 mod needs;

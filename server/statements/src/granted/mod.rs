@@ -7,6 +7,8 @@
 //! 4. Later errors lose their details (`errors.rs`), and the response has no statistics.
 //!
 //! `grants.rs` runs `GRANT`, `REVOKE` and `ALTER VIEW`. `scans.rs` turns scans of a view into statements.
+//!
+//! Tests: `ci/tests/test_two_lakes.py`, `ci/tests/test_grants.py`.
 
 pub(super) mod errors;
 mod grants;

@@ -11,6 +11,8 @@
 //! shows the key that they tell by gossip ([`Profile`](flightcache_cluster::Profile)).
 //!
 //! Nobody keeps a task for another: what is dropped here ends its streams, and with them the tasks of all nodes.
+//!
+//! Tests: `server/tests/it/stages.rs`, `ci/tests/test_oracle.py`.
 
 mod analyze;
 mod channels;

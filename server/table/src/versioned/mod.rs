@@ -7,6 +7,8 @@
 //!
 //! All metadata is read through `reader.rs`, which checks paths, and is cached in the server's one memory (`cache.rs`).
 //! `row_counts.rs` counts rows without a snapshot.
+//!
+//! Tests: `ci/tests/test_formats.py`, `ci/tests/test_format_changes.py`.
 
 mod cache;
 mod deletion_vector;

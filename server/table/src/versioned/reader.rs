@@ -2,6 +2,8 @@
 //!
 //! Loads are shared between callers. So a path is checked before the cache is asked, and a cached value that stands for many files lists
 //! those outside the table's location, which each request checks again.
+//!
+//! Tests: `ci/tests/test_format_rights.py`.
 
 use std::borrow::Cow;
 use std::ops::Range;

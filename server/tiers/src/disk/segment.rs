@@ -6,6 +6,8 @@
 //! ```
 //!
 //! The index is written after the records, the file gets its name after both are on the device: a file with a name is whole.
+//!
+//! Tests: `server/tiers/src/disk/tests.rs`, `ci/tests/test_disk.py`.
 
 use std::fs::File;
 use std::io;

@@ -2,6 +2,8 @@
 //!
 //! One JSON object a line: `{"url": "s3://lake/a.parquet", "before": 512, "except": "etag:\"2\""}` kills the records of this object with a lower
 //! number, but for those of its new version. Each line begins with its checksum.
+//!
+//! Tests: `server/tiers/src/disk/tests/forgetting.rs`, `server/tests/it/disk.rs`.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,4 +1,6 @@
 //! Whether a key that is used again may displace others: only if it returns sooner than they do.
+//!
+//! Tests: `server/tiers/src/memory/tests/scan_resistance.rs`, `server/tiers/src/memory/tests/loops.rs`, `ci/tests/test_loops.py`.
 
 use std::sync::atomic::Ordering;
 

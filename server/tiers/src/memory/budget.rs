@@ -1,4 +1,6 @@
 //! The one byte budget.
+//!
+//! Tests: `server/tiers/src/memory/tests/budget.rs`, `server/tests/it/memory.rs`, `ci/tests/test_memory.py`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,6 @@
 //! Loads under way, which live as long as somebody waits for them.
+//!
+//! Tests: `server/tiers/src/memory/tests/single_flight.rs`, `server/tests/it/faults.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

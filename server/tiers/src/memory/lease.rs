@@ -1,4 +1,6 @@
 //! What a reader keeps between two turns, and can do without.
+//!
+//! Tests: `server/tiers/src/memory/tests/budget.rs`, `server/tests/it/paused_readers.rs`.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;

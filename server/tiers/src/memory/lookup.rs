@@ -1,4 +1,6 @@
 //! Looking keys up, and single flight: one load a cold key, whoever asks.
+//!
+//! Tests: `server/tiers/src/memory/tests/single_flight.rs`, `server/tests/it/requests.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,8 @@
 //! Entries that are not evicted, within a share of the capacity.
 //!
 //! A pin belongs to an entry and to the forms that [replace](Cache::replace) it. It ends when the entry is removed or loaded anew.
+//!
+//! Tests: `server/tiers/src/memory/tests/pins.rs`, `ci/tests/test_warm.py`.
 
 use super::cache::{Cache, CacheKey};
 use super::evict::Memory;

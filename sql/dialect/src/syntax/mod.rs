@@ -2,6 +2,8 @@
 //!
 //! Every node is destructured without `..`, so a field that a new parser adds is a compile error here. Nodes are rewritten after their children,
 //! so the walk never meets its own output.
+//!
+//! Tests: `sql/dialect/src/tests.rs`, `ci/tests/test_dialect.py`.
 
 mod calls;
 mod expressions;

@@ -7,6 +7,9 @@
 //! `proof.rs` finds the conjuncts that statistics prove true for a whole row group. `scan/filter.rs` evaluates the others.
 //!
 //! Reading order: [`Predicate`], `conjunct`, `shape`, `proof`, `planner`.
+//!
+//! Tests: `server/engine/src/plan/predicate/tests.rs`, `server/tests/it/pushdown.rs`, `ci/tests/test_statistics.py`,
+//! `ci/tests/test_pruning.py`.
 
 mod conjunct;
 mod planner;

@@ -6,6 +6,8 @@
 //! 4. Bytes that reach beyond the window are kept for the next one (`kept.rs`), so each is read once.
 //!
 //! Each window is read by a task that belongs to the request, and is aborted with it.
+//!
+//! Tests: `ci/tests/test_large_row_groups.py`.
 
 use std::collections::HashMap;
 use std::ops::Range;

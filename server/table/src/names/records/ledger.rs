@@ -8,6 +8,8 @@
 //!
 //! For example, A revokes `red` while B grants `red` and `etl`. B has not seen A's tag, so only `etl` holds. If B grants `red`
 //! after the join, that holds too. No rule compares the clocks of two nodes.
+//!
+//! Tests: `server/table/src/names/records/model.rs`, `ci/tests/test_revocations.py`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

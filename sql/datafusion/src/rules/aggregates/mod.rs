@@ -10,6 +10,8 @@
 //!
 //! A final aggregate merges any number of states for each group. So a partial aggregate may group by more than its keys, as long as the
 //! keys can be computed from what it groups by, and its states may pass through filters and joins.
+//!
+//! Tests: `server/tests/it/aggregates.rs`, `server/tests/it/dashboards.rs`, `ci/tests/test_plans.py`.
 
 mod cases;
 mod eager;

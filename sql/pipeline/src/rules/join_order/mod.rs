@@ -4,6 +4,8 @@
 //! 2. `sizes.rs` estimates the rows of any set of those relations.
 //! 3. `search.rs` finds the cheapest tree.
 //! 4. `assemble.rs` makes a plan of it, with the columns of the original.
+//!
+//! Tests: `sql/pipeline/src/rules/tests/random_joins.rs`, `ci/tests/test_join_order.py`.
 
 mod assemble;
 mod graph;
