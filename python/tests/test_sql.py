@@ -237,3 +237,22 @@ def test_everyday_functions_and_operators(cache, url, plain):
     found = cache.sql("""SELECT year(day) AS y, count_if(id % 2 = 0) AS even, 2 ^ 3 AS power FROM t WHERE '{"a": "x"}' ->> 'a' = 'x' GROUP BY 1 ORDER BY 1""")
     expected = "SELECT date_part('year', day) AS y, count(*) FILTER (WHERE id % 2 = 0) AS even, 8.0 AS power FROM t GROUP BY 1 ORDER BY 1"
     assert found.to_arrow().to_pylist() == plain.sql(expected).to_arrow_table().to_pylist()
+
+
+def test_discovered_tables_are_read_and_listed_in_their_schemas(tmp_path):
+    def add(path):
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_bytes(parquet(pa.table({"n": [1, 2]})))
+
+    add("shop/orders/day=1/a.parquet")
+    server = servers.Server("--source", tmp_path, "--discover", "--freshness", "always")
+    try:
+        cache = flightcache.connect(server.uri)
+        assert cache.sql("SELECT sum(n + day) AS n FROM shop.orders").to_arrow().to_pydict() == {"n": [5]}
+        add("trips/a.parquet")
+        assert cache.sql("SELECT count(*) AS n FROM trips, Shop.Orders").to_arrow().to_pydict() == {"n": [4]}
+        listed = {(row["table_schema"], row["table_name"]) for row in cache.sql("SHOW TABLES").to_arrow().to_pylist()}
+        assert {name for name in listed if name[0] != "information_schema"} == {("public", "trips"), ("shop", "orders")}
+        assert cache.scan("shop.orders").to_arrow().num_rows == 2
+    finally:
+        server.stop()
