@@ -60,9 +60,11 @@ def test_values_are_exact_and_plans_keep_their_lines(view):
 
 
 def test_names_are_browsed_and_inserted(view):
-    view.find_element("id", "table-filter").send_keys("public.ORD")
-    wait(view, lambda: text(view, "#tables").split() == ["public1", "order"])
-    click(view, "order")
+    run(view, 'CREATE VIEW "<b>A""b" AS FROM "order"')
+    wait(view, lambda: '<b>A"b' in text(view, "#tables"))
+    view.find_element("id", "table-filter").send_keys("public.<B")
+    wait(view, lambda: text(view, "#tables").split() == ["public1", '<b>A"b'])
+    click(view, '<b>A"b')
     editor = view.find_element("id", "statement")
     editor.clear()
     editor.send_keys("SELECT ")
@@ -76,7 +78,7 @@ def test_names_are_browsed_and_inserted(view):
     wait(view, lambda: run(view, 'SELECT sum(id) FROM "order"') and "reused" in text(view, "#origins"))
 
 
-def test_a_download_has_all_rows_and_repeats_no_write(view, tmp_path):
+def test_a_download_has_all_rows_or_none_and_repeats_no_write(view, tmp_path):
     view.execute_cdp_cmd("Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(tmp_path)})
     assert len(run(view, '/* all */ FROM "order" ORDER BY id')) == 2 * 1_001 and "first 1,000 rows" in text(view, "#sql-notices")
     for label, name in [("Download CSV", "result.csv"), ("JSON", "result.json")]:
@@ -84,6 +86,10 @@ def test_a_download_has_all_rows_and_repeats_no_write(view, tmp_path):
         wait(view, lambda name=name: (tmp_path / name).exists() and (tmp_path / name).stat().st_size)
     assert list(csv.reader((tmp_path / "result.csv").read_text().splitlines())) == [["id", COLUMN], *([str(at), f"'=<i>{at}</i>"] for at in range(ROWS))]
     assert json.loads((tmp_path / "result.json").read_text())["rows"] == [{"id": at, COLUMN: f"=<i>{at}</i>"} for at in range(ROWS)]
+    run(view, "SELECT 1 / (n - 300000) FROM range(400000) t(n)")
+    click(view, "Download CSV")
+    wait(view, lambda: "No file was saved" in text(view, "#sql-notices"))
+    assert len(list(tmp_path.iterdir())) == 2
     run(view, "/* /* */ SELECT */ CREATE TABLE made AS SELECT 1 AS a")
     wait(view, lambda: "made" in text(view, "#tables"))
     assert not view.find_element("id", "download-csv").is_enabled()

@@ -58,7 +58,7 @@ pub(super) async fn answer(request: request::Request, text: String) -> Result<Sq
     let mut bytes = 0;
     let failed = |error: arrow::error::ArrowError| Error::internal(format!("the answer cannot be shown: {error}"));
     'all: while let Some(batch) = stream.next().await? {
-        let options = FormatOptions::default().with_display_error(true);
+        let options = FormatOptions::default().with_display_error(true).with_null("NULL");
         let arrays =
             stream.schema.fields().iter().zip(batch.columns()).map(|(field, array)| Ok(variants_as_json(field, array)?.1));
         let arrays = arrays.collect::<Result<Vec<_>>>()?;

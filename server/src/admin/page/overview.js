@@ -46,7 +46,7 @@ function fits({ stats, sizing, nodes }) {
   if (best - now >= WORTHWHILE_GAIN) {
     const enough = larger.find((point) => best - rateAt(point) < WORTHWHILE_GAIN / 2);
     const size = [make("b", bytes(enough.capacity_bytes)), ` of ${enough.tier}${nodes.length > 1 ? " in all" : ""}`];
-    return ["stale", "No", [...size, ` would raise the hit rate from ${percent(now)} to about `, make("b", percent(rateAt(enough))), "."], used];
+    return ["stale", "No", ["By estimate, ", ...size, ` would raise the hit rate from ${percent(now)} to `, make("b", percent(rateAt(enough))), "."], used];
   }
   // A flat curve proves nothing if the data is larger than the largest estimate.
   const hasOverflowed = stats.evictions || real[0].store_bytes > Math.max(...real.map((point) => point.capacity_bytes));

@@ -228,8 +228,9 @@ function show(figures) {
     hottest.objects.map((object) => [object.uses, { number: bytes(object.bytes) }, { long: object.url }]), "Nothing is in memory.");
   table(byId("hot-columns"), ["uses", "bytes", "column", "table"],
     hottest.columns.map((column) => [column.uses, { number: bytes(column.bytes) }, column.column, { long: column.url }]), "Nothing is in memory.");
+  const state = (node) => figures.missing_nodes.includes(node.id) ? make("strong", "no response", { class: "failing" }) : node.state;
   table(byId("nodes"), ["node", "location", "state", "slots", "share"],
-    nodes.map((node) => [node.id, node.uri ?? "here", node.state, node.slots, { number: `${(node.share * 100).toFixed(1)} %` }]));
+    nodes.map((node) => [node.id, node.uri ?? "here", state(node), node.slots, { number: `${(node.share * 100).toFixed(1)} %` }]));
 }
 
 function complain(error) {

@@ -81,7 +81,9 @@ async function run(statement, signal) {
 /** Saves a file only once it is complete: the server cuts the connection after a late error. */
 async function download(format, signal) {
   const response = await sendWhole(shownQuery, format, signal);
-  const file = await response.blob();
+  const file = await response.blob().catch(() => {
+    throw new Error("No file was saved: the statement failed after its first rows, or the connection broke.");
+  });
   const link = make("a", "", { href: URL.createObjectURL(file), download: `result.${format}` });
   link.click();
   setTimeout(() => URL.revokeObjectURL(link.href), 60000);
