@@ -18,7 +18,7 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
-use flightcache_frontend::error::hint;
+use flightcache_frontend::error::{from_datafusion, hint, labelled};
 use flightcache_frontend::{identifiers, number_placeholders, time_travel};
 use flightcache_functions::set_time_zone;
 use flightcache_macros::async_impl;
@@ -91,7 +91,7 @@ impl Engine {
         if let Some(zone) = state.config_options().execution.time_zone.clone() {
             set_time_zone(&mut state, &zone)?;
         }
-        let mut statement = parse(sql, &state)?;
+        let mut statement = parse(sql, &state).map_err(|error| labelled(hint::for_syntax(from_datafusion(&error), sql)))?;
         crate::time_zone::check_setting(&mut statement)?;
         let own_names = self.tables.registered.table_names();
         let router = WriteRouter { client: &self.tables.client, session: &self.session, own_names };
@@ -145,9 +145,9 @@ impl Engine {
         in_catalogs.add_named(&defaults.default_catalog, &named);
         in_catalogs.register(&mut state, &self.tables.client)?;
         let plan = identifiers::plan_statement(&state, statement, sql).await.map_err(|error| {
-            let mut names = self.tables.registered.table_names();
-            names.extend(self.tables.of_server().keys().cloned());
-            hint::for_table(error, |schema, table| hint::near_tables(schema, table, names.iter().map(|name| ("public", &**name))))
+            let mut known = self.tables.registered.table_names();
+            known.extend(self.tables.of_server().keys().cloned());
+            hint::for_table(error, |schema, table| hint::near_tables(schema, table, known.iter().map(|name| ("public", &**name))))
         })?;
         let mut plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;

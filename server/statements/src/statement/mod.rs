@@ -64,10 +64,7 @@ impl Statement {
     }
 
     pub(super) fn parse_in(sql: &str, grammar: Grammar) -> Result<Self, CausedError> {
-        Self::read(sql, grammar).map_err(|CausedError { error, cause }| {
-            let url = (cause == Some(Cause::Syntax)).then(|| hint::quoted_url(sql)).flatten();
-            hint::suggesting(error, url.into_iter().collect()).because(cause)
-        })
+        Self::read(sql, grammar).map_err(|error| hint::for_syntax(error, sql))
     }
 
     fn read(sql: &str, grammar: Grammar) -> Result<Self, CausedError> {

@@ -69,10 +69,12 @@ fn advice(url: &str) -> String {
 
 /// Replaces the error of a corrupt footer if the file has another format. Parquet that was cut off keeps its error.
 pub(super) async fn explained(error: Error, file: &DataFile, footers: &dyn FooterReader) -> Error {
-    if error.kind != ErrorKind::Corrupt || footers.begins_as_parquet(file).await != Ok(false) {
+    let url = file.object.url();
+    // A file may be too short to have the magic bytes. Then its name decides.
+    let may_be_parquet = has_parquet_extension(url) || file_extension(url).is_none();
+    if error.kind != ErrorKind::Corrupt || footers.begins_as_parquet(file).await.unwrap_or(may_be_parquet) {
         return error;
     }
-    let url = file.object.url();
     // A file that is named as Parquet may have been Parquet once.
     if has_parquet_extension(url) {
         return Error::new(ErrorKind::Corrupt, format!("{url} is not Parquet, in spite of its name"));

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use datafusion::common::{DataFusionError, TableReference};
 use datafusion::execution::SessionState;
-use flightcache_proto::Error;
-use flightcache_proto::cause::CausedError;
+use flightcache_proto::cause::{Cause, CausedError};
+use flightcache_proto::{Error, ErrorKind};
 
-use super::{from_datafusion, labelled};
+use super::{Because as _, KIND_LABEL};
 use crate::time_travel::split_name;
 
 const UNKNOWN: &str = "Invalid function '";
@@ -62,8 +62,9 @@ pub fn for_table(error: DataFusionError, suggest: impl FnOnce(&str, &str) -> Vec
     if suggestions.is_empty() {
         return error;
     }
-    let CausedError { error, cause } = from_datafusion(&error);
-    labelled(suggesting(error, suggestions).because(cause))
+    // It stays an error of the planner, by which the Python package chooses its exception.
+    let Error { kind, message, .. } = suggesting(Error::new(ErrorKind::NotFound, message), suggestions);
+    DataFusionError::Plan(message).context(format!("{KIND_LABEL}{}", kind.as_str())).because(Cause::UnknownTable)
 }
 
 /// The tables that are nearest to a name, as SQL spells them. `known` has the schema and the name of each.
@@ -88,8 +89,11 @@ pub fn suggesting(mut error: Error, mut suggestions: Vec<String>) -> Error {
     error
 }
 
-/// The quoted form of the first URL or path that lacks its quotes, for a statement with a syntax error.
-pub fn quoted_url(sql: &str) -> Option<String> {
+/// Adds to a syntax error the quoted form of the statement's first URL or path that lacks its quotes.
+pub fn for_syntax(error: CausedError, sql: &str) -> CausedError {
+    if error.cause != Some(Cause::Syntax) {
+        return error;
+    }
     let unquoted = sql.split(['\'', '"']).step_by(2);
     let words = unquoted.flat_map(|part| part.split(|letter: char| letter.is_whitespace() || "();".contains(letter)));
     let mut is_table = false;
@@ -99,7 +103,8 @@ pub fn quoted_url(sql: &str) -> Option<String> {
         // A URL with `@` or `?` may have a secret, and errors are logged.
         (is_url || is_path && word.contains('/')) && word.starts_with(char::is_alphabetic) && !word.contains(['@', '?'])
     });
-    url.filter(|url| url.len() <= MAX_NAME_BYTES).map(|url| format!("'{}'", url.trim_end_matches(',')))
+    let quoted = url.filter(|url| url.len() <= MAX_NAME_BYTES).map(|url| format!("'{}'", url.trim_end_matches(',')));
+    suggesting(error.error, quoted.into_iter().collect()).because(Cause::Syntax)
 }
 
 /// The cost of the slip of the fingers that makes one name of another, if there is one: a wrong, missing, extra or swapped letter,
