@@ -5,8 +5,8 @@ import os
 import subprocess
 import tomllib
 
-import adbc_driver_flightsql.dbapi as adbc
 import psycopg
+import pyarrow as pa
 import pytest
 from access import digest_of, section
 from bucket import Handler, bucket
@@ -109,7 +109,7 @@ def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):
         lake.sql("DROP TABLE shop.orders")
         assert count(lake, "logs") == 2
         for statement, cause in [("DROP TABLE zones", "discovered"), ("CREATE OR REPLACE TABLE zones AS SELECT 1 AS n", "would hide")]:
-            with pytest.raises(adbc.Error, match=cause):
+            with pytest.raises(pa.ArrowException, match=cause):
                 lake.sql(statement)
 
 
