@@ -59,7 +59,7 @@ def metrics(server):
 def wait(browser, condition):
     from selenium.webdriver.support.ui import WebDriverWait
 
-    return WebDriverWait(browser, 20).until(lambda _: condition())
+    return WebDriverWait(browser, 20, poll_frequency=0.05).until(lambda _: condition())
 
 
 def text(browser, selector):
@@ -82,6 +82,10 @@ def click(browser, label):
     browser.find_element("xpath", f"//*[self::a or self::button or self::summary][text()='{label}']").click()
 
 
+def verdicts(browser):
+    return [text(browser, f"#{question} strong") for question in ["helps", "fits", "wrong"]]
+
+
 def test_it_shows_what_the_metrics_say(browser, page):
     server, url = page
     visit(browser, server, "cache")
@@ -98,7 +102,7 @@ def test_it_shows_what_the_metrics_say(browser, page):
     assert all(url in text(browser, place) for place in ["#hot-objects", "#hot-columns"]), "names are text, not markup"
     click(browser, "Overview")
     wait(browser, lambda: text(browser, "#helps"))
-    assert [text(browser, f"#{question} strong") for question in ["helps", "fits", "wrong"]] == ["Yes", "Yes", "No"]
+    assert verdicts(browser) == ["Yes", "Yes", "No"]
     assert text(browser, "#helps b") == f"{100 * saved_bytes / (saved_bytes + told['flightcache_store_bytes_total']):.0f} %"
     assert count("#legend li:nth-child(1)") == hits and count("#legend li:nth-child(4)") == misses
     assert browser.find_elements("css selector", "#hits rect")
@@ -192,18 +196,17 @@ def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):
     (tmp_path / "t.parquet").write_bytes(parquet(pa.table({"id": range(400_000)}), row_group_size=10_000, compression="none", use_dictionary=False))
     (tmp_path / "damaged.parquet").write_bytes(b"PAR1" + b"\xff" * 100 + b"\x50\0\0\0PAR1")
     server = Server("--source", f"file://{tmp_path}/", "--capacity", "1MiB", env={})
-    answers = lambda: [text(browser, f"#{question} strong") for question in ["helps", "fits", "wrong"]]
     try:
         wait_until_checked(server)
         visit(browser, server)
-        assert answers() == ["Too early to tell", "Too early to tell", "No"]
+        assert verdicts(browser) == ["Too early to tell", "Too early to tell", "No"]
         wait(browser, lambda: "--discover" in text(browser, "#no-tables"))
         for _ in range(4):
             server.scan(f"file://{tmp_path}/t.parquet")
         with pytest.raises(pa.ArrowException):
             server.scan(f"file://{tmp_path}/damaged.parquet")
         visit(browser, server)
-        assert answers()[1:] == ["No", "Yes"] and "of memory would raise" in text(browser, "#fits") and "1 request met" in text(browser, "#wrong")
+        assert verdicts(browser)[1:] == ["No", "Yes"] and "of memory would raise" in text(browser, "#fits") and "1 request met" in text(browser, "#wrong")
     finally:
         server.stop()
     browser.execute_script("return refresh()")
