@@ -6,13 +6,12 @@ import subprocess
 import tomllib
 
 import psycopg
-import pyarrow as pa
 import pytest
 from access import digest_of, section
 from bucket import Handler, bucket
 from conftest import BIN, Server
 from counted import Lake, parquet
-from doors import until, write
+from doors import ERRORS, until, write
 from tenants import User
 
 LISTED = "SELECT table_schema || '.' || table_name AS name FROM information_schema.tables WHERE table_schema <> 'information_schema'"
@@ -109,7 +108,7 @@ def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):
         lake.sql("DROP TABLE shop.orders")
         assert count(lake, "logs") == 2
         for statement, cause in [("DROP TABLE zones", "discovered"), ("CREATE OR REPLACE TABLE zones AS SELECT 1 AS n", "would hide")]:
-            with pytest.raises(pa.ArrowException, match=cause):
+            with pytest.raises(ERRORS, match=cause):
                 lake.sql(statement)
 
 
