@@ -15,7 +15,7 @@ impl Tables {
                 return error;
             }
             let names = self.names.names(caller);
-            let known = names.iter().map(|name| caller.split_schema(name).unwrap_or(("public", name)));
+            let known = names.iter().map(|name| self.names.split_schema(name, caller).unwrap_or(("public", name)));
             suggesting(error, [near_tables("public", url, known), self.urls_of_path(url, caller)].concat())
         })
     }
