@@ -75,11 +75,11 @@ pub struct Settings {
     /// decide who may connect.
     #[arg(long, env = "FLIGHTCACHE_LISTEN_UNIX", value_name = "PATH")]
     pub listen_unix: Option<PathBuf>,
-    /// Address at which to speak `PostgreSQL`'s protocol, for BI tools and drivers. Off by default.
+    /// Address of the `PostgreSQL` port, for BI tools and drivers. Off by default.
     #[arg(long, env = "FLIGHTCACHE_POSTGRES", value_name = "ADDR", value_parser = values::address_or_port)]
     #[serde(with = "keys::address_or_port")]
     pub postgres: Option<SocketAddr>,
-    /// Most connections on each port, and on the Unix socket. Further ones wait, except on the --postgres port, which refuses
+    /// Maximum connections on each port, and on the Unix socket. Further ones wait, except on the --postgres port, which refuses
     /// them.
     #[arg(long, env = "FLIGHTCACHE_CONNECTIONS", value_name = "N")]
     pub connections: usize,
@@ -112,8 +112,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_CAPACITY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub capacity: ByteSize,
-    /// Memory beyond the capacity, for running loads and for evicted chunks that are still being read [default: a quarter of the
-    /// capacity, at least 256 MiB].
+    /// Memory beyond the capacity, for store reads in flight and for evicted column chunks that are still being read [default: a
+    /// quarter of the capacity, at least 256 MiB].
     #[arg(long, env = "FLIGHTCACHE_RESERVE", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub reserve: Option<ByteSize>,
@@ -125,11 +125,11 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_DISK_CAPACITY", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub disk_capacity: ByteSize,
-    /// Most bytes written to the disks per second, and optionally per day: 200MiB, or 200MiB,5TiB.
+    /// Maximum bytes written to the disks per second, and optionally per day: 200MiB, or 200MiB,5TiB.
     #[arg(long, env = "FLIGHTCACHE_DISK_WRITE_LIMIT", value_name = "BYTES", value_parser = values::write_limit)]
     #[serde(with = "keys::write_limit")]
     pub disk_write_limit: WriteLimit,
-    /// Most cores to use; 0 for all.
+    /// Maximum cores to use; 0 for all.
     #[arg(long, env = "FLIGHTCACHE_CORES", value_name = "N")]
     pub cores: usize,
     /// Number of independently locked parts of the cache. There is at least one for each GiB of capacity, up to 1,024.
@@ -140,7 +140,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_PROTECTED_SHARE", value_name = "0..1", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub protected_share: f64,
-    /// Share of the capacity that warm rules may pin, at most 0.9.
+    /// Share of the capacity that warm rules may pin (protect from eviction), at most 0.9.
     #[arg(long, env = "FLIGHTCACHE_PIN_SHARE", value_name = "0..0.9", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub pin_share: f64,
@@ -152,7 +152,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_WARM_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub warm_rate: ByteSize,
-    /// Cache computed results too, in up to an eighth of the capacity, and reuse them for all users.
+    /// Cache query results too, and reuse them for all users. They take at most 1/8 of the capacity.
     #[arg(long, env = "FLIGHTCACHE_REUSE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub reuse: bool,
@@ -161,7 +161,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_FRESHNESS", value_name = "BOUND")]
     #[serde(with = "keys::freshness")]
     pub freshness: Freshness,
-    /// Most concurrent requests to object stores.
+    /// Maximum concurrent requests to object stores.
     #[arg(long, env = "FLIGHTCACHE_STORE_REQUESTS", value_name = "N")]
     pub store_requests: usize,
     /// How long an object store may stay silent during a request, such as 30s. A body that keeps arriving never times out.
@@ -171,20 +171,20 @@ pub struct Settings {
     /// Times a failed request to an object store is sent again, with jittered exponential backoff.
     #[arg(long, env = "FLIGHTCACHE_STORE_RETRIES", value_name = "N")]
     pub store_retries: usize,
-    /// While a store is down, serve cached data for this long past its staleness bound, such as 10m, and mark responses as stale. A
-    /// source's own `stale_if_error` wins [default: 0, off].
+    /// While a store is down, serve cached data for this long past its freshness limit, such as 10m, and mark responses as stale.
+    /// A source's own `stale_if_error` wins [default: 0, off].
     #[arg(long, env = "FLIGHTCACHE_STALE_IF_ERROR", value_name = "DURATION", value_parser = values::duration_or_off)]
     #[serde(with = "keys::duration_or_off")]
     pub stale_if_error: Duration,
-    /// Compressed bytes of row groups one scan reads ahead.
+    /// How far one scan reads ahead, in compressed bytes.
     #[arg(long, env = "FLIGHTCACHE_READ_AHEAD", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub read_ahead: ByteSize,
-    /// How long a load waits for memory before it fails, such as 30s.
+    /// How long a read waits for memory before it fails, such as 30s.
     #[arg(long, env = "FLIGHTCACHE_MEMORY_WAIT", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub memory_wait: Duration,
-    /// Most concurrent SQL statements. Further ones wait for up to --memory-wait.
+    /// Maximum concurrent SQL statements. Further ones wait for up to --memory-wait.
     #[arg(long, env = "FLIGHTCACHE_SQL_STATEMENTS", value_name = "N")]
     pub sql_statements: usize,
     /// How long a SQL statement may run, including the time that its client takes to read, such as 10m; 0 for no limit.
@@ -197,11 +197,12 @@ pub struct Settings {
     #[serde(with = "keys::switch")]
     pub sql_unwind: bool,
     /// Memory for the sorts, joins and aggregates of all SQL statements, beyond the cache. Larger ones spill to disk [default:
-    /// half of the host's or cgroup's memory after capacity, reserve and scratch datasets, at least 512 MiB].
+    /// half of the host's or cgroup's memory, after subtracting capacity, reserve and scratch datasets; at least 512 MiB].
     #[arg(long, env = "FLIGHTCACHE_SQL_MEMORY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub sql_memory: ByteSize,
-    /// In a cluster, a statement runs on all nodes if it reads a table larger than this, as Arrow. Otherwise it runs on one.
+    /// In a cluster, a statement runs on all nodes if it reads a table larger than this, measured as Arrow. Otherwise it runs on
+    /// one.
     #[arg(long, env = "FLIGHTCACHE_SQL_ONE_NODE", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub sql_one_node: ByteSize,
@@ -217,14 +218,14 @@ pub struct Settings {
     #[serde(with = "keys::duration")]
     pub drain: Duration,
     /// How long the ports stay open after SIGTERM makes /readyz fail, so that load balancers notice [default: 5s, at most half of
-    /// the drain; 0s if all ports are on loopback addresses].
+    /// --drain; 0s if all ports are on loopback addresses].
     #[arg(long, env = "FLIGHTCACHE_DRAIN_DELAY", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub drain_delay: Option<Duration>,
-    /// Write an access trace to this file, which must be new or empty.
+    /// Record each request's reads, for replay, in this file, which must be new or empty.
     #[arg(long, env = "FLIGHTCACHE_RECORD", value_name = "FILE")]
     pub record: Option<PathBuf>,
-    /// Export spans to this OpenTelemetry collector, such as `http://collector:4317`: by OTLP over gRPC.
+    /// Export spans over OTLP/gRPC to this OpenTelemetry collector, such as `http://collector:4317`.
     #[arg(long, env = "FLIGHTCACHE_OTLP", value_name = "URL")]
     pub otlp: Option<String>,
     /// Headers for the collector, such as an API key: `api-key=SECRET,tenant=lake`, with `%2C` for a comma. The variable
@@ -234,24 +235,24 @@ pub struct Settings {
     /// PEM file of the authorities that may sign the collector's certificate [default: those that this system trusts].
     #[arg(long, env = "FLIGHTCACHE_OTLP_CA", value_name = "FILE")]
     pub otlp_ca: Option<PathBuf>,
-    /// Share of requests that are traced, unless their client decides it.
+    /// Share of requests that are traced, unless the client sends `traceparent`.
     #[arg(long, env = "FLIGHTCACHE_OTLP_RATIO", value_name = "0..1", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub otlp_ratio: f64,
     /// Log format.
     #[arg(long, env = "FLIGHTCACHE_LOG_FORMAT", value_enum, ignore_case = true)]
     pub log_format: LogFormat,
-    /// Log filter, such as info or `flightcache_server=debug`: as `tracing`'s `EnvFilter` takes it.
+    /// Log filter in `RUST_LOG` syntax, such as info or `flightcache_server=debug`.
     #[arg(long, env = "FLIGHTCACHE_LOG", value_name = "FILTER")]
     pub log: String,
     /// Name of the cluster to join [default: none; the node runs alone].
     #[arg(long, env = "FLIGHTCACHE_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
-    /// Gossip address of another node. A name may mean several addresses, and is resolved again every 5 s. Repeatable.
+    /// Gossip address of another node. A host name may have several addresses, and is resolved again every 5 s. Repeatable.
     #[arg(long = "seed", env = "FLIGHTCACHE_SEED", value_name = "HOST:PORT", num_args = 1..)]
     #[serde(rename = "seed", skip_serializing_if = "Vec::is_empty")]
     pub seeds: Vec<String>,
-    /// Address of gossip, over UDP [default: port 50053 beside the Flight service].
+    /// UDP address for gossip between nodes [default: port 50053 at the IP address of --listen].
     #[arg(long, env = "FLIGHTCACHE_GOSSIP", value_name = "ADDR", value_parser = values::address)]
     #[serde(with = "keys::address")]
     pub gossip: Option<SocketAddr>,
@@ -264,7 +265,7 @@ pub struct Settings {
     /// Number of nodes that cache each row group. If nodes differ, the highest value applies.
     #[arg(long, env = "FLIGHTCACHE_REPLICAS", value_name = "N")]
     pub replicas: u32,
-    /// Most bytes per second to fetch from other nodes, at least 1MiB. A read that would wait long goes to the store instead
+    /// Maximum bytes per second to fetch from other nodes, at least 1MiB. A read that would wait long goes to the store instead
     /// [default: no limit].
     #[arg(long, env = "FLIGHTCACHE_PEER_BANDWIDTH", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
@@ -283,24 +284,25 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_WRITABLE", value_name = "URL", num_args = 1..)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub writable: Vec<String>,
-    /// This node's quota for `scratch://` datasets, such as 16GiB. They lie in the data directory, or without one in memory, beyond
-    /// the cache [default: 0, off].
+    /// This node's quota for `scratch://` datasets, such as 16GiB. They are stored in the data directory. Without one, they use
+    /// memory in addition to the cache [default: 0, off].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_CAPACITY", value_name = "BYTES", value_parser = values::size_or_off)]
     #[serde(with = "keys::size_or_off")]
     pub scratch_capacity: ByteSize,
-    /// How long a scratch dataset lives if its put names no TTL [default: 1d, or the maximum if that is shorter].
+    /// How long a scratch dataset lives if the write sets no TTL [default: 1d, or the maximum if that is shorter].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_TTL", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub scratch_ttl: Duration,
-    /// The longest TTL that a put may ask for [default: 7d].
+    /// The longest TTL that a write may set [default: 7d].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_MAX_TTL", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub scratch_max_ttl: Duration,
-    /// How long a node may be gone before its shards are rebuilt on other nodes [default: 10s].
+    /// How long a node may be gone before its shards of scratch datasets are rebuilt on other nodes [default: 10s].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_DELAY", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub scratch_repair_delay: Duration,
-    /// Serve this node's datasets without waiting for the other nodes. Use it only if those are gone for good [default: off].
+    /// After a restart, serve scratch datasets without waiting for another node. Use it only if all others are gone for good
+    /// [default: off].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_ALONE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub scratch_alone: bool,
@@ -308,7 +310,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub scratch_repair_rate: ByteSize,
-    /// What may be read: `s3://bucket/prefix/`, `gs://bucket/prefix/`, `az://container/prefix/`,
+    /// Location that the server may read: `s3://bucket/prefix/`, `gs://bucket/prefix/`, `az://container/prefix/`,
     /// `abfss://container@account.dfs.core.windows.net/prefix/`, `file:///directory/`, or the path of a directory. Repeatable.
     #[arg(long = "source", env = "FLIGHTCACHE_SOURCE", value_name = "URL", num_args = 1..)]
     #[serde(rename = "source", skip_serializing_if = "Vec::is_empty")]
