@@ -149,6 +149,14 @@ def test_only_a_terminal_gets_less_than_all(server, tmp_path):
     assert at_a_terminal(server, "sql", "SHOW CREATE TABLE sheet").endswith("/sheet.parquet'\n")
 
 
+def test_tabs_and_line_breaks_are_not_lost(server):
+    query = "SELECT 'a\tb\nc' AS \"d\te\" -- note\nFROM sheet LIMIT 1"
+    assert run(server, "sql", query)[1].split()[1:-1:3] == [r"d\te", r"a\tb\nc"]
+    assert run(server, "sql", query, "--format", "vertical")[1].splitlines()[1:] == [r"d\te | a\tb", "     | c"]
+    definition = f"CREATE VIEW lines AS {query}"
+    assert run(server, "sql", f"{definition}; SHOW CREATE VIEW lines; DROP VIEW lines")[1] == f"done\n{definition}\ndone\n"
+
+
 def test_warnings_reach_a_reader_that_leaves_early(server, directory):
     (directory / "mixed").mkdir()
     pq.write_table(pa.table({"n": range(100_000)}), directory / "mixed/1.parquet")
@@ -183,6 +191,14 @@ def test_the_shell_says_that_there_are_no_tables(tmp_path):
         shell = Shell(server, tmp_path)
         stack.callback(shell.process.kill)
         shell.until("--discover")
+
+
+def test_tab_quotes_a_column_that_is_named_like_a_value(server, tmp_path, request):
+    run(server, "sql", 'CREATE VIEW dated AS SELECT 4000 + 713 AS "current_date"')
+    request.addfinalizer(lambda: run(server, "sql", "DROP VIEW dated"))
+    shell = Shell(server, tmp_path)
+    request.addfinalizer(shell.process.kill)
+    assert any(shell.ask("FROM dated SELECT current_d\t;\r", "4713", "error") == "4713" for _ in range(100))
 
 
 def test_commands_in_the_shell(server, tmp_path):

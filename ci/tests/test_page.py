@@ -199,6 +199,7 @@ def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):
     try:
         wait_until_checked(server)
         visit(browser, server)
+        browser.execute_script("return query(arguments[0]).then(refresh)", f"FROM 'file://{tmp_path}/t.parquet' LIMIT 0")
         assert verdicts(browser) == ["Too early to tell", "Too early to tell", "No"]
         wait(browser, lambda: "--discover" in text(browser, "#no-tables"))
         for _ in range(4):

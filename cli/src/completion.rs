@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use datafusion::common::utils::quote_identifier;
+use datafusion::sql::sqlparser::keywords::{ALL_KEYWORDS, ALL_KEYWORDS_INDEX, RESERVED_FOR_COLUMN_ALIAS};
 use flightcache::text::is_unprintable;
 use flightcache::{Client, Result};
 use reedline::{Completer, Hinter, History, Span, Suggestion};
@@ -20,6 +21,10 @@ const KEYWORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COPY|COUNT|CREATE EXT
                         DROP TABLE|EXPLAIN|FROM|GROUP BY|HAVING|IN|INNER JOIN|INSERT INTO|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|\
                         LOCATION|NOT|OR|ORDER BY|SELECT|SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|UNION ALL|\
                         VERSION AS OF|WHERE|WITH";
+/// Without quotes, these words are values or begin an expression, even if a column has their name.
+const EXPRESSION_WORDS: &str = "all|case|current_catalog|current_date|current_role|current_schema|current_time|\
+                                current_timestamp|current_user|distinct|false|interval|localtime|localtimestamp|not|null|\
+                                session_user|true";
 const BEFORE_TABLES: [&str; 7] = ["from", "join", "into", "table", "view", "describe", "\\d"];
 const TABLES: &str =
     "SELECT table_catalog, table_schema, table_name FROM information_schema.tables WHERE table_schema <> 'information_schema'";
@@ -87,7 +92,7 @@ impl Completion {
         let mut rows = Rows::served(self.client.sql(query), Progress::start(false, false)).await?;
         let mut names = Vec::new();
         let push = |values: Vec<String>| {
-            names.push(values.iter().take(parts).map(|part| quote_identifier(part)).collect::<Vec<_>>().join("."));
+            names.push(values.iter().take(parts).map(|part| spelled(part)).collect::<Vec<_>>().join("."));
             Ok(())
         };
         each_row(&mut rows, u64::MAX, push).await?;
@@ -180,6 +185,14 @@ impl Hinter for Completion {
     fn next_hint_token(&self) -> String {
         String::new()
     }
+}
+
+/// Quotes a name that a statement would otherwise read as something else.
+fn spelled(name: &str) -> String {
+    let keyword = ALL_KEYWORDS.binary_search(&name.to_uppercase().as_str()).map(|at| ALL_KEYWORDS_INDEX[at]);
+    let is_reserved = keyword.is_ok_and(|keyword| RESERVED_FOR_COLUMN_ALIAS.contains(&keyword))
+        || EXPRESSION_WORDS.split('|').any(|word| word == name);
+    if is_reserved { format!("\"{name}\"") } else { quote_identifier(name).into_owned() }
 }
 
 /// Lays out several candidates in columns.

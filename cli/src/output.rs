@@ -13,7 +13,7 @@ use crate::formats;
 use crate::progress::Progress;
 use crate::rows::Rows;
 use crate::rows_table::{Cut, TABLE_ROWS, write_table};
-use crate::rows_text::{each_row, write_vertical, write_whole_table};
+use crate::rows_text::{each_row, escaped, write_vertical, write_whole_table};
 use crate::statements::{shows_definition, writes_rows};
 use crate::terminal::{counted, data_writer, finish, print_line, print_note};
 
@@ -143,7 +143,7 @@ pub(crate) async fn sql(client: &Client, statement: &str, target: &Target, layou
         }
         return print_line(&said);
     }
-    let has_lines = is_plan(&rows) || (target.is_fitted() && shows_definition(statement));
+    let has_lines = is_plan(&rows) || shows_definition(statement);
     put(rows, target, if has_lines { Layout::Lines } else { layout }).await
 }
 
@@ -196,9 +196,11 @@ async fn write(mut rows: Rows, target: &Target, mut out: impl Write + Send, layo
     match target.format {
         Format::Table | Format::Vertical if layout == Layout::Lines => {
             let is_plan = is_plan(&rows);
+            let is_fitted = target.is_fitted();
             let write = |values: Vec<String>| {
                 let kind = if is_plan { format!("{}:\n", values[0]) } else { String::new() };
-                writeln!(out, "{}", printable_lines(&(kind + values[columns - 1].trim_end())))
+                let text = (kind + values[columns - 1].trim_end()).replace("\r\n", "\n");
+                writeln!(out, "{}", if is_fitted { printable_lines(&text) } else { escaped(&text, "\t\n") })
             };
             each_row(&mut rows, limit, write).await?;
         }

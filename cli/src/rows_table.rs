@@ -9,7 +9,7 @@ use flightcache::text::{HEADING_METADATA, printable};
 use flightcache_variant::is_variant;
 
 use crate::rows::Rows;
-use crate::rows_text::each_row;
+use crate::rows_text::{each_row, escaped};
 use crate::table::{table, terminal_width};
 use crate::terminal::finish;
 
@@ -74,7 +74,7 @@ pub(crate) fn type_name(field: &Field) -> String {
 
 /// A column's name, or what the statement says of one that has none.
 pub(crate) fn heading(field: &Field, cell_chars: usize) -> String {
-    field.metadata().get(HEADING_METADATA).map_or_else(|| printable(field.name()), |typed| short(typed, cell_chars))
+    field.metadata().get(HEADING_METADATA).map_or_else(|| escaped(field.name(), ""), |typed| short(typed, cell_chars))
 }
 
 fn short(text: &str, chars: usize) -> String {

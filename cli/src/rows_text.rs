@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use arrow::datatypes::FieldRef;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use flightcache::Result;
-use flightcache::text::{printable, printable_lines};
+use flightcache::text::{printable, push_escaped};
 
 use crate::formats::failed;
 use crate::rows::Rows;
@@ -47,7 +47,7 @@ pub(crate) async fn write_vertical(rows: &mut Rows, mut out: impl Write + Send, 
         writeln!(out, "-[ RECORD {number} ]-")?;
         names.iter().zip(values).try_for_each(|(name, value)| {
             let gap = widest.saturating_sub(width(name));
-            writeln!(out, "{name}{:gap$} | {}", "", printable_lines(&value).replace('\n', &next_line))
+            writeln!(out, "{name}{:gap$} | {}", "", escaped(&value, "\n").replace('\n', &next_line))
         })
     };
     let has_more = each_row(rows, limit, write).await?;
@@ -77,7 +77,7 @@ struct PagedTable<W> {
 impl<W: Write> PagedTable<W> {
     fn push(&mut self, values: &[String]) -> io::Result<()> {
         self.page_bytes += values.iter().map(|value| size_of::<String>() + value.len()).sum::<usize>();
-        self.page.push(values.iter().map(|value| printable(value)).collect());
+        self.page.push(values.iter().map(|value| escaped(value, "")).collect());
         if self.page.len() < PAGE_ROWS && self.page_bytes < PAGE_BYTES { Ok(()) } else { self.write_page() }
     }
 
@@ -109,6 +109,19 @@ impl<W: Write> PagedTable<W> {
     fn write_rule(&mut self, line: &str) -> io::Result<()> {
         writeln!(self.out, "{}", line.repeat(self.widths.iter().map(|width| width + 3).sum::<usize>().saturating_sub(1)))
     }
+}
+
+/// Spells out the control characters that are not `kept`. Unlike [`printable`], it turns none into a space.
+pub(crate) fn escaped(text: &str, kept: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '\t' | '\n' | '\r' if kept.contains(character) => shown.push(character),
+            '\t' | '\n' | '\r' => shown.extend(character.escape_default()),
+            _ => push_escaped(&mut shown, character),
+        }
+    }
+    shown
 }
 
 /// The number of a terminal's cells that a line takes. Only the table library knows the widths beyond Latin letters.

@@ -94,7 +94,8 @@ impl Source {
             Some("parquet" | "pq") => Ok(InputFormat::Parquet),
             Some("arrow" | "arrows" | "feather" | "ipc") => refuse("named as Arrow, but does not begin as Arrow IPC does"),
             Some("json" | "jsonl" | "ndjson") => Ok(InputFormat::Json),
-            _ if starts_with(&["{\"", "{}", "[{", "[]", "[[", "[\""]) => Ok(InputFormat::Json),
+            _ if starts_with(&["{\"", "{}", "[{", "[]"]) => Ok(InputFormat::Json),
+            extension if !matches!(extension, Some("csv" | "tsv")) && starts_with(&["[[", "[\""]) => Ok(InputFormat::Json),
             _ if self.head.starts_with(b"PAR1") && self.head.contains(&0) => Ok(InputFormat::Parquet),
             _ => Ok(InputFormat::Csv),
         }

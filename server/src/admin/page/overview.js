@@ -8,6 +8,9 @@ const WORTHWHILE_GAIN = 0.05;
 const percent = (share) => `${(share * 100).toFixed(0)} %`;
 const rateAt = (point) => Math.max(0, 1 - point.store_bytes / point.asked_bytes);
 
+/** Browsing a table's columns reads only its footers, which says nothing about the cache. The counts are this node's. */
+const isUnused = ({ tiers, nodes }) => nodes.length === 1 && !tiers.saved_bytes && !TIERS.some(([tier]) => tiers[tier]);
+
 /** Shows an answer in a word or two. Each reason is a line of text or an element. */
 function verdict(id, tone, answer, ...reasons) {
   update(byId(id), [make("strong", answer, { class: tone }), ...reasons.filter(Boolean).map((reason) => make("p", reason))]);
@@ -24,7 +27,7 @@ function helps({ tiers, stats, sizing, nodes, history }) {
   const all = nodes.length > 1 && sizing.points.find((point) => point.scale === 1 && point.asked_bytes);
   const asked = all ? all.asked_bytes : tiers.saved_bytes + stats.store_bytes;
   const saved = all ? Math.max(0, asked - all.store_bytes) : tiers.saved_bytes;
-  if (!asked) return ["quiet", "Too early to tell", "Nothing was read from a source yet. Run a query twice."];
+  if (!asked || isUnused({ tiers, nodes })) return ["quiet", "Too early to tell", "No rows were read from a source yet. Run a query twice."];
   const where = all ? ` on ${counted(nodes.length - sizing.missing_nodes.length, "node")}` : nodes.length > 1 ? " on this node" : "";
   const [tone, answer] = saved >= asked / 2 ? ["up", "Yes"] : saved >= asked / 10 ? ["stale", "A little"] : ["stale", "Not so far"];
   const [first, last] = [history[0], history.at(-1)];
@@ -35,11 +38,11 @@ function helps({ tiers, stats, sizing, nodes, history }) {
   ];
 }
 
-function fits({ stats, sizing, nodes }) {
+function fits({ tiers, stats, sizing, nodes }) {
   const points = sizing.points.filter((point) => point.asked_bytes);
   const real = points.filter((point) => point.scale === 1);
   const used = [make("b", bytes(stats.resident_bytes)), ` of ${nodes.length > 1 ? "this node's " : ""}${bytes(stats.capacity_bytes)} of memory is in use.`];
-  if (!real.length) return ["quiet", "Too early to tell", used];
+  if (!real.length || isUnused({ tiers, nodes })) return ["quiet", "Too early to tell", used];
   const now = rateAt(real[0]);
   const larger = points.filter((point) => point.scale > 1).sort((a, b) => a.scale - b.scale);
   const best = Math.max(now, ...larger.map(rateAt));
