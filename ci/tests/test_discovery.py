@@ -28,11 +28,22 @@ TABLES = {
     "shop.cities": ["shop/cities.parquet"],
     "shop.städte_2026": ["shop/Städte (2026).PARQUET"],
     "raw_sales.line_items": ["Raw/sales.db/line-items/a.parquet"],
+    "db.orders": ["db/orders/data_0.parquet", "db/orders/late/data_1.parquet"],
+    "public.firehose": ["firehose/2026/01/01/00/a.parquet"],
+    "public.deep": ["deep/a=1/b=1/c=1/d=1/e=1/f=1/a.parquet"],
+    "public.middle": ["middle/d=2/a.parquet"],
+    "dbt.orders": ["dbt/orders/3f2b1c9e-0d4a-4c1e-9b7f-5a6e8d2c4b10/a.parquet"],
+    "tenants_1001.orders": ["tenants/1001/orders/a.parquet"],
+    "tenants_1001.users": ["tenants/1001/users/a.parquet"],
+    "public.export": ["export/orders.parquet", "export/users.parquet"],
+    "export.orders": ["export/orders.parquet"],
+    "export.users": ["export/users.parquet"],
     "system_.queries": ["system/queries/a.parquet"],
 }
 NO_TABLES = {
     **dict.fromkeys(["_temporary/a.parquet", "hudi/p/a.parquet", "hudi/.hoodie/hoodie.properties", f"duck/main/t/{DUCKLAKE}"], ONE),
     **dict.fromkeys(["README.md", "LICENSE", "csv/day=1/a.csv", "shop/orders/day=1/hour=1/a.csv", "trips/_SUCCESS"], b"n"),
+    **dict.fromkeys(["firehose/format-conversion-failed/a.json", "middle/d=1/a.csv", "middle/d=3/_temporary/a"], b"n"),
     "empty/a.parquet": b"",
 }
 LAKE = {key: ONE for keys in TABLES.values() for key in keys} | NO_TABLES
@@ -85,6 +96,8 @@ def test_delta_and_iceberg_are_tables_and_their_folders_are_not():
 @pytest.mark.parametrize(("keys", "tables"), [
     (["day=1/a.parquet"], {"public.t"}),
     (["trips_2026-01.parquet", "trips_2026-02.parquet"], {"public.t"}),
+    (["01_orders.parquet", "02_users.parquet"], {"public.01_orders", "public.02_users"}),
+    (["orders/1.parquet", "users/1.parquet", "run=7/1.parquet"], {"public.orders", "public.users"}),
     (["part.parquet", "partsupp.parquet", "t1.parquet"], {"public.part", "public.partsupp", "public.t1"}),
 ])
 def test_a_source_may_be_one_table(keys, tables):
@@ -112,13 +125,26 @@ def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):
                 lake.sql(statement)
 
 
-def test_tables_come_and_go_and_an_outage_drops_none(monkeypatch):
+def test_a_new_table_is_found_by_its_name_before_the_staleness_bound():
+    with serving({"a/1.parquet": ONE}, "--discover", "--freshness", "1h") as lake:
+        assert listed(lake) == {"public.a"}
+        lake.put("new/b/1.parquet", ONE)
+
+        def is_found():
+            with contextlib.suppress(*ERRORS):
+                return lake.scan("new.b").num_rows == 1
+
+        until(is_found, "the unknown name begins a search")
+
+
+@pytest.mark.parametrize("status", [403, 503])
+def test_tables_come_and_go_and_an_outage_drops_none(monkeypatch, status):
     with serving({"a/1.parquet": ONE}, "--discover", "--freshness", "always", "--store-retries", "0") as lake:
         assert listed(lake) == {"public.a"}
         lake.put("new/b/1.parquet", ONE)
         del lake.store.objects["a/1.parquet"]
         until(lambda: listed(lake) == {"new.b"}, "the listing follows the bucket")
-        monkeypatch.setattr(Handler, "list", lambda self, *_: self.respond(503))
+        monkeypatch.setattr(Handler, "list", lambda self, *_: self.respond(status))
         until(lambda: "may be missing" in warnings(lake), "the failed search is told")
         assert listed(lake) == {"new.b"}
 
@@ -140,10 +166,10 @@ def test_the_cost_does_not_grow_with_files_or_partitions(monkeypatch):
 
 
 def test_a_search_ends_at_its_limits_and_says_so(tmp_path):
-    write(tmp_path, {f"t{at:04}/a.parquet": ONE for at in range(2_100)})
+    write(tmp_path, {f"assets/{at:04}x/a.parquet": ONE for at in range(2_100)} | {"z/y/x/a.parquet": ONE})
     with serving({}, "--discover", source=tmp_path) as lake:
         until(lambda: "2000 requests" in warnings(lake), "the search ends")
-        assert 1_980 <= len(listed(lake)) < 2_000
+        assert 1_980 <= len(listed(lake)) < 2_000 and "z_y.x" in listed(lake)
 
 
 def test_each_caller_sees_what_they_may_read(tmp_path):

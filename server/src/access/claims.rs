@@ -49,7 +49,8 @@ impl Claims {
 impl LoginClaims for Claims {
     fn values(&self, name: &str) -> Result<Vec<String>> {
         let Self::All(claims) = self else {
-            let message = "the short bearer from the handshake holds no claims: send the token itself as the bearer";
+            let message =
+                "the token that the handshake returns has no claims: send your identity provider's token itself as the bearer";
             return Err(Error::new(ErrorKind::Denied, message));
         };
         let mut values = Vec::new();

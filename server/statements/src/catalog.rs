@@ -329,7 +329,7 @@ impl StatementSchema {
         let is_function = self.states.base().table_functions().contains_key(table);
         if self.tables.discovers() && !is_url(table) && !is_function && !self.registered_name(schema, table).is_some_and(is_known)
         {
-            self.tables.discover().await;
+            self.tables.discover_missing().await;
         }
     }
 

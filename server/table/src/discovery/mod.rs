@@ -5,12 +5,13 @@
 //! ```
 //!
 //! Each node searches by itself, and stores nothing. The first search begins with the server. A later one begins when a request
-//! lists tables or misses a name, and the last one is older than the source's listings may be. An idle server thus costs nothing.
+//! misses a name, or lists tables that are older than the source's listings may be. An idle server thus costs nothing.
 //!
 //! A search runs in a task of its own, so a request that leaves disturbs nobody. If it panics, the earlier tables stay.
 //!
 //! Tests: `ci/tests/test_discovery.py`.
 
+mod folder;
 mod naming;
 mod walk;
 
@@ -30,11 +31,11 @@ use self::walk::{Found, Walk};
 const FIRST_WAIT: Duration = Duration::from_secs(10);
 /// … and for a later one until it has run for so long. Then they go on with the tables that are known.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// A search of more requests than these delays the next one by [`PAUSE`] for each further request. That bounds the cost of a
-/// large bucket with a short staleness bound.
-const FREE_REQUESTS: usize = 100;
+/// An unknown name begins a search once the last one is older than this for each request that it made. That bounds the cost.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A search that has left folders out after an error is repeated no later than this.
+/// Other searches keep the same pause, for the requests beyond so many.
+const FREE_REQUESTS: usize = 100;
+/// A search that an error has left without a source's tables is repeated no later than this.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The URLs of tables, by their names in the registry. All names are in lower case.
@@ -54,12 +55,25 @@ struct Search {
     walk: Arc<Walk>,
     /// `None` until the first search has ended.
     found: Option<Found>,
-    /// The next search is due at the second time, or at the first if the source is known to have changed.
-    earliest: Instant,
-    due: Instant,
+    /// When the last search began.
+    began: Instant,
     has_changed: bool,
     /// The search in flight: its end, and until when requests wait for that.
     running: Option<(CancellationToken, Instant)>,
+}
+
+impl Search {
+    /// The time from the last search to the next.
+    fn pause(&self, misses_name: bool) -> Duration {
+        let Some(found) = &self.found else { return Duration::ZERO };
+        let ttl = match self.walk.ttl() {
+            _ if self.has_changed => Duration::ZERO,
+            ttl if found.failed.iter().any(|folder| folder == self.walk.root()) => ttl.min(RETRY),
+            ttl => ttl,
+        };
+        let usual = ttl.max(PAUSE * found.requests.saturating_sub(FREE_REQUESTS) as u32);
+        if misses_name { usual.min(PAUSE * found.requests as u32) } else { usual }
+    }
 }
 
 impl Discovery {
@@ -73,14 +87,13 @@ impl Discovery {
         let search = |root: &String| Search {
             walk: Arc::new(Walk::new(sources, root, excluded)),
             found: None,
-            earliest: Instant::now(),
-            due: Instant::now(),
+            began: Instant::now(),
             has_changed: false,
             running: None,
         };
         if !roots.is_empty() && self.runtime.set(Handle::current()).is_ok() {
             *self.searches() = roots.iter().filter(is_outermost).map(search).collect();
-            self.begin_due();
+            self.begin_due(false);
         }
     }
 
@@ -107,30 +120,32 @@ impl Discovery {
     }
 
     /// Begins the searches that are due, and waits a little for all that are in flight.
-    pub(crate) async fn refresh(self: &Arc<Self>) {
+    pub(crate) async fn refresh(self: &Arc<Self>, misses_name: bool) {
         let Some(runtime) = self.runtime.get() else { return };
-        for (ended, deadline) in self.begin_due() {
+        for (ended, deadline) in self.begin_due(misses_name) {
             // A statement's threads have no timer.
             let _ = runtime.spawn(async move { timeout_at(deadline, ended.cancelled()).await }).await;
         }
     }
 
     /// Returns the searches in flight that are worth waiting for.
-    fn begin_due(self: &Arc<Self>) -> Vec<(CancellationToken, Instant)> {
+    fn begin_due(self: &Arc<Self>, misses_name: bool) -> Vec<(CancellationToken, Instant)> {
         let Some(runtime) = self.runtime.get() else { return Vec::new() };
         let now = Instant::now();
         let mut searches = self.searches();
         for (at, search) in searches.iter_mut().enumerate() {
-            let due = if search.has_changed { search.earliest } else { search.due };
-            if due <= now && search.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled()) {
+            if now - search.began >= search.pause(misses_name)
+                && search.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
+            {
                 search.has_changed = false;
+                search.began = now;
                 let ended = CancellationToken::new();
                 search.running = Some((ended.clone(), now + if search.found.is_some() { LATER_WAIT } else { FIRST_WAIT }));
                 let (discovery, walk, ends) = (Arc::downgrade(self), Arc::clone(&search.walk), ended.drop_guard());
                 runtime.spawn(async move {
                     let found = walk.run().await;
                     if let Some(discovery) = discovery.upgrade() {
-                        discovery.publish(at, found, now);
+                        discovery.publish(at, found);
                     }
                     drop(ends);
                 });
@@ -140,14 +155,11 @@ impl Discovery {
         running.filter(|(ended, deadline)| !ended.is_cancelled() && now < *deadline).collect()
     }
 
-    fn publish(&self, at: usize, mut found: Found, began: Instant) {
+    fn publish(&self, at: usize, mut found: Found) {
         let mut searches = self.searches();
         let search = &mut searches[at];
-        let ttl = if found.failed.is_empty() { search.walk.ttl() } else { search.walk.ttl().min(RETRY) };
-        search.earliest = began + PAUSE * found.requests.saturating_sub(FREE_REQUESTS) as u32;
-        search.due = search.earliest.max(began + ttl);
         let earlier = search.found.take().unwrap_or_default();
-        // An outage drops no table.
+        // An outage or an expired credential drops no table.
         let was_missed = |url: &&String| found.failed.iter().any(|folder| url.starts_with(folder));
         found.tables.extend(earlier.tables.iter().filter(was_missed).cloned().collect::<Vec<_>>());
         let source = search.walk.root();

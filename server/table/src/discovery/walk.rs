@@ -1,12 +1,13 @@
-//! One search of one source. It lists folders by delimiter, the shallow ones first, and reads no object.
+//! One search of one source. It lists folders by delimiter, and reads no object.
 //!
 //! A folder is one table if:
 //!
 //! 1. it has the metadata of Delta or Iceberg;
-//! 2. its subfolders are partitions, such as `day=2024-03-01/` or `2024/`, and the first or last of them has Parquet files;
-//! 3. it has Parquet files and no subfolder. The source's root counts only if its files form a series, such as `part-0.parquet`.
+//! 2. most of its subfolders are partitions, such as `day=2024-03-01/` or `2024/`, and a sample of them has Parquet files;
+//! 3. its files are the parts of one table (`folder.rs`).
 //!
-//! In any other folder, each Parquet file is a table and each subfolder is searched.
+//! In any other folder, each Parquet file is a table and each subfolder is searched. Folders with few siblings go first, so a
+//! folder with thousands of subfolders takes only the requests that are left.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,10 +17,11 @@ use flightcache_base::caller::Caller;
 use flightcache_object::{SourceRegistry, fixed_beginning, unreadable_key};
 use flightcache_proto::listing::EntryKind;
 use flightcache_proto::{Error, ErrorKind, Result};
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::TryStreamExt as _;
+use futures::future::join_all;
 
-use crate::directory::{has_no_extension, has_parquet_extension, is_ducklake_file, is_hidden};
-use crate::iceberg::is_metadata_file;
+use super::folder::{Folder, is_key_value};
+use crate::directory::has_parquet_extension;
 
 /// A search makes at most so many requests, …
 const MAX_REQUESTS: usize = 2_000;
@@ -51,22 +53,10 @@ pub(super) struct Found {
     pub(super) requests: usize,
 }
 
-/// The entries of a folder that matter, by their names.
-#[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent findings")]
-struct Folder {
-    folders: Vec<String>,
-    /// Files that may be Parquet.
-    files: Vec<String>,
-    has_delta_log: bool,
-    has_iceberg_metadata: bool,
-    /// It is a table of a format that is not supported, whose Parquet files include dead rows.
-    is_unsupported: bool,
-    is_cut_off: bool,
-}
-
 enum Kind {
     Table,
+    /// It is a table, and so is each of its files.
+    TableOfTables(Folder),
     Namespace(Folder),
     Other,
 }
@@ -88,38 +78,54 @@ impl Walk {
     pub(super) async fn run(&self) -> Found {
         let requests = &AtomicUsize::new(0);
         let mut found = Found::default();
-        let mut level = vec![self.root.clone()];
-        for _ in 0..=MAX_DEPTH {
-            let kind_of = |url: String| async move { (self.kind_of(&url, requests).await, url) };
-            let mut kinds = futures::stream::iter(std::mem::take(&mut level)).map(kind_of).buffered(FOLDERS_AT_A_TIME);
-            while let Some((kind, url)) = kinds.next().await {
+        // A folder's rank is the product of the numbers of subfolders on its path.
+        let mut queue = BTreeSet::from([(1_usize, self.root.clone())]);
+        while !queue.is_empty() {
+            let next: Vec<_> = std::iter::from_fn(|| queue.pop_first()).take(FOLDERS_AT_A_TIME).collect();
+            let kinds = join_all(next.iter().map(|(_, url)| self.kind_of(url, requests))).await;
+            for ((rank, url), kind) in next.into_iter().zip(kinds) {
                 match kind {
                     Ok(Kind::Table) => found.add(url),
+                    Ok(Kind::TableOfTables(folder)) => {
+                        found.add_files(&url, &folder);
+                        found.add(url);
+                    }
                     Ok(Kind::Namespace(folder)) => {
-                        if folder.is_cut_off {
-                            found.note(|| format!("only the first {MAX_PAGES} pages of {url} are listed"));
-                        }
-                        let files = folder.files.iter().filter(|name| has_parquet_extension(name));
-                        files.for_each(|name| found.add(format!("{url}{name}")));
-                        let below = folder.folders.iter().map(|name| format!("{url}{name}/"));
+                        found.add_files(&url, &folder);
+                        let rank = rank.saturating_mul(folder.folders.len());
+                        queue.extend(self.below(&url, &folder, &mut found).into_iter().map(|url| (rank, url)));
                         // One more than can be listed shows that the requests have run out.
-                        let room = (MAX_REQUESTS + 1).saturating_sub(level.len());
-                        level.extend(below.filter(|url| !self.excluded.contains(url)).take(room));
+                        while queue.len() > MAX_REQUESTS + 1 {
+                            queue.pop_last();
+                        }
                     }
                     Ok(Kind::Other) => {}
                     Err(error) => {
                         found.note(|| error.message);
-                        if !matches!(error.kind, ErrorKind::Denied | ErrorKind::ResourceExhausted | ErrorKind::Unsupported) {
+                        if !matches!(error.kind, ErrorKind::ResourceExhausted | ErrorKind::Unsupported) {
                             found.failed.push(url);
                         }
                     }
                 }
             }
         }
-        if let Some(url) = level.first() {
-            found.note(|| format!("{url} lies more than {MAX_DEPTH} folders deep"));
-        }
         Found { requests: requests.load(Ordering::Relaxed).min(MAX_REQUESTS), ..found }
+    }
+
+    /// The subfolders to search. A stray partition is none, since it would be a table with a part of some table's rows.
+    fn below(&self, url: &str, folder: &Folder, found: &mut Found) -> Vec<String> {
+        if folder.is_cut_off {
+            found.note(|| format!("only the first {MAX_PAGES} pages of {url} are listed"));
+        }
+        if !folder.folders.is_empty() && url[self.root.len()..].matches('/').count() >= MAX_DEPTH {
+            found.note(|| format!("the folders in {url} lie more than {MAX_DEPTH} levels deep"));
+            return Vec::new();
+        }
+        if let Some(stray) = folder.folders.iter().find(|name| is_key_value(name)) {
+            found.note(|| format!("{url}{stray}/ is a partition among other folders"));
+        }
+        let names = folder.folders.iter().filter(|name| !is_key_value(name));
+        names.map(|name| format!("{url}{name}/")).filter(|url| !self.excluded.contains(url)).collect()
     }
 
     async fn kind_of(&self, url: &str, requests: &AtomicUsize) -> Result<Kind> {
@@ -131,28 +137,38 @@ impl Walk {
         if folder.has_delta_log || has_metadata && self.list(&format!("{url}metadata/"), requests).await?.has_iceberg_metadata {
             return Ok(Kind::Table);
         }
-        if folder.is_partitioned() {
-            return Ok(if self.has_parquet(url, &folder, requests).await? { Kind::Table } else { Kind::Other });
+        if !folder.partitions().is_empty() {
+            return self.kind_of_partitioned(url, folder, requests).await;
         }
-        Ok(if folder.is_of_parts(url == self.root) { Kind::Table } else { Kind::Namespace(folder) })
+        Ok(match folder.is_of_parts(url == self.root) {
+            true if folder.has_named_files() => Kind::TableOfTables(folder),
+            true => Kind::Table,
+            false => Kind::Namespace(folder),
+        })
     }
 
-    /// Whether a partitioned folder has Parquet files: directly, in its last partition or in its first.
-    async fn has_parquet(&self, url: &str, folder: &Folder, requests: &AtomicUsize) -> Result<bool> {
-        for end in [<[String]>::last, <[String]>::first] {
-            let mut url = url.to_owned();
-            let mut below = None;
+    /// Looks for Parquet files in the last partition, the first and the middle one.
+    async fn kind_of_partitioned(&self, url: &str, folder: Folder, requests: &AtomicUsize) -> Result<Kind> {
+        let partitions = folder.partitions();
+        let samples = [partitions.len() - 1, 0, partitions.len() / 2];
+        'samples: for &at in &samples[..partitions.len().min(samples.len())] {
+            let is_of_hive = is_key_value(partitions[at]);
+            let mut url = format!("{url}{}/", partitions[at]);
             for _ in 0..MAX_DEPTH {
-                let folder = below.as_ref().unwrap_or(folder);
-                if !folder.files.is_empty() || folder.has_delta_log {
-                    return Ok(!folder.is_unsupported);
+                let below = self.list(&url, requests).await?;
+                if !below.files.is_empty() || below.has_delta_log {
+                    return Ok(if below.is_unsupported { Kind::Other } else { Kind::Table });
                 }
-                let Some(name) = end(&folder.folders) else { break };
+                // In `tenants/1001/orders/` and `tenants/1001/users/`, the number is no partition.
+                if !is_of_hive && below.folders.len() > 1 && below.partitions().is_empty() {
+                    return Ok(Kind::Namespace(folder));
+                }
+                let Some(name) = below.folders.last() else { continue 'samples };
                 url = format!("{url}{name}/");
-                below = Some(self.list(&url, requests).await?);
             }
+            return Ok(Kind::Table);
         }
-        Ok(false)
+        Ok(if folder.files.is_empty() { Kind::Other } else { Kind::Table })
     }
 
     /// Lists a folder until its kind is clear. One that is gone is empty.
@@ -181,12 +197,11 @@ impl Walk {
                 if entry.kind == EntryKind::Prefix {
                     folder.add_folder(name);
                 } else if entry.size_bytes != Some(0) {
-                    folder.add_file(name);
-                    folder.is_unsupported |= is_ducklake_file(&entry.name, name);
+                    folder.add_file(&entry.name, name);
                 }
             }
             let is_large = folder.files.len() + folder.folders.len() >= FULL_PAGE / 2;
-            let is_table = is_large && (folder.is_partitioned() || folder.is_of_parts(url == self.root));
+            let is_table = is_large && (!folder.partitions().is_empty() || folder.is_of_parts(url == self.root));
             if is_table || folder.has_delta_log || folder.has_iceberg_metadata && url.ends_with("/metadata/") {
                 return Ok(folder);
             }
@@ -210,57 +225,11 @@ impl Found {
         }
     }
 
+    fn add_files(&mut self, url: &str, folder: &Folder) {
+        folder.files.iter().filter(|name| has_parquet_extension(name)).for_each(|name| self.add(format!("{url}{name}")));
+    }
+
     fn note(&mut self, gap: impl FnOnce() -> String) {
         self.gap.get_or_insert_with(gap);
     }
-}
-
-impl Folder {
-    fn add_folder(&mut self, name: &str) {
-        self.has_delta_log |= name == "_delta_log";
-        if !name.is_empty() && !is_hidden(name) {
-            self.folders.push(name.to_owned());
-        }
-        // Hudi has the first folder, and Paimon the other three.
-        let has = |name: &str| self.folders.iter().any(|folder| folder == name);
-        let of_paimon = ["manifest", "schema", "snapshot"];
-        self.is_unsupported |= name == ".hoodie" || of_paimon.contains(&name) && of_paimon.into_iter().all(has);
-    }
-
-    fn add_file(&mut self, name: &str) {
-        // A large table's first page may have only manifests.
-        self.has_iceberg_metadata |= is_metadata_file(name) || name.rsplit_once('.').is_some_and(|(_, end)| end == "avro");
-        // Hive and Athena give their files numbers and no extension.
-        let is_numbered = has_no_extension(name) && name.contains(|c: char| c.is_ascii_digit());
-        if !is_hidden(name) && (has_parquet_extension(name) || is_numbered) {
-            self.files.push(name.to_owned());
-        }
-    }
-
-    fn is_partitioned(&self) -> bool {
-        let is_date = |name: &String| {
-            name.starts_with(|c: char| c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_digit() || "-_:. T".contains(c))
-        };
-        self.folders.iter().any(|name| name.find('=').is_some_and(|at| at > 0))
-            || !self.folders.is_empty() && self.folders.iter().all(is_date)
-    }
-
-    /// Whether its files are the parts of one table.
-    fn is_of_parts(&self, is_root: bool) -> bool {
-        let Some(first) = self.files.first().map(|name| series_of(name)) else { return false };
-        let is_series = first.is_some() && self.files.iter().all(|name| series_of(name) == first);
-        let is_of_writer = is_series && first == Some("part-");
-        match (is_root, self.folders.is_empty()) {
-            (false, true) => true,
-            (false, false) => is_of_writer,
-            (true, true) => is_of_writer || is_series && self.files.len() > 1,
-            (true, false) => false,
-        }
-    }
-}
-
-/// The text before a file's number, date or random id: `trips_` in `trips_2024-01.parquet`. `None` if it has none of those.
-fn series_of(name: &str) -> Option<&str> {
-    let before = name[..name.find(|c: char| c.is_ascii_digit())?].trim_end_matches(|c: char| c.is_ascii_hexdigit());
-    (before.is_empty() || before.ends_with(['-', '_', '.'])).then_some(before)
 }

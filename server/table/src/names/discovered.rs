@@ -1,4 +1,6 @@
 //! Discovered tables as names, and the schemas that their folders make.
+//!
+//! Tests: `ci/tests/test_discovery.py`.
 
 use flightcache_base::caller::Caller;
 use flightcache_guard::{exempt, exempt_future};
@@ -15,7 +17,15 @@ impl TableRegistry {
     #[doc(hidden)]
     pub async fn discover(&self) {
         if self.discovers() {
-            exempt_future(self.discovery.refresh()).await;
+            exempt_future(self.discovery.refresh(false)).await;
+        }
+    }
+
+    /// The same for a name that is unknown. That search is due sooner.
+    #[doc(hidden)]
+    pub async fn discover_missing(&self) {
+        if self.discovers() {
+            exempt_future(self.discovery.refresh(true)).await;
         }
     }
 
@@ -52,9 +62,12 @@ impl TableRegistry {
     /// What a caller who lists tables should know: why there are none, or why some may be missing.
     #[doc(hidden)]
     pub fn listing_warnings(&self, is_empty: bool, caller: &Caller) -> Vec<String> {
-        // A cause may name any folder of its source.
-        let gaps = exempt(|| self.discovery.gaps()).into_iter().filter(|(root, _)| caller.may_read(root));
-        let gaps: Vec<String> = gaps.map(|(root, cause)| format!("tables of {root} may be missing: {cause}")).collect();
+        let warning = |(root, cause): (String, String)| {
+            // A cause may name any folder of its source.
+            let cause = if caller.may_read(&root) { &cause } else { "the server's log says why" };
+            (!caller.readable_within(&root).is_empty()).then(|| format!("tables of {root} may be missing: {cause}"))
+        };
+        let gaps: Vec<String> = exempt(|| self.discovery.gaps()).into_iter().filter_map(warning).collect();
         match (is_empty && gaps.is_empty(), self.discovers()) {
             (false, _) => gaps,
             (true, false) => vec![NO_TABLES.to_owned()],
