@@ -153,8 +153,8 @@ def test_tabs_and_line_breaks_are_not_lost(server):
     query = "SELECT 'a\tb\nc' AS \"d\te\" -- note\nFROM sheet LIMIT 1"
     assert run(server, "sql", query)[1].split()[1:-1:3] == [r"d\te", r"a\tb\nc"]
     assert run(server, "sql", query, "--format", "vertical")[1].splitlines()[1:] == [r"d\te | a\tb", "     | c"]
-    definition = f"CREATE VIEW lines AS {query}"
-    assert run(server, "sql", f"{definition}; SHOW CREATE VIEW lines; DROP VIEW lines")[1] == f"done\n{definition}\ndone\n"
+    definition = f"CREATE VIEW noted AS {query}"
+    assert run(server, "sql", f"{definition}; SHOW CREATE VIEW noted; DROP VIEW noted")[1] == f"done\n{definition}\ndone\n"
 
 
 def test_warnings_reach_a_reader_that_leaves_early(server, directory):

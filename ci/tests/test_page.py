@@ -268,6 +268,8 @@ def test_a_phone_shows_all_of_it(browser, page):
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 360, "height": 780, "deviceScaleFactor": 3, "mobile": True})
     visit(browser, server)
     assert browser.execute_script("return byId('wrong').getBoundingClientRect().bottom") <= 780
+    labels = browser.execute_script("return [...document.querySelectorAll('#sizing span:not(.quiet)')].map((label) => label.offsetWidth)")
+    assert 6 * max(labels) < browser.execute_script("return byId('sizing').offsetWidth"), "the labels of the six bars do not overlap"
     visit(browser, server, "sql")
     # Errors repeat names, however long.
     name = "long" * 25

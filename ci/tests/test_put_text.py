@@ -53,6 +53,10 @@ def test_forms_of_one_table(cli, form):
     assert (table.to_pydict(), notes) == ({"id": [1, 2], "name": ["Zoë €", "b"], "price": [1234.5, -0.25]}, "")
 
 
+def test_a_csv_file_may_begin_like_a_json_array(cli):
+    assert cli.put(b"[[x]],b\n1,2\n", name="brackets.csv")[0].to_pylist() == [{"[[x]]": 1, "b": 2}]
+
+
 @pytest.mark.parametrize("text, flags, values, warning", [
     ("a\n007\n12\n", "", ["007", "12"], ""),
     ("a\n+41446681800\n", "", ["+41446681800"], ""),

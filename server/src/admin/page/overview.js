@@ -133,7 +133,7 @@ function showHits(samples) {
   }));
   const all = sums.reduce((total, [, , sum]) => total + sum, 0);
   const span = duration(Math.max(0, last.at_ms - first.at_ms));
-  byId("hits-summary").textContent = all ? `${count(all)} chunks in the last ${span}.` : `Nothing was read in the last ${span}.`;
+  byId("hits-summary").textContent = all ? `${counted(all, "chunk")} in the last ${span}.` : `Nothing was read in the last ${span}.`;
 }
 
 /** For each tier, a bar of the hit rate at each capacity, above what the store would have been asked. */
