@@ -82,6 +82,7 @@ def test_paths_become_tables_without_a_footer_being_read():
         assert {name: count(lake, name) for name in TABLES} == {name: len(keys) for name, keys in TABLES.items()}
         assert lake.scan("Shop.Orders", columns=["day"]).to_pylist() == [{"day": 2}, {"day": 3}]
         assert "shop.cities" in [entry["name"] for page in lake.server.act("list") for entry in page["entries"]]
+        assert "shop.orders" in lake.sql("SELECT table_name FROM system.cache")["table_name"].to_pylist()
         assert "TABLE shop.cities " in lake.sql("SHOW CREATE TABLE shop.cities")["definition"][0].as_py()
         with psycopg.connect(lake.server.postgres, options="-c search_path=shop") as connection:
             assert connection.execute("SELECT count(*) FROM orders").fetchall() == [(2,)]

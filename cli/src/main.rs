@@ -220,7 +220,7 @@ enum Command {
         #[arg(default_value = "NAME")]
         name: String,
     },
-    /// Move a node's slots to the other nodes, so that you can stop it. It stays reachable until you do.
+    /// Move a node's share of the cache to the other nodes. It keeps serving until you stop it.
     Drain {
         /// The node's id. The first characters are enough.
         node: String,

@@ -21,7 +21,7 @@ const SHOWN_COLUMNS: usize = 100;
 pub(crate) struct PutArgs {
     /// Parquet, CSV, JSON or Arrow, also in gzip, zstd or ZIP. A path, a URL in a source of the server, or - for standard input.
     file: std::path::PathBuf,
-    /// `scratch://NAME`, or an object under a writable prefix. To append in a store, give a prefix that ends in /.
+    /// `scratch://NAME`, or an object under a writable prefix. To append in the object store, give a prefix that ends in /.
     url: String,
     /// What to do if the URL already has data: replace it, append to it, or fail (create).
     #[arg(long, default_value = "replace")]

@@ -69,9 +69,14 @@ impl Engine {
         let registry = self.catalog.tables().names();
         let located = |name: String| {
             let definition = TableDefinition::parse(&registry.get(&name, caller)?.text).ok()?;
-            Some((table_key(definition.url()).to_owned(), name))
+            let is_discovered = registry.is_discovered(&name, caller);
+            let name = if is_discovered { name.replace('/', ".") } else { name };
+            Some((is_discovered, (table_key(definition.url()).to_owned(), name)))
         };
-        registry.names(caller).into_iter().rev().filter_map(located).collect()
+        let mut named: Vec<_> = registry.names(caller).into_iter().filter_map(located).collect();
+        // Of several names for one location, the first declared one stays.
+        named.sort_by_key(|(is_discovered, _)| *is_discovered);
+        named.into_iter().rev().map(|(_, located)| located).collect()
     }
 
     fn known_tables(&self, caller: &Caller) -> KnownTables {
