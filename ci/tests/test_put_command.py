@@ -179,5 +179,8 @@ def test_the_commands_of_the_page(cli, tmp_path):
     (tmp_path / "zones.csv").write_bytes(saved("csv"))
     (tmp_path / "events.jsonl.gz").write_bytes(gzip.compress(saved("jsonl")))
     env = {**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}", "FLIGHTCACHE_SERVER": cli.server.uri}
-    subprocess.run(["bash", "-euo", "pipefail", "-c", block.replace("s3://lake/out/", f"{cli.root}page/")], cwd=tmp_path, env=env, check=True)
-    assert pq.read_table(cli.out / "page/zones.parquet").to_pydict() == TABLE.to_pydict()
+    (cli.out / "page").mkdir(exist_ok=True)
+    (cli.out / "page/2015.csv").write_bytes(saved("csv"))
+    block = re.sub("s3://lake/(out|weather)/", f"{cli.root}page/", block)
+    subprocess.run(["bash", "-euo", "pipefail", "-c", block], cwd=tmp_path, env=env, check=True)
+    assert cli.server.scan("scratch://weather_2015").to_pydict() == TABLE.to_pydict()

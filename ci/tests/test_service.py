@@ -168,7 +168,7 @@ def test_cli_formats(server, url, table, tmp_path):
     assert pq.read_table(tmp_path / "t.parquet").equals(expected)
     assert cli(server, "get", url, "--rows", "999,0", "--format", "csv").stdout == b'a,s\n999,s4\n0,s0\n'
     shown = cli(server, "get", url).stdout.decode()
-    assert "Int64" in shown and " 99 " in shown and " 100 " not in shown
+    assert "Int64" in shown and " 99 " in shown and " 999 " in shown
 
 
 def test_cli_errors_leave_no_file(server, url, tmp_path):

@@ -62,7 +62,7 @@ pub(crate) struct InputArgs {
     /// CSV: a text that means NULL in every column. May be repeated.
     #[arg(long = "null", value_name = "TEXT", allow_hyphen_values = true)]
     pub(super) nulls: Vec<String>,
-    /// CSV: the first row has the names, even if they are numbers or some are missing.
+    /// CSV: the first row has the column names, even if they are numbers or some are empty.
     #[arg(long)]
     pub(super) header: bool,
     /// CSV: the first row is data. Columns are named by their positions.
