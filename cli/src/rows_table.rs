@@ -20,7 +20,7 @@ const CELL_CHARS: usize = 40;
 /// Characters between two columns.
 const PADDING_CHARS: usize = 3;
 
-/// What a terminal was not shown.
+/// The parts of a result that a terminal was not shown.
 #[derive(Default)]
 pub(crate) struct Cut {
     pub(crate) rows: bool,

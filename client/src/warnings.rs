@@ -31,7 +31,8 @@ impl std::fmt::Debug for WarningHandler {
 }
 
 impl Client {
-    /// A client that calls `handler` with the warnings of its scans, statements and `DataFusion` tables. The handler must not block.
+    /// Returns a client that calls `handler` with the warnings of its scans, statements and `DataFusion` tables.
+    /// The handler must not block.
     ///
     /// ```no_run
     /// # fn example(cache: flightcache::Client) {

@@ -11,9 +11,9 @@ pub const WARNING_HEADER: &str = "flightcache-warning";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Warning {
-    /// For programs, such as `left_out`.
+    /// Programs tell warnings apart by this code, such as `left_out`.
     pub code: String,
-    /// For people.
+    /// The message is for people, and its wording may change.
     pub message: String,
 }
 

@@ -17,7 +17,8 @@ const SIGNALS_EVERY: Duration = Duration::from_millis(50);
 /// A runtime and the process whose threads it has. Never dropped: that would wait for the threads, which a fork does not have.
 static RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 
-/// Servers' warnings arrive on threads that must not wait for the GIL, so the next wait to end logs them. The lock guards the set only.
+/// Servers' warnings arrive on threads that must not wait for the GIL, so the next wait to end logs them.
+/// The lock guards the set only.
 static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn queue_warning(warning: &Warning) {

@@ -37,7 +37,7 @@ pub(super) struct SqlAnswer {
 #[derive(Serialize)]
 struct AnswerColumn {
     name: String,
-    /// What the statement says, of a column without a name.
+    /// A column without a name has its expression here.
     #[serde(skip_serializing_if = "Option::is_none")]
     heading: Option<String>,
     is_number: bool,

@@ -6,7 +6,8 @@
 //!                                       mapping.rs: where the table's columns are in one file, with conversion.rs for other types
 //! ```
 //!
-//! `discovery/` finds names for the tables in the sources. A format finds the files of a [`Table`], and makes its snapshot. `versioned/` has what Iceberg and Delta share.
+//! `discovery/` finds names for the tables in the sources. A format finds the files of a [`Table`], and makes its
+//! snapshot. `versioned/` has what Iceberg and Delta share.
 //!
 //! Reading order: [`Snapshot`], `open`, `directory`, `mapping`, [`Conversion`], `versioned`.
 //!

@@ -46,7 +46,7 @@ struct Charges {
     is_statement: Option<bool>,
     demand: RequestDemand,
     saved: StoreReads,
-    /// Each has its subject.
+    /// The request's warnings, each with its subject.
     warnings: Vec<(String, Warning)>,
 }
 

@@ -74,7 +74,7 @@ impl Engine {
             Some((is_discovered, (table_key(definition.url()).to_owned(), name)))
         };
         let mut named: Vec<_> = registry.names(caller).into_iter().filter_map(located).collect();
-        // Of several names for one location, the first declared one stays.
+        // If a location has several names, the first declared one is kept.
         named.sort_by_key(|(is_discovered, _)| *is_discovered);
         named.into_iter().rev().map(|(_, located)| located).collect()
     }

@@ -1,4 +1,4 @@
-//! What the names in one folder say about it. Footers could say more, but would cost a request for each file.
+//! A folder is judged by the names of its entries. Footers could say more, but would cost a request for each file.
 
 use crate::directory::{has_no_extension, has_parquet_extension, is_ducklake_file, is_hidden};
 use crate::iceberg::is_metadata_file;

@@ -17,8 +17,8 @@ const CODECS: [&str; 7] = ["snappy", "zstd", "zst", "gz", "gzip", "lz4", "br"];
 
 /// Names the tables of several sources, each given by its root.
 ///
-/// Of those that want one name, it goes to the first by: a path that spells it exactly, a folder before a file, the order of the
-/// sources, the URL. The others get a suffix from their URL, which no further table changes.
+/// If several tables want one name, the path that spells it exactly wins, then a folder, the earlier source and the smaller URL.
+/// The others get a suffix from their URL, which no further table changes.
 pub(super) fn names<'a>(sources: impl Iterator<Item = (&'a str, &'a BTreeSet<String>)>) -> Names {
     let mut wanted = Vec::new();
     for (source, (root, urls)) in sources.enumerate() {

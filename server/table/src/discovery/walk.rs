@@ -41,7 +41,7 @@ pub(super) struct Walk {
     excluded: Vec<String>,
 }
 
-/// What a search has found.
+/// The outcome of a search.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     /// The tables' URLs. That of a folder ends in `/`.

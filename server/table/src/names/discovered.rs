@@ -21,7 +21,7 @@ impl TableRegistry {
         }
     }
 
-    /// The same for a name that is unknown. That search is due sooner.
+    /// Looks for a table whose name is unknown. That search is due sooner than one for a list.
     #[doc(hidden)]
     pub async fn discover_missing(&self) {
         if self.discovers() {
@@ -59,7 +59,7 @@ impl TableRegistry {
         name.split_once('/').filter(|(schema, table)| !table.contains('/') && self.has_schema(schema, caller))
     }
 
-    /// What a caller who lists tables should know: why there are none, or why some may be missing.
+    /// The warnings for a caller who lists tables: why there are none, or why some may be missing.
     #[doc(hidden)]
     pub fn listing_warnings(&self, is_empty: bool, caller: &Caller) -> Vec<String> {
         let warning = |(root, cause): (String, String)| {

@@ -107,8 +107,8 @@ pub fn for_syntax(error: CausedError, sql: &str) -> CausedError {
     suggesting(error.error, quoted.into_iter().collect()).because(Cause::Syntax)
 }
 
-/// The cost of the slip of the fingers that makes one name of another, if there is one: a wrong, missing, extra or swapped letter,
-/// or two of those in a long name. A swap costs a little less than the others, and letter case costs nothing.
+/// The cost of the typo that turns one name into another, if there is one: a wrong, missing, extra or swapped letter, or two of
+/// those in a long name. A swap costs a little less than the others, and letter case costs nothing.
 fn slip(typed: &str, known: &str) -> Option<usize> {
     // Another number makes another name: `sha384` is no misspelling.
     let digits = |name: &str| name.chars().filter(char::is_ascii_digit).collect::<String>();

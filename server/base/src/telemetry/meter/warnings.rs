@@ -14,7 +14,8 @@ const CONCEALED: &str = "a table has data files that are not Parquet, and their 
 
 #[doc(hidden)]
 impl ScanMeter {
-    /// Adds a warning to the request's response. It replaces an earlier one with the same code and subject, such as a table's URL.
+    /// Adds a warning to the request's response. It replaces an earlier one with the same code and subject.
+    /// A subject is, for example, a table's URL.
     pub fn warn(&self, code: &str, subject: &str, message: &str) {
         exempt(|| {
             let warnings = &mut self.of_request().charges().warnings;
