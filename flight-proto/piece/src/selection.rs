@@ -66,8 +66,9 @@ impl Selection {
 
     /// The row behind the last selected one.
     pub fn end(&self) -> usize {
-        let last = self.mask().map(|mask| mask.iter().rposition(|is_selected| is_selected).map_or(0, |row| row + 1));
-        last.map_or(self.range.end, |end| self.range.start + end)
+        let Some(words) = self.mask().as_ref().map(bits::words_of) else { return self.range.end };
+        let last = words.iter().rposition(|&word| word != 0);
+        self.range.start + last.map_or(0, |at| (at + 1) * 64 - words[at].leading_zeros() as usize)
     }
 
     /// Whether any of these rows is selected.
@@ -157,6 +158,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_end_is_behind_the_last_row(selected in proptest::collection::btree_set(0_usize..300, 2..9)) {
+            let mut selection = Selection::of_rows(selected.iter().copied(), 300);
+            prop_assert_eq!(Some(selection.split_front(1).end() - 1), selected.first().copied());
+            prop_assert_eq!(Some(selection.end() - 1), selected.last().copied());
+        }
+
         #[test]
         fn fronts_follow_each_other(mask in proptest::collection::vec(any::<bool>(), 1..300), step in 1_usize..40, is_all: bool) {
             let mut rest = if is_all { Selection::all(mask.len()) } else { Selection::matching(mask.iter().copied().collect()) };
