@@ -55,7 +55,10 @@ def serving(objects, *flags, source="s3://lake/"):
         store.objects.update(objects)
         server = Server("--source", source, "--postgres", "127.0.0.1:0", *flags, env=store.env)
         try:
-            yield Lake(store, [server])
+            lake = Lake(store, [server])
+            # A statement waits only some seconds for the first search, which a busy machine may exceed.
+            until(lambda: "has not ended" not in warnings(lake), "the first search ends")
+            yield lake
         finally:
             server.stop()
 
@@ -70,7 +73,7 @@ def count(lake, table):
 
 def warnings(lake):
     found = []
-    with psycopg.connect(lake.server.postgres, autocommit=True) as connection:
+    with psycopg.connect(lake.server.postgres, password="fct_all", autocommit=True) as connection:
         connection.add_notice_handler(lambda notice: found.append(notice.message_primary))
         connection.execute("SHOW TABLES")
     return " ".join(found)

@@ -3,6 +3,7 @@
 import datetime
 import decimal
 import subprocess
+import time
 
 import datafusion
 import flightcache
@@ -248,9 +249,20 @@ def test_discovered_tables_are_read_and_listed_in_their_schemas(tmp_path):
     server = servers.Server("--source", tmp_path, "--discover", "--freshness", "always")
     try:
         cache = flightcache.connect(server.uri)
-        assert cache.sql("SELECT sum(n + day) AS n FROM shop.orders").to_arrow().to_pydict() == {"n": [5]}
+
+        def once_found(sql):
+            """A statement waits only some seconds for a search, which a busy machine may exceed."""
+            deadline = time.monotonic() + 60
+            while True:
+                try:
+                    return cache.sql(sql).to_arrow().to_pydict()
+                except flightcache.Error:
+                    if time.monotonic() > deadline:
+                        raise
+
+        assert once_found("SELECT sum(n + day) AS n FROM shop.orders") == {"n": [5]}
         add("trips/a.parquet")
-        assert cache.sql("SELECT count(*) AS n FROM trips, Shop.Orders").to_arrow().to_pydict() == {"n": [4]}
+        assert once_found("SELECT count(*) AS n FROM trips, Shop.Orders") == {"n": [4]}
         listed = {(row["table_schema"], row["table_name"]) for row in cache.sql("SHOW TABLES").to_arrow().to_pylist()}
         assert {name for name in listed if name[0] != "information_schema"} == {("public", "trips"), ("shop", "orders")}
         assert cache.scan("shop.orders").to_arrow().num_rows == 2
