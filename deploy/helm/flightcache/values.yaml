@@ -13,8 +13,8 @@ image:
 # Nodes, without the autoscaler; with it, between autoscaling.minNodes and maxNodes.
 nodes: 3
 
-# What may be read: url (s3://, gs://, az://, abfss://), and if wanted freshness, staleIfError and options (such as endpoint_url or role_arn).
-# discover: true finds the tables of a source (docs/reference/discovery.md).
+# What may be read: url (s3://, gs://, az://, abfss://), and if wanted any key of [[source]], such as freshness, full_schema or options.
+# discover: true finds the tables of a source, and false excludes it (docs/reference/discovery.md).
 # No secrets here: see credentialsSecret.
 # The option int96: ns keeps the nanoseconds of INT96 timestamps.
 sources:
@@ -33,7 +33,7 @@ scratch:
 # How long cached data is served beyond its freshness while its store is down, such as 1h. Empty for not at all.
 staleIfError: ""
 
-# Tables of SQL, by name. A change restarts no pod. Each is a URL, or has url and, if wanted, columns and partitioned_by (docs/reference/tables.md):
+# Tables of SQL, by name. A change restarts no pod. Each is a URL, or has url and any other key of a table (docs/reference/tables.md):
 #   trips: s3://lake/trips/
 #   sales: {url: s3://lake/sales/, columns: [id BIGINT, "net DECIMAL(12, 2)"], partitioned_by: [day DATE]}
 tables: {}
@@ -63,7 +63,7 @@ access:
   issuer: ""
   # Audience that these tokens name.
   audience: flightcache
-  # Rights, and who has them: name, read, write, manage, tokens, groups, claims, certificates, as in [[access.role]].
+  # Rights, and who has them: each has the keys of [[access.role]], such as name, read and tokens.
   roles: []
 
 # Name of a Secret of yours whose key flightcache.toml is the whole configuration. The chart then makes none; memory and times still follow
@@ -80,7 +80,7 @@ networkPolicy:
   metrics:
     - namespaceSelector: {}
 
-# Keys of the server's TOML file; `flightcache-server --print-config` shows all of them. The chart itself sets listen, admin, gossip,
+# Keys of the server's TOML file, also catalog, warm and prices; `flightcache-server --print-config` shows them. The chart itself sets listen, admin, gossip,
 # advertise, cluster (the release's name), seed, data_directory, cores, open and access. Sizes here are in MiB, GiB or TiB, for the memory limit is made of them.
 settings:
   # Bytes of cached chunks, on each node. `reserve` comes on top: by default a quarter of it, at least 256MiB.

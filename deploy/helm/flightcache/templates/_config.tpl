@@ -39,9 +39,7 @@ writable = {{ toJson . }}
 {{- with (.Values.scratch).capacity }}
 scratch_capacity = {{ toJson . }}
 {{- end }}
-{{- range $key, $value := .Values.settings }}
-{{ $key }} = {{ toJson $value }}
-{{- end }}
+{{- include "flightcache.keys" .Values.settings }}
 {{- with .Values.staleIfError }}
 {{- if hasKey $.Values.settings "stale_if_error" }}{{ fail "staleIfError and settings.stale_if_error are the same setting: give one of them" }}{{ end }}
 stale_if_error = {{ toJson . }}
@@ -50,17 +48,13 @@ stale_if_error = {{ toJson . }}
 
 [[source]]
 url = {{ toJson .url }}
-{{- if .discover }}
-discover = true
-{{- end }}
+{{- include "flightcache.keys" (omit . "url" "freshness" "staleIfError") }}
 {{- with .freshness }}
 freshness = {{ toJson . }}
 {{- end }}
+{{- if and .staleIfError (hasKey . "stale_if_error") }}{{ fail "staleIfError and stale_if_error of a source are the same setting: give one of them" }}{{ end }}
 {{- with .staleIfError }}
 stale_if_error = {{ toJson . }}
-{{- end }}
-{{- with .options }}
-options = {{ include "flightcache.inline" . }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -69,7 +63,7 @@ options = {{ include "flightcache.inline" . }}
 {{- define "flightcache.tables" }}
 [tables]
 {{- range $name, $table := .Values.tables }}
-{{ toJson $name }} = {{ if kindIs "map" $table }}{{ include "flightcache.inline" $table }}{{ else }}{{ toJson $table }}{{ end }}
+{{ toJson $name }} = {{ include "flightcache.toml" $table }}
 {{- end }}
 {{- end }}
 
@@ -77,7 +71,7 @@ options = {{ include "flightcache.inline" . }}
 {{- define "flightcache.views" }}
 [views]
 {{- range $name, $view := .Values.views }}
-{{ toJson $name }} = {{ if kindIs "map" $view }}{{ include "flightcache.inline" $view }}{{ else }}{{ toJson $view }}{{ end }}
+{{ toJson $name }} = {{ include "flightcache.toml" $view }}
 {{- end }}
 {{- end }}
 
@@ -99,13 +93,24 @@ audience = {{ toJson $.Values.access.audience }}
 {{- range .Values.access.roles }}
 
 [[access.role]]
-{{- range $key, $value := . }}
-{{ $key }} = {{ if kindIs "map" $value }}{{ include "flightcache.inline" $value }}{{ else }}{{ toJson $value }}{{ end }}
-{{- end }}
+{{- include "flightcache.keys" . }}
 {{- end }}
 {{- end }}
 
-{{- /* An inline table of TOML. */}}
-{{- define "flightcache.inline" -}}
-{ {{- $comma := "" }}{{ range $key, $value := . }}{{ $comma }} {{ toJson $key }} = {{ toJson $value }}{{ $comma = "," }}{{ end }} }
+{{- /* A line for each key of a map. No value is tested, since a template takes false, 0 and what is empty for missing. */}}
+{{- define "flightcache.keys" }}
+{{- range $key, $value := . }}
+{{ $key }} = {{ include "flightcache.toml" $value }}
+{{- end }}
+{{- end }}
+
+{{- /* Any value as TOML, in one line. */}}
+{{- define "flightcache.toml" -}}
+{{- if kindIs "map" . -}}
+{ {{- $comma := "" }}{{ range $key, $value := . }}{{ $comma }} {{ toJson $key }} = {{ include "flightcache.toml" $value }}{{ $comma = "," }}{{ end }} }
+{{- else if kindIs "slice" . -}}
+[{{ range $at, $item := . }}{{ if $at }},{{ end }}{{ include "flightcache.toml" $item }}{{ end }}]
+{{- else -}}
+{{ toJson . }}
+{{- end -}}
 {{- end }}

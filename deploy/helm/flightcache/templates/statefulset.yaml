@@ -113,7 +113,8 @@ spec:
                   divisor: "1"
             {{- range $name, $value := .Values.env }}
             - name: {{ $name }}
-              value: {{ $value | quote }}
+              {{- /* `quote` alone would write the number 1000000 as 1e+06. */}}
+              value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
             {{- end }}
           {{- with .Values.credentialsSecret }}
           envFrom:
