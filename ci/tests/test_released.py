@@ -24,8 +24,8 @@ SECOND = RELEASED / "8f86b38"
 DATASETS = ("copies2", "copies3", "coded", "appended", "replaced")
 # By configuration file: the file with what its release printed for it.
 PRINTED_CONFIGURATIONS = {
-    **{name: name for name in ("5792b31/server.toml", "5792b31/changed.toml", "8f86b38/server.toml", "8f86b38/catalogs.toml", "8203975/printed.toml")},
-    "8203975/server.toml": "8203975/printed.toml",
+    **{name: name for name in ("5792b31/server.toml", "5792b31/changed.toml", "8f86b38/server.toml", "8f86b38/catalogs.toml")},
+    **{f"{commit}/{name}.toml": f"{commit}/printed.toml" for commit in ("8203975", "2f3959f8") for name in ("server", "printed")},
 }
 
 
@@ -131,10 +131,12 @@ def test_the_data_directory_keeps_the_identity(store, tmp_path):
     assert after["uuid"] == before["uuid"] and after["incarnation"] > before["incarnation"]
 
 
-def test_the_trace_is_read():
-    exported = run(BIN / "flightcache-bench", "export", SAMPLE / "trace.jsonl", "-")
+@pytest.mark.parametrize("commit", ["5792b31", "2f3959f8"])
+def test_the_trace_is_read(commit):
+    trace = RELEASED / commit / "trace.jsonl"
+    exported = run(BIN / "flightcache-bench", "export", trace, "-")
     assert exported.returncode == 0, exported.stderr
-    recorded = [json.loads(line) for line in (SAMPLE / "trace.jsonl").read_text().splitlines()]
+    recorded = [json.loads(line) for line in trace.read_text().splitlines()]
     assert [json.loads(line) for line in exported.stdout.splitlines()] == recorded
 
 
@@ -152,7 +154,8 @@ def test_a_configuration_keeps_its_meaning(name, monkeypatch):
     assert (printed.returncode, printed.stderr) == (0, "")
     released = tomllib.loads((RELEASED / PRINTED_CONFIGURATIONS[name]).read_text())
     # The defaults of the keys that a file leaves out may change, or depend on the host.
-    released = {key: released[key] for key in tomllib.loads((RELEASED / name).read_text())}
+    # A top-level `discover` is printed in each source.
+    released = {key: released[key] for key in tomllib.loads((RELEASED / name).read_text()).keys() - {"discover"}}
     assert within(released, tomllib.loads(printed.stdout)) == released
 
 

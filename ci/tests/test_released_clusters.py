@@ -1,0 +1,221 @@
+"""What the clusters of 0.1.2 and later stored opens whole. `ci/released/README.md` describes the samples."""
+
+import contextlib
+import json
+import shutil
+import types
+from dataclasses import dataclass
+
+import pyarrow.parquet as pq
+import pytest
+from aws.mock import Mock, Refusal, as_json
+from conftest import BIN, Server, free_ports
+from doors import until
+from formats.store import is_data_file, recording_bucket
+from putting import metric, put
+from pyarrow import flight
+from released_samples import RELEASED, restored_cluster, serving, stats, tombstones
+from surface import run
+from tenants import User
+
+DATASETS = ("copies2", "coded", "appended", "instants", "etl/orders")
+
+
+@dataclass(frozen=True)
+class Sample:
+    commit: str
+    datasets: tuple[str, ...]
+    # The chunks and footers in `disk/`.
+    disk_records: int
+
+    def __truediv__(self, name):
+        return RELEASED / self.commit / name
+
+    def json(self, name):
+        return json.loads((self / name).read_text())
+
+    def rows(self, name):
+        return pq.read_table(self / "expected" / name)
+
+    def user(self, node, name):
+        return User(node, self.json("tokens.json")[name])
+
+    def bucket(self):
+        lake = self / "lake"
+        return recording_bucket({str(path.relative_to(lake)): path.read_bytes() for path in lake.rglob("*") if path.is_file()})
+
+    @contextlib.contextmanager
+    def configured(self, directory):
+        """Serves the lake and the catalog, and writes `server.toml` into `directory`."""
+        responses = self.json("catalog.json")
+
+        class Catalog(Mock):
+            def respond(self, request):
+                if response := responses.get(request.path):
+                    return as_json(200, response)
+                raise Refusal(404, "NoSuchTableException", "No such table")
+
+        shutil.copy(self / "cluster.secret", directory)
+        with self.bucket() as store, Catalog() as catalog:
+            (directory / "server.toml").write_text((self / "server.toml").read_text().replace("http://127.0.0.1:9", catalog.url))
+            yield store
+
+
+V0_1_2 = Sample("8203975", DATASETS, disk_records=14)
+V0_1_3 = Sample("2f3959f8", (*DATASETS, "copied_variants"), disk_records=21)
+SAMPLES = (V0_1_2, V0_1_3)
+
+
+def in_order(table):
+    return table.sort_by(table.column_names[0])
+
+
+def assert_case(sample, node, case):
+    sender = sample.user(node, case["as"])
+    if "error" in case:
+        assert case["error"] in sender.refusal(case["statement"]), case
+    else:
+        found = sender.table(case["statement"])
+        expected = sample.rows(case["rows"])
+        assert (found.column_names, found.schema.types) == (expected.column_names, expected.schema.types), case
+        assert in_order(found).to_pylist() == in_order(expected).to_pylist(), case
+
+
+def assert_grants_and_rules(sample, admin):
+    assert admin.table("SHOW GRANTS").to_pylist() == sample.json("expected/grants.json")
+    expected = sample.json("expected/warm_rules.json")
+    assert [{key: rule[key] for key in expected[0]} for rule in admin.act("warm_rules")[0]] == expected
+
+
+@pytest.fixture(scope="module")
+def clusters(tmp_path_factory):
+    """Each sample's cluster, started at its first use. Its configuration delays repairs, so every read is of the released shards."""
+    started = {}
+
+    def start(sample):
+        directory = tmp_path_factory.mktemp("released")
+        data = shutil.copytree(sample / "data", directory / "data")
+        # Node 2 loses its tombstones. It gets them back only if the other nodes have read theirs.
+        [missed] = tombstones(data / "2")
+        missed.unlink()
+        if sample == V0_1_2:
+            (data / "2/tables.jsonl").unlink()
+        store = stack.enter_context(sample.configured(directory))
+        nodes = stack.enter_context(restored_cluster(store, data, "--config", directory / "server.toml"))
+        admin = sample.user(nodes[0], "admin")
+        healthy = ["healthy"] * len(sample.datasets)
+        until(lambda: [each["health"] for each in stats(admin)["scratch"]["datasets"]] == healthy, "the shards of all datasets are found")
+        started[sample] = types.SimpleNamespace(nodes=nodes, data=data, admin=admin)
+        return started[sample]
+
+    with contextlib.ExitStack() as stack:
+        yield lambda sample: started.get(sample) or start(sample)
+
+
+@pytest.fixture(params=SAMPLES, ids=lambda sample: sample.commit)
+def sample(request):
+    return request.param
+
+
+@pytest.fixture
+def cluster(clusters, sample):
+    return clusters(sample)
+
+
+def test_the_nodes_keep_their_identities(sample, cluster):
+    [slot_map] = cluster.admin.act("slot_map")
+    assert {node["id"] for node in slot_map["nodes"]} == {sample.json(f"data/{at}/node.json")["uuid"] for at in range(3)}
+
+
+def test_datasets_tables_and_views_have_their_rows_and_rights(sample, cluster):
+    for case in sample.json("expected/cases.json"):
+        assert_case(sample, cluster.nodes[0], case)
+
+
+def test_all_shards_are_intact(sample, cluster):
+    for name in sample.datasets:
+        assert cluster.admin.table({"url": f"scratch://{name}"}).num_rows, name
+    for name in ("decoded_stripes", "damaged_shards", "repaired_bytes"):
+        assert [metric(node, f"scratch_{name}_total") for node in cluster.nodes] == [0, 0, 0], name
+
+
+@pytest.mark.parametrize("token", ["monday", "tuesday"])
+def test_an_append_is_not_repeated(sample, cluster, token):
+    assert put(cluster.admin, "scratch://appended", sample.rows("appended.parquet"), mode="append", token=token)["duplicate"]
+
+
+def test_the_grants_are_listed_and_the_warm_rules_run(sample, cluster):
+    assert_grants_and_rules(sample, cluster.admin)
+    until(lambda: all(rule["state"] == "warm" and rule["pinned_bytes"] for rule in cluster.admin.act("warm_rules")[0]), "the rules pin their chunks")
+
+
+def test_the_tombstones_reach_a_node_that_lacks_them(cluster):
+    until(lambda: tombstones(cluster.data / "2"), "the dataset's tombstone arrives")
+    names = cluster.data / "2/tables.jsonl"
+    for name in (b'"dropped"', b'"warm://removed"'):
+        until(lambda name=name: names.exists() and name in names.read_bytes(), f"the tombstone of {name} arrives")
+
+
+def test_a_revocation_reaches_the_node_that_missed_it(clusters):
+    nodes = clusters(V0_1_3).nodes
+    expected = V0_1_3.json("expected/grants.json")
+    until(lambda: V0_1_3.user(nodes[2], "admin").table("SHOW GRANTS").to_pylist() == expected, "node 2 drops the grant")
+    for node in nodes:
+        assert "not found" in V0_1_3.user(node, "former").refusal("SELECT * FROM late")
+
+
+def test_discovered_tables_keep_their_names(clusters):
+    listed = {f"{row['table_schema']}.{row['table_name']}" for row in clusters(V0_1_3).admin.table("SHOW TABLES").to_pylist()}
+    assert set((V0_1_3 / "tables.txt").read_text().split()) <= listed
+
+
+def keys_of(value, path):
+    if isinstance(value, dict):
+        return {path}.union(*(keys_of(inner, f"{path}.{key}") for key, inner in value.items()))
+    return {path}.union(*(keys_of(inner, path) for inner in value)) if isinstance(value, list) else {path}
+
+
+def test_the_results_of_actions_keep_their_keys(clusters):
+    admin = clusters(V0_1_3).admin
+    admin.table("SELECT * FROM kept")
+    found = set().union(*(keys_of(admin.act(action), action) for action in ("dump", "sizing", "stats")))
+    assert set((V0_1_3 / "keys.txt").read_text().split()) - found == set()
+
+
+def test_a_dump_restores_a_new_node(tmp_path):
+    sample = V0_1_3
+    (tmp_path / "token").write_text(sample.json("tokens.json")["admin"])
+    with sample.configured(tmp_path) as store:
+        flags = ("--config", tmp_path / "server.toml", "--gossip", f"127.0.0.1:{free_ports(1)}", "--data-directory", tmp_path / "data")
+        node = Server(*flags, env=store.env)
+        try:
+            put(sample.user(node, "etl"), "scratch://etl/orders", sample.rows("etl-orders.parquet"))
+            replayed = run(BIN / "flightcache", "--server", node.uri, "--token-file", tmp_path / "token", "sql", "--file", sample / "dump.sql")
+            assert replayed.returncode == 0, replayed.stderr
+            for case in sample.json("expected/cases.json"):
+                if case["after_dump"]:
+                    assert_case(sample, node, case)
+            assert_grants_and_rules(sample, sample.user(node, "admin"))
+        finally:
+            node.stop()
+
+
+def test_a_node_remembers_its_peers(sample, tmp_path):
+    data = shutil.copytree(sample / "data/0", tmp_path / "data")
+    with sample.bucket() as store, serving(store, "--scratch-capacity", "64MiB", "--data-directory", data) as server:
+        with pytest.raises(flight.FlightUnavailableError, match="--scratch-alone"):
+            server.scan("scratch://appended")
+
+
+def test_the_disk_serves_what_it_has(sample, tmp_path):
+    disk = shutil.copytree(sample / "disk", tmp_path / "disk")
+    with sample.bucket() as store, serving(store, "--disk", disk, "--disk-capacity", "256MiB") as server:
+        # An eviction would wait for the index too, but it makes the server revalidate the footers on disk.
+        until(lambda: stats(server)["disk_records"] == sample.disk_records, "all chunks and footers are restored")
+        assert in_order(server.scan("s3://lake/events/")).to_pylist() == in_order(sample.rows("events.parquet")).to_pylist()
+        # Without its table's id, the footer could be that of an earlier table. The server would then ask the store for the file's version.
+        assert list(filter(is_data_file, store.requests)) == []
+        assert in_order(server.scan("s3://lake/kept.parquet")).to_pylist() == in_order(sample.rows("kept.parquet")).to_pylist()
+        for read in sample.json("expected/disk.json") if sample != V0_1_2 else []:
+            assert User(server, "").table(read.get("scan") or read["statement"]).to_pylist() == sample.rows(read["rows"]).to_pylist(), read
+        assert list(filter(is_data_file, store.reads)) == []
