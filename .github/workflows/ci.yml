@@ -30,6 +30,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The records of the releases are compared with their history.
+          fetch-depth: 0
       - run: .github/prepare-runner
       - run: .ci/run
 
