@@ -4,7 +4,7 @@
 //! cargo example first_query grpc://127.0.0.1:50051
 //! ```
 
-use arrow::util::pretty::print_batches;
+use flightcache::arrow::util::pretty::print_batches;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

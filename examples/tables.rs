@@ -4,7 +4,7 @@
 //! cargo example tables grpc://127.0.0.1:50051 s3://lake/trips/
 //! ```
 
-use datafusion::prelude::{SessionConfig, SessionContext, col, lit};
+use flightcache::datafusion::prelude::{SessionConfig, SessionContext, col, lit};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

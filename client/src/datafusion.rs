@@ -1,8 +1,11 @@
 //! Tables for `DataFusion`, read over Flight.
+//!
+//! This module also re-exports all of `DataFusion`, in the version that these tables need: `flightcache::datafusion::prelude`, for example.
 
 use std::sync::{Arc, PoisonError};
 
 use arrow::array::RecordBatch;
+pub use datafusion::*;
 pub use flightcache_datafusion::rules::{AggregatePushdown, Reroute, with_rules, without_aggregate_dynamic_filters};
 pub use flightcache_datafusion::{Cache, CachedSource, CachedTable, SharedScanStats, answer_schema, to_datafusion};
 use flightcache_proto::action::{
@@ -27,9 +30,9 @@ impl Client {
     /// The session needs [`with_rules`] or [`without_aggregate_dynamic_filters`]. Otherwise several `min` and `max` in one query can be wrong.
     ///
     /// ```no_run
-    /// # async fn example(cache: flightcache::Client) -> datafusion::common::Result<()> {
-    /// let config = flightcache::datafusion::without_aggregate_dynamic_filters(datafusion::prelude::SessionConfig::new());
-    /// let ctx = datafusion::prelude::SessionContext::new_with_config(config);
+    /// # async fn example(cache: flightcache::Client) -> flightcache::datafusion::common::Result<()> {
+    /// let config = flightcache::datafusion::without_aggregate_dynamic_filters(flightcache::datafusion::prelude::SessionConfig::new());
+    /// let ctx = flightcache::datafusion::prelude::SessionContext::new_with_config(config);
     /// ctx.register_table("trips", cache.table("s3://lake/trips/").await?)?;
     /// let fares = ctx.sql("SELECT payer, avg(fare) FROM trips WHERE fare > 100 GROUP BY payer").await?.collect().await?;
     /// # Ok(())
@@ -39,7 +42,7 @@ impl Client {
     /// [`crate::table`] names an earlier state of an Iceberg or Delta table:
     ///
     /// ```no_run
-    /// # async fn example(cache: flightcache::Client, ctx: datafusion::prelude::SessionContext) -> datafusion::common::Result<()> {
+    /// # async fn example(cache: flightcache::Client, ctx: flightcache::datafusion::prelude::SessionContext) -> flightcache::datafusion::common::Result<()> {
     /// ctx.register_table("before", cache.table(&flightcache::table::at_version("s3://lake/orders/", "41")).await?)?;
     /// # Ok(())
     /// # }
@@ -53,12 +56,12 @@ impl Client {
     /// The rule by which `DataFusion` reads its own Parquet tables through the cache, where their files belong to one of its sources.
     ///
     /// ```no_run
-    /// # async fn example(cache: flightcache::Client) -> datafusion::common::Result<()> {
-    /// use datafusion::execution::session_state::SessionStateBuilder;
+    /// # async fn example(cache: flightcache::Client) -> flightcache::datafusion::common::Result<()> {
+    /// use flightcache::datafusion::execution::session_state::SessionStateBuilder;
     ///
     /// let session = SessionStateBuilder::new().with_default_features();
     /// let session = flightcache::datafusion::with_rules(session, Some(cache.reroute().await?));
-    /// let ctx = datafusion::prelude::SessionContext::new_with_state(session.build());
+    /// let ctx = flightcache::datafusion::prelude::SessionContext::new_with_state(session.build());
     /// # Ok(())
     /// # }
     /// ```

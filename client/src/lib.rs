@@ -61,6 +61,8 @@ mod sql;
 mod warm;
 mod warnings;
 
+/// The version of Arrow that this crate's signatures use.
+pub use arrow;
 pub use client::Client;
 pub use connect::{ConnectOptions, Credentials};
 pub use exchange::{Exchange, RowTemplate};

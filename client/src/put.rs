@@ -37,9 +37,9 @@ impl Client {
     /// Writes a reader's rows to `scratch://NAME`, or as Parquet to a writable URL in a store. The reader may block: it gets its own thread.
     ///
     /// ```no_run
-    /// # async fn example(cache: flightcache::Client, batch: arrow::array::RecordBatch) -> flightcache::Result<()> {
+    /// # async fn example(cache: flightcache::Client, batch: flightcache::arrow::array::RecordBatch) -> flightcache::Result<()> {
     /// let schema = batch.schema();
-    /// let reader = arrow::array::RecordBatchIterator::new([Ok(batch)], schema);
+    /// let reader = flightcache::arrow::array::RecordBatchIterator::new([Ok(batch)], schema);
     /// let written = cache.put("s3://lake/out/fares.parquet", reader).send().await?;
     /// println!("{} rows in {} bytes", written.rows, written.bytes);
     /// # Ok(())

@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: flightcache
     app.kubernetes.io/instance: flightcache
-    app.kubernetes.io/version: "0.1.3"
+    app.kubernetes.io/version: "0.1.4"
 spec:
   podSelector:
     matchLabels:
@@ -44,7 +44,7 @@ metadata:
   labels:
     app.kubernetes.io/name: flightcache
     app.kubernetes.io/instance: flightcache
-    app.kubernetes.io/version: "0.1.3"
+    app.kubernetes.io/version: "0.1.4"
 spec:
   maxUnavailable: 1
   # A node that is not ready anyway does not keep a host from being drained.
@@ -62,7 +62,7 @@ metadata:
   labels:
     app.kubernetes.io/name: flightcache
     app.kubernetes.io/instance: flightcache
-    app.kubernetes.io/version: "0.1.3"
+    app.kubernetes.io/version: "0.1.4"
 automountServiceAccountToken: false
 ---
 # Source: flightcache/templates/secrets.yaml
@@ -74,7 +74,7 @@ metadata:
   labels:
     app.kubernetes.io/name: flightcache
     app.kubernetes.io/instance: flightcache
-    app.kubernetes.io/version: "0.1.3"
+    app.kubernetes.io/version: "0.1.4"
 stringData:
   flightcache.toml: |
     # IPv4 and IPv6.
@@ -112,7 +112,7 @@ metadata:
   labels:
     app.kubernetes.io/name: flightcache
     app.kubernetes.io/instance: flightcache
-    app.kubernetes.io/version: "0.1.3"
+    app.kubernetes.io/version: "0.1.4"
 spec:
   selector:
     app.kubernetes.io/name: flightcache
@@ -132,7 +132,7 @@ metadata:
   labels:
     app.kubernetes.io/name: flightcache
     app.kubernetes.io/instance: flightcache
-    app.kubernetes.io/version: "0.1.3"
+    app.kubernetes.io/version: "0.1.4"
     app.kubernetes.io/component: nodes
 spec:
   clusterIP: None
@@ -162,7 +162,7 @@ metadata:
   labels:
     app.kubernetes.io/name: flightcache
     app.kubernetes.io/instance: flightcache
-    app.kubernetes.io/version: "0.1.3"
+    app.kubernetes.io/version: "0.1.4"
 spec:
   replicas: 3
   serviceName: flightcache-nodes
@@ -217,7 +217,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: flightcache
-          image: "flightcache:0.1.3"
+          image: "flightcache:0.1.4"
           imagePullPolicy: IfNotPresent
           command: [flightcache-server, --config, /etc/flightcache/flightcache.toml]
           env:

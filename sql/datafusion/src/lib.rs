@@ -46,6 +46,9 @@ mod table;
 #[doc(hidden)]
 pub mod top;
 
+/// The version of this library that the crate's signatures use.
+pub use {arrow, datafusion};
+
 pub use cache::{Cache, SharedScanStats};
 #[doc(hidden)]
 pub use flightcache_frontend::error;
