@@ -1,7 +1,8 @@
 //! `RANGE` frames over timestamps whose bounds `DataFusion` cannot compute.
 //!
 //! It extends a frame to the edge of its partition if a bound is a skipped or repeated local time, or lies beyond 2262. It also
-//! knows only the zone of the key's type. Such a call becomes one of [`CalendarFrame`], which finds each row's frame by itself.
+//! knows only the zone of the key's type, and never moves a bound back: a month before 29 March 01:00 is earlier than a month before
+//! 28 March 20:00. Such a call becomes one of [`CalendarFrame`], which finds each row's frame by itself.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -90,7 +91,8 @@ impl CalendarFrame {
         let zone = label.as_deref().map(|label| session_zone.unwrap_or(label));
         let is_needed = bounds.iter().flatten().any(|(offset, _)| {
             let days = i64::from(offset.months) * 31 + i64::from(offset.days);
-            has_days(*offset) && zone.is_some_and(|zone| !is_fixed(zone) || Some(zone) != label.as_deref())
+            offset.months != 0
+                || has_days(*offset) && zone.is_some_and(|zone| !is_fixed(zone) || Some(zone) != label.as_deref())
                 || unit == TimeUnit::Nanosecond && days > MAX_NANOSECOND_DAYS
         });
         let has_frame = matches!(call.fun, WindowFunctionDefinition::AggregateUDF(_))
@@ -203,7 +205,7 @@ impl PartitionEvaluator for Evaluator {
                     if frame.is_empty() {
                         return aggregate.default_value(result_type);
                     }
-                    // A bound steps back where the clocks change.
+                    // A bound steps back where the clocks change, and at the end of a shorter month.
                     if !held.contains(&frame.start) || frame.end < held.end {
                         accumulator = begin()?;
                         held = frame.start..frame.start;
