@@ -67,6 +67,7 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         corrections::ChooseTypes,
     ];
     let rules = steps![
+        corrections::NumberDraws,
         // It needs the expressions as they were written.
         corrections::NameGroupingKeys,
         // The rules that settle types then see the comparisons of `IN` and `ANY` as ordinary ones.

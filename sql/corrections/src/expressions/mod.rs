@@ -5,12 +5,13 @@
 //! ```
 //!
 //! `simplifier.rs` does so in each pass of the optimizer, and so also sees the joins and aggregates that other rules have made.
-//! `volatile.rs` keeps the simplifier from copying a random operand.
+//! `volatile.rs` keeps the simplifier from copying a random operand, and `draws.rs` keeps all rules from merging two.
 //! `division.rs`, `types.rs` and `calls.rs` act before that, on types and on single functions.
 
 mod calls;
 mod casts;
 mod division;
+mod draws;
 mod floats;
 mod operands;
 mod shields;
@@ -25,6 +26,8 @@ use datafusion::logical_expr::ScalarUDF;
 use flightcache_frontend::markers::Marker;
 
 pub use self::division::WidenDividends;
+pub use self::draws::NumberDraws;
+pub(crate) use self::draws::renumbered;
 pub(crate) use self::floats::is_interval;
 pub use self::simplifier::{GuardedSimplifier, OrientFilters, simplify_filter};
 pub use self::types::ChooseTypes;

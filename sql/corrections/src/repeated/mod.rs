@@ -31,7 +31,8 @@ pub(crate) fn repeat(name: String, input: LogicalPlan) -> LogicalPlan {
     LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input })
 }
 
-/// Gives the marked copies in a plan other names, before it becomes part of a plan that was analysed without it.
+/// Gives the marked copies in a plan other names, and its volatile calls other numbers, before it becomes part of a plan that was
+/// analysed without it.
 pub fn prefix_repeated(plan: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
     let renamed = plan.transform_up_with_subqueries_dyn(|node| {
         let marked = if let LogicalPlan::Extension(marked) = &node { marked.node.as_any().downcast_ref() } else { None };
@@ -40,7 +41,7 @@ pub fn prefix_repeated(plan: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
             Repeated { name: format!("{prefix}{name}"), input: input.clone(), must_share: *must_share }.into_plan(),
         ))
     });
-    Ok(renamed?.data)
+    crate::expressions::renumbered(renamed?.data)
 }
 
 /// Whether a plan is a result of [`repeat`].

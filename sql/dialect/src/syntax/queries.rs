@@ -10,11 +10,11 @@ use datafusion::sql::sqlparser::ast::{
     PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, TableAlias, TableFactor, Values, With,
 };
 
-use super::{Rewriter, repeated_names, selects, tables};
+use super::{Rewriter, repeated_names, rows, selects, tables};
 use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, quoted, select_all, sort_keys, take_body};
 use crate::relations::{Operation, has_using, names_an_alias, table_named};
 use crate::tokens::MATERIALIZED_ALIAS;
-use crate::walk::visit_relations;
+use crate::walk::{visit_expressions, visit_relations};
 use crate::{ColumnNames, is_postgres, refuse, refuse_any};
 
 /// A chain of set operations nests as deep as it is long. The stack grows by the second size when less than the first is left.
@@ -73,7 +73,9 @@ impl Rewriter<'_> {
                 !is_marker
             });
             for (table, is_marked) in cte_tables.iter_mut().zip(is_marked) {
-                if is_marked || is_postgres(self.state.config_options()) {
+                let is_volatile =
+                    || visit_expressions(&*table.query, |expr| rows::break_if_volatile(self.state, expr)).is_break();
+                if is_marked || is_postgres(self.state.config_options()) || is_volatile() {
                     mark_materialized(table, *recursive, if is_marked { "" } else { IF_VOLATILE });
                 }
             }

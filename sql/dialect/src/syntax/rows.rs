@@ -5,6 +5,7 @@
 use std::ops::ControlFlow;
 
 use datafusion::common::{Result, plan_err};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::Volatility;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator as Op, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, UnaryOperator,
@@ -145,11 +146,7 @@ impl Rewriter<'_> {
     fn copy(&mut self, field: &Expr) -> Result<Expr> {
         let volatile = visit_expressions(field, |expr| {
             self.written_out += 1;
-            let Expr::Function(call) = expr else { return ControlFlow::Continue(()) };
-            match self.state.scalar_functions().get(&call.name.to_string().to_lowercase()) {
-                Some(function) if function.signature().volatility == Volatility::Volatile => ControlFlow::Break(function.name()),
-                _ => ControlFlow::Continue(()),
-            }
+            break_if_volatile(self.state, expr)
         });
         if let ControlFlow::Break(name) = volatile {
             return refuse(format_args!("{name}() in a comparison of rows (compute it in a subquery)"));
@@ -160,5 +157,14 @@ impl Rewriter<'_> {
             );
         }
         Ok(field.clone())
+    }
+}
+
+/// Breaks with the function's name at a call such as `random()`.
+pub(super) fn break_if_volatile<'a>(state: &'a SessionState, expr: &Expr) -> ControlFlow<&'a str> {
+    let Expr::Function(call) = expr else { return ControlFlow::Continue(()) };
+    match state.scalar_functions().get(&call.name.to_string().to_lowercase()) {
+        Some(function) if function.signature().volatility == Volatility::Volatile => ControlFlow::Break(function.name()),
+        _ => ControlFlow::Continue(()),
     }
 }

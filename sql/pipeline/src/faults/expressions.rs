@@ -28,6 +28,7 @@ async fn expressions_are_wrong() {
         ("`compared` of expressions/types.rs", "SELECT count(*) FROM t WHERE x > d", "1"),
         ("`unify_times` of expressions/types.rs", "SELECT arrow_cast(TIME '09:00:00', 'Time64(µs)') < TIME '12:00:00'", "true"),
         ("`without_overflow` of flightcache_datafusion", "SELECT round(x, 400) FROM t WHERE n IS NULL", "7.0"),
+        ("expressions/draws.rs", "SELECT (SELECT random()) = (SELECT random())", "false"),
         ("expressions/volatile.rs", "SELECT count(*) FROM range(1000) WHERE random() BETWEEN 0.6 AND 0.4", "0"),
         ("`array_has` of expressions/calls.rs", "SELECT array_has([1, NULL], n) FROM t WHERE n = 120", "false"),
     ];

@@ -1,0 +1,83 @@
+//! Numbers the calls of volatile functions, so that no rule takes two of them for one.
+//!
+//! Rules merge equal subqueries, conditions and projections, and most do not ask whether those call `random()`. With numbers,
+//! `(SELECT random())` equals only the copies that a rule makes of it. A number is spelled in aliases of the call's function, which
+//! count for equality and change no name.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
+use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
+
+/// Runs before any rule copies an expression.
+#[derive(Debug)]
+pub struct NumberDraws;
+
+impl AnalyzerRule for NumberDraws {
+    fn name(&self) -> &'static str {
+        "number_draws"
+    }
+
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        if has_draws(&plan)? { Ok(numbered(plan)?.data) } else { Ok(plan) }
+    }
+}
+
+/// Makes the calls in an analysed plan differ from those in its other copies.
+pub(crate) fn renumbered(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let number = next_number();
+    if has_draws(&plan)? {
+        Ok(plan.transform_up_with_subqueries_dyn(|node| with_numbers(node, &|| number))?.data)
+    } else {
+        Ok(plan)
+    }
+}
+
+fn has_draws(plan: &LogicalPlan) -> Result<bool> {
+    let until_found = |expr: &Expr| Ok(if expr.is_volatile() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    Ok(plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(until_found))? == TreeNodeRecursion::Stop)
+}
+
+/// Numbers are unique in the process, as a granted view is analysed apart from its statement.
+fn next_number() -> u64 {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    COUNT.fetch_add(1, Ordering::Relaxed)
+}
+
+fn numbered(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    // These nodes repeat their keys, and the repetitions have to stay equal.
+    let repeats_keys = match &plan {
+        LogicalPlan::Aggregate(node) => node.group_expr.iter().any(|key| matches!(key.clone().unalias(), Expr::GroupingSet(_))),
+        other => matches!(other, LogicalPlan::Window(_) | LogicalPlan::Distinct(_)),
+    };
+    let mut subqueries: Vec<(LogicalPlan, LogicalPlan)> = Vec::new();
+    let plan = plan.map_children_dyn(|input| with_stack(|| numbered(input)))?.data.map_subqueries_dyn(|subquery| {
+        if let Some((_, known)) = subqueries.iter().find(|(written, _)| repeats_keys && *written == subquery) {
+            return Ok(Transformed::yes(known.clone()));
+        }
+        let result = with_stack(|| numbered(subquery.clone()))?;
+        subqueries.push((subquery, result.data.clone()));
+        Ok(result)
+    })?;
+    let of_node = next_number();
+    Ok(Transformed::yes(with_numbers(plan.data, &|| if repeats_keys { of_node } else { next_number() })?.data))
+}
+
+fn with_numbers(node: LogicalPlan, number: &dyn Fn() -> u64) -> Result<Transformed<LogicalPlan>> {
+    node.map_expressions_dyn(|expr| {
+        expr.transform_up_dyn(|mut part| {
+            let is_draw = part.is_volatile_node();
+            if is_draw && let Expr::ScalarFunction(call) = &mut part {
+                let digits = number().to_string().into_bytes().into_iter().map(|digit| usize::from(digit - b'0'));
+                let aliases = digits.map(|digit| &"0123456789"[digit..=digit]).chain(["."]);
+                call.func = Arc::new(ScalarUDF::clone(&call.func).with_aliases(aliases));
+            }
+            Ok(Transformed::new_transformed(part, is_draw))
+        })
+    })
+}
