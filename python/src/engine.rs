@@ -14,12 +14,10 @@ use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::{GenericDialect, dialect_from_str};
-use datafusion::sql::sqlparser::parser::ParserError;
-use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
 use flightcache_frontend::error::{from_datafusion, hint, labelled};
-use flightcache_frontend::{identifiers, number_placeholders, time_travel};
+use flightcache_frontend::{identifiers, time_travel};
 use flightcache_functions::set_time_zone;
 use flightcache_macros::async_impl;
 use flightcache_pipeline::Profile;
@@ -170,9 +168,7 @@ fn lists_tables(statement: &Statement, named: &[TableReference]) -> bool {
 
 fn parse(sql: &str, state: &SessionState) -> Result<Statement> {
     let dialect = dialect_from_str(state.config_options().sql_parser.dialect).unwrap_or_else(|| Box::new(GenericDialect));
-    let mut tokens = Tokenizer::new(&*dialect, sql).tokenize_with_location().map_err(ParserError::from)?;
-    number_placeholders(&mut tokens);
-    let mut statements = time_travel::parse_statements(tokens, &*dialect)?;
+    let mut statements = time_travel::parse_statements(identifiers::tokenize(state, sql)?, &*dialect)?;
     let (Some(statement), 0) = (statements.pop_front(), statements.len()) else {
         return plan_err!("one statement at a time is taken");
     };

@@ -41,7 +41,7 @@ impl Lexer<'_> {
             let word = rest.find(|c| !is_of_word(c) && c != '$').unwrap_or(rest.len());
             let (kind, length) = match rest.as_bytes() {
                 [] => return None,
-                [b'-', b'-', ..] => (None, rest.find('\n').unwrap_or(rest.len())),
+                [b'-', b'-', ..] => (None, rest.find(['\n', '\r']).unwrap_or(rest.len())),
                 [b'/', b'*', ..] => (None, comment_length(rest.as_bytes())),
                 [b'\'', ..] => (Some(Kind::String), quoted_length(rest.as_bytes(), false)),
                 [b'e' | b'E', b'\'', ..] => (Some(Kind::String), 1 + quoted_length(&rest.as_bytes()[1..], true)),
@@ -245,6 +245,7 @@ mod tests {
             "$$;$1$$",
             "$t$ $$;$1 $t$",
             "-- ;$1\n",
+            "-- ;$1\r",
             "/* /* */ ;$1 */",
             "a$1",
         ] {

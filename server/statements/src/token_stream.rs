@@ -4,8 +4,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::{Location, Token};
 
 const WINDOW_BYTES: usize = 32 << 10;
 /// A window that cannot be cut grows until it has this many tokens.
@@ -25,7 +24,7 @@ pub(super) fn for_each_token<B>(text: &str, mut visit: impl FnMut(&Token, Range<
         let window = &text[start..end];
         tokens.clear();
         // The window may end within a string or a comment. The tokens before that are right.
-        let _ = Tokenizer::new(&GenericDialect {}, window).tokenize_with_location_into_buf(&mut tokens);
+        let _ = flightcache_dialect::tokenize_into(window, true, &mut tokens);
         let is_last = end == text.len() || tokens.len() > MAX_TOKENS;
         if !is_last {
             let comma = tokens.iter().rposition(|token| token.token == Token::Comma);
@@ -75,8 +74,16 @@ mod tests {
 
     #[test]
     fn windows_change_no_token() {
-        for item in ["1.5e3, ", "'a,''b,ü', ", "\"a,b\",\r\n", "x -- a, 'b\n,", "/* a, b */ 1,", "$t$a, ')$t$,", "/*! a, b */ c,"]
-        {
+        for item in [
+            "1.5e3, ",
+            "'a,''b,ü', ",
+            "\"a,b\",\r\n",
+            "x -- a, 'b\n,",
+            "x -- a, 'b\r,",
+            "/* a, b */ 1,",
+            "$t$a, ')$t$,",
+            "/*! a, b */ c,",
+        ] {
             let text = item.repeat(3 * WINDOW_BYTES / item.len());
             let mut tokens = Vec::new();
             let _ = for_each_token(&text, |token, bytes| {
@@ -84,7 +91,10 @@ mod tests {
                 tokens.push(token.clone());
                 ControlFlow::<()>::Continue(())
             });
-            assert!(tokens == Tokenizer::new(&GenericDialect {}, &text).tokenize().unwrap(), "{item}");
+            assert!(
+                tokens.into_iter().eq(flightcache_dialect::tokenize(&text).unwrap().into_iter().map(|token| token.token)),
+                "{item}"
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect, Precedence};
 use datafusion::sql::sqlparser::keywords::Keyword as K;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
-use datafusion::sql::sqlparser::tokenizer::{Token as T, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::{Token as T, TokenWithSpan, Tokenizer, TokenizerError};
 
 use crate::tokens::{IN_LIST, NOT_IN_LIST, keyword, standard_expressions};
 
@@ -29,30 +29,47 @@ const MATCH: u8 = 65;
 /// The parser ends a subscript at any operator that is no tighter than the colon of a slice.
 const COLON: u8 = 62;
 
-/// [`GenericDialect`] or [`PostgreSqlDialect`] with the right precedences. It parses tokens, and must not be given to the
-/// tokenizer.
+/// [`GenericDialect`] or [`PostgreSqlDialect`] with the right precedences. It parses the tokens of [`tokenize`].
 #[derive(Debug)]
 pub struct Grammar {
     base: &'static dyn Dialect,
     /// The precedence at which the next whole expression ends. It is 0, except right after `IS DISTINCT FROM`.
     next_floor: Cell<u8>,
+    /// The tokenizer is reading a `--` comment.
+    is_in_comment: Cell<bool>,
 }
 
 impl Grammar {
     /// The grammar of our own dialect.
     pub fn own() -> Self {
-        Self { base: &GenericDialect, next_floor: Cell::new(0) }
+        Self { base: &GenericDialect, next_floor: Cell::new(0), is_in_comment: Cell::new(false) }
     }
 
     /// The grammar of the `PostgreSQL` port.
     pub fn postgres() -> Self {
-        Self { base: &PostgreSqlDialect {}, next_floor: Cell::new(0) }
+        Self { base: &PostgreSqlDialect {}, ..Self::own() }
     }
+}
+
+/// Splits a text of either dialect into tokens. Use it in place of the parser's own tokenizer, whose `--` comments run past a
+/// carriage return.
+pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+    let mut tokens = Vec::new();
+    tokenize_into(sql, true, &mut tokens).map(|()| tokens)
+}
+
+/// Like [`tokenize`], but the tokens before an error stay. Without `unescapes`, strings and quoted names keep their escapes.
+pub fn tokenize_into(sql: &str, unescapes: bool, tokens: &mut Vec<TokenWithSpan>) -> Result<(), TokenizerError> {
+    let grammar = Grammar::own();
+    Tokenizer::new(&grammar, sql).with_unescape(unescapes).tokenize_with_location_into_buf_with_mapper(tokens, |token| {
+        grammar.is_in_comment.set(false);
+        token
+    })
 }
 
 /// Parses one expression of our own dialect, such as a scan's filter.
 pub fn parse_expression(sql: &str) -> Result<Expr> {
-    let tokens = Tokenizer::new(&GenericDialect, sql).tokenize_with_location().map_err(ParserError::from)?;
+    let tokens = tokenize(sql).map_err(ParserError::from)?;
     Ok(DFParserBuilder::new(standard_expressions(tokens)).with_dialect(&Grammar::own()).build()?.parse_into_expr()?.expr)
 }
 
@@ -65,8 +82,15 @@ macro_rules! as_in_base {
 }
 
 impl Dialect for Grammar {
+    /// The tokenizer ends a comment at a carriage return only in `PostgreSQL`'s dialect, which lacks our `//` and `r'…'`.
     fn dialect(&self) -> TypeId {
-        self.base.dialect()
+        if self.is_in_comment.get() { TypeId::of::<PostgreSqlDialect>() } else { self.base.dialect() }
+    }
+
+    /// The tokenizer asks this at the start of each `--` comment.
+    fn requires_single_line_comment_whitespace(&self) -> bool {
+        self.is_in_comment.set(true);
+        false
     }
 
     fn is_identifier_start(&self, letter: char) -> bool {
@@ -151,5 +175,22 @@ impl Dialect for Grammar {
         supports_unicode_string_literal supports_update_order_by supports_user_host_grantee supports_values_as_table_factor
         supports_window_clause_named_window_reference supports_window_function_null_treatment_arg supports_with_fill
         supports_xml_expressions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_carriage_return_ends_a_comment_and_changes_no_other_token() {
+        let visible = |tokens: Vec<TokenWithSpan>| {
+            tokens.into_iter().map(|token| token.token).filter(|token| !matches!(token, T::Whitespace(_))).collect::<Vec<_>>()
+        };
+        let words = "7 // 2 r'\\' E'\\'' q'[']' U&'a' `a b` '--\r' \"--\r\" $$--\r$$ /* /* --\r */ */ /*! a */ |> #a @b";
+        let expected = visible(Tokenizer::new(&GenericDialect, words).tokenize_with_location().unwrap());
+        for comment in ["", "--\r", "-- it's\r", "-- a\r\n", "-- a\n", "-- a\r-- /*\r"] {
+            assert_eq!(visible(tokenize(&format!("{comment}{words}")).unwrap()), expected, "{comment:?}");
+        }
     }
 }

@@ -8,9 +8,8 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Distinct, Expr, Query, Select, SelectItem, SetExpr, Statement as Sql, TableFactor, TableWithJoins, WildcardAdditionalOptions,
 };
-use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::nodes::{is_wildcard, normalized};
 use crate::tokens::{SUMMARIZE_ALIAS, begins_clause, keyword};
@@ -57,7 +56,8 @@ impl Headings {
     fn of_select(select: &Select, sql: &str) -> Option<Self> {
         let items = &select.projection;
         items.iter().find(|item| matches!(item, SelectItem::UnnamedExpr(expr) if !matches!(expr, Expr::Identifier(_))))?;
-        let tokens = Tokenizer::new(&GenericDialect {}, sql).with_unescape(false).tokenize_with_location().ok()?;
+        let mut tokens = Vec::new();
+        crate::tokenize_into(sql, false, &mut tokens).ok()?;
         let start = tokens
             .iter()
             .position(|token| token.span == select.select_token.0.span && keyword(&token.token) == Keyword::SELECT)?;

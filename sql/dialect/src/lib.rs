@@ -6,7 +6,7 @@
 //!         --DataFusion's planner, which calls relations/--> plan --inner_order.rs--> plan
 //! ```
 //!
-//! Reading order: [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`Grammar`], [`rewrite`], `syntax/` (every clause
+//! Reading order: [`tokenize`], [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`Grammar`], [`rewrite`], `syntax/` (every clause
 //! of the parser), `relations/` (what needs the columns of its inputs), [`Headings`], [`parameters`]. All SQL crates traverse
 //! syntax trees and plans with [`walk`].
 
@@ -30,7 +30,7 @@ use datafusion::common::{Result, not_impl_err};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 
-pub use self::grammar::{Grammar, parse_expression};
+pub use self::grammar::{Grammar, parse_expression, tokenize, tokenize_into};
 pub use self::headings::{HEADING, Headings};
 pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;

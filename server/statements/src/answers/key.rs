@@ -20,8 +20,7 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, WindowFunctionDefinition};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::super::handle::Handle;
 
@@ -51,7 +50,8 @@ impl StatementKey {
     /// `None` if two runs at the same time may differ.
     pub(crate) fn new(handle: &Handle, plan: &LogicalPlan) -> Result<Option<Self>> {
         let Some(time_constants) = time_constants(plan)? else { return Ok(None) };
-        let Ok(tokens) = Tokenizer::new(&GenericDialect {}, &handle.sql).tokenize() else { return Ok(None) };
+        let Ok(tokens) = flightcache_dialect::tokenize(&handle.sql) else { return Ok(None) };
+        let tokens: Vec<Token> = tokens.into_iter().map(|token| token.token).collect();
         // Whether two tokens are apart can matter to the parser, so they stay in groups. Comments count as whitespace.
         let tokens: Vec<_> =
             tokens.split(|token| matches!(token, Token::Whitespace(_))).filter(|group| !group.is_empty()).collect();

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use arrow::array::AsArray as _;
 use arrow::datatypes::{DataType, Fields, Int64Type, Schema, SchemaRef};
 use datafusion::common::Statistics;
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::fields::{EXTRACT_FUNCTION, FIELD_OF_ITEMS, FieldPath};
@@ -173,8 +172,8 @@ fn check_enclosed(filter: &str) -> Result<()> {
     if filter.len() > MAX_FILTER_BYTES {
         return Err(Error::invalid(format!("filter of {} bytes; at most {MAX_FILTER_BYTES} are read", filter.len())));
     }
-    let tokens = Tokenizer::new(&GenericDialect {}, filter).tokenize().map_err(|e| Error::invalid(format!("filter: {e}")))?;
-    let depth = tokens.iter().try_fold(0_usize, |depth, token| match token {
+    let tokens = flightcache_dialect::tokenize(filter).map_err(|e| Error::invalid(format!("filter: {e}")))?;
+    let depth = tokens.iter().try_fold(0_usize, |depth, token| match token.token {
         Token::LParen => Some(depth + 1),
         Token::RParen => depth.checked_sub(1),
         _ => Some(depth),

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{DdlStatement, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
 use flightcache_base::caller::Caller;
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_frontend::error::hint;
@@ -114,9 +114,7 @@ impl Statement {
 
 fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, CausedError> {
     statement_limits::check_text(sql)?;
-    Tokenizer::new(&GenericDialect {}, sql)
-        .tokenize_with_location()
-        .map_err(|e| Error::invalid(format!("syntax error: {e}")).because(Cause::Syntax))
+    flightcache_dialect::tokenize(sql).map_err(|e| Error::invalid(format!("syntax error: {e}")).because(Cause::Syntax))
 }
 
 /// Shortens two phrases of `pg_dump` that the parser refuses: `OPERATOR(pg_catalog.=) ANY` to `= ANY`, and `FROM ONLY schema.` to

@@ -209,7 +209,7 @@ fn options(mut words: Words<'_>) -> Option<Vec<(String, Vec<String>)>> {
 /// Reads `name type [[NOT] NULL], …`.
 fn fields(text: &str) -> Result<Vec<Field>> {
     let parse = || {
-        let mut parser = Parser::new(&GenericDialect {}).try_with_sql(text)?;
+        let mut parser = Parser::new(&GenericDialect {}).with_tokens_with_locations(flightcache_dialect::tokenize(text)?);
         let columns = parser.parse_comma_separated(|parser| {
             let name = parser.parse_identifier()?.value;
             let column = format!("\"{}\" {}", name.replace('"', "\"\""), parser.parse_data_type()?);

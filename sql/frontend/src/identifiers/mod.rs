@@ -209,11 +209,14 @@ fn dialect(state: &SessionState) -> Box<dyn Dialect> {
     dialect_from_str(state.config_options().sql_parser.dialect).unwrap_or_else(|| Box::new(GenericDialect))
 }
 
-fn tokenize(state: &SessionState, sql: &str) -> Result<Vec<TokenWithSpan>> {
-    // `PostgreSQL`'s statements have the tokens of all others.
-    let dialect = Some(dialect(state)).filter(|dialect| !dialect.is::<PostgreSqlDialect>());
-    let mut tokens =
-        Tokenizer::new(dialect.as_deref().unwrap_or(&GenericDialect), sql).tokenize_with_location().map_err(ParserError::from)?;
+/// The tokens of a statement in a session's dialect, with numbered placeholders.
+#[doc(hidden)]
+pub fn tokenize(state: &SessionState, sql: &str) -> Result<Vec<TokenWithSpan>> {
+    let dialect = dialect(state);
+    let is_ours = dialect.is::<GenericDialect>() || dialect.is::<PostgreSqlDialect>();
+    let tokens =
+        if is_ours { flightcache_dialect::tokenize(sql) } else { Tokenizer::new(&*dialect, sql).tokenize_with_location() };
+    let mut tokens = tokens.map_err(ParserError::from)?;
     number_placeholders(&mut tokens);
     Ok(tokens)
 }

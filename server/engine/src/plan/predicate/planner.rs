@@ -15,9 +15,8 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::prelude::SessionConfig;
 use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, ExprWithAlias};
-use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::walk::visit_expressions;
@@ -113,8 +112,8 @@ pub(super) fn check_size(sql: &str) -> Result<usize> {
     if sql.len() > MAX_FILTER_BYTES {
         return Err(Error::invalid(format!("filter of {} bytes; at most {MAX_FILTER_BYTES} are read", sql.len())));
     }
-    let tokens =
-        Tokenizer::new(&GenericDialect {}, sql).tokenize().map_err(|e| Error::invalid(format!("filter {sql:?}: {e}")))?;
+    let tokens = flightcache_dialect::tokenize(sql).map_err(|e| Error::invalid(format!("filter {sql:?}: {e}")))?;
+    let tokens: Vec<Token> = tokens.into_iter().map(|token| token.token).collect();
     let operators = count_operators(&tokens);
     if operators > MAX_FILTER_OPERATORS {
         return Err(Error::invalid(format!(
