@@ -1,6 +1,7 @@
 """How many listings and footers a statement asks the store for. Expected rows follow from how the files are made."""
 
 import asyncio
+import collections
 import contextlib
 import json
 import urllib.request
@@ -10,6 +11,7 @@ import adbc_driver_flightsql.dbapi as adbc
 import asyncpg
 import bucket
 import conftest
+import duckdb
 import psycopg
 import pyarrow as pa
 import pytest
@@ -149,6 +151,10 @@ STATEMENTS = {
     "text of a partition": (f"SELECT DISTINCT day::varchar || '!' FROM t WHERE {FIFTH}", [("2026-01-05!",)], {5}),
     "keyword in a string": (f"SELECT sum(id) FROM t WHERE {FIFTH} AND 'natural' <> ''", [(10,)], {5}),
     "filter and subquery": ("SELECT count(*) FROM t WHERE day > '2026-01-02' AND day = (SELECT max(d) FROM (VALUES (DATE '2026-01-05')) o(d))", [(2,)], {5}),
+    "aliases that come first": (f"SELECT id, sum(v) AS total FROM t WHERE {FIFTH} GROUP BY id HAVING total > 0 ORDER BY -total, total", [(5, 100)], {5}),
+    "alias of a column's name": (f"SELECT id + 1 AS id, id * 2 FROM t WHERE {FIFTH} AND id = 5", [(6, 10)] * 2, {5}),
+    "alias of a subquery": (f"SELECT sum(w) FROM (SELECT v + 1 AS w FROM t WHERE {FIFTH}) WHERE w > 0", [(102,)], {5}),
+    "alias beside a star": (f"SELECT *, 1 AS d FROM t WHERE {FIFTH} LIMIT 1", [(5, 50, {"a": 5}, date(2026, 1, 5), 1)], {5}),
     "no partition filter": ("SELECT count(*) FROM t WHERE id = 5", [(2,)], DAYS),
 }
 
@@ -186,6 +192,36 @@ def test_a_name_that_these_files_lack_reads_all(store, doors):
     assert by_adbc(doors, f"SELECT id FROM t NATURAL JOIN (VALUES (5, 'x')) o(id, old) WHERE {FIFTH}") == []
     with pytest.raises(ERRORS, match="nothing"):
         by_adbc(doors, f"SELECT nothing FROM t WHERE {FIFTH}")
+
+
+@pytest.mark.parametrize("text", [
+    "SELECT id AS old FROM t WHERE {} AND old > 0",
+    "SELECT id old FROM t WHERE {} AND (OLD = 2.5 OR id = 0)",
+    "SELECT id AS old FROM t WHERE {} AND old IS NULL",
+    "SELECT id AS old, old + 1 FROM t WHERE {}",
+    "SELECT id AS old, count(*) FROM t WHERE {} GROUP BY id, old",
+    "SELECT id AS old FROM t WHERE {} GROUP BY id HAVING max(old) = 2.5",
+    "SELECT id AS old FROM t WHERE {} QUALIFY rank() OVER (ORDER BY old) = 1",
+    "SELECT id, v AS old FROM t WHERE {} GROUP BY id, v ORDER BY sum(old), id",
+    "SELECT max(old) FROM (SELECT *, id AS old FROM t WHERE {})",
+    "SELECT * FROM (VALUES (2.5)) o(old) WHERE EXISTS (SELECT 1 FROM t WHERE old = id - 0.5 AND {})",
+    "SELECT * FROM (VALUES (7)) o(old) WHERE EXISTS (SELECT 1 FROM t WHERE old > 5 AND {})",
+    "SELECT (SELECT count(*) FROM t WHERE old > 5 AND {}) FROM (SELECT 7 AS old)",
+    "SELECT n FROM (VALUES (7)) o(old), LATERAL (SELECT id AS n FROM t WHERE old > 5 AND {})",
+])
+def test_a_column_of_other_files_comes_before_an_alias(store, doors, text):
+    files = {f"day=2026-01-0{day}/0.parquet": {"id": [day, day, day + 1], "v": [1, 1, 3]} for day in DAYS}
+    files["day=2026-01-03/0.parquet"]["old"] = [2.5, -1.0, 0.0]
+    bucket.put(store, "t", {key: by_pyarrow(columns) for key, columns in files.items()})
+    reference = duckdb.connect()
+    tables = [pa.table(columns | {"day": [date(2026, 1, day)] * 3}) for day, columns in zip(DAYS, files.values())]
+    reference.register("t", pa.concat_tables(tables, promote_options="default"))
+    for day in (3, 5):
+        query = text.format(f"day = '2026-01-0{day}'")
+        doors.execute(f"CREATE OR REPLACE VIEW aliased AS {query}")
+        order = list if "ORDER BY sum" in text else collections.Counter
+        for asked in (query, query, "FROM aliased LIMIT 9"):
+            assert order(by_adbc(doors, asked)) == order(reference.execute(query).fetchall()), (asked, day)
 
 
 def test_a_star_has_all_columns_unless_it_has_a_limit(store, doors):

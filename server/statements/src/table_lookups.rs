@@ -101,6 +101,10 @@ impl TableLookups {
         }
     }
 
+    pub(super) fn with_mixed_types(&self) -> Vec<Arc<TableDescription>> {
+        self.descriptions.iter().map(|(_, table)| table).filter(|table| table.has_mixed_types()).cloned().collect()
+    }
+
     /// The URLs of all described objects. Some may come twice.
     pub(super) fn object_urls(&self) -> impl Iterator<Item = &Arc<str>> {
         self.descriptions.iter().flat_map(|(_, table)| table.urls())

@@ -1,6 +1,7 @@
 //! The type that a column has in a table, when its files disagree.
 //!
-//! Types widen within a kind, and integers widen to decimals and doubles. Only the last can lose anything: integers beyond 2^53 are rounded.
+//! Types widen within a kind, and integers widen to decimals. Beside a float, an integer or a decimal becomes the nearest double.
+//! Only that can lose anything.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,9 +14,6 @@ use flightcache_piece::children;
 use flightcache_variant::{as_variant, has_variant_layout, is_variant, unshredded_type};
 
 use super::field_names::by_name;
-
-/// A double has so many decimal digits exactly.
-const DOUBLE_DIGITS: u8 = 15;
 
 /// The field that holds the values of both. It has the first one's name, and the metadata that both agree on.
 ///
@@ -132,10 +130,7 @@ fn common_number(a: &DataType, b: &DataType) -> Option<DataType> {
         return Some(wider.clone());
     }
     if a.is_floating() || b.is_floating() {
-        let fits = |number: &DataType| {
-            !number.is_decimal() || digits(number).is_some_and(|(whole, scale)| whole + scale <= DOUBLE_DIGITS.into())
-        };
-        return (fits(a) && fits(b)).then_some(DataType::Float64);
+        return Some(DataType::Float64);
     }
     if a.is_integer() && b.is_integer() {
         let signed_bytes = |number: &DataType| Some(number.primitive_width()? * if number.is_signed_integer() { 1 } else { 2 });
@@ -197,6 +192,8 @@ mod tests {
             ("Decimal128(38, 0)", "Decimal128(38, 10)", "Decimal256(48, 10)"),
             ("Decimal128(5, 2)", "Int64", "Decimal128(21, 2)"),
             ("Decimal128(9, 2)", "Float32", "Float64"),
+            ("Decimal128(38, 10)", "Float64", "Float64"),
+            ("Decimal256(76, 0)", "Float16", "Float64"),
             ("Utf8View", "Utf8", "Utf8"),
             ("Utf8", "LargeBinary", "LargeBinary"),
             ("Timestamp(ms, \"+00:00\")", "Timestamp(ns, \"Etc/UTC\")", "Timestamp(ns, \"UTC\")"),
@@ -216,7 +213,6 @@ mod tests {
             ("Boolean", "Int8"),
             ("Timestamp(µs)", "Timestamp(µs, \"UTC\")"),
             ("Date32", "Timestamp(µs)"),
-            ("Decimal128(38, 10)", "Float64"),
             ("Decimal256(76, 0)", "Decimal256(76, 1)"),
             ("List(Int64)", "List(Utf8)"),
             ("List(Int64)", "Int64"),

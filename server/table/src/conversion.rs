@@ -1,6 +1,7 @@
 //! Conversions from a file's type to its table's. They run after the cache, whose chunks stay in the file's type.
 
 mod field;
+mod floats;
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use flightcache_piece::{children, field_values, map_children};
 use flightcache_proto::{Error, Result};
 use flightcache_variant::{Extraction, has_variant_layout, is_variant, unshred, unshredded_type};
 
+pub use self::floats::nearest_doubles;
 use super::common_type::{common_type, digits, is_bytes, is_list};
 use super::rules::{MappingRules, absent_value};
 
@@ -253,6 +255,11 @@ fn loss(from: &DataType, to: &DataType, is_declared: bool) -> Option<Loss> {
 /// A cast that fails on overflow, and shifts no timestamp: one without a zone is taken for UTC.
 fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let options = CastOptions { safe: false, ..CastOptions::default() };
+    if to.is_floating()
+        && let Some(doubles) = nearest_doubles(array)
+    {
+        return cast_with_options(&doubles, to, &options);
+    }
     let DataType::Timestamp(unit, _) = to else { return cast_with_options(array, to, &options) };
     let zone = if let DataType::Timestamp(_, zone) = array.data_type() { zone.clone() } else { None };
     let in_unit = cast_with_options(array, &DataType::Timestamp(*unit, zone), &options)?;

@@ -58,10 +58,14 @@ use tokio::time::Instant;
 pub use self::catalogs::{CatalogKind, CatalogSettings};
 pub use self::catalogs::{CatalogListing, CatalogTable, CatalogTableName, Catalogs};
 pub use self::conversion::Conversion;
+#[doc(hidden)]
+pub use self::conversion::nearest_doubles;
 pub use self::definition::TableDefinition;
 pub use self::definition::column as declared_column;
 pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
 pub(crate) use self::directory::ListedVersions;
+#[doc(hidden)]
+pub use self::directory::MixedTypes;
 use self::directory::{Directory, Ends, ListingCache};
 pub use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME, PartialDirectory};
 pub use self::field_names::{by_name as places_by_name, position as column_position};

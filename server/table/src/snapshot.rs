@@ -12,6 +12,7 @@ use flightcache_proto::{ObjectId, Version};
 use tokio::time::Instant;
 
 use super::deleted_rows::DeletedRowsSource;
+use super::directory::{MixedTypes, OpenedFile};
 use super::rules::MappingRules;
 
 /// One state of a table: an id, a schema and files.
@@ -33,6 +34,8 @@ pub struct Snapshot {
     pub pinned: Option<String>,
     /// Of such a table: what `info` says, as far as that does not depend on the files.
     pub summary: Option<TableSummary>,
+    /// The files whose footers make the schema. There are none if it is declared, or stated by the table's format.
+    pub(crate) merged_from: Arc<[OpenedFile]>,
     /// A cached plan makes the schema unnecessary, so it is made on first use.
     schema: LazyLock<SchemaRef, Box<dyn FnOnce() -> SchemaRef + Send>>,
 }
@@ -122,12 +125,19 @@ impl Snapshot {
             is_one_object: false,
             pinned: None,
             summary: None,
+            merged_from: Arc::default(),
             schema: LazyLock::new(Box::new(schema)),
         }
     }
 
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
+    }
+
+    /// Compares the types of the files that were opened.
+    #[doc(hidden)]
+    pub fn mixed_types(&self) -> MixedTypes {
+        MixedTypes::find(self.schema.fields(), &self.merged_from)
     }
 
     /// What tickets carry of it, beside the schema.

@@ -73,15 +73,17 @@ impl Engine {
             |(engine, url, part, caller, meter)| {
                 async move {
                     let open = engine.catalog.open_table(url, caller, meter).await?;
+                    let mut planned = None;
                     if let Some(TablePart::Scan { columns, predicate }) = part.clone().filter(|_| !open.table().is_versioned()) {
                         let scan =
                             Ticket::Scan(ScanRequest { columns: Some(columns), predicate, ..ScanRequest::new(url.as_str()) });
                         // What is wrong with the scan is for the scan itself to report.
                         if let Ok(plan) = engine.catalog.plan_table(&open, &scan, Purpose::Describe).await {
                             engine.confirm(&plan, true, since, meter).await?;
+                            planned = Some(plan);
                         }
                     }
-                    engine.catalog.describe(&open, Described::of(part.clone(), None, &open), meter).await
+                    engine.catalog.describe_for(planned.as_deref(), &open, Described::of(part.clone(), None, &open), meter).await
                 }
                 .boxed()
             },

@@ -7,12 +7,14 @@
 //!    It needs all if their types could change its values (`types.rs`).
 //! 3. The directories are opened with those files alone. If they bring other columns, the statement is analysed again.
 //!
-//! A statement that fails on the way, as for a name that these files lack, is analysed with all files. `plan/analysis.rs` runs
-//! the steps, and caches their outcome with the statement.
+//! A statement that fails on the way, as for a name that these files lack, is analysed with all files. So is one
+//! with a name that finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]).
+//! `plan/analysis.rs` runs the steps, and caches their outcome with the statement.
 //!
 //! Tests: `ci/tests/test_few_requests.py`.
 
 mod extremes;
+mod mixed_types;
 mod needs;
 mod syntax;
 mod types;
@@ -27,8 +29,9 @@ use flightcache_engine::plan::{NeededFiles, OpenTable};
 use flightcache_proto::action::TableInfo;
 use flightcache_table::{FEW_FILES, column_position};
 
-pub(super) use self::needs::{needs_of, outer_names};
-pub(super) use self::syntax::{Syntax, has_telling_word, where_clauses};
+pub(super) use self::mixed_types::warn_of_mixed_types;
+pub(super) use self::needs::{aliases, needs_of, outer_names};
+pub(super) use self::syntax::{Syntax, has_telling_word, repeated_words, where_clauses};
 pub(super) use self::types::TypeUses;
 
 /// The key of the metadata that marks a stand-in, and the name of the one that only `*` finds.

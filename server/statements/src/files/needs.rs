@@ -77,6 +77,23 @@ pub(crate) fn outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     Ok(names)
 }
 
+/// The aliases that a plan gives to anything but a column of the same name. A file that is not opened may have such a name, which
+/// would come first in most clauses.
+pub(crate) fn aliases(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    plan.apply_with_subqueries_dyn(|node| {
+        node.apply_expressions_dyn(|expr| {
+            if let Expr::Alias(alias) = expr
+                && alias.expr.try_as_col().is_none_or(|column| !column.name.eq_ignore_ascii_case(&alias.name))
+            {
+                names.insert(alias.name.clone());
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    Ok(names)
+}
+
 impl NeedCollector<'_> {
     /// The directories that a scan may be of.
     pub(super) fn directories_of(&self, scan: &TableScan) -> Vec<(DirectoryId, OpenDirectory)> {
@@ -145,7 +162,10 @@ impl NeedCollector<'_> {
     }
 
     fn of_scan(&self, scan: &TableScan, above: &[Expr], directory: &OpenDirectory) -> Need {
-        if scan.projected_schema.fields().iter().any(|field| field.metadata().contains_key(STAND_IN)) {
+        // The projection lacks the columns that only the scan's own filters read.
+        let filtered: BTreeSet<&String> = scan.filters.iter().flat_map(Expr::column_refs).map(|column| &column.name).collect();
+        let is_read = |name: &String| filtered.contains(name) || scan.projected_schema.has_column_with_unqualified_name(name);
+        if has_file_column(scan, directory, &|field| field.metadata().contains_key(STAND_IN) && is_read(field.name())) {
             return Need::ALL;
         }
         if let Some(rows) = scan.fetch.filter(|&rows| rows > 0 && scan.filters.is_empty()) {

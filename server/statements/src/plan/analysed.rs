@@ -50,11 +50,15 @@ pub(crate) struct AnalysedStatement {
     /// One field a parameter, in order.
     pub(crate) parameters: SchemaRef,
     is_bound: bool,
+    /// It asks about its session. The analyser may replace such a call by its value, so its plan no longer tells.
+    is_private: bool,
     /// `None` if no two runs need have the same answer.
     key: Option<StatementKey>,
     caller_calls: CallerCalls,
     /// The analyser turns subqueries into joins, so its plan no longer tells these.
     outer_names: BTreeSet<String>,
+    /// The aliases of its select lists, and of those of its plain views.
+    pub(super) aliases: BTreeSet<String>,
     pub(crate) type_uses: files::TypeUses,
 }
 
@@ -64,6 +68,8 @@ impl AnalysedStatement {
         let headings = Headings::new(&parsed, &handle.sql);
         let plan = logical_plan(state, parsed, &handle.sql, names).await?;
         let outer_names = files::outer_names(&plan).map_err(failed)?;
+        let is_private = names.is_private_to_session(&plan).map_err(failed)?;
+        let aliases = files::aliases(&plan).map_err(failed)?;
         let values = handle.values()?;
         let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
         let type_uses = files::TypeUses::of(&plan).map_err(failed)?;
@@ -81,7 +87,19 @@ impl AnalysedStatement {
         };
         let fields = headings.apply(sql_schema(&answer_schema(&plan)).fields());
         let caller_calls = CallerCalls::of(&plan).map_err(failed)?;
-        Ok(Self { plan, tables: None, fields, parameters, is_bound, key: None, caller_calls, outer_names, type_uses })
+        Ok(Self {
+            plan,
+            tables: None,
+            fields,
+            parameters,
+            is_bound,
+            is_private,
+            key: None,
+            caller_calls,
+            outer_names,
+            aliases,
+            type_uses,
+        })
     }
 
     /// Takes the request's tables out of the plan, if it is a plain query of such tables. Then other requests can use it.
@@ -90,7 +108,7 @@ impl AnalysedStatement {
         let is_postgres = names.cache().caller().postgres().is_some();
         let Some(has_table) = reads_tables(&self.plan, names)? else { return Ok(self) };
         // `PostgreSQL`'s statements without a table mostly ask about their session.
-        if !(if is_postgres { has_table } else { self.is_bound }) || names.is_private_to_session(&self.plan)? {
+        if !(if is_postgres { has_table } else { self.is_bound }) || self.is_private {
             return Ok(self);
         }
         let plan = with_sources(self.plan, |scan| {
@@ -148,6 +166,11 @@ impl AnalysedStatement {
     /// The columns of outer queries that its subqueries refer to, also within granted views.
     pub(crate) fn outer_names(&self, names: &StatementSchema) -> BTreeSet<String> {
         names.granted().iter().flat_map(|view| view.outer_names()).chain(self.outer_names.iter().cloned()).collect()
+    }
+
+    /// See [`files::warn_of_mixed_types`].
+    pub(crate) fn warn_of_mixed_types(&self, names: &StatementSchema) {
+        files::warn_of_mixed_types(&self.plan, names);
     }
 
     /// The columns of its plan, under the names that a view gives them.

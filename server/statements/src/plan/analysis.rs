@@ -14,7 +14,7 @@ use flightcache_proto::{Error, ErrorKind};
 
 use super::super::catalog::StatementSchema;
 use super::super::error::from_datafusion;
-use super::super::files::{FileChoice, Need, Needs, STAND_IN, Syntax, has_telling_word, needs_of, where_clauses};
+use super::super::files::{FileChoice, Need, Needs, STAND_IN, Syntax, has_telling_word, needs_of, repeated_words, where_clauses};
 use super::super::handle::Handle;
 use super::super::statement::{Grammar, Statement};
 use super::super::views::NameResolver;
@@ -125,16 +125,21 @@ impl Analysis<'_> {
 
     /// What a statement needs of the directories of this round. `None` if its plan cannot tell.
     async fn needs(&self, statement: &CachedStatement, choice: &FileChoice, tries_stand_ins: bool) -> Result<Option<Needs>> {
-        if self.names.view_queries().iter().chain([&self.handle.sql]).any(|sql| has_telling_word(sql)) {
+        let mut texts = self.names.view_queries();
+        texts.push(self.handle.sql.clone());
+        if texts.iter().any(|sql| has_telling_word(sql)) {
             return Ok(None);
         }
         let mut stand_ins = statement.analysed.outer_names(&self.names);
+        if tries_stand_ins {
+            stand_ins.extend(repeated_words(&statement.analysed.aliases, &texts));
+        }
         stand_ins.extend(choice.syntax.filter(|syntax| syntax.has_wildcard && !syntax.has_limit).map(|_| STAND_IN.to_owned()));
         let needs = if tries_stand_ins && !stand_ins.is_empty() {
             let names = Arc::new(self.names.with_files(FileChoice { stand_ins, ..choice.clone() }));
             // A stand-in is an integer, which not every column can be compared with.
             match self.analyse(&names).await {
-                Err(error) if error.kind == ErrorKind::InvalidRequest => return Ok(None),
+                Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Internal) => return Ok(None),
                 statement => needs_of(&statement?.analysed, &names, self.now).await,
             }
         } else {

@@ -103,6 +103,8 @@ impl PlannedStatement {
         };
         let optimised = self.names.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &*state).await?;
+        // Some tables are described only now, for their scans.
+        self.analysed.warn_of_mixed_types(&self.names);
         let explained = match optimised {
             LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.names.granted().is_empty() => {
                 Some(explain.plan)

@@ -15,7 +15,7 @@ use flightcache_table::column_position;
 use futures::StreamExt as _;
 
 use super::super::session::Sql;
-use super::assign::{assign, is_convertible};
+use super::assign::{assign, decimals, is_convertible};
 use super::{Batches, Target};
 
 impl Sql {
@@ -50,7 +50,10 @@ impl Sql {
                 // `INSERT` refuses some floats that fit exactly, and any other append takes them.
                 let exactly =
                     || may_fit(values.data_type(), field.data_type()).then(|| cast_exactly(values, field.data_type()).ok())?;
-                assign(values, field, zone.as_ref()).or_else(|error| exactly().ok_or(error))
+                // A float whose statement once returned a decimal is rounded to that, as it was then.
+                let is_rounded = values.data_type().is_floating() && field.data_type().is_decimal();
+                let rounded = || is_rounded.then(|| decimals(values, field.data_type()).ok())?;
+                assign(values, field, zone.as_ref()).or_else(|error| exactly().or_else(rounded).ok_or(error))
             };
             let columns = batch?.columns().iter().zip(of_batches.fields()).map(convert).collect::<Result<_>>()?;
             RecordBatch::try_new(Arc::clone(&of_batches), columns).map_err(|e| Error::invalid(e.to_string()).into())

@@ -14,6 +14,7 @@ use flightcache_functions::cast_in_zone;
 use flightcache_piece::children;
 use flightcache_proto::Error;
 use flightcache_proto::cause::{CausedError, Result};
+use flightcache_table::nearest_doubles;
 use flightcache_variant::{has_variant_layout, holds_variant, is_variant, unshred, unshredded_type};
 use uuid::Uuid;
 
@@ -49,7 +50,7 @@ pub(super) fn assign(values: &ArrayRef, column: &Field, zone: Option<&Arc<str>>)
     } else if column.extension_type_name() == Some(UUID) && from.is_string() {
         uuids(values)
     } else if let Some((_, scale)) = decimal(to).filter(|_| from.is_floating()) {
-        decimals(values, to, scale)
+        check_digits(values, scale).and_then(|()| decimals(values, to))
     } else if from.is_numeric() && to.is_numeric() {
         numbers(values, to)
     } else {
@@ -95,7 +96,8 @@ fn is_assignable(from: &DataType, to: &DataType) -> bool {
 /// Arrow's cast drops a fraction, and makes infinity of what is too large for a float.
 fn numbers(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let from = values.data_type();
-    let converted = cast(values, to)?;
+    let doubles = to.is_floating().then(|| nearest_doubles(values)).flatten();
+    let converted = cast(doubles.as_ref().unwrap_or(values), to)?;
     let count = |values: &ArrayRef, is_counted: fn(f64) -> bool| -> Result<usize, ArrowError> {
         let floats = cast(values, &DataType::Float64)?;
         Ok(floats.as_primitive::<Float64Type>().iter().flatten().filter(|value| is_counted(*value)).count())
@@ -118,17 +120,21 @@ fn numbers(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
 }
 
 /// Converts floats by their shortest digits. Arrow's cast multiplies them, which invents digits at a large scale.
-fn decimals(values: &ArrayRef, to: &DataType, scale: i8) -> Result<ArrayRef, ArrowError> {
+pub(super) fn decimals(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let floats = cast(values, &DataType::Float64)?;
-    let digits = |value: f64| {
-        let text = value.to_string();
-        let is_rounded = text.replace(['-', '.'], "").trim_matches('0').len() > DOUBLE_DIGITS;
-        let shows_rounding = value.abs() >= 10_f64.powi(DOUBLE_DIGITS as i32 - i32::from(scale));
-        if is_rounded && shows_rounding { Err(inexact()) } else { Ok(text) }
-    };
-    let texts = floats.as_primitive::<Float64Type>().iter().map(|value| value.map(digits).transpose());
-    let texts: ArrayRef = Arc::new(texts.collect::<Result<StringArray, ArrowError>>()?);
+    let texts = floats.as_primitive::<Float64Type>().iter().map(|value| value.map(|value| value.to_string()));
+    let texts: ArrayRef = Arc::new(texts.collect::<StringArray>());
     cast(&texts, to)
+}
+
+/// Fails if a decimal of this scale would show digits of a float that are not exact.
+fn check_digits(values: &ArrayRef, scale: i8) -> Result<(), ArrowError> {
+    let shows_rounding = |value: f64| {
+        value.abs() >= 10_f64.powi(DOUBLE_DIGITS as i32 - i32::from(scale))
+            && value.to_string().replace(['-', '.'], "").trim_matches('0').len() > DOUBLE_DIGITS
+    };
+    let floats = cast(values, &DataType::Float64)?;
+    if floats.as_primitive::<Float64Type>().iter().flatten().any(shows_rounding) { Err(inexact()) } else { Ok(()) }
 }
 
 /// A decimal's precision and scale.

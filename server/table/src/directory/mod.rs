@@ -11,6 +11,7 @@ mod foreign;
 mod keys;
 mod listings;
 mod lookup;
+mod mixed_types;
 mod partial;
 mod partitions;
 mod schema;
@@ -35,8 +36,10 @@ use self::listings::ListedFiles;
 pub(crate) use self::listings::ListedVersions;
 pub(super) use self::listings::ListingCache;
 pub(super) use self::lookup::Found;
+pub use self::mixed_types::MixedTypes;
 pub use self::partial::PartialDirectory;
-use self::schema::{OpenedFile, declared_fields, merged};
+pub(super) use self::schema::OpenedFile;
+use self::schema::{declared_fields, merged};
 use super::definition::{Declaration, TableDefinition};
 use super::snapshot::{DataFile, FileHead, Snapshot};
 use super::versioned::Format;
@@ -232,6 +235,8 @@ fn assemble(
     let is_declared = definition.is_declared();
     let id = if is_declared { xxh3_64_with_seed(definition.to_string().as_bytes(), id) } else { id };
     let names = partitions.iter().map(|field| field.name().clone()).collect();
+    let opened: Arc<[OpenedFile]> = if declaration.is_complete { Arc::default() } else { opened.into() };
+    let merged_from = Arc::clone(&opened);
     let mut snapshot = Snapshot::new(id, files, move || {
         if declaration.is_complete {
             Arc::new(Schema::new(declared_fields(&declaration, &partitions)))
@@ -240,6 +245,7 @@ fn assemble(
         }
     });
     snapshot.partitions = names;
+    snapshot.merged_from = merged_from;
     snapshot.rules = MappingRules { is_declared, ..MappingRules::default() };
     snapshot
 }

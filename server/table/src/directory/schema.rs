@@ -14,7 +14,7 @@ use super::super::mapping::partition_value;
 use super::super::snapshot::{DataFile, FileHead, TimestampNeed};
 
 /// A file, and what its footer says.
-pub(super) type OpenedFile = (DataFile, Arc<FileHead>);
+pub(crate) type OpenedFile = (DataFile, Arc<FileHead>);
 
 /// A column while the files are merged.
 struct MergedColumn<'a> {

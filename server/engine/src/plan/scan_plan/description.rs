@@ -117,6 +117,17 @@ impl TableDescription {
         self.fingerprint
     }
 
+    #[doc(hidden)]
+    pub fn has_mixed_types(&self) -> bool {
+        !self.plan.snapshot.mixed_types.is_empty()
+    }
+
+    /// Warns a request of the columns that it uses and whose files disagree on their type.
+    #[doc(hidden)]
+    pub fn warn_of_mixed_types(&self, is_used: &dyn Fn(&str) -> bool, meter: &ScanMeter) {
+        self.plan.warn_of_mixed_types(is_used, meter);
+    }
+
     pub fn urls(&self) -> impl Iterator<Item = &Arc<str>> {
         self.positions.keys()
     }

@@ -28,12 +28,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::SchemaRef;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::fields::FieldPath;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_proto::action::TableInfoPart;
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, Result, ScanRequest};
-use flightcache_table::{ColumnSource, DeletedRows, LeftOut, TableDefinition};
+use flightcache_table::{ColumnSource, DeletedRows, LeftOut, MixedTypes, TableDefinition};
 use xxhash_rust::xxh3::Xxh3Default;
 
 pub use self::changes::restart_on_change;
@@ -89,6 +90,7 @@ pub(crate) struct PlannedSnapshot {
     /// One object determines the schema, so tickets need not carry it.
     pub(crate) is_one_object: bool,
     pub(crate) left_out: LeftOut,
+    mixed_types: MixedTypes,
     /// Of an Iceberg or Delta table.
     pub(crate) summary: Option<TableSummary>,
     /// Its types are those that nodes of an older release read.
@@ -175,13 +177,26 @@ impl ObjectPlan {
 
 impl ScanPlan {
     /// Has the request's usage count for the plan's table.
-    pub(crate) fn note_table(&self, meter: &flightcache_base::telemetry::meter::ScanMeter) {
+    pub(crate) fn note_table(&self, meter: &ScanMeter) {
         let snapshot = &self.snapshot;
         let location = snapshot.summary.as_ref().map(|summary| summary.location.as_str());
         match location.or_else(|| snapshot.definition.as_ref().map(TableDefinition::url)) {
             Some(url) => meter.reads(url),
             None => TableDefinition::parse(&self.request.url).iter().for_each(|definition| meter.reads(definition.url())),
         }
+    }
+
+    /// Warns a request of the columns that it uses and whose files disagree on their type.
+    pub(crate) fn warn_of_mixed_types(&self, is_used: &dyn Fn(&str) -> bool, meter: &ScanMeter) {
+        let url = self.snapshot.definition.as_ref().map_or(self.request.url.as_str(), TableDefinition::url);
+        self.snapshot.mixed_types.warn(url, is_used, meter);
+    }
+
+    /// Whether it reads the table's column of this name, or a field of it.
+    pub(crate) fn reads_column(&self, name: &str) -> bool {
+        let columns = self.snapshot.schema.fields();
+        let root = |column: usize| column.checked_sub(columns.len()).map_or(column, |field| self.fields[field].0.column);
+        self.read_columns().into_iter().any(|column| columns[root(column)].name() == name)
     }
 
     /// Its units, in the order of their rows.

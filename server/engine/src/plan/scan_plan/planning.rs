@@ -75,6 +75,7 @@ impl Catalog {
             |(_, ticket, ..)| !matches!(ticket, Ticket::Share(share) if share.objects.iter().all(|object| object.row_groups.is_some())),
         );
         let plan = plan.await?;
+        plan.warn_of_mixed_types(&|name| plan.reads_column(name), meter);
         self.count_plan(&plan, started, meter);
         Ok(plan)
     }
@@ -195,6 +196,7 @@ impl Catalog {
         let snapshot = Arc::new(PlannedSnapshot {
             header: snapshot.header(),
             schema: Arc::clone(snapshot.schema()),
+            mixed_types: snapshot.mixed_types(),
             definition: definition.cloned(),
             is_one_object: snapshot.is_one_object,
             left_out: snapshot.left_out,

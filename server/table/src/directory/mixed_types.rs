@@ -1,0 +1,146 @@
+//! Columns whose files disagree on a time zone, or on exact against floating numbers.
+//!
+//! Their common type changes results: `hour(paid)` is taken in UTC, and a sum is rounded. A request that opens other files may
+//! find another type, so one that uses such a column gets a warning.
+//!
+//! Tests: `ci/tests/test_mixed_types.py`.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Fields};
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_piece::children;
+
+use super::schema::OpenedFile;
+use crate::field_names::by_name;
+
+const WARNING_CODE: &str = "mixed_types";
+/// A warning describes this many columns, and counts the others.
+const MAX_DESCRIBED_COLUMNS: usize = 3;
+/// Writers name UTC in all these ways.
+const UTC_NAMES: [&str; 9] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT", "Z", "+00", "+0000", "+00:00", "-00:00"];
+
+/// The columns of a snapshot whose files disagree so.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct MixedTypes(Vec<MixedColumn>);
+
+#[derive(Debug)]
+struct MixedColumn {
+    name: String,
+    /// The URLs of two files. Each comes with the type that the column, or one leaf within it, has there.
+    files: [(Arc<str>, DataType); 2],
+    /// The type of that leaf in the table.
+    common: DataType,
+}
+
+impl MixedTypes {
+    /// Compares the files that `table` was merged from.
+    pub(crate) fn find(table: &Fields, files: &[OpenedFile]) -> Self {
+        let mut seen = HashSet::new();
+        // Files of one schema share its fields.
+        let is_new =
+            |(_, head): &&OpenedFile| head.rows > 0 && seen.insert((head.schema.fields().as_ptr(), head.null_columns.clone()));
+        let distinct: Vec<_> = files.iter().filter(is_new).collect();
+        if distinct.len() < 2 {
+            return Self::default();
+        }
+        // For each leaf, by its path in the table, this has the first file with it.
+        let mut first: HashMap<Vec<usize>, (Arc<str>, DataType)> = HashMap::new();
+        let mut mixed = BTreeMap::new();
+        for (file, head) in distinct {
+            for (column, found) in by_name(table, head.schema.fields()).into_iter().enumerate() {
+                let name = table[column].name();
+                let Some(at) = found.filter(|at| !head.null_columns.contains(at)) else { continue };
+                let in_file = head.schema.field(at).data_type();
+                for_leaves(table[column].data_type(), in_file, &mut vec![column], &mut |path, common, leaf| {
+                    let own = (file.object.shared_url(), leaf.clone());
+                    let other = first.entry(path.to_vec()).or_insert_with(|| own.clone());
+                    if disagree(&other.1, leaf) {
+                        let files = [other.clone(), own];
+                        mixed.entry(column).or_insert_with(|| MixedColumn { name: name.clone(), files, common: common.clone() });
+                    }
+                });
+            }
+        }
+        Self(mixed.into_values().collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Warns a request of those columns that it uses. `url` is the table's.
+    pub fn warn(&self, url: &str, is_used: &dyn Fn(&str) -> bool, meter: &ScanMeter) {
+        let used: Vec<_> = self.0.iter().filter(|column| is_used(&column.name)).collect();
+        if used.is_empty() {
+            return;
+        }
+        let describe = |MixedColumn { name, files: [(a_url, a), (b_url, b)], common }: &MixedColumn| {
+            format!("Column {name:?} has {a} in {a_url} and {b} in {b_url}, and is read with {common}")
+        };
+        let mut sentences: Vec<_> = used.iter().copied().take(MAX_DESCRIBED_COLUMNS).map(describe).collect();
+        if used.len() > MAX_DESCRIBED_COLUMNS {
+            sentences.push(format!("In all, {} columns differ", used.len()));
+        }
+        // A header may cut a long message off, so the advice comes first.
+        let advice = "Unless the table has full_schema or declared columns, results depend on which files a request opens";
+        meter.warn(WARNING_CODE, url, &format!("the files of {url} disagree on types. {advice}. {}", sentences.join(". ")));
+    }
+}
+
+type LeafVisitor<'a> = &'a mut dyn FnMut(&[usize], &DataType, &DataType);
+
+/// Visits the floats and the timestamps within a table's type that a file has. `visit` gets each one's path, and both its types.
+fn for_leaves(table: &DataType, file: &DataType, path: &mut Vec<usize>, visit: LeafVisitor<'_>) {
+    let places = match (table, file) {
+        (_, DataType::Null) => return,
+        (DataType::Timestamp(..), _) => return visit(path, table, file),
+        _ if table.is_floating() => return visit(path, table, file),
+        (DataType::Struct(table), DataType::Struct(file)) => by_name(table, file),
+        // Writers have several names for a map's keys and values.
+        (DataType::Map(table, _), DataType::Map(file, _)) => {
+            for (at, (table, file)) in children(table.data_type()).iter().zip(children(file.data_type())).enumerate() {
+                for_leaves(table.data_type(), file.data_type(), &mut [&path[..], &[at]].concat(), visit);
+            }
+            return;
+        }
+        _ => (0..children(file).len()).map(Some).collect(),
+    };
+    for (at, (field, place)) in children(table).iter().zip(places).enumerate() {
+        let Some(place) = place else { continue };
+        path.push(at);
+        for_leaves(field.data_type(), children(file)[place].data_type(), path, visit);
+        path.pop();
+    }
+}
+
+/// Whether the common type of two flat types gives other results than one of them. A greater width alone does not count.
+fn disagree(a: &DataType, b: &DataType) -> bool {
+    let is_utc = |zone: &str| UTC_NAMES.iter().any(|name| name.eq_ignore_ascii_case(zone));
+    match (a, b) {
+        (DataType::Timestamp(_, Some(a)), DataType::Timestamp(_, Some(b))) => a != b && !(is_utc(a) && is_utc(b)),
+        _ => a.is_floating() != b.is_floating(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zones_and_kinds_of_numbers_disagree_and_widths_do_not() {
+        for (a, b, expected) in [
+            ("Timestamp(ms, \"Asia/Tokyo\")", "Timestamp(ms, \"UTC\")", true),
+            ("Timestamp(ms, \"Asia/Tokyo\")", "Timestamp(ns, \"Asia/Tokyo\")", false),
+            ("Timestamp(ms, \"+00:00\")", "Timestamp(ms, \"Etc/UTC\")", false),
+            ("Decimal128(21, 4)", "Float64", true),
+            ("Float32", "Int8", true),
+            ("Float32", "Float64", false),
+            ("Int64", "Decimal128(5, 2)", false),
+        ] {
+            assert_eq!(disagree(&a.parse().unwrap(), &b.parse().unwrap()), expected, "{a} and {b}");
+        }
+    }
+}
