@@ -214,7 +214,7 @@ def test_a_column_of_other_files_comes_before_an_alias(store, doors, text):
     files["day=2026-01-03/0.parquet"]["old"] = [2.5, -1.0, 0.0]
     bucket.put(store, "t", {key: by_pyarrow(columns) for key, columns in files.items()})
     reference = duckdb.connect()
-    tables = [pa.table(columns | {"day": [date(2026, 1, day)] * 3}) for day, columns in zip(DAYS, files.values())]
+    tables = [pa.table(columns | {"day": [date(2026, 1, day)] * 3}) for day, columns in zip(DAYS, files.values(), strict=True)]
     reference.register("t", pa.concat_tables(tables, promote_options="default"))
     for day in (3, 5):
         query = text.format(f"day = '2026-01-0{day}'")
