@@ -23,8 +23,9 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
     loop {
         let mut begin = 0;
         let mut backslash = None;
-        for at in marks(text) {
-            statement.push_str(&text[begin..at]);
+        let (plain, marks) = scan(text);
+        for at in marks {
+            statement.push_str(&plain[begin..at]);
             if text[at..].starts_with('\\') {
                 backslash = Some(at);
                 break;
@@ -36,7 +37,7 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
             begin = at + 1;
         }
         let Some(at) = backslash else {
-            statement.push_str(&text[begin..]);
+            statement.push_str(&plain[begin..]);
             return (steps, statement);
         };
         let (command, rest) = text[at..].split_at(command_bytes(&text[at..]));
@@ -45,31 +46,43 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
     }
 }
 
-/// The offsets of the semicolons and backslashes outside quotes and comments.
-fn marks(text: &str) -> Vec<usize> {
+/// Returns the text with plain blanks between its tokens, and the offsets of the semicolons and backslashes outside quotes and comments.
+///
+/// A lone CR becomes LF, so that it ends a `--` comment for any server. Byte order marks, which files keep when they are joined, and
+/// the Ctrl-Z of DOS become spaces. No offset changes, and nothing within quotes.
+fn scan(text: &str) -> (String, Vec<usize>) {
+    let blanked = text.split("\r\n").map(|part| part.replace('\r', "\n")).collect::<Vec<_>>().join("\r\n");
+    let blanked = blanked.replace('\u{feff}', "   ").replace('\x1a', " ");
     let mut tokens = Vec::new();
     // After an error, such as a quote that is open, nothing ends a statement. The tokens before it count.
-    let _ = Tokenizer::new(&GenericDialect {}, text).tokenize_with_location_into_buf(&mut tokens);
-    let mut wanted = tokens.iter().filter(|token| matches!(token.token, Token::SemiColon | Token::Backslash)).peekable();
-    let mut offsets = Vec::new();
+    let _ = Tokenizer::new(&GenericDialect {}, &blanked).tokenize_with_location_into_buf(&mut tokens);
     // Lines and columns count characters, from 1.
     let mut here = Location::new(1, 1);
-    for (offset, character) in text.char_indices() {
-        let mut is_mark = false;
-        while let Some(token) = wanted.next_if(|token| token.span.start <= here) {
-            is_mark |= token.span.start == here;
+    let mut characters = blanked.chars();
+    let mut plain = String::with_capacity(text.len());
+    let mut offsets = Vec::new();
+    for token in tokens {
+        let begin = plain.len();
+        while here < token.span.end
+            && let Some(character) = characters.next()
+        {
+            here = if character == '\n' { Location::new(here.line + 1, 1) } else { Location::new(here.line, here.column + 1) };
         }
-        if is_mark && matches!(character, ';' | '\\') {
-            offsets.push(offset);
+        let end = blanked.len() - characters.as_str().len();
+        // A replaced mark is three tokens, so the original text can be cut only at other tokens.
+        let original = text.get(begin..end).filter(|_| !matches!(token.token, Token::Whitespace(_)));
+        plain.push_str(original.unwrap_or(&blanked[begin..end]));
+        if matches!(token.token, Token::SemiColon | Token::Backslash) && plain[begin..].starts_with([';', '\\']) {
+            offsets.push(begin);
         }
-        here = if character == '\n' { Location::new(here.line + 1, 1) } else { Location::new(here.line, here.column + 1) };
     }
-    offsets
+    plain.push_str(text.get(plain.len()..).unwrap_or(characters.as_str()));
+    (plain, offsets)
 }
 
 /// The length of the command that a text begins with. It ends with its line, or at a semicolon or a comment outside quotes.
 fn command_bytes(text: &str) -> usize {
-    let line = text.split('\n').next().unwrap_or_default();
+    let line = text.split(['\n', '\r']).next().unwrap_or_default();
     let mut quote = None;
     for (at, character) in line.char_indices() {
         match quote {
@@ -125,6 +138,12 @@ mod tests {
         assert_eq!(parts(script), ["SELECT 'ü;é' AS \"a;b\"", "-- one; two\n/* ; */ SELECT\r\n 'ß', 2", "SELECT 3"]);
         assert_eq!(parts("SELECT 1; SELECT 'open;"), ["SELECT 1", "SELECT 'open;"]);
         assert!(!has_words(" -- nothing\n") && has_words("SELECT 'open"));
+    }
+
+    #[test]
+    fn a_lone_cr_ends_a_line_and_stays_within_quotes() {
+        let script = "-- one\rSELECT 'a\rb\u{feff}' -- two\rWHERE true;\r\\dt\r\u{feff}SELECT 2;\r\x1a";
+        assert_eq!(parts(script), ["-- one\nSELECT 'a\rb\u{feff}' -- two\nWHERE true", "\\dt", "SELECT 2", ""]);
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub mod object;
 pub mod predicate;
 mod rendezvous;
 pub mod route;
+#[doc(hidden)]
+pub mod saved;
 pub mod scan;
 pub mod slot;
 pub mod slot_map;

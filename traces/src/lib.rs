@@ -21,6 +21,6 @@ pub mod simulate;
 pub mod trace;
 
 pub use error::{Error, Problem, Result};
-pub use lines::Utf16;
+pub use flightcache_proto::saved::Utf16;
 pub use simulate::{Belady, HitRates, ItemKey, Lru, Policy, footprint_bytes, simulate};
 pub use trace::{Access, ColumnNames, Request, Trace, WHOLE_OBJECT};

@@ -3,11 +3,9 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read as _};
 
+use flightcache_proto::saved::SavedText;
+
 use crate::error::{Error, Problem, Result};
-
-mod utf16;
-
-pub use utf16::Utf16;
 
 /// Longer lines are refused.
 pub(crate) const MAX_LINE_BYTES: usize = 1 << 20;
@@ -26,23 +24,15 @@ impl<'a> Lines<'a> {
         let mut start = Vec::new();
         input.by_ref().take(4).read_to_end(&mut start)?;
         let binary = |format| Problem::Binary(format).at(1);
-        let (mark_bytes, code_unit): (usize, Option<utf16::CodeUnit>) = match start[..] {
+        match start[..] {
             [b'P', b'K', 3, 4] => return Err(binary("a workbook or ZIP archive")),
             [0xD0, 0xCF, 0x11, 0xE0] => return Err(binary("a workbook")),
             [0x1F, 0x8B, ..] | [0x28, 0xB5, 0x2F, 0xFD] => return Err(binary("a compressed file")),
-            [0xFF, 0xFE, 0, 0] | [0, 0, 0xFE, 0xFF] => return Err(Problem::NotUtf8.at(1)),
-            [0xEF, 0xBB, 0xBF, ..] => (3, None),
-            [0xFF, 0xFE, ..] => (2, Some(u16::from_le_bytes)),
-            [0xFE, 0xFF, ..] => (2, Some(u16::from_be_bytes)),
-            // An ASCII character in UTF-16.
-            [1..=0x7F, 0, ..] => (0, Some(u16::from_le_bytes)),
-            [0, 1..=0x7F, ..] => (0, Some(u16::from_be_bytes)),
-            _ => (0, None),
-        };
-        let input = Cursor::new(start.split_off(mark_bytes)).chain(input);
-        let input: Box<dyn BufRead + 'a> = match code_unit {
-            Some(code_unit) => Box::new(BufReader::new(Utf16::new(input, code_unit))),
-            None => Box::new(input),
+            _ => {}
+        }
+        let input = match SavedText::new(Cursor::new(start).chain(input), None) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(Problem::NotUtf8.at(1)),
+            text => Box::new(BufReader::new(text?)),
         };
         Ok(Self { input, line: Vec::new(), next_number: 1 })
     }

@@ -13,7 +13,7 @@ pub(super) struct Statement {
 /// # Errors
 /// If a quote or a comment is not closed.
 pub(super) fn statements(text: &str) -> Result<Vec<Statement>, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
     let mut statements = Vec::new();
     let mut current: Option<Statement> = None;
     let mut rest = text.as_str();
@@ -22,7 +22,7 @@ pub(super) fn statements(text: &str) -> Result<Vec<Statement>, String> {
         let unclosed = |what: &str| format!("line {line}: {what} is not closed");
         let is_comment = rest.starts_with("--") || rest.starts_with("/*");
         let length = match first {
-            '-' if is_comment => rest.find('\n').unwrap_or(rest.len()),
+            '-' if is_comment => rest.find(['\n', '\r']).unwrap_or(rest.len()),
             '/' if is_comment => rest[2..].find("*/").ok_or_else(|| unclosed("a comment"))? + 4,
             // A doubled quote reads as two quoted texts in a row, which are copied as they are.
             '\'' | '"' | '`' => rest[1..].find(first).ok_or_else(|| unclosed("a quote"))? + 2,
@@ -35,7 +35,7 @@ pub(super) fn statements(text: &str) -> Result<Vec<Statement>, String> {
             None if is_comment || first.is_whitespace() => {}
             None => current = Some(Statement { line, sql: token.to_owned() }),
         }
-        line += token.matches('\n').count();
+        line += token.matches(['\n', '\r']).count();
         rest = after;
     }
     statements.extend(current);

@@ -71,7 +71,8 @@ impl Suite {
 
 /// Reads a user's file and checks its syntax, so that a mistake shows before any server starts.
 fn read(path: &Path) -> Result<Vec<Statement>, String> {
-    let statements = script::statements(&std::fs::read_to_string(path).map_err(|error| error.to_string())?)?;
+    let text = std::fs::read(path).and_then(flightcache_proto::saved::text).map_err(|error| error.to_string())?;
+    let statements = script::statements(&text)?;
     if statements.is_empty() {
         return Err("the file holds no statement".to_owned());
     }

@@ -49,6 +49,7 @@ fn a_query_file_is_read_as_editors_save_it() {
     for text in [
         "SELECT 1;\nSELECT 2;\n",
         "SELECT 1; SELECT 2",
+        "-- one\rSELECT 1;\rSELECT 2;\r",
         "\u{feff}SELECT 1;\r\n\r\nSELECT 2;\r\n",
         "-- it's; first\nSELECT 1; -- one\n\n;\n/* two;\n */ SELECT/**/2 -- the end",
     ] {

@@ -1,10 +1,10 @@
 //! Numbered lines of bounded length, in UTF-8, UTF-16 or a code page. They keep their ends, which are data within a quoted cell.
 
-use std::io::{BufRead, BufReader, Cursor, Read};
+use std::io::{BufRead, BufReader, Read};
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
-use flightcache::{Error, Result};
-use flightcache_traces::Utf16;
+use flightcache::Result;
+use flightcache_proto::saved::{self, SavedText};
 
 use super::{InputArgs, Progress, at_line, unreadable};
 
@@ -53,24 +53,20 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    pub(super) fn new(mut input: Box<dyn Read + Send>, args: &InputArgs) -> Result<Self> {
-        let mut start = Vec::new();
-        input.by_ref().take(4).read_to_end(&mut start).map_err(unreadable)?;
-        let (mark_bytes, encoding) = match start[..] {
-            [0xFF, 0xFE, 0, 0] | [0, 0, 0xFE, 0xFF] => return Err(Error::invalid("it is UTF-32: save it as UTF-8")),
-            [0xEF, 0xBB, 0xBF, ..] => (3, Some(UTF_8)),
-            [0xFF, 0xFE, ..] => (2, Some(UTF_16LE)),
-            [0xFE, 0xFF, ..] => (2, Some(UTF_16BE)),
-            [1..=0xFF, 0, 1..=0xFF, 0] => (0, args.encoding.or(Some(UTF_16LE))),
-            [0, 1..=0xFF, 0, 1..=0xFF] => (0, args.encoding.or(Some(UTF_16BE))),
-            _ => (0, args.encoding),
-        };
-        let input = BufReader::with_capacity(64 << 10, Cursor::new(start.split_off(mark_bytes)).chain(input));
-        let input: Box<dyn BufRead + Send> = match encoding {
-            Some(encoding) if encoding == UTF_16LE => Box::new(BufReader::new(Utf16::new(input, u16::from_le_bytes))),
-            Some(encoding) if encoding == UTF_16BE => Box::new(BufReader::new(Utf16::new(input, u16::from_be_bytes))),
-            _ => Box::new(input),
-        };
+    pub(super) fn new(input: Box<dyn Read + Send>, args: &InputArgs) -> Result<Self> {
+        let stated = args.encoding.map(|stated| match stated {
+            _ if stated == UTF_16LE => saved::Encoding::Utf16Le,
+            _ if stated == UTF_16BE => saved::Encoding::Utf16Be,
+            _ => saved::Encoding::Utf8,
+        });
+        let text = SavedText::new(BufReader::new(input), stated).map_err(unreadable)?;
+        let detected = text.detected.map(|detected| match detected {
+            saved::Encoding::Utf8 => UTF_8,
+            saved::Encoding::Utf16Le => UTF_16LE,
+            saved::Encoding::Utf16Be => UTF_16BE,
+        });
+        let encoding = detected.or(args.encoding);
+        let input = Box::new(BufReader::with_capacity(64 << 10, text));
         let mut lines = Self { input, encoding, guessed_at: None, number: 0, is_within_line: false };
         while lines.number < args.skip_lines && lines.read()?.is_some() {}
         Ok(lines)

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, Result, saved};
 use http::HeaderValue;
 
 use super::files::FileCache;
@@ -46,7 +46,7 @@ impl TokenFile {
     }
 
     fn read(&self) -> Result<HeaderValue> {
-        let secret = std::fs::read_to_string(&self.path).map_err(|e| Error::invalid(e.to_string()));
+        let secret = std::fs::read(&self.path).and_then(saved::text).map_err(|e| Error::invalid(e.to_string()));
         let header = secret.and_then(|secret| bearer(&secret));
         header.map_err(|error| Error::invalid(format!("token file {}: {error}", self.path.display())))
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, Result, saved};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Uri;
@@ -74,7 +74,8 @@ impl TlsFiles {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
                 // The cause may quote the key.
-                let private = PrivateKeyDer::from_pem_file(key).map_err(|_| invalid(key, &"there is no private key in it"))?;
+                let private = PrivateKeyDer::from_pem_slice(pem(key)?.as_bytes());
+                let private = private.map_err(|_| invalid(key, &"there is no private key in it"))?;
                 config.with_client_auth_cert(certificates(certificate)?, private).map_err(|e| invalid(certificate, &e))?
             }
         };
@@ -116,9 +117,13 @@ impl TlsFiles {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let read = CertificateDer::pem_slice_iter(pem(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
     let read = read.map_err(|e| invalid(path, &e))?;
     if read.is_empty() { Err(invalid(path, &"there is no certificate in it")) } else { Ok(read) }
+}
+
+fn pem(path: &Path) -> Result<String> {
+    std::fs::read(path).and_then(saved::lines).map_err(|e| invalid(path, &e))
 }
 
 fn invalid(path: &Path, why: &dyn std::fmt::Display) -> Error {

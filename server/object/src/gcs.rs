@@ -34,7 +34,12 @@ pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -
     check_endpoint(options.get(Key::BaseUrl))?;
     let client = options.client(|key| if let Key::Client(key) = key { Some(key) } else { None }, None)?;
     let transport = Transport::new(Cloud::Gcs, &client, source.timeout, source.retries, metrics)?;
-    let builder = options.iter().fold(GoogleCloudStorageBuilder::new(), |builder, (key, value)| builder.with_config(key, value));
+    // The library reads a key's file only as plain UTF-8. It still reports a missing file, and a key beside a file.
+    let of_file = options.get(Key::ServiceAccount).filter(|_| options.get(Key::ServiceAccountKey).is_none()).and_then(read_key);
+    let builder = options.iter().fold(GoogleCloudStorageBuilder::new(), |builder, (key, value)| match (key, &of_file) {
+        (Key::ServiceAccount, Some(text)) => builder.with_service_account_key(text),
+        _ => builder.with_config(key, value),
+    });
     let builder = builder.with_bucket_name(bucket);
     let builder = if options.is_on(Key::SkipSignature) {
         // Without any, the library would read the default credentials, and might fail on them.
@@ -52,9 +57,13 @@ pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -
     Ok((store.map_err(|error| credentials_error(&error))?, transport))
 }
 
+fn read_key(path: &str) -> Option<String> {
+    std::fs::read(path).and_then(flightcache_proto::saved::text).ok()
+}
+
 /// An emulator's key names its URL. That is the source's own endpoint too.
 fn base_url_in_own_key(options: &Options<Key>) -> Option<String> {
-    let of_file = || std::fs::read_to_string(options.own(Key::ServiceAccount)?).ok();
+    let of_file = || read_key(options.own(Key::ServiceAccount)?);
     let key = options.own(Key::ServiceAccountKey).map(str::to_owned).or_else(of_file)?;
     Some(serde_json::from_str::<serde_json::Value>(&key).ok()?.get("gcs_base_url")?.as_str()?.to_owned())
 }

@@ -159,8 +159,9 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
         // The library's timeout would cut off a body that keeps flowing, and its refusal of `http://` names no cause.
         settings.options = settings.options.with_timeout_disabled().with_allow_http(true);
         if let Some(path) = self.extra(CA_BUNDLE).or(inherited_ca_bundle) {
-            let pem = std::fs::read(path).map_err(|e| format!("the CA bundle {path} cannot be read: {e}"))?;
-            let authorities = Certificate::from_pem_bundle(&pem).ok().filter(|authorities| !authorities.is_empty());
+            let pem = std::fs::read(path).and_then(flightcache_proto::saved::lines);
+            let pem = pem.map_err(|e| format!("the CA bundle {path} cannot be read: {e}"))?;
+            let authorities = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|authorities| !authorities.is_empty());
             for authority in authorities.ok_or_else(|| format!("the CA bundle {path} has no PEM certificates"))? {
                 settings.options = settings.options.with_root_certificate(authority);
             }

@@ -1,13 +1,14 @@
 //! What the section and the files it names say: read as a whole, and replaced as a whole.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::caller::Role;
 use flightcache_base::caller::canonical_prefix;
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, Result, saved};
 use serde_json::json;
 use subtle::ConstantTimeEq as _;
 
@@ -39,15 +40,16 @@ pub(super) struct Rules {
 
 impl AccessFiles {
     fn read(settings: AccessSettings) -> Result<Self> {
-        let read = |path: Option<&Path>| {
+        let read = |path: Option<&Path>, decode: fn(Vec<u8>) -> io::Result<String>| {
             let failed = |path: &Path, e| Error::invalid(format!("access: {}: {e}", path.display()));
-            path.map(|path| std::fs::read(path).map_err(|e| failed(path, e))).transpose()
+            path.map(|path| std::fs::read(path).and_then(decode).map(String::into_bytes).map_err(|e| failed(path, e))).transpose()
         };
         Ok(Self {
-            certificate: read(settings.certificate.as_deref())?,
-            key: read(settings.key.as_deref())?,
-            ca: read(settings.ca.as_deref())?,
-            cluster_secret: read(settings.cluster_secret.as_deref())?,
+            certificate: read(settings.certificate.as_deref(), saved::lines)?,
+            key: read(settings.key.as_deref(), saved::lines)?,
+            ca: read(settings.ca.as_deref(), saved::lines)?,
+            // Bytes that are no text must not become replacement characters, which anybody can guess.
+            cluster_secret: read(settings.cluster_secret.as_deref(), |bytes| saved::text(bytes).and_then(saved::lines))?,
             settings,
         })
     }

@@ -84,6 +84,7 @@ fn read_chain(path: &Path) -> Result<(CertificateDer<'static>, Vec<CertificateDe
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    certificates.map_err(|e| Error::invalid(format!("{}: {e}", path.display())))
+    let failed = |cause: String| Error::invalid(format!("{}: {cause}", path.display()));
+    let pem = std::fs::read(path).and_then(flightcache_proto::saved::lines).map_err(|e| failed(e.to_string()))?;
+    CertificateDer::pem_slice_iter(pem.as_bytes()).map(|certificate| certificate.map_err(|e| failed(e.to_string()))).collect()
 }

@@ -1,5 +1,6 @@
 //! The text of a configuration file as a tree of TOML values that know their lines.
 
+use flightcache_proto::saved;
 use toml::de::{DeTable, DeValue};
 
 use super::file_error::FileError;
@@ -24,9 +25,9 @@ pub(super) enum Value {
 }
 
 impl Node {
-    /// Parses a file in UTF-8, or in UTF-16 with a byte-order mark, as Windows PowerShell writes it.
+    /// Parses a file as editors save it.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, FileError> {
-        let text = decode(bytes)?;
+        let text = saved::text(bytes).map_err(|error| FileError::new(error.to_string()))?;
         let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
         let lines = Lines(text.match_indices('\n').map(|(offset, _)| offset).collect());
         let table = DeTable::parse(&text).map_err(|error| {
@@ -128,28 +129,6 @@ impl Lines {
         };
         Ok(Node { line, value })
     }
-}
-
-fn decode(bytes: &[u8]) -> Result<String, FileError> {
-    let not_unicode = || FileError::new("the text is not UTF-8: save the file as UTF-8");
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or_else(not_unicode)
-    };
-    let text = match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => match std::str::from_utf8(bytes) {
-            Ok(text) => text.to_owned(),
-            Err(error) => return Err(not_unicode().at(bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count())),
-        },
-    };
-    // UTF-16 without a byte-order mark, or UTF-32.
-    if text.contains('\0') {
-        return Err(not_unicode());
-    }
-    Ok(text.trim_start_matches('\u{FEFF}').to_owned())
 }
 
 /// The parser's message, which never quotes the file, with the key of the offending line and the likely fix.

@@ -146,13 +146,12 @@ pub(super) async fn respond(
 /// Runs a request's statement up to its first batch.
 async fn start(requests: &Arc<Requests>, mut caller: Caller, headers: &HeaderMap, body: &[u8]) -> Result<Running, CausedError> {
     let sql = &requests.sql;
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    let request = if content_type(headers) == JSON_TYPE || body.trim_ascii_start().starts_with(b"{") {
-        check_digits(body)?;
-        parse(body)?
+    let body = flightcache_proto::saved::text(body).map_err(|e| Error::invalid(format!("the request's body: {e}")))?;
+    let request = if content_type(headers) == JSON_TYPE || body.trim_ascii_start().starts_with('{') {
+        check_digits(body.as_bytes())?;
+        parse(body.as_bytes())?
     } else {
-        let statement = String::from_utf8(body.to_vec()).map_err(|_| Error::invalid("the statement is not UTF-8"))?;
-        Request { statement, ..Request::default() }
+        Request { statement: body, ..Request::default() }
     };
     let timeout = match &request.timeout {
         Json::Null => Some(sql.timeout()),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, Result, saved};
 use serde::{Serialize, Serializer};
 
 const MASK: &str = "********";
@@ -48,7 +48,7 @@ impl SecretSource {
 }
 
 fn read_file(file: &Path) -> Result<String> {
-    let text = std::fs::read_to_string(file).map_err(|e| Error::invalid(format!("{}: {e}", file.display())))?;
+    let text = std::fs::read(file).and_then(saved::text).map_err(|e| Error::invalid(format!("{}: {e}", file.display())))?;
     match text.trim() {
         "" => Err(Error::invalid(format!("{} is empty", file.display()))),
         secret => Ok(secret.to_owned()),
