@@ -10,6 +10,7 @@ mod output;
 mod parquet_types;
 mod progress;
 mod put;
+mod restore;
 mod rows;
 mod rows_table;
 mod rows_text;

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flightcache::{Client, Error, ErrorKind, Result};
+use flightcache_proto::saved;
+use flightcache_statements::as_dump;
 use reedline::{
     ColumnarMenu, DefaultPrompt, DefaultPromptSegment, EditCommand, Emacs, FileBackedHistory, HISTORY_SIZE, InputMode, KeyCode,
     KeyModifiers, Menu as _, MenuBuilder as _, Reedline, ReedlineEvent, ReedlineMenu, Signal, ValidationResult, Validator,
@@ -18,6 +20,7 @@ use reedline::{
 use crate::commands::ShellCommand;
 use crate::completion::Completion;
 use crate::output::{self, Layout, Target};
+use crate::restore;
 use crate::statements::{Step, has_words, split};
 use crate::terminal::{print_error, print_exact, print_line, print_note};
 
@@ -35,23 +38,22 @@ pub(crate) fn is_interactive() -> bool {
 /// Runs the statements of a file, of standard input, or of whoever sits at the terminal.
 pub(crate) async fn run(client: &Client, file: Option<&Path>, target: Target) -> Result<()> {
     let text = match file {
-        Some(path) => {
-            std::fs::read_to_string(path).map_err(|e| Error::invalid(format!("cannot read {}: {e}", path.display())))?
-        }
+        Some(path) => std::fs::read(path).and_then(saved::text).map_err(|e| format!("cannot read {}: {e}", path.display())),
         None if is_interactive() => return converse(client, target).await,
         None => {
-            let mut text = String::new();
-            let read = std::io::stdin().read_to_string(&mut text);
-            read.map_err(|e| Error::invalid(format!("cannot read standard input: {e}")))?;
-            text
+            let mut bytes = Vec::new();
+            let read = std::io::stdin().read_to_end(&mut bytes).and_then(|_| saved::text(&bytes));
+            read.map_err(|e| format!("cannot read standard input: {e}"))
         }
     };
-    script(client, &text, target).await
+    script(client, &text.map_err(Error::invalid)?, target).await
 }
 
-/// Runs the statements and commands of a text one by one, up to the first error. The last statement needs no semicolon.
+/// Runs the statements and commands of a text one by one, up to the first error unless the text is a dump. The last statement needs
+/// no semicolon.
 pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> Result<()> {
-    let (mut steps, rest) = split(text);
+    let dump = as_dump(text)?;
+    let (mut steps, rest) = split(dump.as_deref().unwrap_or(text));
     steps.extend(has_words(&rest).then_some(Step::Statement(rest)));
     let has_answer = |step: &&Step| match step {
         Step::Statement(_) => true,
@@ -59,6 +61,9 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
     };
     if target.is_file() && steps.iter().filter(has_answer).count() > 1 {
         return Err(Error::invalid("--output takes the answer of one statement, and here are several"));
+    }
+    if dump.is_some() {
+        return restore::replay(client, &steps, &mut target).await;
     }
     for step in &steps {
         if take(client, step, &mut target).await?.is_break() {
@@ -81,7 +86,7 @@ pub(crate) async fn dump(client: &Client) -> Result<()> {
 }
 
 /// Runs one step. Breaks at `\q`.
-async fn take(client: &Client, step: &Step, target: &mut Target) -> Result<ControlFlow<()>> {
+pub(crate) async fn take(client: &Client, step: &Step, target: &mut Target) -> Result<ControlFlow<()>> {
     match step {
         Step::Statement(statement) => output::sql(client, statement, target, Layout::FirstRows).await?,
         Step::Command(text) => match ShellCommand::parse(text)? {

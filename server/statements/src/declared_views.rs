@@ -30,10 +30,14 @@ pub fn declare_views(
     config: &SqlConfig,
     views: &BTreeMap<String, (String, Option<Grants>)>,
 ) -> Result<BTreeMap<String, String>, (Option<String>, Error)> {
-    let failed = |cause: String| (None, Error::internal(format!("reading the views: {cause}")));
+    on_large_stack(|| declare_all(config, views)).map_err(|error| (None, error))?
+}
+
+pub(super) fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T> {
+    let failed = |cause: String| Error::internal(format!("reading the views: {cause}"));
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || declare_all(config, views));
-        thread.map_err(|error| failed(error.to_string()))?.join().map_err(|_| failed("it panicked".to_owned()))?
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work);
+        thread.map_err(|error| failed(error.to_string()))?.join().map_err(|_| failed("it panicked".to_owned()))
     })
 }
 

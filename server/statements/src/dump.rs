@@ -1,26 +1,50 @@
 //! The created definitions as a script: tables, then each view with its grants after the views that it reads, then warm rules.
 //!
-//! A script stops at its first error. So statements that need more than the configuration file and the stores come last.
+//! Statements that need more than the configuration file and the stores come last, since `psql` and released command lines may stop at
+//! the first error. `replay.rs` lets ours go on.
 //!
 //! Tests: `ci/tests/test_definitions.py`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use flightcache_base::caller::Caller;
-use flightcache_proto::Result;
 use flightcache_proto::action::{DumpPart, WarmRule};
 use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{TableDefinition, ViewDefinition};
 
 use super::declared_views::take_in_order;
 use super::session::Sql;
 use super::show::{create_table, identifier, in_parentheses, literal, qualified};
 
-const HEADER: &str = "-- Flightcache's created definitions. Replay them with `flightcache sql --file FILE`.\n\
+/// A dump is known by this beginning of a line, in every version.
+const TITLE: &str = "-- Flightcache's created definitions.";
+const HEADER: &str = "Replay them with `flightcache sql --file FILE`.\n\
                       -- Scratch datasets, and what the configuration file declares, are not included.";
+const VERSION_LABEL: &str = "Dump version ";
+/// It rises when an older command line would replay a dump wrongly. The dumps of 0.1.3 state none, and are of version 1.
+const VERSION: u64 = 1;
 const DEFERRED: &str =
     "-- The rest needs a scratch dataset, or a table, view or role that no longer exists. Restore those first.";
 const INCOMPLETE: &str = "this may not be all: a full dump needs the right `manage`, and `read` on all that the definitions read";
+
+/// The script with the line ends that the server wrote, if the comments at its top are a dump's. Fails for a newer version.
+#[doc(hidden)]
+pub fn as_dump(script: &str) -> Result<Option<String>> {
+    let lines = script.split(['\n', '\r']).map(str::trim).take_while(|line| line.is_empty() || line.starts_with("--"));
+    let header: Vec<&str> = lines.skip_while(|line| !line.starts_with(TITLE)).collect();
+    let Some((_, below_title)) = header.first().and_then(|title| script.split_once(title)) else { return Ok(None) };
+    if let Some((_, stated)) = header.iter().find_map(|line| line.split_once(VERSION_LABEL)) {
+        let stated = stated.split(['.', ' ']).next().unwrap_or_default();
+        if !stated.parse().is_ok_and(|stated: u64| stated <= VERSION) {
+            let message = format!("the dump's version is {stated}, and this program reads up to {VERSION}: upgrade it");
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+    }
+    // The server ends the title with LF. Whatever has changed that has also changed the line ends within names and strings.
+    let line_end = ["\r\r\n", "\r\n", "\r"].into_iter().find(|end| below_title.starts_with(end));
+    Ok(Some(script.replace(line_end.unwrap_or("\n"), "\n")))
+}
 
 #[derive(Default)]
 struct Script {
@@ -76,7 +100,8 @@ impl Sql {
         }
         caller.audit("dump the definitions", "", 0, 0, "ok");
         let heading = (!script.deferred.is_empty()).then(|| DEFERRED.to_owned());
-        let texts = [HEADER.to_owned()].into_iter().chain(script.statements).chain(heading).chain(script.deferred);
+        let header = format!("{TITLE} {HEADER} {VERSION_LABEL}{VERSION}.");
+        let texts = [header].into_iter().chain(script.statements).chain(heading).chain(script.deferred);
         let warning = (!is_complete).then(|| DumpPart::new(format!("-- Warning: {INCOMPLETE}."), Some(INCOMPLETE.to_owned())));
         Ok(warning.into_iter().chain(texts.map(|text| DumpPart::new(text, None))).collect())
     }

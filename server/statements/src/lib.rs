@@ -47,6 +47,7 @@ mod pg_catalog;
 mod plan;
 mod plan_version;
 mod released;
+mod replay;
 mod replicate_tables;
 mod run;
 mod session;
@@ -83,12 +84,16 @@ pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
 pub use connection_registry::{ConnectionActivity, ConnectionsRequest, OpenConnection};
 #[doc(hidden)]
 pub use declared_views::declare_views;
+#[doc(hidden)]
+pub use dump::as_dump;
 pub use external_catalogs::TableNames;
 pub use handle::Handle;
 pub use parameters::Parameters;
 pub use partitions::Partition;
 pub use plan_version::PLAN_VERSION;
 pub use released::StatementStream;
+#[doc(hidden)]
+pub use replay::{Dependencies, Restored};
 pub use session::{PreparedStatement, Sql};
 pub use settings::{canonical_time_zone, check_setting, set_option};
 #[doc(hidden)]
