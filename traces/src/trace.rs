@@ -8,6 +8,14 @@
 //! Lines with the same number belong to one request, which starts when the first of them says; none of its lines is earlier.
 //! Whoever records writes a request when it ends, or in pieces while it goes on. So a file may be in any order apart from
 //! that: [`Trace::read`] puts requests in the order of their starts, and makes the lines of each follow each other.
+//!
+//! A server marks each line that it records with the format's version, as that many tabs after the opening brace. Released readers
+//! refuse any other line or field, and JSON ignores tabs.
+//!
+//! | tabs | a column's `bytes` |
+//! |---|---|
+//! | 2 | its size in memory. Reused results have lines too |
+//! | none | taken as they are: decoded bytes up to 0.1.2, as in version 2 in 0.1.3, or what a generator or an import stated |
 
 use std::collections::{HashMap, HashSet};
 use std::io::{BufRead, Write};
@@ -21,6 +29,9 @@ use crate::lines::{MAX_LINE_BYTES, for_each_line};
 mod shared;
 
 use shared::AccessInterner;
+
+/// The version of the lines that a server records. A change of any field's meaning raises it.
+const VERSION: usize = 2;
 
 /// The one column of an access to a whole object.
 pub const WHOLE_OBJECT: &str = "*";
@@ -65,6 +76,10 @@ impl Access {
 
     /// Reads a line, without its line feed.
     pub fn from_line(line: &str) -> Result<Self, Problem> {
+        let version = line.trim_start().strip_prefix('{').unwrap_or_default().bytes().take_while(|byte| *byte == b'\t').count();
+        if version > VERSION {
+            return Err(Problem::Json(format!("its version is {version}, and this program reads up to {VERSION}: upgrade it")));
+        }
         let access: Self = serde_json::from_str(line).map_err(|e| {
             // The position would name line 1, of one.
             Problem::Json(e.to_string().replace(&format!(" at line {} column {}", e.line(), e.column()), ""))
@@ -75,8 +90,19 @@ impl Access {
 
     /// The line, without its line feed. What cannot be read back is not written.
     pub fn to_line(&self) -> Result<String, Problem> {
+        self.line_of_version(0)
+    }
+
+    /// As [`Self::to_line`], with the version of what a server records.
+    #[doc(hidden)]
+    pub fn to_recorded_line(&self) -> Result<String, Problem> {
+        self.line_of_version(VERSION)
+    }
+
+    fn line_of_version(&self, version: usize) -> Result<String, Problem> {
         self.check()?;
-        let line = serde_json::to_string(self).map_err(|e| Problem::Json(e.to_string()))?;
+        let mut line = serde_json::to_string(self).map_err(|e| Problem::Json(e.to_string()))?;
+        line.insert_str(1, &"\t".repeat(version));
         if line.len() > MAX_LINE_BYTES { Err(Problem::TooLong) } else { Ok(line) }
     }
 

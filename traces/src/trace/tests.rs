@@ -154,3 +154,17 @@ fn time_scales() {
     assert_eq!(times(10.0), [0, 30, 100]);
     assert_eq!(times(0.0), [0, 0, 0]);
 }
+
+#[test]
+fn the_recorded_version_is_read_and_a_newer_one_is_refused() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/trace-2/trace.jsonl");
+    let recorded = std::fs::read_to_string(path).unwrap();
+    for line in recorded.lines() {
+        // Released readers parse a line so.
+        let access: Access = serde_json::from_str(line).unwrap();
+        assert_eq!(Access::from_line(line).unwrap(), access);
+        assert_eq!(access.to_recorded_line().unwrap(), line);
+    }
+    assert!(!Trace::read(recorded.as_bytes()).unwrap().accesses.is_empty());
+    assert!(problem(recorded.replace('{', "{\t")).1.to_string().contains("its version is 3"));
+}

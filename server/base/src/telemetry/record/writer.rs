@@ -137,7 +137,7 @@ fn access(request: u64, line: TraceLine) -> Access {
 
 /// Adds an access as one line, or as several, each with some of its columns, the first with its rows.
 fn push(mut access: Access, text: &mut Vec<u8>) -> Result<(), Problem> {
-    match access.to_line() {
+    match access.to_recorded_line() {
         Ok(line) => {
             text.extend_from_slice(line.as_bytes());
             text.push(b'\n');
