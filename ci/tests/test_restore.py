@@ -6,7 +6,7 @@ import subprocess
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from conftest import BIN, ROOT
+from conftest import BIN, ROOT, Server
 from test_definitions import Site, dump, may_read
 
 SAMPLE = ROOT / "ci/released/dump-1/dump.sql"
@@ -69,7 +69,6 @@ def test_healthy_definitions_return_and_no_name_changes_its_meaning(lake, is_rel
         admin.rows("FROM shop.towns")
         for name, folder in [("sales", "sales"), ("shop.stock", "stock")]:
             admin.run(f"CREATE EXTERNAL TABLE {name} STORED AS PARQUET LOCATION '{lake.lake}old/{folder}/'")
-        admin.run("CREATE EXTERNAL TABLE a_name STORED AS PARQUET LOCATION 'sales'")
         for name, query in (DEPENDENTS | HEALTHY).items():
             name, _, options = name.partition(" ")
             admin.run(f'CREATE VIEW "{name}" {options} AS {query}', f'ALTER VIEW "{name}" OWNER TO steward', f'GRANT SELECT ON "{name}" TO red')
@@ -82,12 +81,24 @@ def test_healthy_definitions_return_and_no_name_changes_its_meaning(lake, is_rel
     with lake.serving("other") as (admin, red, _):
         code, _, errors = lake.replay(admin, script)
         assert code == 1 and [line.split()[3] for line in listed(errors, "failed")] == ["sales", "shop/stock"], errors
-        assert len(listed(errors, "skipped")) == 3 * len(DEPENDENTS) + 4 and "statements were not restored" in errors
+        assert len(listed(errors, "skipped")) == 3 * len(DEPENDENTS) + 3 and "statements were not restored" in errors
         assert views(admin) == healthy and all(may_read(red, name) for name in healthy)
         assert [rule["name"] for rule in admin.act("warm_rules")[0]] == ["kept"]
     (lake.directory / "old").rename(lake.directory / "lake/old")
     with lake.serving("other") as (admin, *_):
         assert lake.replay(admin, script)[::2] == (0, "") and dump(admin) == before
+
+
+@pytest.mark.parametrize(("folder", "skipped"), [("old/sales", 0), ("gone", 1)])
+def test_a_table_over_a_name_waits_for_that_name(lake, folder, skipped):
+    create = "CREATE EXTERNAL TABLE {} STORED AS PARQUET LOCATION '{}';"
+    script = TITLE + create.format("alias", "target") + create.format("target", f"{lake.lake}{folder}/")
+    server = Server("--source", lake.lake, env={})
+    try:
+        done = subprocess.run([BIN / "flightcache", "--server", server.uri, "sql"], input=script, capture_output=True, text=True)
+    finally:
+        server.stop()
+    assert done.returncode == len(listed(done.stderr, "skipped")) == skipped, done.stderr
 
 
 def test_no_grant_runs_without_its_view_and_its_owner(lake):
