@@ -111,26 +111,63 @@ SOURCES = {
     "api": "extern crate inner as nickname;" + "".join(f"pub mod {name} {{ {source} }}\n" for name, source in CASES.items()),
 }
 
+# What each case adds to the server's crate, and the path of its only message.
+SERVER_BREAKS = {
+    "function": ("pub fn run() {}", "run"),
+    "module": ("pub mod fresh { pub struct S(u8); impl S { pub fn f() {} } }", "fresh"),
+    "export": ("pub use inner::Unexported;", "Unexported"),
+    "whole_crate": ("pub use inner as insides;", "insides"),
+    "second_path": ("pub use parts::Engine as Motor;", "Motor"),
+    "library": ("pub use std::sync::Arc;", "Arc"),
+    "method": ("impl parts::Engine { pub fn tune(&self) {} }", "parts::Engine::tune"),
+    "method_of_pathless": ("impl private::Plan { pub fn cost(&self) {} }", "private::Plan::cost"),
+    "method_of_section": ("impl parts::Section { pub fn check(&self) {} }", "parts::Section::check"),
+    "implementation": ("impl Clone for parts::Engine { fn clone(&self) -> Self { loop {} } }", "parts::Engine"),
+    "field": ("", "parts::Limits.later"),
+}
+# All else that it gains is harmless.
+SERVER_SOURCES = {
+    "arrow": "",
+    "inner": "pub struct Unexported(u8); pub struct Shared(u8); «¦impl Shared { pub fn grown() {} } pub enum Inside { A }»",
+    "api": "pub mod deep { pub mod deeper { pub use inner::Shared; } }",
+    "flightcache_server": """
+        pub use inner::Shared; «¦pub use arrow;»
+        mod private { pub struct Plan(u8); «¦#[non_exhaustive] pub struct Status { pub up: bool }» }
+        pub mod parts {
+            pub struct Engine(u8); impl Engine { pub fn plan(&self) -> crate::private::Plan { loop {} } «¦#[doc(hidden)] pub fn inside() {}» }
+            #[derive(Default)] pub struct Limits { pub first: u8, «¦pub later: u8» }
+            #[derive(Default«¦, Clone»)] pub struct Section { «¦pub mode: Option<Mode>» }
+            «¦#[derive(Clone)] #[non_exhaustive] pub enum Mode { A } impl Mode { pub fn name(&self) {} }»
+        }
+        «¦pub use parts::Mode;»
+        pub struct Server(u8); impl Server { pub fn engine(&self) -> parts::Engine { loop {} } «¦pub fn status(&self) -> private::Status { loop {} }» }
+        #[derive(Default)] pub struct Settings { pub section: parts::Section, «¦pub port: u16» } «¦impl Settings { pub fn check(&self) {} }»
+    """
+    + f"«¦{' '.join(source for source, _ in SERVER_BREAKS.values())}»",
+}
 
-def build(folder, version):
+
+def build(folder, version, sources=SOURCES):
     """Compiles one version with ci/compiler, and returns a file with the messages that cargo would print."""
     deps = folder / "debug/deps"
     deps.mkdir(parents=True)
     externs = []
     with open(folder / "artifacts.jsonl", "w") as messages:
-        for name, source in SOURCES.items():
+        for name, source in sources.items():
             (folder / f"{name}.rs").write_text(re.sub("«(.*?)¦(.*?)»", rf"\{version}", source))
             flags = ["--crate-name", name, "--edition=2024", "--crate-type", "lib", "--emit=metadata", "-C", "extra-filename=-1", "--out-dir", deps]
             done = subprocess.run([ROOT / "ci/compiler", "rustc", f"{name}.rs", *flags, *externs], cwd=folder, capture_output=True, text=True)
             assert done.returncode == 0, done.stderr
             externs += ["--extern", f"{name}={deps}/lib{name}-1.rmeta"]
-            print(json.dumps({"target": {"name": name}, "filenames": [f"{deps}/lib{name}-1.rmeta"]}), file=messages)
+            # Only our own crates are documented.
+            if name != "arrow":
+                print(json.dumps({"target": {"name": name}, "filenames": [f"{deps}/lib{name}-1.rmeta"]}), file=messages)
         print(json.dumps({"reason": "build-finished"}), file=messages)
     return folder / "artifacts.jsonl"
 
 
 def rust_api(artifacts, released, *flags, crate="api", seed=0):
-    command = [sys.executable, ROOT / "ci/rust-api", artifacts, "--released", released, *flags, "--crates", crate]
+    command = [sys.executable, ROOT / "ci/rust-api", artifacts, "--released", released, *flags, "--crates", *crate.split()]
     return subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": str(seed)}, capture_output=True, text=True)
 
 
@@ -188,6 +225,26 @@ def test_a_broken_api_is_not_recorded(new, released):
     before = released.read_text()
     assert rust_api(new, released, "--record").returncode == 1
     assert released.read_text() == before
+
+
+def test_a_record_only_grows(tmp_path):
+    sources = {"api": "pub mod m { pub struct S(u8); } «¦pub use m::S;» pub fn f(_: m::S) {}"}
+    record = tmp_path / "rust-api.txt"
+    versions = []
+    for version in (1, 2):
+        assert rust_api(build(tmp_path / str(version), version, sources), record, "--record").returncode == 0
+        versions.append(set(record.read_text().splitlines()))
+    assert versions[1] == versions[0] | {"api::S = api::m::S"}
+
+
+def test_the_server_grows_only_through_server_and_settings(tmp_path):
+    record = tmp_path / "rust-api.txt"
+    crates = "api flightcache_server"
+    assert rust_api(build(tmp_path / "old", 1, SERVER_SOURCES), record, "--record", crate=crates).returncode == 0
+    done = rust_api(build(tmp_path / "new", 2, SERVER_SOURCES), record, "--record", crate=crates)
+    assert done.returncode == 1
+    refused = [line.split()[0].partition("flightcache_server::")[2] for line in done.stdout.splitlines() if "grows only through" in line]
+    assert sorted(refused) == sorted(path for _, path in SERVER_BREAKS.values()), done.stdout
 
 
 def test_a_crate_that_was_not_documented_fails(old, released):

@@ -6,11 +6,15 @@
 //!     +-------------------- batches, chunks -------------------+
 //! ```
 //!
-//! This crate has the doors, the settings, and the start and stop. All else is in the crates beside it, and is re-exported here.
+//! This crate has the doors, the settings, and the start and stop. All else is in the crates beside it.
 //!
 //! Reading order: [`settings`] and [`server`] (how it starts), [`access`] (who asks), [`flight`] and `postgres`
 //! (what comes in), `request` (what all doors share), [`table`] and [`engine`]
 //! (how a scan is served), then [`cluster`] (the other servers) and [`sql`], which asks the engine as clients do. [`admin`] and [`telemetry`] observe.
+//!
+//! # What programs should use
+//!
+//! Use [`Server`], [`Settings`] and the types of its fields. All other exports are deprecated: they keep compiling, and gain nothing.
 
 pub mod access;
 pub mod admin;
@@ -22,6 +26,7 @@ pub mod formulas;
 mod postgres;
 pub mod program;
 mod readiness;
+mod released;
 mod reload;
 mod request;
 mod scratch;
@@ -30,14 +35,11 @@ pub mod settings;
 mod span_export;
 mod unreached;
 
-pub use flightcache_base::telemetry;
-pub use flightcache_cluster as cluster;
-pub use flightcache_engine::{engine, plan as catalog, scan, store};
-pub use flightcache_object as object;
-pub use flightcache_statements as sql;
-pub use flightcache_table as table;
-pub use flightcache_tiers::{disk, memory};
-pub use telemetry::{log, meter, metrics, record, spans};
+pub use released::telemetry::{log, meter, metrics, record, spans};
+pub use released::{catalog, cluster, disk, engine, memory, object, scan, sql, store, table, telemetry};
+
+/// The version of this library that the crate's signatures use.
+pub use {arrow, datafusion};
 
 pub use server::Server;
 pub use settings::Settings;

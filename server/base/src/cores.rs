@@ -26,7 +26,6 @@ pub fn count() -> usize {
 
 /// Runs long work where the caller cannot wait asynchronously. The runtime's other tasks move to another thread, unless this is a
 /// job's.
-#[doc(hidden)]
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_workers && Guard::current().is_none() { tokio::task::block_in_place(work) } else { work() }

@@ -14,7 +14,6 @@ use flightcache_proto::{Error, ErrorKind};
 use object_store::{GetOptions, GetResult, ObjectMeta, ObjectStoreExt as _};
 
 pub use self::ranges::read_bytes;
-#[doc(hidden)]
 pub use self::ranges::reads_of;
 pub use self::suffix::Suffix;
 use super::source::ObjectRef;

@@ -36,7 +36,6 @@ mod whole;
 pub use flightcache_proto::ByteSegments;
 
 pub use browse::EntryPages;
-#[doc(hidden)]
 pub use fetch::reads_of;
 pub use fetch::{FetchLimits, Suffix, read_bytes};
 pub use freshness::Freshness;

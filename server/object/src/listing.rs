@@ -109,7 +109,6 @@ pub fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObjec
 }
 
 /// Some objects of a listing, each with its URL.
-#[doc(hidden)]
 pub struct ListedBatch {
     pub objects: Vec<(String, ListedObject)>,
     /// All URLs up to this one have come. Empty if the store lists in no order.
@@ -120,7 +119,6 @@ pub struct ListedBatch {
 
 /// The objects of [`list`], with several requests at a time where the store allows that. An object may come twice. An `earlier`
 /// listing of the pattern tells how to divide the work.
-#[doc(hidden)]
 pub fn list_in_parallel<'a>(pattern: &'a Pattern, earlier: Option<&Listing>) -> BoxStream<'a, Result<ListedBatch>> {
     let source = &pattern.source;
     // Directory buckets cannot start after a key, and not all of Azure's services can.

@@ -1,9 +1,10 @@
 //! What a statement asks for. The door itself runs those about the connection, and leaves all others to the engine.
 
+use flightcache_statements::{SessionStatement, shown_setting};
+
 use super::copy::CopyFormat;
 use super::failure::{Failure, NOT_SUPPORTED, Result, SYNTAX_ERROR};
 use super::script::Lexer;
-use crate::sql::{SessionStatement, shown_setting};
 
 pub(super) const INSERT_TAG: &str = "INSERT 0 {}";
 

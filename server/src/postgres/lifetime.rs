@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
+use flightcache_statements::settings::{IDLE_IN_TRANSACTION_TIMEOUT, IDLE_SESSION_TIMEOUT, TRANSACTION_TIMEOUT};
 use pgwire::messages::response::TransactionStatus;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -11,7 +12,6 @@ use super::connection::Connection;
 use super::execute::Portal;
 use super::failure::Failure;
 use crate::connections::stop_requested;
-use crate::sql::settings::{IDLE_IN_TRANSACTION_TIMEOUT, IDLE_SESSION_TIMEOUT, TRANSACTION_TIMEOUT};
 
 /// In a drain, a connection that reads a cursor may pause for so long.
 const DRAIN_PAUSE: Duration = Duration::from_secs(10);

@@ -25,6 +25,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use flightcache_statements::{OpenConnection, Sql};
 use futures::FutureExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -34,7 +35,6 @@ use crate::access::{Access, Caller};
 use crate::connections::{KeepAliveListener, serve_connections, stop_requested};
 use crate::flight::{PortBounds, RequestBudget};
 use crate::request::Requests;
-use crate::sql::{OpenConnection, Sql};
 
 /// Connections that have not logged in yet. The next one ends the oldest, so silent ones keep nobody out.
 const MAX_LOGINS: usize = 1_024;

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flightcache_statements::{SqlConfig, declare_views};
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
 use super::document::{Node, Value};
 use super::file_error::{FileError, MISPLACED, is_setting};
-use crate::sql::{SqlConfig, declare_views};
 use crate::table::{Grants, ViewDefinition};
 
 pub(super) const SECTION: &str = "views";

@@ -30,7 +30,6 @@ const CAPACITY_SHARE: u64 = 4;
 const ENTRY_BYTES: usize = 512;
 
 /// One transaction keeps its tables in this. Clones share it, and the door holds one for as long as a statement may need it.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct Snapshots {
     /// The lock guards map operations only.

@@ -8,7 +8,6 @@ use super::directory::Directory;
 use super::{DataFile, FileOrigin, FooterReader, Table, TableDefinition, TableFiles, Tables};
 
 /// One listing of a directory, one version of an object, or one state of an Iceberg or Delta table.
-#[doc(hidden)]
 pub struct KeptTable {
     definition: TableDefinition,
     files: KeptFiles,

@@ -3,7 +3,6 @@
 
 pub mod disk;
 pub mod memory;
-#[doc(hidden)]
 pub mod sizing;
 
 /// The public path of this crate, for [`flightcache_base::log!`].

@@ -4,7 +4,6 @@
 //! states the public path of its root in a constant `LOG_PATH`.
 
 /// A module's path below another root, computed at compile time.
-#[doc(hidden)]
 pub struct Target {
     bytes: [u8; 128],
     len: usize,

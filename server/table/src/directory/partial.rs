@@ -16,7 +16,6 @@ use crate::field_names::position;
 use crate::{FooterReader, Snapshot, Table, TableFiles, Wanted};
 
 /// A listed directory that takes its schema from the files that a statement needs.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct PartialDirectory<'a> {
     table: &'a Table,

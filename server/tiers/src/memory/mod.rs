@@ -65,5 +65,4 @@ pub use lookup::{Lookup, Permit};
 pub use policy::{DiskAdmission, EvictionCandidates, Policy, Segment, SegmentedLru};
 pub use reserve::{Charge, Reservation, ReserveError};
 pub use stats::CacheStats;
-#[doc(hidden)]
 pub use walks::{Survey, WALK_PAUSE_FACTOR};

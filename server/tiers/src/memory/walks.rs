@@ -12,7 +12,6 @@ use super::evict::Memory;
 /// A walk over more entries than this takes several milliseconds.
 pub(super) const LONG_WALK_ENTRIES: usize = 50_000;
 /// A repeated walk pauses for this multiple of its duration, so it takes 2 % of a core.
-#[doc(hidden)]
 pub const WALK_PAUSE_FACTOR: u32 = 50;
 const PARTITION_BYTES: u64 = 1 << 30;
 /// Each eviction compares all partitions.
@@ -36,7 +35,6 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
 }
 
 /// Statistics that take a walk over a cache. Those of a small cache are always current.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Survey<T>(Mutex<Option<LastWalk<T>>>);
 

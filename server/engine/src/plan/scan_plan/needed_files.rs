@@ -18,7 +18,6 @@ use super::planning::Planning;
 use super::{OpenTable, Purpose, ScanPlan};
 
 /// Some files of a [`PartialDirectory`](flightcache_table::PartialDirectory).
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NeededFiles {
     /// The first ones, which have so many rows.
@@ -29,7 +28,6 @@ pub enum NeededFiles {
 }
 
 /// A condition on partition columns. Its conjuncts on other columns are ignored.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FileFilter {
     Sql(String),
