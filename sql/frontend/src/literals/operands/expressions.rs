@@ -1,7 +1,7 @@
 //! Rewrites an expression from its leaves upwards. Each rewrite keeps the expression's name.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, InSubquery, SetComparison, TryCast};
@@ -9,7 +9,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, cast, lit};
 use flightcache_dialect::walk::with_stack;
 
 use super::super::is_comparison;
-use super::{Kind, NARROW_DIGITS, Operand, Pass, WIDE_DIGITS};
+use super::{Kind, NARROW_DIGITS, Operand, Pass, WIDE_DIGITS, item_type, with_items};
 use crate::identifiers::is_wide_dividend;
 use crate::markers::Marker;
 use crate::stand_in::stand_in;
@@ -75,12 +75,17 @@ impl Pass<'_> {
                     self.choose(values.iter_mut().collect(), as_decimal)
                 }
                 ("make_array", items) => {
-                    let Operand { whole, places, has_written_items, .. } = self.list(items)?;
-                    Ok(Operand { whole, places, has_written_items, ..self.typed(expr) })
+                    let item = self.list(items)?;
+                    let Operand { kind, whole, places, has_written_items, .. } = item;
+                    let mut list = Operand { whole, places, has_written_items, ..self.typed(expr) };
+                    if item.is_mistaken_for(item_type(&list.data_type)) {
+                        list.data_type = with_items(&list.data_type, item_type(&item.data_type));
+                    }
+                    Ok(if kind == Kind::Open { Operand { kind, ..list } } else { list })
                 }
                 ("abs", [value]) => {
                     let operand = self.operand(value, as_decimal)?;
-                    Ok(if operand.is_followed() { operand } else { self.typed(expr) })
+                    Ok(if operand.is_followed() { operand } else { self.typed_by(expr, &[operand]) })
                 }
                 _ => self.call(expr),
             },
@@ -97,6 +102,37 @@ impl Pass<'_> {
     pub(super) fn typed(&self, expr: &Expr) -> Operand {
         let data_type = self.scopes.last().and_then(|(schema, _)| expr.get_type(schema).ok());
         data_type.map_or(Operand { kind: Kind::Other, ..Operand::of_type(&DataType::Null) }, |known| Operand::of_type(&known))
+    }
+
+    /// Like [`Self::typed`], for a call whose children have these values.
+    fn typed_by(&self, call: &Expr, children: &[Operand]) -> Operand {
+        let is_mistaken = |child: &Expr, operand: &Operand| operand.is_mistaken_for(&self.typed(child).data_type);
+        let mut operands = children.iter();
+        let first_mistaken = call.apply_children(|child| {
+            let is_found = operands.next().is_some_and(|operand| is_mistaken(child, operand));
+            Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        });
+        let planned = self.typed(call);
+        if !matches!(first_mistaken, Ok(TreeNodeRecursion::Stop)) {
+            return planned;
+        }
+        let mut operands = children.iter();
+        let corrected = call.clone().map_children(|child| match operands.next() {
+            Some(operand) if is_mistaken(&child, operand) => Ok(Transformed::yes(cast(child, operand.data_type.clone()))),
+            _ => Ok(Transformed::no(child)),
+        });
+        let typed = self.typed(corrected.as_ref().map_or(call, |corrected| &corrected.data));
+        // A decimal that is made of integers turns no literal into a decimal.
+        if (planned.kind, typed.kind) == (Kind::Integer, Kind::Decimal) {
+            Operand { kind: Kind::Integer, ..typed }
+        } else {
+            typed
+        }
+    }
+
+    /// The result of a function that takes such a lambda has no known type yet.
+    fn has_mistaken_body(&self, expr: &Expr, children: &[Operand]) -> bool {
+        matches!((expr, children), (Expr::Lambda(lambda), [body]) if body.is_mistaken_for(&self.typed(&lambda.body).data_type))
     }
 
     fn literal(&self, value: &ScalarValue) -> Operand {
@@ -183,10 +219,16 @@ impl Pass<'_> {
                 _ => Self::restore_double(expr, operand),
             }
         }
-        let data_type = BinaryTypeCoercer::new(&sides[0].0.data_type, op, &sides[1].0.data_type).get_result_type();
+        let coercer = BinaryTypeCoercer::new(&sides[0].0.data_type, op, &sides[1].0.data_type);
+        let data_type = match coercer.get_input_types() {
+            // Integers of both signs become decimals, and only those tell the places of their quotient.
+            Ok((dividend, divisor)) if *op == Divide && dividend.is_decimal() => {
+                BinaryTypeCoercer::new(&dividend, op, &divisor).get_result_type()
+            }
+            _ => coercer.get_result_type(),
+        };
         let typed = Operand::of_type(&data_type.unwrap_or(DataType::Null));
         Ok(match kind {
-            // Integers of both signs meet as a decimal without places.
             Kind::Rank | Kind::Integer if typed.data_type.is_numeric() => {
                 Operand { kind, whole: whole.min(typed.whole), ..typed }
             }
@@ -266,9 +308,10 @@ impl Pass<'_> {
             Ok(Transformed::yes(child))
         });
         *expr = restored?.data;
-        let typed = self.typed(expr);
+        let typed = self.typed_by(expr, &operands);
         Ok(match operands.first().filter(|_| takes_decimals) {
             _ if operands.iter().any(|operand| operand.kind == Kind::Open) => Operand { kind: Kind::Open, ..typed },
+            _ if self.has_mistaken_body(expr, &operands) => Operand { kind: Kind::Open, ..typed },
             _ if RANKS.contains(&&*name) => Operand { kind: Kind::Rank, ..typed },
             Some(first) if first.kind == Kind::Rank && typed.data_type == DataType::UInt64 => first.clone(),
             Some(first) if matches!(first.kind, Kind::Decimal | Kind::Exact) && typed.kind == Kind::Decimal => {

@@ -10,6 +10,9 @@
 //! A value that the planner took for a double never overflows as a decimal. Beyond 38 digits it is computed in 256 bits, and is
 //! returned as a double. It also becomes a double again for any function that is not known to take decimals.
 //!
+//! A double is rounded only to the places that its literals and integers prove. So each operand has the type that it will have when
+//! it runs. The planner's type may be another: it types a `CASE` or a union by the first branch, and `row_number() / 8` without places.
+//!
 //! `expressions.rs` rewrites one expression, `lists.rs` the items of lists, and `plans.rs` follows columns through a plan.
 
 mod expressions;
@@ -23,6 +26,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result, ScalarValue, plan_err};
 use datafusion::execution::SessionState;
+use datafusion::logical_expr::binary::comparison_coercion;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, Value};
@@ -122,7 +126,7 @@ enum Kind {
     /// A date, a time or a timestamp.
     Time,
     Other,
-    /// It depends on a parameter, so its type may still change.
+    /// It depends on a parameter or on a lambda, so its type may still change.
     Open,
 }
 
@@ -162,6 +166,16 @@ impl Operand {
         (Kind::Rank..=Kind::Exact).contains(&self.kind) || self.kind == Kind::Open || self.has_written_items
     }
 
+    /// Whether the planner's type for it hides places: its own, those of its items, or those of a quotient of it.
+    fn is_mistaken_for(&self, planned: &DataType) -> bool {
+        let shape = |of: &Self| (of.kind, of.places, of.data_type == DataType::UInt64);
+        let planned = Self::of_type(planned);
+        match planned.kind {
+            Kind::Integer | Kind::Decimal => shape(&planned) != shape(&Self::of_type(&self.data_type)),
+            _ => planned.data_type.is_nested() && planned.data_type != self.data_type,
+        }
+    }
+
     fn is_wide(&self) -> bool {
         matches!(self.data_type, DataType::Decimal256(..))
     }
@@ -188,6 +202,10 @@ impl Operand {
         common.whole = operands.iter().map(|operand| operand.whole).max().unwrap_or(0);
         common.places = operands.iter().map(|operand| operand.places).max().unwrap_or(0);
         common.has_written_items &= operands.iter().all(|operand| operand.has_written_items);
+        if common.kind == Kind::Integer {
+            let wider = |met: DataType, next: &Self| comparison_coercion(&met, &next.data_type).unwrap_or(met);
+            common.data_type = operands.iter().fold(common.data_type, wider);
+        }
         if !matches!(common.kind, Kind::Decimal | Kind::Exact) {
             let has_decimal = has(Kind::Decimal) || has(Kind::Exact);
             return Ok((common.clone(), common.kind == Kind::Float && has_decimal));

@@ -72,9 +72,10 @@ impl Pass<'_> {
                 let known: Columns = inputs.into_iter().flatten().collect();
                 let columns = unnest.schema.iter().zip(&unnest.dependency_indices).filter_map(|((table, field), &at)| {
                     let operand = column_at(unnest.input.schema(), &known, at);
-                    let is_item = operand.has_written_items && field.data_type().is_floating();
-                    let operand = if is_item { operand.item() } else { operand };
-                    operand.is_followed().then(|| (Column::from((table, field)), operand))
+                    let planned = unnest.input.schema().field(at).data_type();
+                    let is_followed = operand.is_followed() || operand.is_mistaken_for(planned);
+                    let is_item = operand.kind != Kind::Open && !field.data_type().is_nested();
+                    is_followed.then(|| (Column::from((table, field)), if is_item { operand.item() } else { operand }))
                 });
                 let columns = columns.collect();
                 (P::Unnest(unnest), columns)
@@ -113,12 +114,34 @@ impl Pass<'_> {
             let name = names.save(&expr);
             let operand = self.operand(&mut expr, false)?;
             let expr = if self.is_changed { name.restore(expr) } else { expr };
-            if makes_columns && operand.is_followed() {
-                let (table, name) = expr.qualified_name();
-                columns.insert(Column::new(table, name), operand);
+            let mut follow = |expr: &Expr, operand: Operand, is_followed: bool, pass: &Self| {
+                if makes_columns && (is_followed || operand.is_mistaken_for(&pass.typed(expr).data_type)) {
+                    let (table, name) = expr.qualified_name();
+                    columns.insert(Column::new(table, name), operand);
+                }
+            };
+            if let Expr::GroupingSet(sets) = &expr {
+                for key in sets.distinct_expr() {
+                    follow(key, self.operand(&mut key.clone(), false)?, false, self);
+                }
+            } else {
+                let is_followed = operand.is_followed();
+                follow(&expr, operand, is_followed, self);
             }
             Ok(Transformed::yes(expr))
         })?;
+        // Below `UNION BY NAME`, a projection claims the types of the first branch.
+        if let P::Projection(Projection { expr, input, schema, .. }) = &plan.data {
+            for (item, (table, field)) in expr.iter().zip(schema.iter()) {
+                if let Some(column) = item.try_as_col().filter(|column| column.relation.is_none())
+                    && let Some(at) = input.schema().maybe_index_of_column(column)
+                    && let operand = column_at(input.schema(), &visible, at)
+                    && operand.is_mistaken_for(field.data_type())
+                {
+                    columns.insert(Column::from((table, field)), operand);
+                }
+            }
+        }
         Ok((plan.data, columns))
     }
 
@@ -169,13 +192,13 @@ impl Pass<'_> {
         for at in 0..union.schema.fields().len() {
             let operands: Vec<_> = schemas.iter().zip(inputs).map(|(schema, known)| column_at(schema, known, at)).collect();
             let (mut common, is_converted) = Operand::common(&operands)?;
-            // A union with a decimal stays one, and needs no more room than with a double.
+            // A union with a decimal stays one, and needs no more room than with a double, unless that would round it.
             let decimals = || operands.iter().filter(|operand| operand.kind == Kind::Decimal);
             if common.is_wide()
                 && !decimals().any(Operand::is_wide)
                 && let Some(places) = decimals().map(|decimal| decimal.places).max()
+                && common.places <= places.max(PLACES_OF_DOUBLE)
             {
-                common.places = common.places.min(places.max(PLACES_OF_DOUBLE));
                 common.whole = NARROW_DIGITS - common.places;
                 common.data_type = common.decimal_type(false);
             }
@@ -187,7 +210,7 @@ impl Pass<'_> {
                 union.schema = Arc::new(with_type(&union.schema, at, &common.data_type)?);
                 self.is_changed = true;
             }
-            if common.is_followed() {
+            if common.is_followed() || common.is_mistaken_for(union.schema.field(at).data_type()) {
                 columns.insert(Column::from(union.schema.qualified_field(at)), common);
             }
         }
