@@ -164,6 +164,12 @@ impl Connection {
 
     async fn handle(&mut self, request: Request, readable: Result<()>) -> Result<()> {
         readable?;
+        if matches!(
+            request,
+            Request::Query(_) | Request::Parse(_) | Request::Bind(_) | Request::Describe(_) | Request::Execute(_)
+        ) {
+            self.session.receive();
+        }
         match request {
             Request::Query(query) => self.query(&query.query).await,
             Request::Parse(parse) => self.parse(parse).await,

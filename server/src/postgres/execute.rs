@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use flightcache_postgres::Type;
+use flightcache_statements::{Assignment, Handle, SessionStatement, Snapshots};
 use pgwire::messages::data::NoData;
 use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::{CommandComplete, EmptyQueryResponse, TransactionStatus};
@@ -15,7 +16,6 @@ use super::rows::{self, Formats, Rows};
 use crate::access::Caller;
 use crate::flight::RequestBytes;
 use crate::request::Response;
-use crate::sql::{Assignment, Handle, SessionStatement, Snapshots};
 
 /// Portals and cursors of one connection.
 const MAX_PORTALS: usize = 1_000;
@@ -175,6 +175,7 @@ impl Connection {
 
     /// A simple query describes its rows itself.
     pub(super) async fn execute(&mut self, portal: &mut Portal, limit: Option<u64>, is_simple: bool) -> Result<()> {
+        self.writer.shows_warnings = self.session.settings.shows_warnings();
         let timeout = self.session.settings.timeout();
         match within(timeout, self.run(portal, limit, is_simple)).await? {
             Some(tag) if tag.is_empty() => self.writer.send(&EmptyQueryResponse::new()),

@@ -5,9 +5,12 @@
 //! error or `ROLLBACK` hides that they stay.
 
 use std::sync::{Arc, PoisonError};
+use std::time::SystemTime;
 
-use flightcache_base::caller::{PostgresSession, Session as CallerSession, Transactions};
+use flightcache_base::caller::{PostgresSession, Session as CallerSession, StartTimes, Transactions};
 use flightcache_postgres::split_names;
+use flightcache_statements::settings::{ISOLATION, READ_ONLY, REPEATABLE_READ, SEARCH_PATH};
+use flightcache_statements::{Assignment, CATALOG, SCHEMA, Snapshots};
 use pgwire::messages::response::TransactionStatus;
 
 use super::PostgresPort;
@@ -15,8 +18,6 @@ use super::failure::{Failure, NOT_SUPPORTED, Result};
 use super::settings::Settings;
 use crate::access::{Access, Caller};
 use crate::flight::RequestBytes;
-use crate::sql::settings::{ISOLATION, READ_ONLY, REPEATABLE_READ, SEARCH_PATH};
-use crate::sql::{Assignment, CATALOG, SCHEMA, Snapshots};
 
 pub(super) struct Session {
     caller: Caller,
@@ -34,6 +35,10 @@ pub(super) struct Session {
     /// The transaction has run a query, so its isolation level is fixed.
     has_read: bool,
     pub(super) snapshots: Option<Snapshots>,
+    /// When the latest message arrived that plans or runs a statement.
+    received_at: SystemTime,
+    /// When the transaction's first such message arrived.
+    began_at: Option<SystemTime>,
 }
 
 impl Session {
@@ -50,7 +55,20 @@ impl Session {
             has_changed: false,
             has_read: false,
             snapshots: None,
+            received_at: SystemTime::now(),
+            began_at: None,
         }
+    }
+
+    /// Notes the arrival of a message that plans or runs statements. It begins an implicit transaction, if there is none.
+    pub(super) fn receive(&mut self) {
+        self.received_at = SystemTime::now();
+        self.start_times();
+    }
+
+    /// A transaction that follows a `COMMIT` within one message has the time of that message, as in `PostgreSQL`.
+    fn start_times(&mut self) -> StartTimes {
+        StartTimes { transaction: *self.began_at.get_or_insert(self.received_at), statement: self.received_at }
     }
 
     /// The caller of a query that runs, or else `is_planning` only.
@@ -72,6 +90,7 @@ impl Session {
         let unchanged = self.shown.take().filter(|(_, settings)| *settings == self.settings);
         let session = unchanged.map_or_else(|| self.for_statements(), |(session, _)| Ok(session))?;
         self.shown = Some((Arc::clone(&session), self.settings.clone()));
+        let session = session.started_at(self.start_times());
         let caller = caller.on(&self.transactions).in_session(session);
         caller.transaction().set_read_only(true);
         Ok(caller)
@@ -157,6 +176,7 @@ impl Session {
     /// A mode that is refused begins no transaction. Those that are not given keep the defaults of now.
     pub(super) fn begin(&mut self, modes: Vec<Assignment>) -> Result<()> {
         self.settings.modes().into_iter().chain(modes).try_for_each(|mode| self.set(mode))?;
+        self.start_times();
         self.status = TransactionStatus::Transaction;
         Ok(())
     }
@@ -171,6 +191,7 @@ impl Session {
         self.status = TransactionStatus::Idle;
         self.savepoints.clear();
         self.has_read = false;
+        self.began_at = None;
         self.snapshots = None;
         if std::mem::take(&mut self.has_changed) && !is_commit {
             return Err(Failure::new(NOT_SUPPORTED, "ROLLBACK has undone nothing: the changes before it took effect at once"));

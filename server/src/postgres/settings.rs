@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_postgres::offset_of_posix_zone;
-
-use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
-use crate::sql::settings::{
+use flightcache_statements::settings::{
     DEFAULT_ISOLATION, DEFAULT_READ_ONLY, ISOLATION, READ_ONLY, SETTINGS, STATEMENT_TIMEOUT, Setting, TIME_ZONE, Takes,
 };
-use crate::sql::{Assignment, canonical_time_zone};
+use flightcache_statements::{Assignment, canonical_time_zone};
+
+use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
 
 /// The client is told their values at the start, and when they change.
 pub(super) const REPORTED: [&str; 13] = [
@@ -31,6 +31,9 @@ pub(super) const REPORTED: [&str; 13] = [
 
 /// The settings that end with a transaction, each with the one that it has until it is set.
 const MODES: [(&str, &str); 2] = [(ISOLATION, DEFAULT_ISOLATION), (READ_ONLY, DEFAULT_READ_ONLY)];
+
+const MIN_MESSAGES: &str = "client_min_messages";
+const MESSAGE_LEVELS: &str = "debug5 debug4 debug3 debug2 debug1 log info notice warning error";
 
 /// Names and values of all that a connection has set.
 const MAX_BYTES: usize = 16 << 10;
@@ -144,6 +147,11 @@ impl Settings {
         zone(self.get(TIME_ZONE))
     }
 
+    /// All notices of this server are warnings, so only one level hides any.
+    pub(super) fn shows_warnings(&self) -> bool {
+        self.get(MIN_MESSAGES) != "error"
+    }
+
     pub(super) fn timeout(&self) -> Option<Duration> {
         self.limit(STATEMENT_TIMEOUT)
     }
@@ -179,6 +187,10 @@ fn checked(name: &str, value: &str) -> Result<(String, String)> {
     };
     let invalid = || Failure::new("22023", format!("invalid value for parameter \"{name}\": \"{value:.100}\""));
     let value = match setting.takes {
+        _ if name == MIN_MESSAGES => {
+            let level = if value.eq_ignore_ascii_case("debug") { "debug2" } else { value };
+            MESSAGE_LEVELS.split(' ').find(|known| known.eq_ignore_ascii_case(level)).ok_or_else(invalid)?.to_owned()
+        }
         Takes::Anything | Takes::SearchPath => value.replace('\0', "?"),
         Takes::Boolean => setting.canonical(value).ok_or_else(invalid)?.to_owned(),
         Takes::Isolation => setting.canonical(value).map(str::to_owned).ok_or_else(|| {

@@ -37,12 +37,14 @@ pub(super) struct Writer {
     pub(super) buffer: Vec<u8>,
     sent: usize,
     timeout: Duration,
+    /// What `client_min_messages` says for the statement that runs.
+    pub(super) shows_warnings: bool,
 }
 
 pub(super) fn split(stream: SecureStream, budget: &Arc<RequestBudget>, timeout: Duration) -> (Reader, Writer) {
     let (input, output) = tokio::io::split(stream);
     let reader = Reader { stream: input, buffer: BytesMut::new(), held: RequestBytes::new(budget), timeout };
-    (reader, Writer { stream: output, buffer: Vec::new(), sent: 0, timeout })
+    (reader, Writer { stream: output, buffer: Vec::new(), sent: 0, timeout, shows_warnings: true })
 }
 
 impl Reader {
@@ -155,6 +157,9 @@ impl Writer {
     }
 
     pub(super) fn warn(&mut self, code: &'static str, message: &str) -> Result<()> {
+        if !self.shows_warnings {
+            return Ok(());
+        }
         self.send(&NoticeResponse::new(Failure::new(code, message).fields("WARNING")))
     }
 

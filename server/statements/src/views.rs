@@ -12,7 +12,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::{Schema, SchemaRef};
-use chrono::Utc;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DataFusionError, ResolvedTableReference, Result as PlanResult, internal_err};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableType};
@@ -203,7 +202,8 @@ impl NameResolver {
         if !is_query(&parsed) {
             return Err(Error::invalid("a view is defined by a query, such as SELECT").into());
         }
-        let mut state = self.names.state(Spilling::AsEstimated, Utc::now(), 1)?;
+        let mut state =
+            self.names.state(Spilling::AsEstimated, super::plan::transaction_start(self.names.cache().caller()), 1)?;
         if grammar == Grammar::Postgres {
             self.names.use_postgres(state.make_private(), default_scope(), &definition.query).await?;
         }

@@ -21,6 +21,8 @@ pub use self::login::LoginClaims;
 use self::prefix::covers;
 pub use self::prefix::{canonical_prefix, literal_part};
 pub use self::role::Role;
+#[doc(hidden)]
+pub use self::session::StartTimes;
 pub use self::session::{PostgresSession, Session, SessionState};
 #[doc(hidden)]
 pub use self::trail::{Need, Trail};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
 
 use flightcache_proto::{Error, ErrorKind, Result};
 
@@ -15,7 +16,15 @@ pub enum SessionState {
 
 /// The lock guards one read or one write of the state.
 #[derive(Debug)]
-pub struct Session(Mutex<SessionState>, Option<Arc<PostgresSession>>);
+pub struct Session(Mutex<SessionState>, Option<Arc<PostgresSession>>, Option<StartTimes>);
+
+/// When a statement of a `PostgreSQL` connection and its transaction began.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct StartTimes {
+    pub transaction: SystemTime,
+    pub statement: SystemTime,
+}
 
 /// What the statements of a `PostgreSQL` connection see of it. The door makes a new one when a setting changes.
 #[derive(Debug, Default)]
@@ -29,12 +38,23 @@ pub struct PostgresSession {
 
 impl Session {
     pub fn new(state: SessionState) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(state), None))
+        Arc::new(Self(Mutex::new(state), None, None))
     }
 
     /// A session whose statements are in `PostgreSQL`'s dialect.
     pub fn of_postgres(zone: Arc<str>, postgres: PostgresSession) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(SessionState::Open(Some(zone))), Some(Arc::new(postgres))))
+        Arc::new(Self(Mutex::new(SessionState::Open(Some(zone))), Some(Arc::new(postgres)), None))
+    }
+
+    /// A copy for one statement, which keeps its times even if its cursor outlives the transaction.
+    #[doc(hidden)]
+    pub fn started_at(&self, times: StartTimes) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(self.state()), self.1.clone(), Some(times)))
+    }
+
+    #[doc(hidden)]
+    pub fn start_times(&self) -> Option<StartTimes> {
+        self.2
     }
 
     pub fn postgres(&self) -> Option<&Arc<PostgresSession>> {

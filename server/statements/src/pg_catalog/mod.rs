@@ -10,12 +10,13 @@ use std::sync::{Arc, PoisonError};
 use arrow::array::RecordBatch;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use chrono::{DateTime, SecondsFormat, Utc};
 use datafusion::catalog::{MemTable, TableProvider};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result as PlanResult, exec_err};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF, Volatility};
-use flightcache_base::caller::PostgresSession;
+use flightcache_base::caller::{PostgresSession, Session, StartTimes};
 use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_postgres::catalog::{self, LOOKUP, Listing};
 use flightcache_postgres::{Scope, text_function};
@@ -30,6 +31,7 @@ use super::{CATALOG, SCHEMA};
 
 const CURRENT_SETTING: &str = "current_setting";
 const SET_CONFIG: &str = "set_config";
+const TIME: &str = "_pg_time";
 /// Calls of `set_config` in one statement.
 const MAX_REQUESTS: usize = 100;
 
@@ -79,6 +81,7 @@ impl StatementSchema {
     pub(super) async fn use_postgres(&self, state: &mut SessionState, scope: Scope, sql: &str) -> Result<()> {
         let mut functions = self.cache().caller().postgres().map_or_else(Vec::new, |session| setting_functions(session).into());
         functions.extend(self.cache().caller().postgres().map(|_| self.system.signal_function()));
+        functions.push(time_function(self.cache().caller().session().and_then(Session::start_times)));
         if Listing::is_asked_by(sql) {
             functions.push(self.listing().await.lookup());
         }
@@ -99,7 +102,7 @@ impl StatementSchema {
         if self.cache().caller().postgres().is_none() && !self.listing.initialized() {
             return Ok(false);
         }
-        let private = [LOOKUP, CURRENT_SETTING, SET_CONFIG, SIGNAL_BACKEND];
+        let private = [LOOKUP, CURRENT_SETTING, SET_CONFIG, SIGNAL_BACKEND, TIME];
         let is_private = |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if private.contains(&call.name())));
         let found = plan.apply_with_subqueries(|node| {
             node.apply_expressions(|expr| {
@@ -138,6 +141,16 @@ impl StatementSchema {
         };
         Arc::clone(self.listing.get_or_init(list).await)
     }
+}
+
+/// `_pg_time(now(), kind)`: when the `statement` arrived, or the `clock` while it is planned. Without `times`, both are `now()`.
+fn time_function(times: Option<StartTimes>) -> ScalarUDF {
+    let planned_at = Utc::now();
+    text_function(TIME, Volatility::Immutable, move |arguments| {
+        let Some(times) = times else { return Ok(arguments[0].map(str::to_owned)) };
+        let time: DateTime<Utc> = if arguments.last() == Some(&Some("clock")) { planned_at } else { times.statement.into() };
+        Ok(Some(time.to_rfc3339_opts(SecondsFormat::Micros, false)))
+    })
 }
 
 /// `current_setting(name[, missing_ok])`, and `set_config(name, value, is_local)`, which takes effect when its statement has ended.

@@ -22,7 +22,7 @@ use std::time::Instant;
 use arrow::datatypes::{Schema, SchemaRef};
 use chrono::{DateTime, SubsecRound as _, Utc};
 use datafusion::sql::parser::Statement as Parsed;
-use flightcache_base::caller::Caller;
+use flightcache_base::caller::{Caller, Session};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::cause::Result;
 use flightcache_table::{ViewDefinition, metadata_of_part};
@@ -113,8 +113,7 @@ impl Sql {
     ) -> Result<PlannedStatement> {
         let started = Instant::now();
         let context = caller.plan_context()?;
-        // So `now()` can be stored in microseconds.
-        let now = handle.partition.as_deref().map_or_else(|| Ok(Utc::now().trunc_subsecs(6)), Partition::now)?;
+        let now = handle.partition.as_deref().map_or_else(|| Ok(transaction_start(caller)), Partition::now)?;
         let names = Arc::new(self.names_since(handle, opening.arrived_at, caller, meter));
         let (analysed, names) = match query {
             Query::Show(show) => {
@@ -125,9 +124,16 @@ impl Sql {
             _ => Analysis { handle, query, context, now, names }.run(opening.has_all_files).await?,
         };
         names.urls().iter().for_each(|url| meter.reads(url));
+        analysed.warn_of_mixed_types(&names);
         meter.stage("plan statement", started, &[]);
         Ok(PlannedStatement { analysed, names, now, partition: handle.partition.clone(), meter: Arc::clone(meter) })
     }
+}
+
+/// What `now()` means for a caller. Outside the `PostgreSQL` port, each statement is a transaction. It has whole microseconds, so
+/// that it can be stored.
+pub(super) fn transaction_start(caller: &Caller) -> DateTime<Utc> {
+    caller.session().and_then(Session::start_times).map_or_else(Utc::now, |times| times.transaction.into()).trunc_subsecs(6)
 }
 
 /// Analyses the query of a granted view, unless that was done for the same schemas.

@@ -105,7 +105,10 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("make_time", 3, "make_timestamp(2000, 1, 1, $1, $2, $3)::time"),
     ("localtimestamp", 0, "now()::timestamp"),
     ("localtime", 0, "now()::time"),
-    ("transaction_timestamp statement_timestamp clock_timestamp", 0, "now()"),
+    ("transaction_timestamp", 0, "now()"),
+    // With `now()` as an argument, no rule takes these for constants of the text.
+    ("statement_timestamp", 0, "_pg_time(now(), 'statement')::timestamptz"),
+    ("clock_timestamp", 0, "_pg_time(now(), 'clock')::timestamptz"),
     ("date_trunc", 3, "date_trunc($1, $2::timestamptz AT TIME ZONE $3) AT TIME ZONE $3"),
 ];
 
