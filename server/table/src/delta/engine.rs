@@ -26,10 +26,9 @@ use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use super::paths::{self, ROOT};
-use super::{FORMAT, unsupported};
+use super::{FORMAT, LOG, unsupported};
 use crate::versioned::MetadataReader;
 
-const LOG: &str = "_delta_log";
 const HINT: &str = "_last_checkpoint";
 const CHECKSUM_SUFFIX: &str = ".crc";
 const FILES_AT_A_TIME: usize = 16;
@@ -62,9 +61,14 @@ struct Progress {
 }
 
 impl LogListing {
-    /// Whether the store still lists the same.
+    /// Whether the store still lists the same. Without versions, a listing cannot tell.
     pub(super) async fn is_current(&self, reader: &MetadataReader) -> Result<bool> {
-        Ok(reader.list(LOG, "0", &self.after).await? == self.files)
+        Ok(self.files.iter().all(|file| file.version.is_some()) && reader.list(LOG, "0", &self.after).await? == self.files)
+    }
+
+    /// Whether it still has the last file of an earlier listing. Otherwise commits may have been removed and written anew.
+    pub(super) fn continues(&self, earlier: &Self) -> bool {
+        earlier.files.last().is_some_and(|last| self.find(&last.name) == Some(last))
     }
 
     pub(super) fn is_of_no_log(&self) -> bool {

@@ -32,6 +32,7 @@ use super::definition::TimeTravel;
 use super::versioned::{Cached, Format, MetadataReader, PinnedAt, PinnedState, TableState, VersionedTable};
 
 const FORMAT: Format = Format::Delta;
+pub(super) const LOG: &str = "_delta_log";
 
 struct Head {
     asked_at: Instant,
@@ -44,6 +45,8 @@ struct Latest {
     version: u64,
     id: u64,
     identity: u64,
+    /// The log has only grown since this time, so a version that was read later is still the same.
+    continuous_since: Instant,
     /// The log from its last checkpoint on. While a listing has the same, the table is the same.
     listing: Arc<LogListing>,
 }
@@ -67,7 +70,8 @@ pub(super) async fn open(reader: MetadataReader, travel: &TimeTravel) -> Result<
     };
     let is_wanted = |state: &DeltaState| {
         let header = state.header();
-        if version == latest.version { header.pinned.id == latest.id } else { header.identity == latest.identity }
+        let is_of_this_log = header.identity == latest.identity && state.asked_at >= latest.continuous_since;
+        if version == latest.version { header.pinned.id == latest.id } else { is_of_this_log }
     };
     let state = state_at(&reader, version, is_wanted).await?;
     Ok(Some(VersionedTable { state, reader: reader.confirmed_at(head.asked_at) }))
@@ -100,13 +104,13 @@ async fn load_head(reader: MetadataReader, before: Option<Cached<Head>>) -> Resu
     let asked_at = Instant::now();
     let latest = match before.and_then(|before| before.latest.clone()) {
         Some(latest) if latest.listing.is_current(&reader).await? => Some(latest),
-        _ => read_latest(&reader).await?,
+        before => read_latest(&reader, before).await?,
     };
     let bytes = latest.as_ref().map_or(0, |latest| latest.listing.weight_bytes());
     Ok((Head { asked_at, latest }, bytes))
 }
 
-async fn read_latest(reader: &MetadataReader) -> Result<Option<Latest>> {
+async fn read_latest(reader: &MetadataReader, before: Option<Latest>) -> Result<Option<Latest>> {
     let read = LogEngine::run(reader, |engine| {
         let snapshot = engine.snapshot(None);
         let listing = engine.listing();
@@ -117,7 +121,9 @@ async fn read_latest(reader: &MetadataReader) -> Result<Option<Latest>> {
         Ok(Some((snapshot.version(), DeltaState::read(engine, &snapshot)?, listing)))
     });
     let Some((version, (state, bytes), listing)) = read.await? else { return Ok(None) };
-    let latest = Latest { version, id: state.header().pinned.id, identity: state.header().identity, listing };
+    let continued = before.filter(|before| listing.continues(&before.listing));
+    let continuous_since = continued.map_or(state.asked_at, |before| before.continuous_since);
+    let latest = Latest { version, id: state.header().pinned.id, identity: state.header().identity, continuous_since, listing };
     reader.put(reader.location(), &state_key(version), state, bytes);
     Ok(Some(latest))
 }

@@ -6,13 +6,19 @@
 //!
 //! A writer that creates a table writes a file of number 0 before its catalog finds that the table exists. Such a file has
 //! another UUID and no snapshot, and casts no doubt.
+//!
+//! A revalidation has to see all that a first open sees: any writer may commit next, in either naming, or convert the table to Delta.
+//!
+//! Tests: `ci/tests/test_warm_equals_fresh.py`.
 
 use flightcache_object::{ListedName, ObjectRef};
 use flightcache_proto::{Error, Result};
+use futures::future::try_join;
 use tokio::time::Instant;
 
 use super::metadata::{MetadataFile, TableMetadata};
 use super::{FORMAT, is_metadata_file};
+use crate::delta;
 use crate::versioned::{Cached, MetadataReader};
 
 const HINT: &str = "version-hint.text";
@@ -21,7 +27,7 @@ const MAX_DOUBTS: usize = 8;
 
 pub(super) struct Head {
     pub(super) asked_at: Instant,
-    /// The newest metadata file and the hash of its bytes; `None` if the directory has none.
+    /// The newest metadata file and the hash of its bytes; `None` if the directory has none, or is read as Delta.
     pub(super) file: Option<(ObjectRef, u64)>,
     /// The metadata files and the hint. While a listing has the same, the newest file is the same.
     listed: Vec<ListedName>,
@@ -33,15 +39,9 @@ pub(super) async fn head(reader: &MetadataReader) -> Result<Cached<Head>> {
 
 async fn load(reader: MetadataReader, before: Option<Cached<Head>>) -> Result<(Head, u64)> {
     let asked_at = Instant::now();
-    // Manifests lie in the same directory, and far outnumber the metadata files. Those mostly begin alike.
-    let is_shared = |beginning: &&str| {
-        let begins_so = |file: &ListedName| file.name.starts_with(*beginning) && !file.name.starts_with("09");
-        before.as_ref().is_some_and(|before| before.listed.iter().all(begins_so))
-    };
-    let beginning = ["v", "0"].into_iter().find(is_shared).unwrap_or_default();
-    let mut listed = list(&reader, beginning).await?;
-    if listed.is_empty() && !beginning.is_empty() {
-        listed = list(&reader, "").await?;
+    let (mut listed, is_delta) = try_join(list(&reader), reader.has_files(delta::LOG)).await?;
+    if is_delta {
+        listed.clear();
     }
     let file = match before.filter(|before| before.listed == listed && listed.iter().all(|file| file.version.is_some())) {
         Some(before) => before.file.clone(),
@@ -51,8 +51,8 @@ async fn load(reader: MetadataReader, before: Option<Cached<Head>>) -> Result<(H
     Ok((Head { asked_at, file, listed }, bytes))
 }
 
-async fn list(reader: &MetadataReader, beginning: &str) -> Result<Vec<ListedName>> {
-    let mut listed = reader.list("metadata", beginning, "").await?;
+async fn list(reader: &MetadataReader) -> Result<Vec<ListedName>> {
+    let mut listed = reader.list("metadata", "", "").await?;
     listed.retain(|file| {
         file.name == HINT || is_metadata_file(&file.name) && !file.name.contains('/') && !file.name.starts_with('.')
     });
@@ -94,7 +94,7 @@ async fn read(reader: &MetadataReader, listed: &ListedName, may_be_cached: bool)
     Ok((object, file))
 }
 
-/// The file that the hint leads to; `None` if it names no one file of the listing.
+/// The file that the hint leads to; `None` if it names no one file of the listing, or if two files follow that one.
 async fn hinted<'a>(reader: &MetadataReader, files: &[&'a ListedName]) -> Result<Option<&'a ListedName>> {
     let object = reader.object(&format!("{}metadata/{HINT}", reader.location()))?;
     let hint = match reader.read(&object).await {
@@ -104,22 +104,20 @@ async fn hinted<'a>(reader: &MetadataReader, files: &[&'a ListedName]) -> Result
     };
     let hint = String::from_utf8_lossy(&hint.bytes);
     let hint = hint.trim_start_matches('\u{FEFF}').trim();
-    let only = |is_it: &dyn Fn(&str) -> bool| {
-        let mut found = files.iter().copied().filter(|file| is_it(&file.name));
-        found.next().filter(|_| found.next().is_none())
+    let matching = |is_it: &dyn Fn(&str) -> bool| files.iter().copied().filter(|file| is_it(&file.name)).collect::<Vec<_>>();
+    let name = hint.rsplit('/').next().unwrap_or_default();
+    let mut found = match hint.parse::<u64>() {
+        Ok(version) => matching(&|file| number(file) == Some(version)),
+        Err(_) => matching(&|file| file == name || file.split('.').next() == Some(name)),
     };
-    let Ok(mut version) = hint.parse::<u64>() else {
-        let name = hint.rsplit('/').next().unwrap_or_default();
-        return Ok(only(&|file| file == name || file.split('.').next() == Some(name)));
-    };
-    let mut found = only(&|file| number(file) == Some(version));
-    while found.is_some()
-        && let Some(next) = only(&|file| number(file) == version.checked_add(1))
-    {
-        found = Some(next);
-        version = version.saturating_add(1);
+    while let [last] = found[..] {
+        let next = number(&last.name).and_then(|version| version.checked_add(1));
+        found = matching(&|file| next.is_some() && number(file) == next);
+        if found.is_empty() {
+            return Ok(Some(last));
+        }
     }
-    Ok(found)
+    Ok(None)
 }
 
 /// Fails if another file has the same number, is of another table, or was committed later.

@@ -20,7 +20,7 @@ use super::format::Format;
 const PARTITIONS: usize = 8;
 /// Locations whose format is remembered.
 const MAX_KNOWN: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
-/// After this time a directory is listed again, as its table may have been converted to another format.
+/// After this time a directory is listed again, as its table may have been converted to a format that is refused.
 const FORMAT_TTL: Duration = Duration::from_mins(10);
 /// Bytes of an entry, beside its key and its value.
 const ENTRY_BYTES: u64 = 256;

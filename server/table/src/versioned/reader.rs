@@ -201,6 +201,12 @@ impl MetadataReader {
         Ok(names)
     }
 
+    /// Whether a directory below the table's location has any file.
+    pub(crate) async fn has_files(&self, directory: &str) -> Result<bool> {
+        let directory = self.object(&format!("{}{directory}", self.location))?;
+        Ok(!directory.list_names(NameRange { limit: 1, ..NameRange::default() }, &self.context.meter).await?.is_empty())
+    }
+
     /// Runs CPU-bound parsing on a blocking thread. A library's panic counts as damage.
     pub(crate) async fn parse<T: Send + 'static>(
         &self,
