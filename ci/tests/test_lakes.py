@@ -64,7 +64,7 @@ def check_cold_and_encoded(doors, name, cold_doors, encoded_doors):
 
 
 @pytest.mark.parametrize("name", MAKERS)
-@pytest.mark.quick("*int96", every=3)
+@pytest.mark.quick("*int96", "*_of_old_polars", every=3)
 def test_cold_and_encoded(one, name):
     check_cold_and_encoded(one, name, [one.scan_or_sql], [one.flight_sql])
 

@@ -93,6 +93,52 @@ def statistics_without_a_null_count():
     return alone(file), ids(2, where="v IS NULL"), ids(1, where="v = 5"), values(5, None), sql("SELECT count(v) FROM {t}", (1,))
 
 
+def by_writer(name):
+    return {writers.CREATED_BY: (writers.BINARY, name)}
+
+
+@lake
+def nan_pages_of_old_polars():
+    """The first page has a NaN, and is left out of the bounds."""
+    file = with_bounds(column([1.0, NAN, 20.0, 30.0]), struct.pack("<d", 20), struct.pack("<d", 30), footer=by_writer(b"Polars"))
+    return (
+        alone(file) | {"1.parquet": column([5.0, 6.0], first=5)},
+        ids(1, 5, 6, where="v < 10"),
+        sql("SELECT min(v) FROM {t}", (1.0,)),
+        sql("SELECT id FROM {t} ORDER BY v LIMIT 1", (1,)),
+        sql("SELECT id FROM {t} JOIN (VALUES (1e0)) AS keys (v) USING (v)", (1,)),
+    )
+
+
+@lake
+def null_counts_of_old_polars():
+    """Each of two pages counts the NULLs of both, so the chunk seems to have nothing else."""
+    bounds = {writers.MIN_VALUE: (writers.BINARY, struct.pack("<q", 5)), writers.MAX_VALUE: (writers.BINARY, struct.pack("<q", 6))}
+    statistics = bounds | {writers.NULL_COUNT: (writers.I64, 2 * 4)}
+    file = edited(column([5, None, 6, None]), by_writer(b"Polars 1"), {writers.STATISTICS: (writers.STRUCT, statistics)})
+    return (
+        alone(file) | {"1.parquet": column([9], first=5)},
+        ids(1, 3, 5, where="v IS NOT NULL"),
+        ids(1, where="v = 5"),
+        sql("SELECT count(v) FROM {t}", (3,)),
+        extremes(5, 9),
+    )
+
+
+@lake
+def wide_decimals_of_old_polars():
+    """The bounds of the pages, from -1 to 2 and from 1 to 3, are merged as unsigned bytes."""
+    least, greatest = (number.to_bytes(16, "big") for number in (100, 300))
+    file = with_bounds(column(decimals(38, 2, "-1.00", "2.00", "1.00", "3.00")), least, greatest, footer=by_writer(b"Polars"))
+    return alone(file), ids(1, where="v < 0"), ids(2, 3, 4, where="v > 0"), extremes(Decimal("-1.00"), Decimal("3.00"))
+
+
+@lake
+def signed_bounds_of_old_parquet_mr():
+    file = with_bounds(column(["aé", "aa", "b"]), "aé".encode(), b"b", footer=by_writer(b"parquet-mr version 1.9.0 (build 0)"))
+    return every_value(file, "'aé'", "'aa'", "'b'")
+
+
 @lake
 def dictionary_offset_without_a_dictionary():
     file = edited(column(["a", "b", "c"], use_dictionary=False, row_group_size=2), chunk={writers.DICTIONARY_PAGE_OFFSET: (writers.I64, 0)})

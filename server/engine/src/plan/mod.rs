@@ -33,6 +33,7 @@ mod schema;
 mod statistics;
 mod unsupported_columns;
 mod versions;
+mod writer_faults;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 

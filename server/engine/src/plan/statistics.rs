@@ -10,11 +10,12 @@ use flightcache_object::hive_directories;
 use flightcache_piece::leaf_types;
 use flightcache_table::{ColumnSource, Conversion, FileHead, TimestampNeed, column_position};
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
-use parquet::basic::{ColumnOrder, ConvertedType, SortOrder, Type as PhysicalType};
-use parquet::file::metadata::{FileMetaData, RowGroupMetaData};
+use parquet::basic::{ColumnOrder, SortOrder, Type as PhysicalType};
+use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, RowGroupMetaData};
 use parquet::file::statistics::Statistics;
 
 use super::footer::Footer;
+use super::writer_faults::WriterFaults;
 
 /// The least and the greatest value of a column in some row groups, in the table's type. NULL where they are unknown.
 ///
@@ -29,33 +30,28 @@ pub(super) struct ColumnBounds {
 
 /// Whether the bounds in a chunk's statistics were found by the order in which we compare its values.
 ///
-/// The rules are those of `parquet.thrift`, at `Statistics` and `ColumnOrder`.
+/// The rules are those of `parquet.thrift`, at `Statistics` and `ColumnOrder`. Some writers break them.
 fn are_bounds_trusted(file: &FileMetaData, leaf: usize, statistics: &Statistics) -> bool {
     let column = file.schema_descr().column(leaf);
     let is_bytes = matches!(column.physical_type(), PhysicalType::BYTE_ARRAY | PhysicalType::FIXED_LEN_BYTE_ARRAY);
     // The deprecated fields were filled by signed comparison of the physical values, byte by byte for byte arrays.
     let is_signed_number =
         column.physical_type() == PhysicalType::BOOLEAN || !is_bytes && column.sort_order() == SortOrder::SIGNED;
-    // Before Arrow 4, its C++ writer compared decimals as unsigned bytes (PARQUET-1655).
-    let is_old_cpp_decimal = is_bytes
-        && column.converted_type() == ConvertedType::DECIMAL
-        && file.created_by().is_some_and(|writer| writer.starts_with("parquet-cpp version"));
     match file.column_orders().map_or(Some(&ColumnOrder::UNDEFINED), |orders| orders.get(leaf)) {
-        _ if column.sort_order() == SortOrder::UNDEFINED || is_old_cpp_decimal => false,
+        _ if column.sort_order() == SortOrder::UNDEFINED || WriterFaults::of(file.created_by(), &column).bounds => false,
         Some(ColumnOrder::TYPE_DEFINED_ORDER(_)) if !statistics.is_min_max_deprecated() => true,
         Some(ColumnOrder::TYPE_DEFINED_ORDER(_) | ColumnOrder::UNDEFINED) => is_signed_number,
         Some(ColumnOrder::UNKNOWN) | None => false,
     }
 }
 
-/// The leaf of a column that is not nested, and a converter of its statistics.
-fn converter(footer: &Footer, column: usize) -> Option<(usize, StatisticsConverter<'_>)> {
-    let leaf = footer.flat_leaf(column)?;
-    let parquet = footer.metadata.file_metadata().schema_descr();
-    Some((
-        leaf,
-        StatisticsConverter::from_column_index(leaf, footer.field(column), parquet).ok()?.with_missing_null_counts_as_zero(false),
-    ))
+/// The number of NULLs in a chunk, if its writer states it and is trusted.
+fn null_count(file: &FileMetaData, chunk: &ColumnChunkMetaData) -> Option<u64> {
+    // A required column has no NULL, whether or not its writer counted them.
+    if chunk.column_descr().max_def_level() == 0 {
+        return Some(0);
+    }
+    chunk.statistics()?.null_count_opt().filter(|_| !WriterFaults::of(file.created_by(), chunk.column_descr()).null_counts)
 }
 
 /// The bounds of a table's column in row groups of a file.
@@ -96,7 +92,7 @@ fn shredded_bounds(
     let ColumnBounds { least, greatest, .. } = bounds(footer, &source, groups)?;
     let has_untyped = |group: &&RowGroupMetaData| {
         let chunk = group.column(footer.leaves_of(untyped?).next()?);
-        Some(chunk.statistics().and_then(Statistics::null_count_opt) != Some(chunk.num_values().unsigned_abs()))
+        Some(null_count(footer.metadata.file_metadata(), chunk) != Some(chunk.num_values().unsigned_abs()))
     };
     let is_unknown: BooleanArray = groups.iter().map(has_untyped).collect();
     let (least, greatest) = (nullif(&least, &is_unknown).ok()?, nullif(&greatest, &is_unknown).ok()?);
@@ -115,8 +111,9 @@ pub(crate) fn clustering(footer: &Footer, source: &ColumnSource, row_group: u32)
 }
 
 fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> Option<ColumnBounds> {
-    let (leaf, converter) = converter(footer, column)?;
+    let leaf = footer.flat_leaf(column)?;
     let file = footer.metadata.file_metadata();
+    let converter = StatisticsConverter::from_column_index(leaf, footer.field(column), file.schema_descr()).ok()?;
     let statistics = |at: usize| groups[at].column(leaf).statistics();
     let is_trusted: Vec<bool> =
         (0..groups.len()).map(|at| statistics(at).is_some_and(|known| are_bounds_trusted(file, leaf, known))).collect();
@@ -172,12 +169,8 @@ pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&Row
         _ if source.is_computed() => None,
         ColumnSource::File(column) if footer.field(*column).data_type().is_null() => Some(of_constant(true)),
         ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
-            let (leaf, converter) = converter(footer, *column)?;
-            // A required column has no NULL, whether or not its writer counted them.
-            if footer.metadata.file_metadata().schema_descr().column(leaf).max_def_level() == 0 {
-                return Some(of_constant(false));
-            }
-            converter.row_group_null_counts(groups.iter().copied()).ok()
+            let leaf = footer.flat_leaf(*column)?;
+            Some(groups.iter().map(|group| null_count(footer.metadata.file_metadata(), group.column(leaf))).collect())
         }
         ColumnSource::Constant(value) => Some(of_constant(ScalarValue::is_null(value))),
         ColumnSource::Unreadable(..) => None,
@@ -200,6 +193,7 @@ fn has_other_values(footer: &Footer, column: usize, text: Option<String>) -> boo
 /// What a table needs to know of a footer.
 pub(super) fn head(footer: &Footer) -> FileHead {
     let groups = || footer.metadata.row_groups().iter().filter(|group| group.num_rows() > 0);
+    // The lack of bounds confirms the count, so this holds for a writer that counts too many NULLs as well.
     let is_all_null = |group: &RowGroupMetaData, leaf: usize| {
         let chunk = group.column(leaf);
         let has_no_bounds = |known: &&Statistics| known.min_bytes_opt().is_none() && known.max_bytes_opt().is_none();
