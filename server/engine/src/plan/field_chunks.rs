@@ -228,4 +228,59 @@ mod tests {
         let parts = columns.shredded(9, 2).unwrap().map(|column| columns.get(column.unwrap()).unwrap().leaves[0].start);
         assert_eq!((parts, columns.shredded(9, 3)), ([8, 7], None));
     }
+
+    /// The names of all fields of a file with one column, in the order of their numbers.
+    fn numbered(column: Field) -> String {
+        let leaves = 0..leaf_count(&column);
+        let columns = FileColumns::new(&Arc::new(Schema::new(vec![column])), &[leaves]);
+        columns.schema.fields().iter().skip(1).map(|field| field.name().as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// If paths come to enter a further type, all fields behind it get other numbers, and a disk that a release wrote serves one
+    /// field's chunk for another. Number such new fields behind all of today's, or give the segments a new version.
+    #[test]
+    fn only_structs_lists_and_variants_have_numbered_fields() {
+        let item = || Arc::new(of("item", vec![leaf("x")]));
+        let list = |data_type: DataType| DataType::new_list(data_type, true);
+        let entries = Field::new_struct("entries", vec![of("key", vec![leaf("k")]), of("value", vec![leaf("x")])], false);
+        let map = DataType::Map(Arc::new(entries), false);
+        let between = |data_type: &DataType| numbered(of("s", vec![Field::new("c", data_type.clone(), true), leaf("z")]));
+        for entered in
+            [item().data_type().clone(), DataType::List(item()), DataType::LargeList(item()), list(DataType::List(item()))]
+        {
+            assert_eq!(between(&entered), "s.c s.c.x s.z", "{entered}");
+        }
+        for closed in [
+            list(DataType::Binary),
+            list(map.clone()),
+            map,
+            DataType::FixedSizeList(item(), 2),
+            DataType::ListView(item()),
+            DataType::LargeListView(item()),
+            list(DataType::FixedSizeList(item(), 2)),
+        ] {
+            assert_eq!(between(&closed), "s.c s.z", "{closed}");
+            assert_eq!(numbered(Field::new("c", closed.clone(), true)), "", "{closed}");
+        }
+    }
+
+    /// A variant's shredded keys come first, and then its stored parts. Keys within its arrays, or within a list of variants, have
+    /// no number.
+    #[test]
+    fn the_numbers_within_variants_are_fixed() {
+        let object = |key: Field| of(TYPED_VALUE, vec![key]);
+        let key = |name: &str| of(name, vec![leaf(TYPED_VALUE)]);
+        let variant = |typed: Field| {
+            let extension = [("ARROW:extension:name".to_owned(), "arrow.parquet.variant".to_owned())];
+            of("v", vec![leaf(METADATA), leaf(VALUE), typed]).with_metadata(extension.into())
+        };
+        let parts = "v.metadata v.value v.typed_value v.typed_value.a v.typed_value.a.typed_value";
+        assert_eq!(numbered(variant(object(key("a")))), format!("v.a {parts}"));
+        assert_eq!(numbered(Field::new_list("v", variant(object(key("a"))), true)), parts);
+        let in_struct = numbered(of("s", vec![variant(object(key("a")))]));
+        assert_eq!(in_struct.replace("s.v", "v"), format!("v v.a {parts}"));
+        let array = Field::new_list(TYPED_VALUE, of("element", vec![object(key("a"))]), true);
+        let of_array = "v.typed_value.typed_value v.typed_value.typed_value.a v.typed_value.typed_value.a.typed_value";
+        assert_eq!(numbered(variant(array)), format!("v.metadata v.value v.typed_value {of_array}"));
+    }
 }
