@@ -25,14 +25,26 @@ from writers import by_pyarrow
 FOLDERS = 12
 COLUMNS = {"id": "long"}
 TEXTS = pa.map_(pa.string(), pa.string())
-CHECKPOINT = pa.schema({
-    "add": pa.struct({"path": pa.string(), "partitionValues": TEXTS, "size": pa.int64(), "modificationTime": pa.int64(), "dataChange": pa.bool_(), "stats": pa.string()}),
-    "metaData": pa.struct({
-        "id": pa.string(), "format": pa.struct({"provider": pa.string(), "options": TEXTS}), "schemaString": pa.string(),
-        "partitionColumns": pa.list_(pa.string()), "configuration": TEXTS, "createdTime": pa.int64(),
-    }),
-    "protocol": pa.struct({"minReaderVersion": pa.int32(), "minWriterVersion": pa.int32(), "readerFeatures": pa.list_(pa.string()), "writerFeatures": pa.list_(pa.string())}),
-})  # fmt: skip
+CHECKPOINT = pa.schema(
+    {
+        "add": pa.struct(
+            {"path": pa.string(), "partitionValues": TEXTS, "size": pa.int64(), "modificationTime": pa.int64(), "dataChange": pa.bool_(), "stats": pa.string()}
+        ),
+        "metaData": pa.struct(
+            {
+                "id": pa.string(),
+                "format": pa.struct({"provider": pa.string(), "options": TEXTS}),
+                "schemaString": pa.string(),
+                "partitionColumns": pa.list_(pa.string()),
+                "configuration": TEXTS,
+                "createdTime": pa.int64(),
+            }
+        ),
+        "protocol": pa.struct(
+            {"minReaderVersion": pa.int32(), "minWriterVersion": pa.int32(), "readerFeatures": pa.list_(pa.string()), "writerFeatures": pa.list_(pa.string())}
+        ),
+    }
+)
 
 
 def remove(store, url):
@@ -233,7 +245,9 @@ class Folder:
         return [(table, self.tables[-1].ids), *((replace(table, version=str(version)), ids) for version, ids in versions)]
 
 
-@pytest.mark.parametrize(("nodes", "steps", "first_seed"), [(1, 5, 0), *(pytest.param(1 + 2 * (at % 2), 12, 1_000 * at, marks=pytest.mark.slow) for at in range(1, 5))])
+@pytest.mark.parametrize(
+    ("nodes", "steps", "first_seed"), [(1, 5, 0), *(pytest.param(1 + 2 * (at % 2), 12, 1_000 * at, marks=pytest.mark.slow) for at in range(1, 5))]
+)
 @pytest.mark.seconds(25)
 def test_a_warm_node_equals_a_fresh_one(nodes, steps, first_seed):
     flags = ("--source", "s3://lake/", "--freshness", "always")
