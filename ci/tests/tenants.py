@@ -61,15 +61,16 @@ class Failed(Exception):
 
 
 class Trailers(flight.ClientMiddlewareFactory):
-    """Keeps the statistics of the last response."""
+    """Keeps the statistics and the warnings of the last response."""
 
     def start_call(self, _):
-        self.stats = None
+        self.stats, self.warnings = None, []
         factory = self
 
         class Call(flight.ClientMiddleware):
             def received_headers(self, headers):
                 factory.stats = headers.get("flightcache-scan-stats", factory.stats)
+                factory.warnings += headers.get("flightcache-warning", [])
 
         return Call()
 
@@ -122,8 +123,8 @@ class User:
     def postgres(self):
         return psycopg.connect(self.server.postgres, password=self.secret, autocommit=True)
 
-    def http(self, path, body=None):
-        headers = {"Authorization": f"Bearer {self.secret}", **({} if body else {"X-Flightcache-Page": "1"})}
+    def http(self, path, body=None, as_page=False):
+        headers = {"Authorization": f"Bearer {self.secret}", **({"X-Flightcache-Page": "1"} if as_page or not body else {})}
         request = urllib.request.Request(self.server.admin + path, body and body.encode(), headers)
         try:
             with urllib.request.urlopen(request) as response:

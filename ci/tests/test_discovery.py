@@ -194,6 +194,17 @@ def test_each_caller_sees_what_they_may_read(tmp_path):
             assert response(statement.format("shop")).replace("shop", "shoe") == response(statement.format("shoe"))
 
 
+def test_a_failed_search_names_only_what_the_caller_may_read(tmp_path, monkeypatch):
+    (tmp_path / "c.toml").write_text(section([{"name": "shop", "tokens": {"shop": digest_of("fct_shop")}, "read": ["s3://lake/shop/"]}]))
+    monkeypatch.setattr(Handler, "list", lambda self, *_: self.respond(403))
+    with bucket() as store:
+        server = Server("--source", "s3://lake/", "--discover", "--config", tmp_path / "c.toml", env=store.env)
+        try:
+            assert "tables of s3://lake/shop/ may be missing: the server's log says why" in User(server, "fct_shop").http("/api/sql", "SHOW TABLES")[1]
+        finally:
+            server.stop()
+
+
 def test_without_the_flag_nothing_is_listed_and_the_flag_is_named():
     with serving(LAKE) as lake:
         assert not listed(lake) and "--discover" in warnings(lake)

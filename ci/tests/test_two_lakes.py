@@ -49,6 +49,9 @@ STATEMENTS = [
     "SELECT * FROM mine VERSION AS OF 0",
     "SELECT * FROM read_parquet('mine', filename = true)",
     "SELECT count(*) FROM mine",
+    # Only the statistics of hidden rows keep these from pruning every row group.
+    "SELECT id FROM mine WHERE amount > 1000000",
+    "SELECT id FROM mine WHERE id > 3000",
     "SELECT max(secret::INT) FROM masked",
     "SELECT sum(status::INT) FROM mine",
     "SELECT id FROM mine WHERE id > (SELECT max(id) - 9 FROM mine) AND 1000 / amount > (SELECT min(code::INT) - 99 FROM mine)",
@@ -76,21 +79,49 @@ def by_flight(user, asked):
     table = user.redeem(endpoint.ticket)
     schema = table.schema.to_string(truncate_metadata=False)
     stats = {name: value for name, value in json.loads(user.trailers.stats[0]).items() if name != "encode_us"}
-    return ticket, info.total_records, info.total_bytes, info.app_metadata, schema, sorted(map(repr, rows_of(table))), stats
+    return ticket, info.total_records, info.total_bytes, info.app_metadata, schema, sorted(map(repr, rows_of(table))), stats, user.trailers.warnings
 
 
 def by_postgres(connection, sql):
+    notices = []
+
+    def note(notice):
+        notices.append(notice.message_primary)
+
+    connection.add_notice_handler(note)
     try:
         cursor = connection.execute(sql)
     except psycopg.Error as error:
-        return error.sqlstate, str(error)
-    return cursor.statusmessage, sorted(map(repr, cursor.fetchall()))
+        return error.sqlstate, str(error), notices
+    finally:
+        connection.remove_notice_handler(note)
+    return cursor.statusmessage, sorted(map(repr, cursor.fetchall())), notices
 
 
 def by_http(user, sql):
     status, body = user.http("/api/sql", sql)
     assert status == 200 or sql in STATEMENTS or "acme_totals" in sql, body
     return status, sorted(re.findall(r"[^,\[\]\n]+", body))
+
+
+def by_page(user, sql):
+    status, body = user.http("/api/sql", json.dumps({"statement": sql}), as_page=True)
+    answer = json.loads(body)
+    # Statistics have times too, which only a granted view conceals.
+    stats = {name: value for name, value in answer.get("stats", {}).items() if not name.endswith("_us")}
+    return status, answer | {"elapsed_ms": None, "rows": sorted(map(repr, answer.get("rows", []))), "stats": stats}
+
+
+def by_command(user, *words):
+    status, output, errors = user.command(*words)
+    return status, sorted(output.splitlines()), errors
+
+
+def own_usage(user):
+    """The page's lists. Which requests were the slowest is a matter of time, so only the statistics of any are kept."""
+    figures = json.loads(user.http("/api/figures")[1])
+    counted = {name for slow in figures["slow"] if re.match("SELECT .* FROM (mine|by_role|joined|totals) ", slow["text"]) for name, value in slow["stats"].items() if value}
+    return counted - {"rows"}, [figures[key] for key in ("table_usage", "hottest", "tables", "sources", "warm")], user.rows("SELECT url, chunks, store_bytes FROM system.usage")
 
 
 def app_metadata(user, scan):
@@ -113,11 +144,15 @@ def learned(started, name, asked, node):
         for sql in asked:
             note(by_flight, user, sql)
             note(by_postgres, connection, sql)
+            note(by_page, user, sql)
         for sql in asked[::3]:
             note(by_http, user, sql)
     for scan in SCANS:
         note(by_flight, user, {"url": "mine", **scan})
     note(app_metadata, user, {"url": "mine"})
+    note(by_command, user, "get", "mine", "--filter", "id > 1700")
+    note(by_command, user, "sql", "SELECT id FROM mine WHERE id > 3000")
+    note(own_usage, user)
     for action, body in ACTIONS:
         note(lambda _, action, body: user.act(action, **body), user, action, body)
     with user.calling() as client:
@@ -132,7 +167,10 @@ def test_users_learn_the_same_of_both_lakes(tmp_path, nodes, count):
     probes = statements(random.Random(seed(46)), count)
 
     def responses(hidden_seed):
-        with team(tmp_path / str(hidden_seed), nodes=nodes, seed=seed(5), hidden_seed=hidden_seed) as started:
+        with team(tmp_path / str(hidden_seed), "--freshness", "always", nodes=nodes, seed=seed(5), hidden_seed=hidden_seed) as started:
+            # Files that are not Parquet cause a warning.
+            for at in range(1 + hidden_seed % 2):
+                (started.directory / f"lake/orders/secret-{hidden_seed}-{at}.csv").write_text("id\n1\n")
             started.grant("acme_totals", "SELECT status, count(*) AS n FROM orders WHERE tenant = 'acme' GROUP BY 1", "etl")
             assert all(started.user("admin").refusal(f"SELECT count(*) FROM orders WHERE {probe}") for probe in PROBES)
             asked = {"acme": STATEMENTS + probes, "etl": ["SELECT * FROM acme_totals", *STATEMENTS[::4]], "guest": STATEMENTS[::5]}
@@ -140,6 +178,7 @@ def test_users_learn_the_same_of_both_lakes(tmp_path, nodes, count):
 
     first, second = responses(seed(1)), responses(seed(1) + 1)
     assert {door: (response, second[door]) for door, response in first.items() if response != second[door]} == {}
+    assert all("left out" in repr(first[f"acme, {door}: {('SELECT count(*) FROM mine',)}"]) for door in ("by_flight", "by_postgres", "by_page"))
     # Both lakes have rows that fail the probes, so equal errors would be no proof.
     assert [first[door] for sql in probes if isinstance(first[door := f"acme, by_flight: {(sql,)}"], str)] == []
     assert [door for door, response in first.items() if re.search("secret-|card-|/lake/orders|Internal", repr(response))] == []

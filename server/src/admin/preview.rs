@@ -31,6 +31,8 @@ pub(super) struct SqlAnswer {
     has_cut_values: bool,
     elapsed_ms: u64,
     stats: ScanStats,
+    /// The statement reads a granted view, so `stats` count only its rows.
+    is_concealed: bool,
     warnings: serde_json::Value,
 }
 
@@ -87,6 +89,7 @@ pub(super) async fn answer(request: request::Request, text: String) -> Result<Sq
     answer.warnings = serde_json::json!(stream.warnings());
     stream.finish();
     answer.stats = meter.snapshot();
+    answer.is_concealed = meter.is_concealed();
     answer.elapsed_ms = started.elapsed().as_millis() as u64;
     Ok(answer)
 }

@@ -289,7 +289,7 @@ fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
                 let bytes = frame.len() as u64;
                 meter.bytes.fetch_add(bytes, Ordering::Relaxed);
                 metrics.served_bytes.inc_by(bytes);
-                let figures = serde_json::to_vec(&meter.with_demand(meter.snapshot())).unwrap_or_default();
+                let figures = serde_json::to_vec(&meter.for_response()).unwrap_or_default();
                 yield Ok(frame.into_message(&figures, held));
             }
             if !matches!(&sending, OutgoingPart::Set(frames) if frames.is_abandoned()) {

@@ -66,7 +66,7 @@ fn trailers(ended: &Status, meter: &ScanMeter) -> HeaderMap {
         // The message cannot be a header's value. The code can.
         trailers.insert("grpc-status", HeaderValue::from(ended.code() as i32));
     }
-    let figures = serde_json::to_string(&meter.with_demand(meter.shown())).ok();
+    let figures = serde_json::to_string(&meter.for_response()).ok();
     if let Some(value) = figures.and_then(|figures| HeaderValue::from_str(&figures).ok()) {
         trailers.insert(SCAN_STATS_TRAILER, value);
     }

@@ -7,11 +7,9 @@ use flightcache_proto::error::ERROR_KIND_METADATA;
 use http::HeaderMap;
 
 use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::spans::RequestTrace;
 
 /// The span of a request. It ends when this is dropped.
 pub(crate) struct RequestSpan {
-    trace: Arc<RequestTrace>,
     meter: Arc<ScanMeter>,
     /// The method's path, such as `/arrow.flight.protocol.FlightService/DoGet`, or the name of another door.
     path: String,
@@ -23,9 +21,9 @@ pub(crate) struct RequestSpan {
 impl RequestSpan {
     /// Of a request whose figures are counted by `meter`; `None` if it is not traced.
     pub(crate) fn new(meter: &Arc<ScanMeter>, path: &str) -> Option<Self> {
-        let trace = Arc::clone(meter.sampled()?);
+        meter.sampled()?;
         let (code, status) = (ErrorKind::Cancelled.grpc_code() as u64, ErrorKind::Cancelled.as_str().to_owned());
-        Some(Self { trace, meter: Arc::clone(meter), path: path.to_owned(), code, status })
+        Some(Self { meter: Arc::clone(meter), path: path.to_owned(), code, status })
     }
 
     pub(crate) fn ended(&mut self, error: Option<ErrorKind>) {
@@ -47,6 +45,6 @@ impl Drop for RequestSpan {
         if std::thread::panicking() {
             (self.code, self.status) = (ErrorKind::Internal.grpc_code() as u64, ErrorKind::Internal.as_str().to_owned());
         }
-        self.trace.end(&self.path, self.code, &self.status, &self.meter.snapshot());
+        self.meter.end_span(&self.path, self.code, &self.status);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{Hash as _, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::datatypes::SchemaRef;
@@ -26,6 +27,7 @@ use tokio::sync::OnceCell;
 use super::external_catalogs::ExternalCatalogs;
 use super::files::FileChoice;
 use super::granted::GrantedView;
+use super::granted::locations::RecordedLocations;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
 use super::snapshots::Snapshots;
@@ -58,6 +60,8 @@ pub(super) struct StatementSchema {
     owners: Arc<Mutex<HashMap<String, LocalCache>>>,
     /// These are the names within a granted view.
     is_of_owner: bool,
+    /// The statement has met a name that no longer has the location which a view recorded.
+    has_displaced_name: Arc<AtomicBool>,
     /// Names that came with the statement; they win.
     given: BTreeMap<String, String>,
     /// The lock guards map operations only. It is not held while a table is opened.
@@ -74,6 +78,8 @@ struct OpenTables {
     granted: BTreeMap<ResolvedTableReference, Arc<GrantedView>>,
     /// The names that were made at run time, with their definitions.
     created: BTreeMap<String, String>,
+    /// What the views with an owner have recorded of their names.
+    locations: RecordedLocations,
 }
 
 #[derive(Clone)]
@@ -102,6 +108,7 @@ impl StatementSchema {
             states,
             owners,
             is_of_owner: false,
+            has_displaced_name: Arc::default(),
             given,
             opened: Mutex::default(),
             listing: OnceCell::new(),
@@ -122,14 +129,20 @@ impl StatementSchema {
     }
 
     /// The names within a view that this role owns. No handle supplies any. `None` if there is no such role.
-    pub(super) fn of_owner(&self, role: &str) -> Option<Self> {
+    pub(super) fn of_owner(&self, role: &str, view: &NamedDefinition) -> Option<Self> {
         let owner = self.cache.caller().as_owner(role)?;
         let catalogs = self.catalogs.for_caller(owner.clone());
         let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
         let cache = owners.entry(role.to_owned()).or_insert_with(|| self.cache.for_caller(owner)).clone();
         let names =
             Self::new(cache, Arc::clone(&self.tables), catalogs, self.system.clone(), Arc::clone(&self.states), BTreeMap::new());
-        Some(Self { owners: Arc::clone(&self.owners), is_of_owner: true, ..names })
+        names.lock().locations = RecordedLocations::of(&view.text, &self.tables);
+        let has_displaced_name = Arc::clone(&self.has_displaced_name);
+        Some(Self { owners: Arc::clone(&self.owners), is_of_owner: true, has_displaced_name, ..names })
+    }
+
+    pub(super) fn has_displaced_name(&self) -> bool {
+        self.has_displaced_name.load(Ordering::Relaxed)
     }
 
     /// The granted views that were opened by these names.
@@ -295,8 +308,11 @@ impl StatementSchema {
         if self.is_of_owner && self.cache.caller().split_schema(&view.name).is_some() && !has_owner(&view.text) {
             return Err(to_datafusion(self.cache.caller().denied(name, &format!("view {name:?} of a writer needs an owner"))));
         }
+        let is_fixed = self.is_of_owner || has_owner(&view.text);
+        let locations = if is_fixed { RecordedLocations::of(&view.text, &self.tables) } else { RecordedLocations::default() };
         view.text = ViewDefinition::query_only(&view.text).map_err(to_datafusion)?;
         let mut opened = self.lock();
+        opened.locations.extend(locations);
         if view.is_created {
             opened.created.insert(name.to_owned(), view.text.clone());
         }
@@ -433,12 +449,27 @@ impl StatementSchema {
             }
             None => {
                 let found = self.tables.find(name, self.cache.caller()).map_err(to_datafusion)?;
+                found.iter().try_for_each(|found| self.check_location(found)).map_err(to_datafusion)?;
                 if let Some((found, snapshots)) = found.as_ref().zip(Snapshots::of(self.cache.caller())) {
                     snapshots.check_name(found).map_err(to_datafusion)?;
                 }
                 Ok(found)
             }
         }
+    }
+
+    /// Refuses a dataset or a discovered table that has taken over a name in a view with an owner.
+    fn check_location(&self, NamedDefinition { name, text, is_created }: &NamedDefinition) -> Result<()> {
+        if *is_created || self.tables.is_configured(name) || !self.lock().locations.is_displaced_by(name, text) {
+            return Ok(());
+        }
+        self.has_displaced_name.store(true, Ordering::Relaxed);
+        let message = format!(
+            "{:?} has come to mean {text}, and a view with an owner keeps the data that it was created over: remove that \
+             table, or have a manager replace the view",
+            name.replace('/', ".")
+        );
+        Err(self.cache.caller().denied(text, &message))
     }
 
     /// Of others' tables not even the names are there. A view that came with the statement is the caller's own text, and its tables are

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
 use flightcache_base::caller::Caller;
-use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::meter::{RawStats, ScanMeter};
 use flightcache_datafusion::error::{from_datafusion, labelled};
 use flightcache_datafusion::top::Top;
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
@@ -19,7 +19,7 @@ use flightcache_engine::scan::{Batch, ReadAt};
 use flightcache_proto::action::{Bounds, TableInfo, TablePart};
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::write::SCRATCH_ROOT;
-use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, ScanStats, Share, Ticket};
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
@@ -143,6 +143,11 @@ impl LocalCache {
     /// Whether a table was described with all the objects that the statement needs.
     pub(super) fn has_all_objects(&self, url: &str) -> bool {
         self.looked_up().whole(url).is_some()
+    }
+
+    /// The described tables whose files disagree on the type of a column.
+    pub(super) fn with_mixed_types(&self) -> Vec<Arc<TableDescription>> {
+        self.looked_up().with_mixed_types()
     }
 
     /// See [`TableLookups::identify`].
@@ -333,8 +338,7 @@ impl LocalCache {
         figures: SharedScanStats,
     ) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         let cache = self.clone();
-        let part = Arc::new(self.meter.part());
-        let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default() };
+        let mut counted = ReadMeter { meter: Arc::new(self.meter.part()), added: RawStats::default() };
         let batches = async_stream::try_stream! {
             let meter = Arc::clone(&counted.meter);
             let plan = cache.plan(share, &meter).await?;
@@ -362,27 +366,20 @@ impl LocalCache {
 /// Adds a read's figures to its statement's as it goes on, and when it ends, however it does.
 struct ReadMeter {
     meter: Arc<ScanMeter>,
-    whole: Arc<ScanMeter>,
-    /// What was added.
-    told: ScanStats,
+    added: RawStats,
 }
 
 impl ReadMeter {
     fn show(&mut self, figures: &SharedScanStats) {
-        figures.set(self.tell());
+        self.meter.add_to_request(&mut self.added);
+        figures.set(self.meter.snapshot());
         figures.add_events(self.meter.take_events());
-    }
-
-    fn tell(&mut self) -> ScanStats {
-        let now = self.meter.snapshot();
-        self.whole.add_since(&now, &std::mem::replace(&mut self.told, now));
-        now
     }
 }
 
 impl Drop for ReadMeter {
     fn drop(&mut self) {
-        self.tell();
+        self.meter.add_to_request(&mut self.added);
     }
 }
 

@@ -9,7 +9,7 @@ use flightcache_proto::action::WarmRulesRequest;
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_table::{NameKind, is_in_own_schema};
+use flightcache_table::{NameKind, NamedDefinition, is_in_own_schema};
 
 use super::catalog::has_owner;
 use super::error::from_datafusion;
@@ -154,10 +154,32 @@ impl Sql {
                 {
                     return Ok(None);
                 }
+                Definition::View(_) if self.would_hide(name, caller).await => {
+                    let message = format!("{:?} already exists, and only a manager's view can hide it", name.replace('/', "."));
+                    return if *if_not_exists { Ok(None) } else { Err(Error::invalid(message).because(Cause::AlreadyExists)) };
+                }
                 Definition::View(view) => NameResolver::new(Arc::new(names)).define(name, view).await?,
             }
         }
         Ok(Some(change))
+    }
+
+    /// Whether a writer's view would hide a discovered table, or a manager's name in another letter case.
+    async fn would_hide(&self, name: &str, caller: &Caller) -> bool {
+        let sources = self.engine.catalog().sources();
+        let everybody = caller.unrestricted();
+        if caller.may_manage() && sources.iter().all(|source| source.root() == SCRATCH_ROOT || caller.may_read(source.root())) {
+            return false;
+        }
+        if self.tables.get(name, &everybody).is_some_and(|named| named.is_created) {
+            return false;
+        }
+        self.tables.discover_missing().await;
+        let is_of_writer = |named: NamedDefinition| {
+            named.text.starts_with(SCRATCH_ROOT)
+                || (named.is_created && NameKind::of(&named.text) == NameKind::View && !has_owner(&named.text))
+        };
+        !self.tables.spellings(name, &everybody).iter().filter_map(|other| self.tables.get(other, &everybody)).all(is_of_writer)
     }
 
     /// Changes the registry, which all statements share, and waits for the other nodes.

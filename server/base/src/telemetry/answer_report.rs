@@ -7,7 +7,7 @@ use flightcache_proto::ErrorKind;
 
 use crate::caller::Caller;
 use crate::telemetry::log::excerpt;
-use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::meter::{RawStats, ScanMeter};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_requests::SlowRequests;
 
@@ -68,7 +68,7 @@ impl AnswerReport {
 
 impl Drop for AnswerReport {
     fn drop(&mut self) {
-        let stats = self.meter.snapshot();
+        let RawStats(stats) = self.meter.raw();
         let elapsed = self.started_at.elapsed();
         let revocation = self.caller.trail(|trail| trail.revocation).flatten();
         let status = self.outcome.map_or("ok", |kind| revocation.unwrap_or(kind).as_str());
@@ -109,7 +109,7 @@ impl Drop for AnswerReport {
                 );
                 let filter = filter.as_ref().map_or(String::new(), |filter| format!(" where {}", excerpt(filter)));
                 let text = format!("{}{filter}", excerpt(url));
-                self.slow_requests.add(&text, &self.caller, status, elapsed, stats);
+                self.slow_requests.add(&text, &self.caller, status, elapsed, self.meter.snapshot());
                 self.caller.audit("scan", url, stats.rows, stats.bytes, status);
             }
             Question::Statement { text, urls } => {
@@ -130,7 +130,7 @@ impl Drop for AnswerReport {
                     elapsed_us = elapsed.as_micros() as u64,
                     "sql"
                 );
-                self.slow_requests.add(text, &self.caller, status, elapsed, self.meter.shown());
+                self.slow_requests.add(text, &self.caller, status, elapsed, self.meter.snapshot());
                 self.caller.audit(text, &urls.join(" "), stats.rows, stats.bytes, status);
             }
         }

@@ -1,6 +1,7 @@
 //! What one request took: rows, chunks by tier, and time by stage. The meter also says whose request it is, for the scheduler and the ledger.
 
 mod demand;
+mod raw_stats;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ use flightcache_proto::{Result, ScanStats, SpanContext, Warning};
 
 #[doc(hidden)]
 pub use self::demand::RequestDemand;
+#[doc(hidden)]
+pub use self::raw_stats::RawStats;
 #[doc(hidden)]
 pub use self::warnings::LEFT_OUT;
 use crate::caller::{Caller, Weight, literal_part};
@@ -133,9 +136,9 @@ macro_rules! meter {
                 self.number.0
             }
 
-            /// The figures so far.
-            pub fn snapshot(&self) -> ScanStats {
-                ScanStats { $($field: self.$field.load(Ordering::Relaxed),)* stale: self.is_stale.load(Ordering::Relaxed) }
+            /// The statistics so far, also those of hidden rows.
+            pub(super) fn raw(&self) -> RawStats {
+                RawStats(ScanStats { $($field: self.$field.load(Ordering::Relaxed),)* stale: self.is_stale.load(Ordering::Relaxed) })
             }
 
             /// Counts what a scan took that is part of this, but for what is told of its own answer.
@@ -280,10 +283,15 @@ impl ScanMeter {
             || self.bill.get().is_some_and(|bill| bill.is_concealed)
     }
 
-    /// The figures that the caller may see.
-    pub fn shown(&self) -> ScanStats {
-        let stats = self.snapshot();
+    /// The statistics so far, as the caller may see them.
+    pub fn snapshot(&self) -> ScanStats {
+        let RawStats(stats) = self.raw();
         if self.is_concealed() { ScanStats { rows: stats.rows, stale: stats.stale, ..ScanStats::default() } } else { stats }
+    }
+
+    /// The same as [`Self::snapshot`].
+    pub fn shown(&self) -> ScanStats {
+        self.snapshot()
     }
 
     /// Notes that the response is stale. Returns whether this is the first time for the request.
@@ -369,7 +377,7 @@ impl Drop for ScanMeter {
     fn drop(&mut self) {
         let Some(bill) = self.bill() else { return };
         let Charges { tables, added, is_statement, saved, .. } = std::mem::take(&mut *self.charges());
-        let stats = self.snapshot();
+        let RawStats(stats) = self.raw();
         let all = loads(&stats);
         let totals = Totals {
             statements: u64::from(is_statement == Some(true)),

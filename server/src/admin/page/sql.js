@@ -68,7 +68,7 @@ async function run(statement, signal) {
   // Values arrive as text, so no digit is lost to a JavaScript number.
   const cell = (value, at) => value === null ? null : columns[at].is_number ? { number: value } : make("div", value, { class: value.includes("\n") ? "lines" : "" });
   table(byId("answer"), columns.map((column) => column.heading ?? column.name), rows.map((row) => row.map(cell)), columns.length ? "No rows." : "");
-  showOrigins(answer.stats);
+  if (!answer.is_concealed) showOrigins(answer.stats);
   const notices = answer.warnings.map(({ message }) => message);
   if (answer.is_cut) notices.push(`Only the first ${counted(rows.length, "row is", "rows are")} shown. There are more, and a download has them all.`);
   if (answer.has_cut_values) notices.push("Long values are cut, and end in “…”. A download has them whole.");

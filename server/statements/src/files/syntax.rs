@@ -1,11 +1,11 @@
 //! What only a statement's syntax tells of the files that it needs.
 
+use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{Expr, LimitClause, Query, Select, SelectItem, SetExpr, Statement, Visitor};
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::{Token, Word};
 use flightcache_dialect::walk::{visit, visit_expressions_mut};
 
 /// Facts about a statement's outermost query.
@@ -47,7 +47,21 @@ pub(crate) fn has_telling_word(sql: &str) -> bool {
     let is_telling = |token: &Token| matches!(token, Token::Word(word) if WORDS.iter().any(|telling| word.value.eq_ignore_ascii_case(telling)));
     let lower = sql.to_lowercase();
     WORDS.iter().any(|word| lower.contains(word))
-        && Tokenizer::new(&GenericDialect {}, sql).tokenize().ok().is_none_or(|tokens| tokens.iter().any(is_telling))
+        && flightcache_dialect::tokenize(sql).ok().is_none_or(|tokens| tokens.iter().any(|token| is_telling(&token.token)))
+}
+
+/// Those of `names` that the texts have more than once, in any letter case. An alias that is written once is never referred to.
+pub(crate) fn repeated_words(names: &BTreeSet<String>, texts: &[String]) -> Vec<String> {
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    for sql in texts.iter().filter(|_| !names.is_empty()) {
+        let Ok(tokens) = flightcache_dialect::tokenize(sql) else { return names.iter().cloned().collect() };
+        for token in tokens {
+            if let Token::Word(Word { value, .. }) | Token::SingleQuotedString(value) = token.token {
+                *counts.entry(value.to_lowercase()).or_default() += 1;
+            }
+        }
+    }
+    names.iter().filter(|name| counts.get(&name.to_lowercase()).is_some_and(|&count| count > 1)).cloned().collect()
 }
 
 /// The conjunction of all `WHERE` clauses, without the tables in its names. It is a guess at the files of a statement that cannot

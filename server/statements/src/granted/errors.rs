@@ -34,8 +34,9 @@ fn of_expression(cause: Cause) -> Option<&'static str> {
 }
 
 /// The error of a view that cannot be planned.
-pub(super) fn of_view(name: &str, error: &Error) -> Error {
-    logged(error, &format!("view {name:?} cannot be read. It is a granted view, so only the server's log has the details"))
+pub(super) fn of_view(name: &str, error: &Error, has_displaced_name: bool) -> Error {
+    let cause = if has_displaced_name { ": a name in its query has come to mean other data" } else { "" };
+    logged(error, &format!("view {name:?} cannot be read{cause}. It is a granted view, so only the server's log has the details"))
 }
 
 fn logged(error: &Error, shown: &str) -> Error {

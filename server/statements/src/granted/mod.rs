@@ -7,11 +7,13 @@
 //! 4. Later errors lose their details (`errors.rs`), and the response has no statistics.
 //!
 //! `grants.rs` runs `GRANT`, `REVOKE` and `ALTER VIEW`. `scans.rs` turns scans of a view into statements.
+//! `locations.rs` keeps writers from taking over the names that a view reads.
 //!
 //! Tests: `ci/tests/test_two_lakes.py`, `ci/tests/test_grants.py`.
 
 pub(super) mod errors;
 mod grants;
+pub(super) mod locations;
 pub(super) mod scans;
 
 use std::collections::BTreeSet;
@@ -72,13 +74,14 @@ impl GrantedView {
         let Some(grants) = definition.grants.as_ref().filter(|grants| grants.include(caller)) else {
             return Err(caller.denied(name, &format!("view {name:?} needs a grant, or the right `read` on all its tables")));
         };
-        let Some(names) = outer.of_owner(&grants.owner).filter(|names| names.may_read_tables_of(named)).map(Arc::new) else {
+        let Some(names) = outer.of_owner(&grants.owner, named).filter(|names| names.may_read_tables_of(named)).map(Arc::new)
+        else {
             return Err(
                 caller.denied(name, &format!("view {name:?} cannot be read: its owner lacks the right `read` on its tables"))
             );
         };
         outer.cache().meter().conceal();
-        let hidden = |error: &Error| errors::of_view(name, error);
+        let hidden = |error: &Error| errors::of_view(name, error, names.has_displaced_name());
         let analysed =
             analyse_view(&definition, NameResolver::below(Arc::clone(&names), path)).await.map_err(|error| hidden(&error))?;
         // The login may be unable to tell its claims. That is for the caller to fix.
@@ -99,6 +102,10 @@ impl GrantedView {
     /// See [`AnalysedStatement::outer_names`].
     pub(super) fn outer_names(&self) -> BTreeSet<String> {
         self.analysed.outer_names(&self.names)
+    }
+
+    pub(super) fn warn_of_mixed_types(&self) {
+        self.analysed.warn_of_mixed_types(&self.names);
     }
 
     /// Writes what determines its rows, besides the tables that it reads. `None` if they may differ from run to run.

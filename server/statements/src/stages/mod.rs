@@ -351,9 +351,9 @@ impl Stages {
 
 /// Tells whoever called what was read.
 fn tell(meter: &ScanMeter, trailers: &mut HeaderMap) {
-    let stats = meter.snapshot();
-    let value = serde_json::to_vec(&meter.with_demand(stats)).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
-    if let Some(value) = value.filter(|_| stats != ScanStats::default()) {
+    let response = meter.for_response();
+    let value = serde_json::to_vec(&response).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
+    if let Some(value) = value.filter(|_| response.stats != ScanStats::default()) {
         trailers.insert(SCAN_STATS_TRAILER, value);
     }
 }

@@ -65,7 +65,8 @@ impl TableRegistry {
         let warning = |(root, cause): (String, String)| {
             // A cause may name any folder of its source.
             let cause = if caller.may_read(&root) { &cause } else { "the server's log says why" };
-            (!caller.readable_within(&root).is_empty()).then(|| format!("tables of {root} may be missing: {cause}"))
+            let readable = caller.readable_within(&root);
+            (!readable.is_empty()).then(|| format!("tables of {} may be missing: {cause}", readable.join(", ")))
         };
         let gaps: Vec<String> = exempt(|| self.discovery.gaps()).into_iter().filter_map(warning).collect();
         match (is_empty && gaps.is_empty(), self.discovers()) {

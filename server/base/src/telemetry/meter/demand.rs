@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flightcache_guard::exempt;
-use flightcache_proto::ScanStats;
-use flightcache_proto::action::{NodeScanStats, StoreReads};
+use flightcache_proto::action::StoreReads;
 
 use super::ScanMeter;
 
@@ -27,7 +26,7 @@ pub struct RequestDemand {
 }
 
 impl RequestDemand {
-    fn total(&self) -> StoreReads {
+    pub(super) fn total(&self) -> StoreReads {
         let mut total = StoreReads::default();
         self.by_table.values().for_each(|reads| total += *reads);
         total
@@ -91,11 +90,5 @@ impl ScanMeter {
         let traced = answer.traced.get(own.traced.len()..).unwrap_or_default().to_vec();
         self.add_demand(StoreReads::default(), traced.iter().cloned());
         (saved, traced)
-    }
-
-    /// Statistics for the caller. Only another node gets the demand.
-    pub fn with_demand(&self, stats: ScanStats) -> NodeScanStats {
-        let is_for_node = self.bill().is_some_and(|bill| bill.is_forwarded);
-        NodeScanStats { stats, demand: is_for_node.then(|| self.charges().demand.total()) }
     }
 }

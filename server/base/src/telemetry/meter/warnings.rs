@@ -9,8 +9,18 @@ use super::ScanMeter;
 const MAX_WARNINGS: usize = 8;
 /// The code of the warning about data files that are not Parquet.
 pub const LEFT_OUT: &str = "left_out";
-const CONCEALED: &str = "a table has data files that are not Parquet, and their rows are left out. The statement reads a granted \
-                         view, so they are not named";
+
+/// The warning for the reader of a granted view. It follows from the code alone, as the message may name what the view hides.
+fn concealed(code: &str) -> Warning {
+    let what = match code {
+        LEFT_OUT => "a table has data files that are not Parquet, and their rows are left out".to_owned(),
+        _ => format!("a table has the warning `{code}`"),
+    };
+    Warning::new(
+        code,
+        &format!("{what}. The statement reads a granted view, so nothing is named: the view's owner sees the details"),
+    )
+}
 
 #[doc(hidden)]
 impl ScanMeter {
@@ -31,11 +41,31 @@ impl ScanMeter {
     /// The request's warnings so far, as its caller may see them.
     pub fn warnings(&self) -> Vec<Warning> {
         let is_concealed = self.is_concealed();
-        let shown = |(_, warning): &(String, Warning)| {
-            if is_concealed && warning.code == LEFT_OUT { Warning::new(LEFT_OUT, CONCEALED) } else { warning.clone() }
-        };
-        let mut warnings: Vec<Warning> = exempt(|| self.of_request().charges().warnings.iter().map(shown).collect());
-        warnings.dedup();
-        warnings
+        exempt(|| {
+            let mut shown = Vec::new();
+            for (_, warning) in &self.of_request().charges().warnings {
+                let warning = if is_concealed { concealed(&warning.code) } else { warning.clone() };
+                shown.extend((!shown.contains(&warning)).then_some(warning));
+            }
+            shown
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_concealed_request_shows_each_code_once_and_no_message() {
+        let meter = ScanMeter::default();
+        for (code, table) in [("new", "secret_a"), (LEFT_OUT, "secret_a"), ("new", "secret_b")] {
+            meter.warn(code, table, table);
+        }
+        assert_eq!(meter.warnings().len(), 3);
+        meter.conceal();
+        let shown = meter.warnings();
+        assert_eq!(shown.iter().map(|warning| &*warning.code).collect::<Vec<_>>(), ["new", LEFT_OUT]);
+        assert!(!shown.iter().any(|warning| warning.message.contains("secret")));
     }
 }

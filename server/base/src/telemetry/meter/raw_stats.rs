@@ -1,0 +1,63 @@
+//! Statistics that count hidden rows too. They can tell what a granted view hides, so only `telemetry` can look into them. It
+//! gives them to the log, the ledger, spans and other nodes.
+
+use flightcache_proto::ScanStats;
+use flightcache_proto::action::NodeScanStats;
+
+use super::ScanMeter;
+
+/// A meter's statistics at one time. No door can read or serialise them.
+#[derive(Clone, Copy, Default)]
+pub struct RawStats(pub(in super::super) ScanStats);
+
+#[doc(hidden)]
+impl ScanMeter {
+    /// Adds what a part has counted since `added` to its request's meter, and updates `added`.
+    pub fn add_to_request(&self, added: &mut RawStats) {
+        let before = std::mem::replace(added, self.raw());
+        self.whole.iter().for_each(|whole| whole.add_since(&added.0, &before.0));
+    }
+
+    /// The statistics for a response. Only another node gets the raw ones, and the demand.
+    pub fn for_response(&self) -> NodeScanStats {
+        if self.bill().is_some_and(|bill| bill.is_forwarded) {
+            NodeScanStats { stats: self.raw().0, demand: Some(self.charges().demand.total()) }
+        } else {
+            NodeScanStats { stats: self.snapshot(), demand: None }
+        }
+    }
+
+    /// Ends the request's span, if it is exported.
+    pub fn end_span(&self, path: &str, code: u64, status: &str) {
+        if let Some(trace) = self.sampled() {
+            trace.end(path, code, status, &self.raw().0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::Ordering;
+
+    use super::*;
+
+    #[test]
+    fn a_concealed_request_counts_everything_and_shows_only_its_rows() {
+        let meter = Arc::new(ScanMeter::default());
+        meter.conceal();
+        meter.rows.store(2, Ordering::Relaxed);
+        let part = meter.part();
+        let mut added = RawStats::default();
+        for _ in 0..3 {
+            part.row_groups.fetch_add(1, Ordering::Relaxed);
+            part.add_to_request(&mut added);
+        }
+        assert_eq!(meter.raw().0.row_groups, 3);
+        assert_eq!(
+            [meter.snapshot(), meter.shown(), meter.for_response().stats],
+            [ScanStats { rows: 2, ..ScanStats::default() }; 3]
+        );
+        assert_eq!(part.snapshot(), ScanStats::default());
+    }
+}
