@@ -47,10 +47,10 @@ def assert_refused(lake, view):
 @pytest.mark.parametrize(("name", "path", "rival"), [
     ("team_a.acl", "team/a/acl/1.parquet", "team_a/acl/1.parquet"),
     ("sales.acl", "Sales/acl/1.parquet", "sales/acl/1.parquet"),
-    ("single.acl", "single/acl.parquet", "single/acl/1.parquet"),
+    ("acl", "acl.parquet", "acl/1.parquet"),
 ])
 def test_a_folder_takes_no_name_over(lake, name, path, rival):
-    view = name.replace(".acl", "_count")
+    view = name.removesuffix("acl").replace(".", "_") + "counted"
     write(lake, path, ["acme"])
     until_listed(lake, name, 1)
     lake.grant(view, FILTERED.format(name))
