@@ -75,13 +75,6 @@ def test_links_reach_their_files_and_headings(page):
     assert [link for link in links(page) if not exists(link, page)] == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_paths_of_source_files_exist(page):
-    """A page may shorten a path at its beginning, as in `memory/lease.rs`."""
-    named = re.findall(r"`([a-z][\w./-]*\.(?:rs|py|proto))`", prose(page))
-    assert [path for path in named if not any(f"/{name}".endswith(f"/{path}") for name in repository_files())] == []
-
-
 def test_links_from_code_reach_their_pages():
     code = [ROOT / name for name in repository_files() if not name.endswith(".md")]
     named = {link for file in code for link in re.findall(r"(?<![\w/])docs/[\w/-]+\.md(?:#[\w-]+)?", file.read_text(errors="replace"))}

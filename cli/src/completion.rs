@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use datafusion::common::utils::quote_identifier;
+use datafusion::common::utils::quote_identifier as quote_if_needed;
 use datafusion::sql::sqlparser::keywords::{ALL_KEYWORDS, ALL_KEYWORDS_INDEX, RESERVED_FOR_COLUMN_ALIAS};
-use flightcache::text::is_unprintable;
+use flightcache::text::{is_unprintable, quote_identifier};
 use flightcache::{Client, Result};
 use reedline::{Completer, Hinter, History, Span, Suggestion};
 
@@ -192,7 +192,7 @@ fn spelled(name: &str) -> String {
     let keyword = ALL_KEYWORDS.binary_search(&name.to_uppercase().as_str()).map(|at| ALL_KEYWORDS_INDEX[at]);
     let is_reserved = keyword.is_ok_and(|keyword| RESERVED_FOR_COLUMN_ALIAS.contains(&keyword))
         || EXPRESSION_WORDS.split('|').any(|word| word == name);
-    if is_reserved { format!("\"{name}\"") } else { quote_identifier(name).into_owned() }
+    if is_reserved { quote_identifier(name) } else { quote_if_needed(name).into_owned() }
 }
 
 /// Lays out several candidates in columns.

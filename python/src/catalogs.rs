@@ -15,6 +15,7 @@ use datafusion::sql::sqlparser::parser::Parser;
 use flightcache::Client;
 use flightcache_frontend::time_travel;
 use flightcache_macros::async_impl;
+use flightcache_proto::text::quote_identifier;
 
 /// The catalogs' tables that one statement can see, by catalog and schema.
 #[derive(Default)]
@@ -47,7 +48,7 @@ impl CatalogTables {
             let TableReference::Full { catalog, schema, table } = reference else { continue };
             let (name, as_of) = time_travel::split_name(table);
             let parts = std::iter::once(&**catalog).chain(schema.split('.')).chain([name]);
-            let text = parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect::<Vec<_>>().join(".");
+            let text = parts.map(quote_identifier).collect::<Vec<_>>().join(".");
             let text = as_of.map(|as_of| as_of.text(&text)).unwrap_or(text);
             self.insert(catalog, schema, table, CatalogTable { text, is_named: true });
         }

@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::dialect::{GenericDialect, dialect_from_str};
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
 use flightcache_frontend::error::{from_datafusion, hint, labelled};
-use flightcache_frontend::{identifiers, time_travel};
+use flightcache_frontend::{Text, identifiers, time_travel};
 use flightcache_functions::set_time_zone;
 use flightcache_macros::async_impl;
 use flightcache_pipeline::Profile;
@@ -89,7 +89,8 @@ impl Engine {
         if let Some(zone) = state.config_options().execution.time_zone.clone() {
             set_time_zone(&mut state, &zone)?;
         }
-        let mut statement = parse(sql, &state).map_err(|error| labelled(hint::for_syntax(from_datafusion(&error), sql)))?;
+        let text = Text::new(sql);
+        let mut statement = parse(&text, &state).map_err(|error| labelled(hint::for_syntax(from_datafusion(&error), sql)))?;
         crate::time_zone::check_setting(&mut statement)?;
         let own_names = self.tables.registered.table_names();
         let router = WriteRouter { client: &self.tables.client, session: &self.session, own_names };
@@ -97,12 +98,12 @@ impl Engine {
             self.note_write();
             return Ok((router.run_at_server(&statement, sql, parameters.is_some()).await?, None));
         };
-        let planned = Box::pin(self.plan(state, statement, sql)).await?;
+        let planned = Box::pin(self.plan(state, statement, &text)).await?;
         Ok((if let Some(parameters) = parameters { planned.with_param_values(parameters)? } else { planned }, warning))
     }
 
     /// Plans a statement that writes nothing outside the session.
-    async fn plan(&self, mut state: SessionState, statement: Statement, sql: &str) -> Result<DataFrame> {
+    async fn plan(&self, mut state: SessionState, statement: Statement, text: &Text) -> Result<DataFrame> {
         // The server's names may change at any time.
         let named = state.resolve_table_references(&statement)?;
         let mut in_catalogs = CatalogTables::default();
@@ -142,7 +143,7 @@ impl Engine {
         }
         in_catalogs.add_named(&defaults.default_catalog, &named);
         in_catalogs.register(&mut state, &self.tables.client)?;
-        let plan = identifiers::plan_statement(&state, statement, sql).await.map_err(|error| {
+        let plan = identifiers::plan_text(&state, statement, text).await.map_err(|error| {
             let mut known = self.tables.registered.table_names();
             known.extend(self.tables.of_server().keys().cloned());
             hint::for_table(error, |schema, table| hint::near_tables(schema, table, known.iter().map(|name| ("public", &**name))))
@@ -166,9 +167,9 @@ fn lists_tables(statement: &Statement, named: &[TableReference]) -> bool {
         && named.iter().any(|name| name.schema() == Some(INFORMATION_SCHEMA))
 }
 
-fn parse(sql: &str, state: &SessionState) -> Result<Statement> {
+fn parse(text: &Text, state: &SessionState) -> Result<Statement> {
     let dialect = dialect_from_str(state.config_options().sql_parser.dialect).unwrap_or_else(|| Box::new(GenericDialect));
-    let mut statements = time_travel::parse_statements(identifiers::tokenize(state, sql)?, &*dialect)?;
+    let mut statements = time_travel::parse_statements(identifiers::tokens_of(state, text)?, &*dialect)?;
     let (Some(statement), 0) = (statements.pop_front(), statements.len()) else {
         return plan_err!("one statement at a time is taken");
     };

@@ -1,6 +1,6 @@
 //! The server's side of `flightcache-guard`: `DataFusion`'s tasks belong to their statement's job, and scans have jobs for open-ended expressions.
 //!
-//! Statements are supervised in `statements/src/supervisor.rs`. docs/decisions/0031-statement-guard.md has the reasons.
+//! Statements are supervised in `statements/src/run/supervisor.rs`. docs/decisions/0031-statement-guard.md has the reasons.
 
 use std::any::Any;
 use std::sync::{Arc, LazyLock, Once};

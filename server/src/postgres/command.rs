@@ -4,7 +4,7 @@ use flightcache_statements::{SessionStatement, shown_setting};
 
 use super::copy::CopyFormat;
 use super::failure::{Failure, NOT_SUPPORTED, Result, SYNTAX_ERROR};
-use super::script::Lexer;
+use super::script::Words;
 
 pub(super) const INSERT_TAG: &str = "INSERT 0 {}";
 
@@ -39,8 +39,8 @@ pub(super) enum Command {
 
 impl Command {
     pub(super) fn parse(sql: &str) -> Result<Self> {
-        let mut words = Lexer::new(sql);
-        let Some((_, first)) = words.token() else { return Ok(Self::Empty) };
+        let mut words = Words::new(sql);
+        let Some(first) = words.token() else { return Ok(Self::Empty) };
         let without_comments = &sql[sql.len() - words.rest().len() - first.len()..];
         let first = format!("{first:.16}").to_ascii_uppercase();
         let command = match first.as_str() {
@@ -71,7 +71,7 @@ impl Command {
                     _ => "DISCARD TEMP",
                 })
             }),
-            "LOCK" if is_weakest_lock(words) => return Ok(Self::Nothing("LOCK TABLE")),
+            "LOCK" if is_weakest_lock(&mut words) => return Ok(Self::Nothing("LOCK TABLE")),
             "LOCK" => return Err(Failure::new(NOT_SUPPORTED, "LOCK is supported only IN ACCESS SHARE MODE")),
             "UNLISTEN" => words.token().map(|_| Self::Nothing("UNLISTEN")),
             "FETCH" | "MOVE" => fetch(&mut words, first == "MOVE")?,
@@ -80,12 +80,12 @@ impl Command {
             }
             _ => return Ok(Self::Query(sql.to_owned())),
         };
-        command.filter(|_| words.is_at_end()).ok_or_else(|| syntax_error(words))
+        command.filter(|_| words.is_at_end()).ok_or_else(|| syntax_error(&words))
     }
 }
 
-pub(super) fn syntax_error(mut words: Lexer<'_>) -> Failure {
-    let place = words.token().map_or_else(|| "end of input".to_owned(), |(_, token)| format!("or near \"{token:.100}\""));
+pub(super) fn syntax_error(words: &Words<'_>) -> Failure {
+    let place = words.clone().token().map_or_else(|| "end of input".to_owned(), |token| format!("or near \"{token:.100}\""));
     Failure::new(SYNTAX_ERROR, format!("syntax error at {place}"))
 }
 
@@ -96,45 +96,45 @@ fn is_listing(name: &str) -> bool {
 
 /// `None` if neither comes next.
 #[allow(clippy::option_option)] // The inner one is `ALL`.
-fn all_or_name(words: &mut Lexer<'_>) -> Option<Option<String>> {
+fn all_or_name(words: &mut Words<'_>) -> Option<Option<String>> {
     if words.accept("ALL") { Some(None) } else { words.value().map(Some) }
 }
 
-fn change_tag(verb: &str, mut words: Lexer<'_>) -> &'static str {
+fn change_tag(verb: &str, mut words: Words<'_>) -> &'static str {
     words.accept("OR REPLACE");
     match (verb, words.accept_any(&["VIEW", "TABLE"])) {
         ("DROP", Some("VIEW")) => "DROP VIEW",
         ("DROP", _) => "DROP TABLE",
         (_, Some("VIEW")) => "CREATE VIEW",
-        (_, Some(_)) if std::iter::from_fn(|| words.token()).any(|(_, token)| token.eq_ignore_ascii_case("AS")) => "SELECT {}",
+        (_, Some(_)) if std::iter::from_fn(|| words.token()).any(|token| token.eq_ignore_ascii_case("AS")) => "SELECT {}",
         _ => "CREATE TABLE",
     }
 }
 
 /// `pg_dump` takes the weakest lock, which only keeps a table from being dropped. It is accepted without effect.
-fn is_weakest_lock(mut words: Lexer<'_>) -> bool {
+fn is_weakest_lock(words: &mut Words<'_>) -> bool {
     std::iter::from_fn(|| words.token().map(|_| words.accept("IN ACCESS SHARE MODE"))).any(|is_found| is_found)
 }
 
-fn declare(mut words: Lexer<'_>) -> Result<Command> {
-    let name = words.value().ok_or_else(|| syntax_error(words))?;
+fn declare(mut words: Words<'_>) -> Result<Command> {
+    let name = words.value().ok_or_else(|| syntax_error(&words))?;
     let mut is_binary = false;
     while let Some(option) = words.accept_any(&["BINARY", "INSENSITIVE", "ASENSITIVE", "NO SCROLL", "SCROLL"]) {
         is_binary |= option == "BINARY";
     }
     let form = words
         .accept_any(&["CURSOR FOR", "CURSOR WITH HOLD FOR", "CURSOR WITHOUT HOLD FOR"])
-        .ok_or_else(|| syntax_error(words))?;
+        .ok_or_else(|| syntax_error(&words))?;
     Ok(Command::Declare { name, query: words.rest().to_owned(), is_binary, is_held: form.contains("WITH HOLD") })
 }
 
-fn fetch(words: &mut Lexer<'_>, is_move: bool) -> Result<Option<Command>> {
+fn fetch(words: &mut Words<'_>, is_move: bool) -> Result<Option<Command>> {
     let backwards = || Failure::new("55000", "a cursor can only scan forward, by NEXT, a count or ALL");
     if words.accept_any(&["PRIOR", "FIRST", "LAST", "ABSOLUTE", "BACKWARD", "RELATIVE", "FORWARD -", "-"]).is_some() {
         return Err(backwards());
     }
     words.accept_any(&["FORWARD", "NEXT"]);
-    let count = match words.clone().token().and_then(|(_, token)| token.parse::<u64>().ok()) {
+    let count = match words.clone().token().and_then(|token| token.parse::<u64>().ok()) {
         // It would fetch the last row again.
         Some(0) if !is_move => return Err(backwards()),
         Some(count) => words.token().and(Some(count)),
@@ -144,7 +144,7 @@ fn fetch(words: &mut Lexer<'_>, is_move: bool) -> Result<Option<Command>> {
     Ok(words.value().map(|name| Command::Fetch { name, count, is_move }))
 }
 
-fn copy(sql: &str, mut words: Lexer<'_>) -> Result<Command> {
+fn copy(sql: &str, mut words: Words<'_>) -> Result<Command> {
     let query = words.bracketed().map_or_else(
         || {
             let start = words.rest();
@@ -161,5 +161,34 @@ fn copy(sql: &str, mut words: Lexer<'_>) -> Result<Command> {
         Ok(Command::Copy(query, CopyFormat::parse(words)?))
     } else {
         Ok(Command::Change(sql.to_owned(), "COPY {}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_reads_its_own_commands() {
+        for (sql, expected) in [
+            ("/* a */ -- b", "Empty"),
+            ("(SELECT 'a", r#"Query("(SELECT 'a")"#),
+            ("/* a */ commit", "Session(End { is_commit: true, is_chained: false })"),
+            ("create table t as select 1", r#"Change("create table t as select 1", "SELECT {}")"#),
+            ("DEALLOCATE PREPARE _Pg3_0", r#"Deallocate(Some("_pg3_0"))"#),
+            (r#"FETCH FORWARD 10 FROM "A""b""#, r#"Fetch { name: "A\"b", count: Some(10), is_move: false }"#),
+            (
+                "DECLARE c BINARY CURSOR WITH HOLD FOR SELECT $1",
+                r#"Declare { name: "c", query: " SELECT $1", is_binary: true, is_held: true }"#,
+            ),
+            ("COPY (SELECT (1), ')') TO STDOUT (FORMAT binary)", r#"Copy("SELECT (1), ')'", Binary)"#),
+            (r#"COPY s."T" (a, b) TO STDOUT WITH BINARY"#, r#"Copy("SELECT a, b FROM  s.\"T\"", Binary)"#),
+            ("LOCK TABLE s.t IN ACCESS SHARE MODE", r#"Nothing("LOCK TABLE")"#),
+        ] {
+            assert_eq!(format!("{:?}", Command::parse(sql).expect(sql)), expected);
+        }
+        for sql in ["FETCH -1 FROM c", "CLOSE a b", "CLOSE 'a", "LOCK t", "COPY t FROM STDIN", "COPY t TO STDOUT (FORMAT)"] {
+            assert!(Command::parse(sql).is_err(), "{sql}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use flightcache_postgres::values::Value;
 
 use super::command::syntax_error;
 use super::failure::{Failure, NOT_SUPPORTED, Result};
-use super::script::Lexer;
+use super::script::Words;
 
 /// The signature, no flags, and no extension.
 pub(super) const BINARY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -30,28 +30,28 @@ pub(super) struct Lines {
 
 impl CopyFormat {
     /// Reads `[WITH] (FORMAT csv, HEADER)`, or the older `[WITH] CSV HEADER`.
-    pub(super) fn parse(mut words: Lexer<'_>) -> Result<Self> {
+    pub(super) fn parse(mut words: Words<'_>) -> Result<Self> {
         words.accept("WITH");
         if let Some(options) = words.bracketed() {
             if !words.is_at_end() {
-                return Err(syntax_error(words));
+                return Err(syntax_error(&words));
             }
-            words = Lexer::new(options);
+            words = Words::new(options);
         }
         let mut format = "text".to_owned();
         let mut has_header = false;
         let mut is_all_quoted = false;
         let [mut delimiter, mut null, mut quote, mut escape] = [const { None }; 4];
         while !words.is_at_end() {
-            let before = words;
+            let before = words.clone();
             let option = if words.accept_any(&["FORCE_QUOTE *", "FORCE QUOTE *"]).is_some() {
                 Some("*".to_owned())
             } else {
                 words.value()
             };
             words.accept("AS");
-            let mut value = || words.value().ok_or_else(|| syntax_error(before));
-            match option.as_deref().ok_or_else(|| syntax_error(before))? {
+            let mut value = || words.value().ok_or_else(|| syntax_error(&before));
+            match option.as_deref().ok_or_else(|| syntax_error(&before))? {
                 "format" => format = value()?,
                 name @ ("csv" | "binary") => name.clone_into(&mut format),
                 "delimiter" => delimiter = Some(value()?),

@@ -15,8 +15,7 @@ use super::masks::is_secret_option;
 use super::{SourceSettings, values};
 use crate::object::{FULL_SCHEMA_OPTION, Freshness, INT96_OPTION, STALE_IF_ERROR_OPTION};
 
-/// [`Settings`](super::Settings) and [`SourceSettings`] are released and can gain no field, so this setting is kept as an option
-/// of each source.
+/// This setting is kept among the options of each [`SourceSettings`].
 pub(super) const DISCOVER: &str = "discover";
 /// The fields of [`SourceEntry`].
 const KEYS: &[&str] = &["url", "discover", "freshness", "stale_if_error", "int96", "full_schema", "options"];

@@ -1,77 +1,32 @@
-//! SQL over cached chunks: `DataFusion` plans and executes, tables are read from the engine, in this process.
+//! SQL over cached chunks. `DataFusion` plans and executes, and tables are read from the engine, in this process.
 //!
-//! ```text
-//!  Handle --statement/----> Statement --plan/, pipeline--> operators --run.rs, execution.rs--> batches <--> answers/
-//!                                          |                 |
-//!                        catalog.rs: names, URLs      local.rs: the engine as the tables' cache
-//!                                                     (CachedTable and all below it: flightcache-datafusion)
-//! ```
+//! A statement passes the folders in this order. Each imports only those above it, and [`Sql`] is the facade over all of them.
 //!
-//! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names, and `pg_catalog/` does so for `PostgreSQL`'s clients. Views are
-//! inlined (`views.rs`), behind a barrier if they are granted without their tables (`granted/`), and `SHOW` becomes a query (`show.rs`).
+//! | folder | job |
+//! |---|---|
+//! | `request/` | A statement arrives with its caller, its parameters and the definitions that its [`Handle`] carries. |
+//! | `parse/` | **Step 1.** Its text becomes a statement, within the limits of size and depth. |
+//! | `resolve/` | **Step 2.** Its names become tables and views, with the caller's rights and snapshots. |
+//! | `activity/` | It is listed, counted and cancelled, on this node and on the others. |
+//! | `catalog/` | It may read `information_schema`, `pg_catalog` and `system` beside its tables. |
+//! | `plan/` | **Step 3.** It is analysed, finds the files that it needs, and gets its operators. Plans are cached. |
+//! | `stages/` | If it reads much, its operators are spread over the cluster. |
+//! | `definitions/` | If it creates, drops or grants, that is stored and replicated. |
+//! | `run/` | **Step 4.** It gets a turn and a job, sends its answer, and is attempted again if that may help. |
+//! | `write/` | If it writes, the rows of its query go to the engine. |
 //!
-//! In a cluster, statements that read much run on all nodes (`stages/`). Those that only scan can be read from all nodes (`partitions.rs`).
-//!
-//! What a statement may take is bounded: its text (`statement_limits.rs`), its time and all that it allocates (`supervisor.rs`), what operators keep, in memory and
-//! on disk (`memory/`).
-//!
-//! Rows are written by `write/`. Names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A request brings its statement and its caller's
-//! session: nothing is kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
-//! The `PostgreSQL` port lists its connections in `connection_registry.rs`.
+//! Nothing is kept for a client between its requests, so any node can answer any of them.
 
-mod answers;
-mod arrivals;
-mod caller_functions;
+mod activity;
 mod catalog;
-mod connection_registry;
-mod declared_views;
-mod dump;
-mod error;
-mod execution;
-mod external_catalogs;
-mod file_metadata;
-mod files;
-mod function_names;
-mod granted;
-mod handle;
-mod idle_readers;
-mod information_schema;
-mod joins;
-mod learn_tables;
-mod local;
-mod long_values;
-mod memory;
-mod parameters;
-mod partitions;
-mod pg_catalog;
+mod definitions;
+mod parse;
 mod plan;
-mod plan_version;
-mod released;
-mod replay;
-mod replicate_tables;
+mod request;
+mod resolve;
 mod run;
-mod session;
-mod session_changes;
-mod setting_functions;
-#[doc(hidden)]
-pub mod settings;
-mod show;
-mod size;
-mod snapshots;
+mod sql;
 mod stages;
-mod state;
-mod statement;
-mod statement_limits;
-mod statement_list;
-mod statement_registry;
-mod subqueries;
-mod suggestions;
-mod supervisor;
-mod system;
-mod table_changes;
-mod table_lookups;
-mod token_stream;
-mod views;
 mod write;
 
 use std::collections::BTreeMap;
@@ -81,28 +36,22 @@ use std::time::Duration;
 pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
 
 #[doc(hidden)]
-pub use connection_registry::{ConnectionActivity, ConnectionsRequest, OpenConnection};
+pub use self::activity::{ConnectionActivity, ConnectionsRequest, OpenConnection};
 #[doc(hidden)]
-pub use declared_views::declare_views;
+pub use self::definitions::{Dependencies, Restored, as_dump, declare_views};
 #[doc(hidden)]
-pub use dump::as_dump;
-pub use external_catalogs::TableNames;
-pub use handle::Handle;
-pub use parameters::Parameters;
-pub use partitions::Partition;
-pub use plan_version::PLAN_VERSION;
-pub use released::StatementStream;
+pub use self::parse::{Assignment, SessionStatement, shown_setting};
+pub use self::parse::{Destination, MAX_SQL_BYTES};
 #[doc(hidden)]
-pub use replay::{Dependencies, Restored};
-pub use session::{PreparedStatement, Sql};
-pub use settings::{canonical_time_zone, check_setting, set_option};
+pub use self::request::settings;
+pub use self::request::settings::{canonical_time_zone, check_setting, set_option};
+pub use self::request::{Handle, Parameters, Partition};
 #[doc(hidden)]
-pub use snapshots::Snapshots;
-pub use stages::PATH as TASKS_PATH;
-#[doc(hidden)]
-pub use statement::{Assignment, SessionStatement, shown_setting};
-pub use statement_limits::MAX_SQL_BYTES;
-pub use write::Destination;
+pub use self::resolve::Snapshots;
+pub use self::resolve::TableNames;
+pub use self::run::PreparedStatement;
+pub use self::sql::{Sql, StatementStream};
+pub use self::stages::{PATH as TASKS_PATH, PLAN_VERSION};
 
 /// The public path of this crate, for [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server::sql";

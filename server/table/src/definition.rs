@@ -18,6 +18,7 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::url::canonical;
 use flightcache_datafusion::schema::unsupported_field;
 use flightcache_proto::table::deserialize_version;
+use flightcache_proto::text::quote_identifier;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
@@ -156,7 +157,7 @@ impl TableDefinition {
             if !declared.iter().any(|known| known.name().eq_ignore_ascii_case(field.name())) {
                 columns.push(text.clone());
             }
-            partitions.push(format!("\"{}\"", field.name().replace('"', "\"\"")));
+            partitions.push(quote_identifier(field.name()));
         }
         Ok((columns, partitions))
     }

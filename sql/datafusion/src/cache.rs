@@ -13,10 +13,11 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::error::to_datafusion;
+use crate::predicate::TypedPredicate;
 use crate::snapshot::TableSnapshot;
 use crate::top::Top;
 
-type PlanBatches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
+type Batches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
 type RowsByPartition = BoxFuture<'static, Result<Option<(RecordBatch, Vec<u64>)>>>;
 
 /// A cache, wherever it is.
@@ -66,16 +67,12 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     /// The rows of a share, in order. Its row groups are of one object, unless its plan has `object_runs`. Dropping the stream stops the work.
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>>;
 
-    /// [`Cache::read`] as plans call it. The server's own cache labels its errors, which may have to reach another node.
+    /// [`Cache::read`] as plans call it: the share has a stand-in for a `typed` predicate. A sort needs only the `top` rows, but others may
+    /// come too. The server's own cache labels its errors, which may have to reach another node.
     #[doc(hidden)]
-    fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
-        self.read(share, figures).map_err(to_datafusion).boxed()
-    }
-
-    /// [`Cache::read_in_plan`] for a sort, which needs only the `top` rows. Others may come too.
-    #[doc(hidden)]
-    fn read_top(&self, share: Share, _top: Arc<Top>, figures: SharedScanStats) -> PlanBatches {
-        self.read_in_plan(share, figures)
+    fn read_typed(&self, share: Share, typed: Option<TypedPredicate>, _top: Option<Arc<Top>>, stats: SharedScanStats) -> Batches {
+        let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);
+        self.read(Share { scan, ..share }, stats).map_err(to_datafusion).boxed()
     }
 }
 

@@ -13,7 +13,7 @@ pub use flightcache_frontend::identifiers::{DialectRewrite, SyntaxRewrites, spel
 #[doc(hidden)]
 pub const FILE_NAMES: FileNames = FileNames(crate::table::with_file_names);
 
-/// Plans a statement that was parsed from `sql`, in any session. [`identifiers::plan_statement`] says how.
+/// Plans a statement that was parsed from `sql`, in any session. [`identifiers::plan_text`] says how.
 pub async fn plan_statement(state: &SessionState, statement: Statement, sql: &str) -> Result<LogicalPlan> {
     let mut state = Box::new(state.clone());
     state.config_mut().set_extension(Arc::new(FILE_NAMES));

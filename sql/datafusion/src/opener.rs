@@ -25,7 +25,7 @@ use crate::cache::{Cache, SharedScanStats};
 use crate::error::to_datafusion;
 use crate::join_keys::{ScanFilter, conditions_for};
 use crate::order::ReadOrder;
-use crate::predicate::HintOptions;
+use crate::predicate::{HintOptions, TypedPredicate};
 use crate::snapshot::TableSnapshot;
 use crate::top::Top;
 use crate::{predicate, prune};
@@ -149,7 +149,7 @@ impl Opener {
         let share = Share {
             scan: ScanRequest {
                 columns: Some(columns.clone()),
-                predicate: predicate.map(|predicate| predicate.to_bytes()),
+                predicate: predicate.as_ref().map(|_| TypedPredicate::STAND_IN.to_vec()),
                 limit: *limit,
                 aggregation: aggregation.clone(),
                 ..ScanRequest::new(url)
@@ -164,10 +164,7 @@ impl Opener {
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
         let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
-        let batches = match &self.top {
-            Some(top) => cache.read_top(share, Arc::clone(top), stats),
-            None => cache.read_in_plan(share, stats),
-        };
+        let batches = cache.read_typed(share, predicate, self.top.clone(), stats);
         let batches = batches.map(Some).chain(futures::stream::once(async { None }));
         let batches = batches.filter_map(move |batch| {
             metrics.update();

@@ -37,17 +37,37 @@ pub struct Grammar {
     next_floor: Cell<u8>,
     /// The tokenizer is reading a `--` comment.
     is_in_comment: Cell<bool>,
+    /// The tokenizer reads the inside of a `/*! … */` comment as tokens, if the base does.
+    has_hints: bool,
 }
 
 impl Grammar {
     /// The grammar of our own dialect.
     pub fn own() -> Self {
-        Self { base: &GenericDialect, next_floor: Cell::new(0), is_in_comment: Cell::new(false) }
+        Self { base: &GenericDialect, next_floor: Cell::new(0), is_in_comment: Cell::new(false), has_hints: true }
     }
 
     /// The grammar of the `PostgreSQL` port.
     pub fn postgres() -> Self {
         Self { base: &PostgreSqlDialect {}, ..Self::own() }
+    }
+
+    pub(crate) fn without_hints() -> Self {
+        Self { has_hints: false, ..Self::own() }
+    }
+
+    /// Calls `on_token` before it adds each token. The tokens before an error stay.
+    pub(crate) fn tokenize_into(
+        &self,
+        sql: &str,
+        tokens: &mut Vec<TokenWithSpan>,
+        mut on_token: impl FnMut(),
+    ) -> Result<(), TokenizerError> {
+        Tokenizer::new(self, sql).tokenize_with_location_into_buf_with_mapper(tokens, |token| {
+            self.is_in_comment.set(false);
+            on_token();
+            token
+        })
     }
 }
 
@@ -55,16 +75,7 @@ impl Grammar {
 /// carriage return.
 pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let mut tokens = Vec::new();
-    tokenize_into(sql, true, &mut tokens).map(|()| tokens)
-}
-
-/// Like [`tokenize`], but the tokens before an error stay. Without `unescapes`, strings and quoted names keep their escapes.
-pub fn tokenize_into(sql: &str, unescapes: bool, tokens: &mut Vec<TokenWithSpan>) -> Result<(), TokenizerError> {
-    let grammar = Grammar::own();
-    Tokenizer::new(&grammar, sql).with_unescape(unescapes).tokenize_with_location_into_buf_with_mapper(tokens, |token| {
-        grammar.is_in_comment.set(false);
-        token
-    })
+    Grammar::own().tokenize_into(sql, &mut tokens, || {}).map(|()| tokens)
 }
 
 /// Parses one expression of our own dialect, such as a scan's filter.
@@ -91,6 +102,10 @@ impl Dialect for Grammar {
     fn requires_single_line_comment_whitespace(&self) -> bool {
         self.is_in_comment.set(true);
         false
+    }
+
+    fn supports_multiline_comment_hints(&self) -> bool {
+        self.has_hints && self.base.supports_multiline_comment_hints()
     }
 
     fn is_identifier_start(&self, letter: char) -> bool {
@@ -163,7 +178,7 @@ impl Dialect for Grammar {
         supports_group_by_expr supports_group_by_with_modifier supports_insert_table_alias supports_install supports_interpolate
         supports_interval_options supports_key_column_option supports_left_associative_joins_without_parens supports_limit_by
         supports_limit_comma supports_listen_notify supports_load_extension supports_match_against supports_match_recognize
-        supports_multiline_comment_hints supports_named_fn_args_with_assignment_operator
+        supports_named_fn_args_with_assignment_operator
         supports_named_fn_args_with_colon_operator supports_named_fn_args_with_expr_name supports_nested_comments
         supports_notnull_operator supports_numeric_literal_underscores supports_optimize_table
         supports_parens_around_table_factor supports_parenthesized_set_variables supports_partition_by_after_order_by

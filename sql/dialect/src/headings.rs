@@ -1,6 +1,5 @@
 //! What was typed for the unnamed columns of an answer: `price * 2`, where the column's name is `price * Int64(2)`.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use arrow::datatypes::{FieldRef, Fields};
@@ -9,8 +8,9 @@ use datafusion::sql::sqlparser::ast::{
     Distinct, Expr, Query, Select, SelectItem, SetExpr, Statement as Sql, TableFactor, TableWithJoins, WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
+use crate::Text;
 use crate::nodes::{is_wildcard, normalized};
 use crate::tokens::{SUMMARIZE_ALIAS, begins_clause, keyword};
 
@@ -38,10 +38,10 @@ struct Heading {
 }
 
 impl Headings {
-    /// Of a statement that was parsed from `sql`. Comments and runs of whitespace become one space.
-    pub fn new(statement: &Statement, sql: &str) -> Self {
+    /// Of a statement that was parsed from `text`. Comments and runs of whitespace become one space.
+    pub fn of(statement: &Statement, text: &Text) -> Self {
         let select = match statement {
-            Statement::Statement(statement) if sql.len() <= MAX_SQL_BYTES => {
+            Statement::Statement(statement) if text.sql().len() <= MAX_SQL_BYTES => {
                 if let Sql::Query(query) = &**statement {
                     naming_select(query)
                 } else {
@@ -50,14 +50,13 @@ impl Headings {
             }
             _ => None,
         };
-        select.and_then(|select| Self::of_select(select, sql)).unwrap_or_default()
+        select.and_then(|select| Self::of_select(select, text)).unwrap_or_default()
     }
 
-    fn of_select(select: &Select, sql: &str) -> Option<Self> {
+    fn of_select(select: &Select, text: &Text) -> Option<Self> {
         let items = &select.projection;
         items.iter().find(|item| matches!(item, SelectItem::UnnamedExpr(expr) if !matches!(expr, Expr::Identifier(_))))?;
-        let mut tokens = Vec::new();
-        crate::tokenize_into(sql, false, &mut tokens).ok()?;
+        let tokens = text.tokens().ok()?;
         let start = tokens
             .iter()
             .position(|token| token.span == select.select_token.0.span && keyword(&token.token) == Keyword::SELECT)?;
@@ -171,11 +170,23 @@ fn item_texts(tokens: &[TokenWithSpan], distinct: Option<&Distinct>) -> Vec<Stri
         } else if depth == 0 && *token == Token::Comma {
             texts.push(std::mem::take(&mut text));
         } else {
-            let _ = write!(text, "{token}");
+            text.push_str(&as_written(token));
         }
     }
     texts.extend(Some(text).filter(|text| !text.is_empty()));
     texts.iter().map(|text| shortened(text.trim_end())).collect()
+}
+
+/// A token prints the quotes within it once, where the text has doubled them.
+fn as_written(token: &Token) -> String {
+    let printed = token.to_string();
+    let (value, quote) = match token {
+        Token::SingleQuotedString(value) | Token::NationalStringLiteral(value) => (value, '\''),
+        Token::Word(Word { value, quote_style: Some(quote), .. }) => (value, *quote),
+        _ => return printed,
+    };
+    let prefix = printed.split(quote).next().unwrap_or_default();
+    format!("{prefix}{quote}{}{quote}", value.replace(quote, &format!("{quote}{quote}")))
 }
 
 fn shortened(text: &str) -> String {

@@ -6,7 +6,7 @@
 //!         --DataFusion's planner, which calls relations/--> plan --inner_order.rs--> plan
 //! ```
 //!
-//! Reading order: [`tokenize`], [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`Grammar`], [`rewrite`], `syntax/` (every clause
+//! Reading order: [`Text`], [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`Grammar`], [`rewrite`], `syntax/` (every clause
 //! of the parser), `relations/` (what needs the columns of its inputs), [`Headings`], [`parameters`]. All SQL crates traverse
 //! syntax trees and plans with [`walk`].
 
@@ -19,6 +19,7 @@ mod relations;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod text;
 mod tokens;
 pub mod walk;
 
@@ -30,7 +31,7 @@ use datafusion::common::{Result, not_impl_err};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 
-pub use self::grammar::{Grammar, parse_expression, tokenize, tokenize_into};
+pub use self::grammar::{Grammar, parse_expression, tokenize};
 pub use self::headings::{HEADING, Headings};
 pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;
@@ -39,6 +40,7 @@ use self::syntax::Rewritten;
 pub use self::syntax::{
     IF_VOLATILE, JSON_ROWS, ROW_COLUMN, is_own_table_function, json_table_function, series_function, unnest_json,
 };
+pub use self::text::{Text, TokenStream, for_each_token, token_bytes};
 pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, question_operators, standard_tokens};
 
 /// Begins the context that labels an error with its cause. `flightcache_frontend::error` reads it.

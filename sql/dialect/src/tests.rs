@@ -227,7 +227,7 @@ async fn headings_are_what_was_typed() {
         ("SELECT unnest({'f': 1, 'g': 2}), 3", &["", "", ""]),
     ] {
         let plan = plan(&session, sql).await.expect(sql);
-        let fields = Headings::new(&parse(sql).unwrap(), sql).apply(plan.schema().fields());
+        let fields = Headings::of(&parse(sql).unwrap(), &Text::new(sql)).apply(plan.schema().fields());
         let got: Vec<&str> = fields.iter().map(|field| field.metadata().get(HEADING).map_or("", String::as_str)).collect();
         assert_eq!(got, expected, "{sql}");
         assert!(Headings::default().apply(&fields).iter().map(Arc::as_ref).all(|field| !field.metadata().contains_key(HEADING)));

@@ -5,7 +5,7 @@
 //!         --literals/: constants get the types of what they meet--> plan for the analyzer
 //! ```
 //!
-//! Reading order: [`time_travel::parse_statements`], [`identifiers::plan_statement`], [`literals`], then [`error`], which says
+//! Reading order: [`time_travel::parse_statements`], [`identifiers::plan_text`], [`literals`], then [`error`], which says
 //! what `DataFusion`'s errors mean. `flightcache_datafusion` re-exports the parts that it has released.
 
 mod conflicts;
@@ -23,6 +23,7 @@ mod type_arguments;
 mod wide_selects;
 
 pub use error::to_datafusion;
+pub use flightcache_dialect::Text;
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;
 pub use type_arguments::check_type_argument;

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use flightcache_piece::children;
+use flightcache_piece::{canonical_float, children};
 
 /// Places of a quotient, at least. With more, the product of two quotients would have little room for whole digits.
 pub const QUOTIENT_PLACES: i8 = 12;
@@ -175,8 +175,8 @@ impl ScalarUDFImpl for MarkerFunction {
 
 fn canonical(array: ArrayRef) -> ArrayRef {
     match array.data_type() {
-        DataType::Float32 => mapped::<Float32Type>(array, |value| if value.is_nan() { f32::NAN } else { value + 0.0 }),
-        DataType::Float64 => mapped::<Float64Type>(array, |value| if value.is_nan() { f64::NAN } else { value + 0.0 }),
+        DataType::Float32 => mapped::<Float32Type>(array, canonical_float),
+        DataType::Float64 => mapped::<Float64Type>(array, canonical_float),
         DataType::Interval(IntervalUnit::MonthDayNano) => mapped::<IntervalMonthDayNanoType>(array, justified),
         nested if has_floats(nested) => {
             let data = array.to_data();

@@ -1,6 +1,7 @@
 //! The names that `DuckDB` has for Arrow's types.
 
 use arrow::datatypes::{DataType, Field, TimeUnit};
+use flightcache_proto::text::quote_identifier;
 use flightcache_variant::is_variant;
 
 /// A type's name in SQL, as `typeof` returns it: `BIGINT`, `DECIMAL(9,2)`, `VARCHAR[]`.
@@ -61,6 +62,6 @@ fn member(field: &Field) -> String {
     let name = field.name();
     let is_word =
         name.starts_with(|first: char| !first.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    let name = if is_word { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
+    let name = if is_word { name.to_owned() } else { quote_identifier(name) };
     format!("{name} {}", of_field(field))
 }

@@ -5,10 +5,8 @@
 //!       --analyzer--> --optimizer--> --physical rules--> operators
 //! ```
 //!
-//! **`order.rs` lists every hook and rule in the order in which it runs.** The crates below this one only define them.
-//!
-//! A statement is planned in a copy of a session. Its time zone, and then the `PostgreSQL` dialect, each add a rewrite and a last
-//! hook to that copy: [`flightcache_functions::set_time_zone`], [`flightcache_postgres::use_dialect`].
+//! **`order.rs` lists every hook and rule in the order in which it runs.** The crates below this one define them, and place only
+//! the five hooks that hold data of one statement. That file says where those are.
 //!
 //! The `.slt` files in `cases/` say what statements mean. The tests in `faults/` say when a workaround for a library can be
 //! deleted.
@@ -34,7 +32,7 @@ use flightcache_datafusion::fields::field_of_items;
 use flightcache_datafusion::identifiers::FILE_NAMES;
 use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 
-pub use self::rules::{OperatorMemory, PREDICATE, StepBound, optimize, optimize_joins, with_distinct_calls};
+pub use self::rules::{OperatorMemory, StepBound, optimize, optimize_joins, with_distinct_calls, with_predicate};
 
 /// A profile says what a session plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +61,6 @@ pub fn session(profile: Profile, config: SessionConfig, runtime: Arc<RuntimeEnv>
     }
     if profile.is_server() {
         flightcache_postgres::register(&mut state)?;
-        state.register_udf(rules::predicate_function())?;
         // Plans from other nodes name it.
         state.register_udf(field_of_items())?;
     }

@@ -1,4 +1,16 @@
-//! Every hook and rule, in the order in which a statement meets it. A condition names the profiles that have it.
+//! Every hook and rule of a session, in the order in which a statement meets it. A condition names the profiles that have it.
+//!
+//! Five hooks hold data of one statement, so they are added to its copy of the session:
+//!
+//! | hook | added by | for a statement with | place |
+//! |---|---|---|---|
+//! | `Widener` | `frontend/src/wide_selects/mod.rs` | a long select list | first of the relation planners |
+//! | `DeferredPlanner` | [`flightcache_dialect::rewrite`] | clauses that need their input's columns | next |
+//! | `InstantDifferences` | [`functions::set_time_zone`] | a time zone | after the expression planners |
+//! | `Planner` | [`flightcache_postgres::use_dialect`] | that dialect | next |
+//! | `WideDividends` | `frontend/src/identifiers/mod.rs` | a wide dividend, found in its first plan | last |
+//!
+//! The time zone also appends a rewrite to [`syntax_rewrites`], and the `PostgreSQL` dialect puts one before them.
 //!
 //! `DataFusion`'s rules are named by their types, so one that is renamed does not compile. `tests.rs` fails if it gains or moves
 //! one.
@@ -31,7 +43,6 @@ pub(crate) fn syntax_rewrites() -> SyntaxRewrites {
     SyntaxRewrites(vec![functions::bind_arrows_of_statement])
 }
 
-/// `flightcache_dialect` puts its own before these, for the statements that need one.
 pub(crate) fn relation_planners() -> Vec<Arc<dyn RelationPlanner>> {
     steps![corrections::HideDependencies,]
 }

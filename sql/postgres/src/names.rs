@@ -1,5 +1,7 @@
 //! Names and strings as SQL spells them.
 
+use flightcache_proto::text::quote_identifier;
+
 /// The key words that cannot be a column's name without quotes.
 pub(crate) const RESERVED: &str = "all analyse analyze and any array as asc asymmetric authorization between bigint binary bit boolean both \
     case cast char character check coalesce collate collation column concurrently constraint create cross current_catalog current_date \
@@ -15,7 +17,7 @@ pub fn quote_name(name: &str) -> String {
     let is_plain = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.chars().all(|character| matches!(character, 'a'..='z' | '0'..='9' | '_'))
         && !RESERVED.split(' ').any(|word| word == name);
-    if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+    if is_plain { name.to_owned() } else { quote_identifier(name) }
 }
 
 pub fn quote_literal(text: &str) -> String {

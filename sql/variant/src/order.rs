@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Decimal128Array};
 use arrow::datatypes::DataType;
+use flightcache_piece::canonical_float;
 use flightcache_proto::Result;
 
 use crate::cast::times::nanos_of;
@@ -83,9 +84,9 @@ fn write_number(digits: i128, scale: u8, key: &mut Vec<u8>) {
     key.extend((fraction != 0).then(|| fraction.to_be_bytes()).into_iter().flatten());
 }
 
-/// The two zeros are equal, and NaN is above all numbers.
+/// The two zeros are equal, and NaN is above all numbers. Nodes of different releases exchange these keys, so NaN keeps its bits.
 fn write_float(value: f64, key: &mut Vec<u8>) {
-    let bits = if value.is_nan() { f64::INFINITY.to_bits() + 1 } else { (value + 0.0).to_bits() };
+    let bits = if value.is_nan() { f64::INFINITY.to_bits() + 1 } else { canonical_float(value).to_bits() };
     key.extend((if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes());
 }
 

@@ -10,6 +10,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use datafusion::physical_expr::PhysicalExpr;
 use flightcache_datafusion::fields::FieldColumns;
+use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_proto::{Result, ScanRequest};
 use flightcache_table::{FileMatches, PartitionFilter};
 
@@ -24,10 +25,11 @@ pub(super) struct RequestFilter<'a> {
 impl RequestFilter<'_> {
     /// The request's filter and its predicate, which is another form of filter. Where it has both, rows have to match both.
     /// The fields that they test are added to the columns of `table`.
-    pub(super) fn predicate(&self, table: &mut FieldColumns) -> Result<Option<Predicate>> {
+    pub(super) fn predicate(&self, typed: Option<&TypedPredicate>, table: &mut FieldColumns) -> Result<Option<Predicate>> {
         let Self { planner, request, asked_at_us } = *self;
         let filter = request.filter.as_ref().map(|sql| Predicate::parse(planner, sql, table, asked_at_us)).transpose()?;
-        let sent = request.predicate.as_ref().map(|bytes| Predicate::read(planner, bytes, table, asked_at_us)).transpose()?;
+        let sent =
+            request.predicate.as_ref().map(|bytes| Predicate::read(planner, bytes, typed, table, asked_at_us)).transpose()?;
         match (filter, sent) {
             (Some(filter), Some(sent)) => Ok(Some(filter.and(sent))),
             (filter, sent) => Ok(filter.or(sent)),
@@ -50,7 +52,7 @@ impl PartitionFilter for RequestFilter<'_> {
 
     fn bind(&self, schema: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
         // An error is for the scan itself to report.
-        Some(Arc::clone(self.predicate(&mut FieldColumns::new(schema)).ok()??.announced()))
+        Some(Arc::clone(self.predicate(None, &mut FieldColumns::new(schema)).ok()??.announced()))
     }
 
     fn hash(&self) -> u64 {

@@ -8,6 +8,7 @@ use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
+use flightcache_piece::canonical_float;
 
 /// Whether [`cast_exactly`] takes these types.
 pub fn may_fit(from: &DataType, to: &DataType) -> bool {
@@ -30,7 +31,7 @@ pub fn cast_exactly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowE
         let [before, after] = [array, &back].map(|floats| cast(floats, &DataType::Float64));
         let (before, after) = (before?, after?);
         // The two zeros are equal, and so are all NaNs.
-        let bits = |value: Option<f64>| value.map(|value| if value.is_nan() { u64::MAX } else { (value + 0.0).to_bits() });
+        let bits = |value: Option<f64>| value.map(|value| canonical_float(value).to_bits());
         let mut pairs = before.as_primitive::<Float64Type>().iter().zip(after.as_primitive::<Float64Type>());
         pairs.position(|(before, after)| bits(before) != bits(after))
     } else {

@@ -15,26 +15,26 @@ use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
 use datafusion::execution::context::SQLOptions;
 use datafusion::logical_expr::builder::LogicalTableSource;
-use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource};
+use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan, TableScan, TableSource};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_datafusion::CachedTable;
 use flightcache_datafusion::error::{Because as _, hint};
-use flightcache_dialect::Headings;
 use flightcache_dialect::parameters::{self, Bound};
+use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::{Headings, Text};
 use flightcache_engine::plan::sql_schema;
 use flightcache_frontend::{answer_schema, identifiers};
 use flightcache_proto::Error;
 use flightcache_proto::cause::{Cause, Result};
 
-use super::super::answers::StatementKey;
-use super::super::caller_functions::CallerCalls;
-use super::super::catalog::StatementSchema;
-use super::super::error::from_datafusion;
-use super::super::granted::{self, GrantedView};
-use super::super::handle::Handle;
-use super::super::statement::refused_plan;
-use super::super::views::NameResolver;
-use super::super::{file_metadata, files, size};
+use super::caller_functions::CallerCalls;
+use super::granted::GrantedView;
+use super::key::StatementKey;
+use super::scope::StatementScope;
+use super::views::NameResolver;
+use super::{file_metadata, files, granted, size};
+use crate::parse::refused;
+use crate::request::{StatementRequest, from_datafusion};
 
 /// Estimated bytes of a plan's node or expression, and of each column of a node.
 const NODE_BYTES: usize = 512;
@@ -46,7 +46,7 @@ pub(crate) struct AnalysedStatement {
     /// The names that it resolved, with their schemas. `None` if the plan belongs to one request.
     tables: Option<Vec<(ResolvedTableReference, SchemaRef)>>,
     /// The columns of its answer.
-    pub(super) fields: Fields,
+    pub(crate) fields: Fields,
     /// One field a parameter, in order.
     pub(crate) parameters: SchemaRef,
     is_bound: bool,
@@ -63,12 +63,23 @@ pub(crate) struct AnalysedStatement {
 }
 
 impl AnalysedStatement {
-    pub(super) async fn new(state: &SessionState, parsed: Parsed, handle: &Handle, names: &StatementSchema) -> Result<Self> {
+    pub(crate) async fn new(
+        state: &SessionState,
+        parsed: Parsed,
+        text: &Text,
+        request: &StatementRequest,
+        scope: &StatementScope,
+    ) -> Result<Self> {
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let headings = Headings::new(&parsed, &handle.sql);
-        let plan = logical_plan(state, parsed, &handle.sql, names).await?;
+        let handle = &request.handle;
+        let headings = Headings::of(&parsed, text);
+        let plan = logical_plan(state, parsed, text, scope).await?;
+        let plan = match &request.predicate {
+            Some(predicate) => flightcache_pipeline::with_predicate(plan, predicate).map_err(failed)?,
+            None => plan,
+        };
         let outer_names = files::outer_names(&plan).map_err(failed)?;
-        let is_private = names.is_private_to_session(&plan).map_err(failed)?;
+        let is_private = scope.catalog.is_private_to_session(&plan).map_err(failed)?;
         let aliases = files::aliases(&plan).map_err(failed)?;
         let values = handle.values()?;
         let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
@@ -103,10 +114,15 @@ impl AnalysedStatement {
     }
 
     /// Takes the request's tables out of the plan, if it is a plain query of such tables. Then other requests can use it.
-    pub(super) fn shareable(self, handle: &Handle, names: &StatementSchema) -> Result<Self, DataFusionError> {
+    pub(super) fn shareable(
+        self,
+        request: &StatementRequest,
+        text: &Text,
+        scope: &StatementScope,
+    ) -> Result<Self, DataFusionError> {
         // `PostgreSQL`'s clients ask for the types of parameters before each run.
-        let is_postgres = names.cache().caller().postgres().is_some();
-        let Some(has_table) = reads_tables(&self.plan, names)? else { return Ok(self) };
+        let is_postgres = scope.caller().postgres().is_some();
+        let Some(has_table) = reads_tables(&self.plan, scope)? else { return Ok(self) };
         // `PostgreSQL`'s statements without a table mostly ask about their session.
         if !(if is_postgres { has_table } else { self.is_bound }) || self.is_private {
             return Ok(self);
@@ -116,20 +132,17 @@ impl AnalysedStatement {
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
         // An answer that reads no table is not worth caching.
-        let key = if self.is_bound && has_table { StatementKey::new(handle, &plan)? } else { None };
-        Ok(Self { plan, tables: Some(names.schemas()), key, ..self })
+        let key = if self.is_bound && has_table { StatementKey::new(request, text, &plan)? } else { None };
+        Ok(Self { plan, tables: Some(scope.schemas()), key, ..self })
     }
 
     /// Opens its tables by another request's names. Returns whether each is there, with the schema that it was analysed for.
     pub(super) async fn holds_for(&self, resolver: &NameResolver) -> Result<bool, DataFusionError> {
-        let names = resolver.names();
         let Some(tables) = &self.tables else { return Ok(false) };
         for (name, schema) in tables {
-            let table = match names.table(&name.catalog, &name.schema, &name.table).await? {
-                Some(table) => Some(table),
-                None => Box::pin(resolver.table(&name.catalog, &name.schema, &name.table))
-                    .await?
-                    .filter(|view| view.is::<GrantedView>()),
+            let table = match resolver.scope.tables.table(name).await? {
+                Some(table) => Some(table.provider()),
+                None => Box::pin(resolver.table(name)).await?.filter(|view| view.is::<GrantedView>()),
             };
             if table.is_none_or(|table| table.schema() != *schema) {
                 return Ok(false);
@@ -138,13 +151,14 @@ impl AnalysedStatement {
         Ok(true)
     }
 
-    /// The plan over the tables of a request that it [holds for](Self::holds_for), and for that request's caller.
-    pub(crate) fn plan(&self, names: &StatementSchema) -> Result<LogicalPlan, DataFusionError> {
-        let plan = self.caller_calls.bind(self.plan.clone(), names.cache().caller())?;
+    /// The plan over the tables of a request that it [holds for](Self::holds_for), and for that request's caller. This is the one
+    /// place where a shared plan gets what depends on a snapshot or a caller.
+    pub(crate) fn bind(&self, scope: &StatementScope) -> Result<LogicalPlan, DataFusionError> {
+        let plan = self.caller_calls.bind(self.plan.clone(), scope.caller())?;
         if self.tables.is_none() {
             return Ok(plan);
         }
-        with_sources(plan, |scan| match (provider(scan), names.opened(&scan.table_name)) {
+        with_sources(plan, |scan| match (provider(scan), scope.opened(&scan.table_name)) {
             (Some(_), _) => Ok(None),
             (None, Some(table)) => Ok(Some(provider_as_source(table))),
             (None, None) => internal_err!("table {} was not opened", scan.table_name),
@@ -154,23 +168,23 @@ impl AnalysedStatement {
     /// Writes what determines its answer, besides the tables that it reads. `None` if no other run can have that answer.
     pub(crate) fn identify(
         &self,
-        names: &StatementSchema,
+        scope: &StatementScope,
         now: DateTime<Utc>,
         options: &Arc<ConfigOptions>,
         key: &mut impl Hasher,
     ) -> Option<()> {
-        (self.key.as_ref()?.at(now, options)?, self.caller_calls.values(names.cache().caller()).ok()?).hash(key);
-        names.granted().iter().try_for_each(|view| view.identify(now, options, key))
+        (self.key.as_ref()?.at(now, options)?, self.caller_calls.values(scope.caller()).ok()?).hash(key);
+        scope.granted().iter().try_for_each(|view| view.identify(now, options, key))
     }
 
     /// The columns of outer queries that its subqueries refer to, also within granted views.
-    pub(crate) fn outer_names(&self, names: &StatementSchema) -> BTreeSet<String> {
-        names.granted().iter().flat_map(|view| view.outer_names()).chain(self.outer_names.iter().cloned()).collect()
+    pub(crate) fn outer_names(&self, scope: &StatementScope) -> BTreeSet<String> {
+        scope.granted().iter().flat_map(|view| view.outer_names()).chain(self.outer_names.iter().cloned()).collect()
     }
 
     /// See [`files::warn_of_mixed_types`].
-    pub(crate) fn warn_of_mixed_types(&self, names: &StatementSchema) {
-        files::warn_of_mixed_types(&self.plan, names);
+    pub(crate) fn warn_of_mixed_types(&self, scope: &StatementScope) {
+        files::warn_of_mixed_types(&self.plan, scope);
     }
 
     /// The columns of its plan, under the names that a view gives them.
@@ -179,10 +193,10 @@ impl AnalysedStatement {
     }
 
     /// Fails unless it may run with these names.
-    pub(crate) fn check_runnable(&self, names: &StatementSchema) -> Result<()> {
+    pub(crate) fn check_runnable(&self, scope: &StatementScope) -> Result<()> {
         self.check_bound()?;
-        self.caller_calls.values(names.cache().caller()).map_err(|error| from_datafusion(&error))?;
-        if names.granted().is_empty() { Ok(()) } else { Ok(granted::check(&self.plan)?) }
+        self.caller_calls.values(scope.caller()).map_err(|error| from_datafusion(&error))?;
+        if scope.granted().is_empty() { Ok(()) } else { Ok(granted::check(&self.plan)?) }
     }
 
     /// See [`file_metadata::table_of`].
@@ -215,16 +229,16 @@ impl AnalysedStatement {
     }
 }
 
-/// Plans a statement or a view's query, which was parsed from `sql`. The plan is bounded and changes nothing. It is not analysed.
+/// Plans a statement or a view's query, which was parsed from `text`. The plan is bounded and changes nothing. It is not analysed.
 pub(crate) async fn logical_plan(
     state: &SessionState,
     parsed: Parsed,
-    sql: &str,
-    names: &StatementSchema,
+    text: &Text,
+    scope: &StatementScope,
 ) -> Result<LogicalPlan> {
     let failed = |error: DataFusionError| from_datafusion(&error);
-    let plan = identifiers::plan_statement(state, parsed, sql).await;
-    let plan = plan.map_err(|error| failed(hint::for_table(error, |schema, table| names.suggestions(schema, table))))?;
+    let plan = identifiers::plan_text(state, parsed, text).await;
+    let plan = plan.map_err(|error| failed(hint::for_table(error, |schema, table| scope.tables.suggestions(schema, table))))?;
     size::check(&plan).because(Cause::StatementLimit).map_err(failed)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;
@@ -237,12 +251,12 @@ fn provider(scan: &TableScan) -> Option<Arc<dyn TableProvider>> {
 
 /// Whether a plan reads tables of the cache. `None` if it reads anything else, such as `information_schema` or a table function,
 /// and for `EXPLAIN` and `DESCRIBE`.
-fn reads_tables(plan: &LogicalPlan, names: &StatementSchema) -> Result<Option<bool>, DataFusionError> {
+fn reads_tables(plan: &LogicalPlan, scope: &StatementScope) -> Result<Option<bool>, DataFusionError> {
     let mut has_table = false;
     let mut has_other = false;
     plan.apply_with_subqueries(|node| {
         match node {
-            LogicalPlan::TableScan(scan) => match (provider(scan), names.opened(&scan.table_name)) {
+            LogicalPlan::TableScan(scan) => match (provider(scan), scope.opened(&scan.table_name)) {
                 (Some(table), Some(named)) if Arc::ptr_eq(&table, &named) => has_table = true,
                 (table, _) => has_other |= !table.is_some_and(|table| table.is::<CteWorkTable>()),
             },
@@ -268,4 +282,12 @@ fn with_sources(
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })
     .data()
+}
+
+/// The error of a query whose plan would change something.
+fn refused_plan(plan: &LogicalPlan, error: &DataFusionError) -> Error {
+    if plan.exists_dyn(|node| Ok(matches!(node, LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(_))))).unwrap_or(false) {
+        return refused("SELECT INTO (write CREATE TABLE name AS SELECT instead)");
+    }
+    refused(error.message().rsplit(':').next().unwrap_or_default().trim())
 }

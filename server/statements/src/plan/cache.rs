@@ -6,11 +6,10 @@ use flightcache_base::opaque::Opaque;
 use lru::LruCache;
 use prost::Message as _;
 
-use super::super::catalog::UsedViews;
-use super::super::files::FileChoice;
-use super::super::handle::Handle;
-use super::AnalysedStatement;
-use super::analysis::Basis;
+use super::analysed::AnalysedStatement;
+use super::files::NeedsKey;
+use crate::request::StatementRequest;
+use crate::resolve::{FileChoice, UsedViews};
 
 /// Estimated bytes of all statements, and of one.
 const MAX_BYTES: usize = 8 << 20;
@@ -18,17 +17,17 @@ const MAX_STATEMENT_BYTES: usize = 1 << 20;
 /// Longer texts and parameters are not looked up.
 const MAX_HANDLE_BYTES: usize = 64 << 10;
 
-/// The text, the encoded parameters, and what the session adds to them.
-type Key = (String, Option<Vec<u8>>, String);
+/// The text, the encoded values, and what the session adds to them.
+type Key = (String, [Option<Vec<u8>>; 2], String);
 
 /// A statement, and the views that are inlined in it.
 #[derive(Clone)]
 pub(crate) struct CachedStatement {
-    pub(super) analysed: Arc<AnalysedStatement>,
-    pub(super) views: Arc<UsedViews>,
-    pub(super) files: FileChoice,
+    pub(crate) analysed: Arc<AnalysedStatement>,
+    pub(crate) views: Arc<UsedViews>,
+    pub(crate) files: FileChoice,
     /// What the needs of `files` were derived from.
-    pub(super) basis: Option<Basis>,
+    pub(super) needs_key: Option<NeedsKey>,
 }
 
 /// The lock guards map operations only.
@@ -46,20 +45,20 @@ impl Default for StatementCache {
 }
 
 impl StatementCache {
-    pub(super) fn get(&self, handle: &Handle, context: &str) -> Option<CachedStatement> {
-        let key = key(handle, context)?;
+    pub(crate) fn get(&self, request: &StatementRequest, context: &str) -> Option<CachedStatement> {
+        let key = key(request, context)?;
         self.lock().statements.get(&key).map(|(statement, _)| statement.clone())
     }
 
     /// Keeps a statement if other requests can use it, and it is small.
-    pub(super) fn keep(&self, handle: &Handle, context: &str, statement: CachedStatement) {
-        let Some(key) = key(handle, context) else { return };
+    pub(crate) fn keep(&self, request: &StatementRequest, context: &str, statement: CachedStatement) {
+        let Some(key) = key(request, context) else { return };
         // The key of its answer has the text and the parameters too, less densely.
+        let value_bytes: usize = key.1.iter().flatten().map(Vec::len).sum();
         let view_bytes: usize = statement.views.values().map(|view| view.text.len()).sum();
-        let bytes = statement
-            .analysed
-            .shared_bytes()
-            .map(|bytes| bytes + 8 * handle.encoded_len() + view_bytes + statement.files.weight_bytes());
+        let bytes = statement.analysed.shared_bytes().map(|bytes| {
+            bytes + 8 * request.handle.encoded_len() + 2 * value_bytes + view_bytes + statement.files.weight_bytes()
+        });
         let Some(bytes) = bytes.filter(|&bytes| bytes <= MAX_STATEMENT_BYTES) else { return };
         // Plans are dropped after the lock.
         let mut removed = Vec::new();
@@ -83,7 +82,8 @@ impl StatementCache {
     }
 }
 
-fn key(handle: &Handle, context: &str) -> Option<Key> {
-    (handle.encoded_len() <= MAX_HANDLE_BYTES)
-        .then(|| (handle.sql.clone(), handle.parameters.as_ref().map(prost::Message::encode_to_vec), context.to_owned()))
+fn key(request: &StatementRequest, context: &str) -> Option<Key> {
+    let values = (request.handle.encoded_len() <= MAX_HANDLE_BYTES).then(|| request.encoded_values())?;
+    let is_small = values.iter().flatten().all(|bytes| bytes.len() <= MAX_HANDLE_BYTES);
+    is_small.then(|| (request.handle.sql.clone(), values, context.to_owned()))
 }

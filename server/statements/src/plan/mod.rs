@@ -1,132 +1,197 @@
-//! Planning a statement.
+//! The third step: a statement and its tables to the files that it needs, and then to operators.
 //!
 //! ```text
-//!  text --parse, resolve names, analyse--> AnalysedStatement --with its tables--> PlannedStatement --physical.rs--> operators
-//!                                             ^  |
-//!                                           cache.rs
+//!  Query --analysed.rs, views.rs--> AnalysedStatement --files/--> PlannedStatement --physical.rs--> PhysicalPlan
+//!                                       ^  |
+//!                                     cache.rs
 //! ```
 //!
-//! A client's statement arrives two or three times: to be prepared, for its flight, and to be run. Its names are resolved each time, with
-//! their rights and freshness. It is analysed again only if a table has another schema, or a view another definition.
-//! `analysis.rs` also finds the files that it needs.
+//! A client's statement arrives two or three times: to be prepared, for its flight, and to be run. Its names are resolved each
+//! time, with their rights and freshness. It is analysed again only if a table has another schema, or a view another definition.
 
 mod analysed;
-mod analysis;
 mod cache;
+mod caller_functions;
+mod concealed_errors;
 mod early_subqueries;
+mod file_metadata;
+mod files;
+mod folded_values;
+mod granted;
+mod joined_subqueries;
+mod key;
 mod physical;
+mod providers;
+mod scope;
+mod sessions;
+mod setting_functions;
+mod size;
+mod views;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use arrow::datatypes::{Schema, SchemaRef};
 use chrono::{DateTime, SubsecRound as _, Utc};
+use datafusion::common::ResolvedTableReference;
+use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::caller::{Caller, Session};
-use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_dialect::Text;
+use flightcache_engine::engine::Engine;
+use flightcache_engine::plan::sql_schema;
 use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::{ViewDefinition, metadata_of_part};
+use tokio::runtime::Handle as IoHandle;
 
-pub(super) use self::analysed::{AnalysedStatement, logical_plan};
-use self::analysis::Analysis;
-pub(super) use self::analysis::may_depend_on_files;
-use self::cache::CachedStatement;
-pub(super) use self::cache::StatementCache;
-pub(super) use self::physical::PhysicalPlan;
-use super::catalog::{StatementCatalogs, StatementSchema};
-use super::error::from_datafusion;
-use super::files::FileChoice;
-use super::handle::Handle;
-use super::information_schema::ListingScope;
-use super::partitions::Partition;
-use super::session::Sql;
-use super::show;
-use super::state::Spilling;
-use super::statement::{Grammar, Show, Statement};
-use super::views::NameResolver;
+use self::analysed::AnalysedStatement;
+use self::cache::{CachedStatement, StatementCache};
+pub(crate) use self::concealed_errors::concealed_error;
+use self::files::FileSearch;
+pub(crate) use self::files::may_depend_on_files;
+pub(crate) use self::key::AnswerKey;
+pub(crate) use self::physical::{PhysicalPlan, SubqueryValues};
+use self::providers::StatementCatalogs;
+use self::scope::StatementScope;
+pub(crate) use self::sessions::{SessionStates, Spilling};
+pub(crate) use self::views::NameResolver;
+use crate::SqlConfig;
+use crate::activity::Activity;
+use crate::catalog::{ListingScope, show_query};
+use crate::parse::{Grammar, NameChange, SessionStatement, Show, Statement, fold_long_values};
+use crate::request::{Handle, Partition, StatementRequest, from_datafusion};
+use crate::resolve::{FileChoice, LocalCache, Tables};
 
-/// What a handle's text asks for.
-pub(super) enum StatementRequest {
-    Query(Query),
-    Change(Statement),
+/// Plans the statements of a server.
+pub(crate) struct Planner {
+    engine: Arc<Engine>,
+    io: IoHandle,
+    activity: Activity,
+    pub(crate) sessions: Arc<SessionStates>,
+    /// The statements and granted views that were analysed last.
+    cache: StatementCache,
+    is_cluster: bool,
 }
 
-pub(super) enum Query {
-    Parsed(Box<Parsed>),
-    /// An earlier request had the same text and parameters.
-    Analysed(CachedStatement),
+/// What a request's text asks for.
+pub(crate) enum Asked {
+    Query(Query),
+    Name(NameChange),
+    Session(SessionStatement),
+    Write,
+}
+
+pub(crate) enum Query {
+    Parsed(Box<Parsed>, Text),
+    /// An earlier request had the same text and parameters. The text is tokenised only if it has to be analysed again.
+    Analysed(CachedStatement, Text),
     Show(Show),
 }
 
 /// How a request opens the tables of its statement.
 #[derive(Clone, Copy)]
-pub(super) struct Opening {
+pub(crate) struct Opening {
     /// They are as fresh as their sources ask at this time.
-    pub(super) arrived_at: tokio::time::Instant,
+    pub(crate) arrived_at: tokio::time::Instant,
     /// Directories have all their files, whichever the statement needs.
-    pub(super) has_all_files: bool,
-}
-
-impl Opening {
-    pub(super) fn since(arrived_at: tokio::time::Instant) -> Self {
-        Self { arrived_at, has_all_files: false }
-    }
+    pub(crate) has_all_files: bool,
 }
 
 /// An analysed statement with the tables that one request has opened.
-pub(super) struct PlannedStatement {
-    pub(super) analysed: Arc<AnalysedStatement>,
-    pub(super) names: Arc<StatementSchema>,
+pub(crate) struct PlannedStatement {
+    pub(crate) analysed: Arc<AnalysedStatement>,
+    pub(crate) scope: Arc<StatementScope>,
     /// What `now()` means in it.
-    pub(super) now: DateTime<Utc>,
+    pub(crate) now: DateTime<Utc>,
     /// The rows that are asked for, if not all.
-    pub(super) partition: Option<Box<Partition>>,
-    meter: Arc<ScanMeter>,
+    pub(crate) partition: Option<Box<Partition>>,
 }
 
-impl Sql {
-    pub(super) fn read(&self, handle: &Handle, caller: &Caller, meter: &ScanMeter) -> Result<StatementRequest> {
-        // A lost session fails only the statements that need it.
-        let cached =
-            caller.plan_context().ok().and_then(|context| flightcache_guard::exempt(|| self.states.plans.get(handle, &context)));
-        let query = match cached {
-            Some(analysed) => Query::Analysed(analysed),
-            None => match Statement::parse_in(&handle.sql, Grammar::of(caller))? {
-                Statement::Query(parsed) => Query::Parsed(parsed),
-                Statement::Show(show) => Query::Show(show),
-                change => return Ok(StatementRequest::Change(change)),
-            },
-        };
-        // Not before: what is refused may hold secrets.
-        meter.describe("flightcache.sql", &handle.sql);
-        Ok(StatementRequest::Query(query))
+impl Planner {
+    pub(crate) fn new(
+        config: &SqlConfig,
+        runtime_env: &Arc<RuntimeEnv>,
+        engine: Arc<Engine>,
+        io: IoHandle,
+        activity: Activity,
+    ) -> flightcache_proto::Result<Self> {
+        let sessions = Arc::new(SessionStates::new(config, runtime_env)?);
+        Ok(Self { engine, io, activity, sessions, cache: StatementCache::default(), is_cluster: config.one_node_bytes.is_some() })
     }
 
-    /// Opens a query's tables for a caller, and analyses it unless that was done for the same schemas.
-    pub(super) async fn plan(
-        &self,
-        handle: &Handle,
+    /// Parses a request's text, unless its plan is cached. Long lists of rows are folded in the request itself.
+    pub(crate) fn read(&self, request: &mut StatementRequest) -> Result<Asked> {
+        request.handle.sql = fold_long_values(std::mem::take(&mut request.handle.sql));
+        // A lost session fails only the statements that need it.
+        let cached = request
+            .caller
+            .plan_context()
+            .ok()
+            .and_then(|context| flightcache_guard::exempt(|| self.cache.get(request, &context)));
+        let text = Text::new(&request.handle.sql);
+        let query = match cached {
+            Some(analysed) => Query::Analysed(analysed, text),
+            None => match Statement::parse_in(&text, Grammar::of(&request.caller))? {
+                Statement::Query(parsed) => Query::Parsed(parsed, text),
+                Statement::Show(show) => Query::Show(show),
+                Statement::Name(change) => return Ok(Asked::Name(change)),
+                Statement::Session(statement) => return Ok(Asked::Session(statement)),
+                Statement::Write => return Ok(Asked::Write),
+            },
+        };
+        // This comes last, as a statement that is refused may hold secrets.
+        request.meter.describe("flightcache.sql", &request.handle.sql);
+        Ok(Asked::Query(query))
+    }
+
+    /// Opens a query's tables for its caller, and analyses it unless that was done for the same schemas.
+    pub(crate) async fn plan(
+        self: &Arc<Self>,
+        request: &StatementRequest,
         query: &Query,
         opening: Opening,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
     ) -> Result<PlannedStatement> {
         let started = Instant::now();
+        let StatementRequest { handle, caller, meter, .. } = request;
         let context = caller.plan_context()?;
         let now = handle.partition.as_deref().map_or_else(|| Ok(transaction_start(caller)), Partition::now)?;
-        let names = Arc::new(self.names_since(handle, opening.arrived_at, caller, meter));
-        let (analysed, names) = match query {
+        let scope = self.scope(request, opening.arrived_at);
+        let (analysed, scope) = match query {
             Query::Show(show) => {
-                let handle = Handle::of(show::query(show, &names).await?);
-                let parsed = Statement::parse_query(&handle.sql, Grammar::Own)?;
-                (Arc::new(analyse(&handle, parsed, Grammar::Own, &names, now).await?), names)
+                let request = StatementRequest::new(Handle::of(show_query(show, &scope.tables).await?), caller, meter);
+                let text = Text::new(&request.handle.sql);
+                let parsed = Statement::parse_query(&text, Grammar::Own)?;
+                (Arc::new(analyse(&request, parsed, &text, Grammar::Own, &scope, now).await?), scope)
             }
-            _ => Analysis { handle, query, context, now, names }.run(opening.has_all_files).await?,
+            Query::Parsed(_, text) | Query::Analysed(_, text) => {
+                FileSearch { request, query, text, context, now, scope }.run(opening.has_all_files).await?
+            }
         };
-        names.urls().iter().for_each(|url| meter.reads(url));
-        analysed.warn_of_mixed_types(&names);
+        scope.urls().iter().for_each(|url| meter.reads(url));
+        analysed.warn_of_mixed_types(&scope);
         meter.stage("plan statement", started, &[]);
-        Ok(PlannedStatement { analysed, names, now, partition: handle.partition.clone(), meter: Arc::clone(meter) })
+        Ok(PlannedStatement { analysed, scope, now, partition: handle.partition.clone() })
+    }
+
+    /// The columns of a table or view. A view is planned for that.
+    pub(crate) async fn columns_of(
+        self: &Arc<Self>,
+        name: &ResolvedTableReference,
+        request: &StatementRequest,
+    ) -> Result<SchemaRef> {
+        let resolver = NameResolver::new(self.scope(request, tokio::time::Instant::now()));
+        let table = resolver.table(name).await.map_err(|error| from_datafusion(&error))?;
+        let table = table.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {:?}", name.table)))?;
+        Ok(Arc::new(sql_schema(&table.schema())))
+    }
+
+    /// A scope whose tables are as fresh as their sources ask at `arrived_at`.
+    pub(crate) fn scope(self: &Arc<Self>, request: &StatementRequest, arrived_at: tokio::time::Instant) -> Arc<StatementScope> {
+        let StatementRequest { handle, caller, meter, .. } = request;
+        let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
+        let cache = cache.since(arrived_at).pinned_to(handle.partition.as_ref().and_then(|partition| partition.pinned.clone()));
+        StatementScope::new(self, Tables::new(cache, handle.tables.clone()), self.activity.for_caller(caller))
     }
 }
 
@@ -138,65 +203,67 @@ pub(super) fn transaction_start(caller: &Caller) -> DateTime<Utc> {
 
 /// Analyses the query of a granted view, unless that was done for the same schemas.
 pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) -> Result<Arc<AnalysedStatement>> {
-    let names = resolver.names();
-    let handle = Handle::of(&view.query);
-    let context = format!("view {} {}", view.is_postgres(), names.cache().caller().plan_context()?);
-    if let Some(cached) = flightcache_guard::exempt(|| names.states.plans.get(&handle, &context))
+    let scope = &resolver.scope;
+    let request = StatementRequest::new(Handle::of(&view.query), scope.caller(), scope.tables.cache.meter());
+    let context = format!("view {} {}", view.is_postgres(), scope.caller().plan_context()?);
+    if let Some(cached) = flightcache_guard::exempt(|| scope.planner.cache.get(&request, &context))
         && cached.holds_for(&resolver).await?
     {
         return Ok(cached.analysed);
     }
-    let (state, parsed) = resolver.parse(view).await?;
-    let statement = CachedStatement::new(AnalysedStatement::new(&state, parsed, &handle, names).await?, &handle, names)?;
-    Ok(statement.keep(&handle, &context, names))
+    let (state, parsed, text) = resolver.parse(view).await?;
+    let statement =
+        CachedStatement::new(AnalysedStatement::new(&state, parsed, &text, &request, scope).await?, &request, &text, scope)?;
+    Ok(statement.keep(&request, &context, scope))
 }
 
 impl CachedStatement {
-    fn new(analysed: AnalysedStatement, handle: &Handle, names: &StatementSchema) -> Result<Self> {
-        let analysed = Arc::new(analysed.shareable(handle, names).map_err(|error| from_datafusion(&error))?);
-        Ok(Self { analysed, views: Arc::new(names.views()), files: FileChoice::default(), basis: None })
+    fn new(analysed: AnalysedStatement, request: &StatementRequest, text: &Text, scope: &StatementScope) -> Result<Self> {
+        let analysed = Arc::new(analysed.shareable(request, text, scope).map_err(|error| from_datafusion(&error))?);
+        Ok(Self { analysed, views: Arc::new(scope.tables.names.views()), files: FileChoice::default(), needs_key: None })
     }
 
     /// Caches it, if other requests can use it.
-    fn keep(self, handle: &Handle, context: &str, names: &StatementSchema) -> Arc<AnalysedStatement> {
+    fn keep(self, request: &StatementRequest, context: &str, scope: &StatementScope) -> Arc<AnalysedStatement> {
         let analysed = Arc::clone(&self.analysed);
         // On a search path, a view may be hidden by one that only another caller sees.
-        if self.views.is_empty() || names.scope().is_default {
-            flightcache_guard::exempt(|| names.states.plans.keep(handle, context, self));
+        if self.views.is_empty() || scope.catalog.scope().is_default {
+            flightcache_guard::exempt(|| scope.planner.cache.keep(request, context, self));
         }
         analysed
     }
 
     /// Opens its tables for another request. Returns whether those and its views are as it was analysed with.
     async fn holds_for(&self, resolver: &NameResolver) -> Result<bool> {
-        Ok(resolver.names().has_views(&self.views)
+        Ok(resolver.scope.tables.names.has_views(&self.views)
             && self.analysed.holds_for(resolver).await.map_err(|error| from_datafusion(&error))?)
     }
 }
 
 async fn analyse(
-    handle: &Handle,
+    request: &StatementRequest,
     parsed: Parsed,
+    text: &Text,
     grammar: Grammar,
-    names: &Arc<StatementSchema>,
+    scope: &Arc<StatementScope>,
     now: DateTime<Utc>,
 ) -> Result<AnalysedStatement> {
-    let mut state = names.state(Spilling::AsEstimated, now, 1)?;
+    let mut state = scope.state(Spilling::AsEstimated, now, 1)?;
     if grammar == Grammar::Postgres {
-        names.use_postgres(state.make_private(), names.scope(), &handle.sql).await?;
-        names.list_for_dialect(state.make_private(), &handle.sql).await;
+        scope.catalog.use_postgres(state.make_private(), scope.catalog.scope(), &request.handle.sql).await?;
+        scope.catalog.list_for_dialect(state.make_private(), &request.handle.sql).await;
     }
     state
-        .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(names)), ListingScope::of(&parsed))));
-    AnalysedStatement::new(&state, parsed, handle, names).await
+        .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(scope)), ListingScope::of(&parsed))));
+    AnalysedStatement::new(&state, parsed, text, request, scope).await
 }
 
 impl PlannedStatement {
-    /// Of the answer.
-    pub(super) fn schema(&self) -> SchemaRef {
+    /// The schema of its answer.
+    pub(crate) fn schema(&self) -> SchemaRef {
         let fields = self.analysed.fields.clone();
         // Only a table's own rows keep their files' metadata. Their order is not that of a file.
-        let metadata = self.analysed.source_of_rows().and_then(|name| self.names.file_metadata(name));
+        let metadata = self.analysed.source_of_rows().and_then(|name| self.scope.file_metadata(name));
         let metadata = metadata_of_part(metadata.unwrap_or_default(), Some(&fields), false);
         Arc::new(Schema::new_with_metadata(fields, metadata))
     }

@@ -1,27 +1,18 @@
-//! From an analysed statement to operators that are ready to run.
+//! From an analysed statement to its operators.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{ExplainFormat, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::execution_plan::EmissionType;
-use datafusion::physical_plan::explain::ExplainExec;
-use flightcache_datafusion::{object_runs, spread, to_datafusion};
-use flightcache_operators::sort_once;
+use flightcache_datafusion::to_datafusion;
 use flightcache_pipeline::{optimize, optimize_joins};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use futures::future::BoxFuture;
 
-use super::super::answers::SubquerySource;
-use super::super::joins::end_joins_with;
-use super::super::session::Sql;
-use super::super::stages::{ReadyPlan, with_our_algorithms};
-use super::super::state::{Spilling, StatementState};
-use super::super::{granted, size, subqueries};
-use super::PlannedStatement;
 use super::early_subqueries::{EarlySubqueries, has_subquery};
+use super::sessions::{Spilling, StatementState};
+use super::{PlannedStatement, granted, joined_subqueries, size};
 
 /// Subqueries that are nested deeper than this run with the rest of their statement.
 const MAX_SUBQUERY_ROUNDS: usize = 4;
@@ -29,21 +20,32 @@ const MAX_SUBQUERY_ROUNDS: usize = 4;
 /// A statement's operators. Planning them has described the objects of all its scans, and read rows only for early subqueries.
 pub(crate) struct PhysicalPlan {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
-    state: StatementState,
-    spilling: Spilling,
-    /// Of `EXPLAIN`: the optimised plan that it explains.
-    explained: Option<Arc<LogicalPlan>>,
+    pub(crate) state: StatementState,
+    /// The optimised plan that an `EXPLAIN` explains.
+    pub(crate) explained: Option<Arc<LogicalPlan>>,
     /// Its rows go to the statement's reader.
-    is_streamed: bool,
+    pub(crate) is_streamed: bool,
+}
+
+/// Supplies the values of the subqueries that run before their statement's operators are planned.
+pub(crate) trait SubqueryValues: Send {
+    /// The only row of `query`, which has a statement's subqueries of one round.
+    fn row<'a>(
+        &'a mut self,
+        planned: &'a PlannedStatement,
+        query: PhysicalPlan,
+        round: usize,
+    ) -> BoxFuture<'a, Result<RecordBatch>>;
 }
 
 impl PlannedStatement {
     /// Plans its operators. `source` supplies the values of the subqueries that run first.
-    pub(crate) async fn physical(&self, sql: &Sql, spilling: Spilling, mut source: SubquerySource<'_>) -> Result<PhysicalPlan> {
-        let mut plan = self.analysed.plan(&self.names)?;
-        let nodes = if sql.stages.is_some() { sql.engine.slot_map().nodes().len().max(1) } else { 1 };
-        let mut state = self.names.state(spilling, self.now, nodes).map_err(to_datafusion)?;
-        let has_granted_views = !self.names.granted().is_empty();
+    pub(crate) async fn physical(&self, spilling: Spilling, source: &mut dyn SubqueryValues) -> Result<PhysicalPlan> {
+        let mut plan = self.analysed.bind(&self.scope)?;
+        let planner = &self.scope.planner;
+        let nodes = if planner.is_cluster { planner.engine.slot_map().nodes().len().max(1) } else { 1 };
+        let mut state = self.scope.state(spilling, self.now, nodes).map_err(to_datafusion)?;
+        let has_granted_views = !self.scope.granted().is_empty();
         match &mut plan {
             _ if !has_granted_views => {}
             // Operators would show the views' tables and statistics.
@@ -59,34 +61,27 @@ impl PlannedStatement {
             }
         }
         if matches!(plan, LogicalPlan::Explain(_)) || !has_subquery(&plan)? {
-            return Box::pin(self.operators(plan, false, state, sql, spilling)).await;
+            return Box::pin(self.operators(plan, false, state)).await;
         }
         let optimise = |plan| state.optimizer().optimize(plan, &*state, |_, _| {});
         plan = optimise(plan)?;
         for round in 0..MAX_SUBQUERY_ROUNDS {
             let Some(subqueries) = EarlySubqueries::of(&plan)? else { break };
-            let query = Box::pin(self.operators(subqueries.query()?, true, state.clone(), sql, spilling)).await?;
-            let row = Box::pin(source.row(self, PhysicalPlan { is_streamed: false, ..query }, round, sql)).await?;
+            let query = Box::pin(self.operators(subqueries.query()?, true, state.clone())).await?;
+            let row = source.row(self, PhysicalPlan { is_streamed: false, ..query }, round).await?;
             // The optimizer fails on a constant that cannot be cast, even if no row needs it. The subqueries then stay, and run
             // again.
             let Ok(replaced) = subqueries.replace(plan.clone(), &row, &state).and_then(optimise) else { break };
             plan = replaced;
         }
-        Box::pin(self.operators(plan, true, state, sql, spilling)).await
+        Box::pin(self.operators(plan, true, state)).await
     }
 
     /// Plans the statement or its early subqueries. `is_optimised` says that `DataFusion`'s logical rules have been applied.
-    async fn operators(
-        &self,
-        plan: LogicalPlan,
-        is_optimised: bool,
-        mut state: StatementState,
-        sql: &Sql,
-        spilling: Spilling,
-    ) -> Result<PhysicalPlan> {
+    async fn operators(&self, plan: LogicalPlan, is_optimised: bool, mut state: StatementState) -> Result<PhysicalPlan> {
         // The results of scalar subqueries could not be sent to other nodes: where they can be joined instead, they are.
         let mut joined = None;
-        if sql.stages.is_some() && has_subquery(&plan)? && subqueries::can_be_joined(&plan)? {
+        if self.scope.planner.is_cluster && has_subquery(&plan)? && joined_subqueries::can_be_joined(&plan)? {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
             // That fails for one whose column has the name of another, and may leave others as they are.
             joined = match optimize(plan.clone(), &state).await {
@@ -101,54 +96,16 @@ impl PlannedStatement {
             None if is_optimised => optimize_joins(plan, &state, |_, _| {}).await?,
             None => optimize(plan, &state).await?,
         };
-        let optimised = self.names.narrow_column_scans(optimised)?;
+        let optimised = self.scope.catalog.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &*state).await?;
         // Some tables are described only now, for their scans.
-        self.analysed.warn_of_mixed_types(&self.names);
+        self.analysed.warn_of_mixed_types(&self.scope);
         let explained = match optimised {
-            LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.names.granted().is_empty() => {
+            LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.scope.granted().is_empty() => {
                 Some(explain.plan)
             }
             _ => None,
         };
-        Ok(PhysicalPlan { plan, state, spilling, explained, is_streamed: true })
-    }
-
-    /// What is executed, and where: not on the nodes that are lost.
-    pub(crate) async fn ready(
-        &self,
-        physical: PhysicalPlan,
-        sql: &Sql,
-        lost: &HashSet<String>,
-        ended: &CancellationToken,
-        began_at: Instant,
-    ) -> Result<ReadyPlan> {
-        let PhysicalPlan { plan, state, spilling, explained, is_streamed } = physical;
-        let plan = match &self.partition {
-            Some(partition) => partition.narrow(self, plan).map_err(to_datafusion)?,
-            None => end_joins_with(ended, plan)?,
-        };
-        // A statement whose rows all come at its end can still start over when it meets an overwrite.
-        if is_streamed && plan.properties().emission_type != EmissionType::Final {
-            for (scan, may_skip) in spread::requests(&*plan) {
-                self.names.cache_of(&scan.url).confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
-            }
-        }
-        let ready =
-            match (sql.stages.as_ref().filter(|_| self.partition.is_none()), explained, plan.downcast_ref::<ExplainExec>()) {
-                (None, ..) => ReadyPlan::here(plan, &state),
-                (Some(stages), Some(explained), Some(told)) => {
-                    let explained = state.query_planner().create_physical_plan(&explained, &*state).await?;
-                    ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
-                }
-                (Some(stages), ..) => stages.ready(plan, &state, lost, &self.meter).await?,
-            };
-        let is_here = ready.nodes.is_empty();
-        let mut plan = if is_here { object_runs::pack(ready.plan)? } else { ready.plan };
-        // A statement that has run out of memory leaves all of it to the algorithms that spill.
-        if spilling == Spilling::AsEstimated {
-            plan = with_our_algorithms(if is_here { sort_once(plan)? } else { plan })?;
-        }
-        Ok(ReadyPlan { plan, ..ready })
+        Ok(PhysicalPlan { plan, state, explained, is_streamed: true })
     }
 }

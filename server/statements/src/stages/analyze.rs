@@ -23,7 +23,7 @@ pub(super) fn nodes_of_tasks(nodes: &[String]) -> String {
 }
 
 /// Runs a plan on some nodes, and tells of its stages instead of its rows.
-pub(in super::super) fn analyze(
+pub(crate) fn analyze(
     plan: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
     nodes: &[String],

@@ -36,8 +36,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::util::ServiceExt as _;
 use url::Url;
 
-use super::super::error::from_task;
 use super::jobs::STATEMENT_HEADER;
+use crate::request::from_task;
 
 /// A node's key, in the headers of calls to it.
 pub(super) const KEY_HEADER: &str = "flightcache-node-key";
@@ -57,7 +57,7 @@ pub(super) struct NodeChannels {
 }
 
 impl NodeChannels {
-    pub(super) fn new(engine: Arc<Engine>, io: Handle, meter: Arc<ScanMeter>) -> Self {
+    pub(crate) fn new(engine: Arc<Engine>, io: Handle, meter: Arc<ScanMeter>) -> Self {
         Self { engine, io, meter }
     }
 

@@ -53,7 +53,7 @@ struct Drains {
 }
 
 impl DrainExec {
-    pub(super) fn new(input: Arc<dyn ExecutionPlan>) -> Self {
+    pub(crate) fn new(input: Arc<dyn ExecutionPlan>) -> Self {
         let drains = Drains { readers: input.output_partitioning().partition_count(), tasks: Vec::new() };
         Self { input, drains: Arc::new(Mutex::new(drains)) }
     }

@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::super::error::stopped_status;
+use crate::request::stopped_status;
 
 /// The id of a statement's job, in the headers of calls for its tasks.
 pub(super) const STATEMENT_HEADER: &str = "flightcache-statement";
@@ -59,7 +59,7 @@ impl StatementJobs {
     }
 
     /// Answers a call in the job of the statement that it names. Operators begin in the call, and go on in that job.
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         &self,
         statement: Option<String>,
         payer: Payer,

@@ -15,14 +15,16 @@
 //! Tests: `server/tests/it/stages.rs`, `ci/tests/test_oracle.py`.
 
 mod analyze;
+mod cancellable_joins;
 mod channels;
 mod codec;
 mod drain;
-mod free;
 mod jobs;
 mod merge;
 mod one_node;
 mod placement;
+mod plan_version;
+mod task_plans;
 mod worker;
 
 use std::collections::HashSet;
@@ -65,18 +67,19 @@ use tonic::service::Routes;
 use tower::Service as _;
 use url::Url;
 
-pub(super) use self::analyze::analyze;
+pub(crate) use self::analyze::analyze;
 use self::analyze::nodes_of_tasks;
+pub(crate) use self::cancellable_joins::end_joins_with;
 use self::channels::KEY_HEADER;
 use self::drain::drain_shuffles;
-use self::free::{TaskPlans, share_garbage, sweep};
 use self::jobs::{STATEMENT_HEADER, StatementJobs};
 use self::merge::{merge_on_each_node, merges_as_they_come};
 use self::one_node::{garbles_rows, needs_one_node};
 use self::placement::Placement;
+pub use self::plan_version::PLAN_VERSION;
+use self::task_plans::{TaskPlans, share_garbage, sweep};
 use self::worker::{CALL, TaskCall, TaskSessions};
-use super::error::from_datafusion;
-use crate::plan_version::PLAN_VERSION;
+use crate::request::from_datafusion;
 
 /// Where other nodes' calls arrive.
 pub const PATH: &str = "/worker.WorkerService/";
@@ -95,7 +98,7 @@ const BUFFER_SHARE: usize = 2;
 const MAX_BUFFER_BYTES: usize = 2 << 20;
 
 /// Runs statements on all nodes, and tasks of other nodes' statements here.
-pub(super) struct Stages {
+pub(crate) struct Stages {
     engine: Arc<Engine>,
     sessions: TaskSessions,
     worker: Arc<Worker>,
@@ -108,30 +111,30 @@ pub(super) struct Stages {
 }
 
 /// A plan, ready to run.
-pub(super) struct ReadyPlan {
-    pub(super) plan: Arc<dyn ExecutionPlan>,
-    pub(super) context: Arc<TaskContext>,
+pub(crate) struct ReadyPlan {
+    pub(crate) plan: Arc<dyn ExecutionPlan>,
+    pub(crate) context: Arc<TaskContext>,
     /// Those that run it. None if that is this one alone.
-    pub(super) nodes: Vec<String>,
+    pub(crate) nodes: Vec<String>,
     /// How it ran is asked for, and not its rows.
-    pub(super) is_analyzed: bool,
+    pub(crate) is_analyzed: bool,
 }
 
 impl ReadyPlan {
     /// On this node alone.
-    pub(super) fn here(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Self {
+    pub(crate) fn here(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Self {
         Self { plan, context: state.task_ctx(), nodes: Vec::new(), is_analyzed: false }
     }
 }
 
 /// Substitutes our algorithms in the part of a plan that runs here. The stages below it get them at their nodes.
-pub(super) fn with_our_algorithms(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+pub(crate) fn with_our_algorithms(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
     flightcache_operators::substitute(plan, &|plan| plan.is_network_boundary())
 }
 
 impl Stages {
     /// `base` is what statements are planned in, `io` where reading goes on, `memory` a statement's share of the memory for all of them.
-    pub(super) fn new(
+    pub(crate) fn new(
         engine: Arc<Engine>,
         base: &SessionState,
         runtime_env: Arc<RuntimeEnv>,
@@ -160,12 +163,12 @@ impl Stages {
         }
     }
 
-    pub(super) fn jobs(&self) -> &StatementJobs {
+    pub(crate) fn jobs(&self) -> &StatementJobs {
         &self.jobs
     }
 
     /// A plan as it runs: on all nodes but the lost ones, if it reads enough for that. What they read is counted by `meter`.
-    pub(super) async fn ready(
+    pub(crate) async fn ready(
         &self,
         plan: Arc<dyn ExecutionPlan>,
         state: &SessionState,
@@ -206,7 +209,7 @@ impl Stages {
     }
 
     /// What `EXPLAIN` tells of a plan: as it would run, with its stages and their nodes if there are several.
-    pub(super) async fn explain(
+    pub(crate) async fn explain(
         &self,
         told: &ExplainExec,
         plan: Arc<dyn ExecutionPlan>,
@@ -267,7 +270,7 @@ impl Stages {
     }
 
     /// Those of some nodes that take no tasks: gone, or begun anew.
-    pub(super) async fn lost(&self, nodes: &[String]) -> Vec<String> {
+    pub(crate) async fn lost(&self, nodes: &[String]) -> Vec<String> {
         let others = nodes.iter().filter(|id| *id != self.engine.cluster().node_id());
         let asked = others.map(|id| async move {
             let is_there = async { self.is_there(&placement::url(id)?).await };
@@ -282,7 +285,7 @@ impl Stages {
     }
 
     /// Says so if the location that this node tells the others leads to another one, or nowhere: only this one knows its key.
-    pub(super) async fn check_location(&self) {
+    pub(crate) async fn check_location(&self) {
         let map = self.engine.slot_map();
         let me = map.nodes().iter().find(|node| node.id == self.engine.cluster().node_id());
         let Some((location, url)) = me.and_then(|me| Some((me.uri.clone()?, placement::url(&me.id).ok()?))) else { return };
@@ -308,7 +311,7 @@ impl Stages {
     }
 
     /// Refuses calls of others than nodes.
-    pub(super) fn check<B>(&self, request: &Request<B>, caller: &Caller) -> Result<()> {
+    pub(crate) fn check<B>(&self, request: &Request<B>, caller: &Caller) -> Result<()> {
         let cluster = self.engine.cluster();
         let shown = request.headers().get(KEY_HEADER).map_or(&b""[..], |key| key.as_bytes());
         let is_node = cluster.profile(cluster.node_id()).is_some_and(|profile| profile.is_key(shown));
@@ -316,7 +319,7 @@ impl Stages {
     }
 
     /// Answers a call of another node, whose work the meter among its extensions counts.
-    pub(super) async fn answer<B>(&self, request: Request<B>) -> Result<Response<tonic::body::Body>>
+    pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response<tonic::body::Body>>
     where
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,

@@ -29,7 +29,7 @@ pub(super) fn url(node: &str) -> Result<Url, DataFusionError> {
 
 impl Placement {
     /// On the nodes that are of this one's version, have its sources and own slots. `None` if there is one at most.
-    pub(super) fn new(cluster: &Cluster, lost: &HashSet<String>) -> Option<Self> {
+    pub(crate) fn new(cluster: &Cluster, lost: &HashSet<String>) -> Option<Self> {
         let map = cluster.slot_map();
         let version = cluster.profile(cluster.node_id())?.version.clone();
         let is_of_version = |id: &str| cluster.profile(id).is_some_and(|profile| profile.version == version);
@@ -40,7 +40,7 @@ impl Placement {
         (nodes.len() > 1 && urls.len() == nodes.len()).then_some(Self { map, nodes, urls })
     }
 
-    pub(super) fn nodes(&self) -> &[String] {
+    pub(crate) fn nodes(&self) -> &[String] {
         &self.nodes
     }
 
@@ -53,7 +53,7 @@ impl Placement {
     }
 
     /// Has the planner place tasks so. Scans of less than `min_bytes` are of one task.
-    pub(super) fn place(self: &Arc<Self>, config: &mut SessionConfig, min_bytes: u64) {
+    pub(crate) fn place(self: &Arc<Self>, config: &mut SessionConfig, min_bytes: u64) {
         let count = self.nodes.len();
         config.set_distributed_desired_task_count_handler(move |event: DesiredTaskCountEvent<'_>| {
             let size = spread::size(&**event.plan)?;

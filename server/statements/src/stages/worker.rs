@@ -20,12 +20,12 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use url::Url;
 
-use super::super::joins::end_joins_with;
-use super::super::local::LocalCache;
+use super::cancellable_joins::end_joins_with;
 use super::channels::NodeChannels;
 use super::codec::PlanCodec;
-use super::free::TaskPlans;
+use super::task_plans::TaskPlans;
 use super::with_our_algorithms;
+use crate::resolve::LocalCache;
 
 /// A task groups so many rows of a partition before it may find that of no use, and send rows as they are. That is ten times `DataFusion`'s own
 /// number, whose rows cross no network.
@@ -39,8 +39,8 @@ tokio::task_local! {
 #[derive(Clone)]
 pub(super) struct TaskCall {
     /// Counts what the task reads here.
-    pub(super) meter: Arc<ScanMeter>,
-    pub(super) ended: CancellationToken,
+    pub(crate) meter: Arc<ScanMeter>,
+    pub(crate) ended: CancellationToken,
 }
 
 /// What tasks run in. Cheap to clone.
@@ -58,7 +58,7 @@ pub(super) struct TaskSessions {
 
 impl TaskSessions {
     /// As statements have them that are planned here.
-    pub(super) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle, plans: Arc<TaskPlans>) -> Self {
+    pub(crate) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle, plans: Arc<TaskPlans>) -> Self {
         let options = Arc::new(ExecutionOptions {
             skip_partial_aggregation_probe_rows_threshold: GROUPING_PROBE_ROWS,
             ..base.config_options().execution.clone()

@@ -14,11 +14,11 @@ use flightcache_proto::write::PutMode;
 use flightcache_table::column_position;
 use futures::StreamExt as _;
 
-use super::super::session::Sql;
 use super::assign::{assign, decimals, is_convertible};
-use super::{Batches, Target};
+use super::target::Target;
+use super::{Batches, Writer};
 
-impl Sql {
+impl Writer {
     /// Converts the columns that an `INSERT` would convert. The writer matches or refuses the others.
     pub(super) async fn as_appended(
         &self,

@@ -18,7 +18,7 @@ use flightcache_table::nearest_doubles;
 use flightcache_variant::{has_variant_layout, holds_variant, is_variant, unshred, unshredded_type};
 use uuid::Uuid;
 
-use super::super::error::from_datafusion;
+use crate::request::from_datafusion;
 
 /// Decimal digits that always survive the way through a double.
 const DOUBLE_DIGITS: usize = 15;

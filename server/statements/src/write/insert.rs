@@ -14,12 +14,11 @@ use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::column_position;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::super::error::from_datafusion;
-use super::super::execution::slices;
-use super::super::parameters::Parameters;
 use super::assign::assign;
-use super::values::{Cell, ValueRows};
 use super::{Batches, InnerQuery};
+use crate::parse::{Cell, ValueRows};
+use crate::request::{Parameters, from_datafusion};
+use crate::run::slices;
 
 /// What the fixed widths and the constants of one converted batch may come to. A NULL of no bytes may become a wide value.
 const MAX_FIXED_BYTES: u64 = 16 << 20;
@@ -35,7 +34,7 @@ pub(super) struct Insert {
 }
 
 impl Insert {
-    pub(super) fn new(schema: SchemaRef, columns: &[String], values: Option<ValueRows>, zone: Option<Arc<str>>) -> Result<Self> {
+    pub(crate) fn new(schema: SchemaRef, columns: &[String], values: Option<ValueRows>, zone: Option<Arc<str>>) -> Result<Self> {
         let mut seen = HashSet::new();
         let position = |name: &String| match column_position(schema.fields(), name) {
             Some(at) if seen.insert(at) => Ok(at),
@@ -53,12 +52,12 @@ impl Insert {
         Ok(insert)
     }
 
-    pub(super) fn schema(&self) -> &SchemaRef {
+    pub(crate) fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
     /// The parameters of its query, and those that stand alone, in the order in which drivers bind them.
-    pub(super) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
+    pub(crate) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
         let key = |name: &str| (parameter_position(name).unwrap_or(usize::MAX), name.to_owned());
         let mut fields: BTreeMap<_, _> = of_query.fields().iter().map(|field| (key(field.name()), Field::clone(field))).collect();
         let mut by_type: HashMap<&DataType, Field> = HashMap::new();
@@ -74,7 +73,7 @@ impl Insert {
     }
 
     /// The query runs once for each row of parameters. `urls` is set to what it reads.
-    pub(super) fn batches(
+    pub(crate) fn batches(
         self,
         query: Option<InnerQuery>,
         parameters: Option<Batches>,

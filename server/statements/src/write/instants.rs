@@ -19,12 +19,9 @@ use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind};
 use futures::FutureExt as _;
 
-use super::super::error::from_datafusion;
-use super::super::handle::Handle;
-use super::super::long_values;
-use super::super::parameters::Parameters;
-use super::super::plan::{Opening, StatementRequest};
 use super::InnerQuery;
+use crate::plan::{Asked, Opening};
+use crate::request::{Handle, Parameters, StatementRequest, from_datafusion};
 
 impl InnerQuery {
     /// The types in which the columns of its answer are stored.
@@ -33,7 +30,7 @@ impl InnerQuery {
         if !types.iter().any(has_timestamp) {
             return Ok(types);
         }
-        let has_zone = self.caller.time_zone()?.is_some();
+        let has_zone = self.request.caller.time_zone()?.is_some();
         let zoned = match self.zoned_types(parameters).await {
             // The query has been planned without a zone, and is valid there.
             Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported) => Vec::new(),
@@ -47,17 +44,16 @@ impl InnerQuery {
 
     /// For each column of the answer, its type in a plan with a zone, and whether it may have digits below a microsecond.
     async fn zoned_types(&self, parameters: Option<Parameters>) -> Result<Vec<(DataType, bool)>> {
-        let zone = self.caller.time_zone()?.unwrap_or_else(|| DECLARED_INSTANTS.into());
-        let caller = self.caller.clone().in_session(Session::new(SessionState::Open(Some(zone))));
-        let sql = Arc::clone(&self.sql);
-        let mut handle = Handle { parameters, ..self.handle.clone() };
+        let caller = &self.request.caller;
+        let zone = caller.time_zone()?.unwrap_or_else(|| DECLARED_INSTANTS.into());
+        let zoned = caller.clone().in_session(Session::new(SessionState::Open(Some(zone))));
+        let mut request = StatementRequest { caller: zoned, meter: Arc::default(), ..self.with(parameters) };
+        let planner = Arc::clone(&self.runner.planner);
         let planning = async move {
-            handle.sql = long_values::fold(handle.sql);
-            let meter = Arc::default();
-            let StatementRequest::Query(query) = sql.read(&handle, &caller, &meter)? else { return Ok(Vec::new()) };
+            let Asked::Query(query) = planner.read(&mut request)? else { return Ok(Vec::new()) };
             let opening = Opening { arrived_at: tokio::time::Instant::now(), has_all_files: true };
-            let planned = sql.plan(&handle, &query, opening, &caller, &meter).await?;
-            let plan = planned.analysed.plan(&planned.names).map_err(|error| from_datafusion(&error))?;
+            let planned = planner.plan(&request, &query, opening).await?;
+            let plan = planned.analysed.bind(&planned.scope).map_err(|error| from_datafusion(&error))?;
             let fields = plan.schema().fields().iter();
             let types = fields.map(|field| {
                 let data_type = field.data_type();
@@ -65,7 +61,7 @@ impl InnerQuery {
             });
             Ok(types.collect())
         };
-        self.sql.supervise_planning(&Handle::default(), &self.caller, &Arc::default(), planning.boxed()).await
+        self.runner.plan_once(&StatementRequest::new(Handle::default(), caller, &Arc::default()), planning.boxed()).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! Statements that write rows.
 //!
 //! ```text
-//!  text --statement/write.rs--> Destination --target.rs--> a URL, with rights --------------------+
+//!  text --parse/write.rs--> Destination --target.rs--> a URL, with rights --------------------+
 //!                           +-> a query, run as a statement of its own --insert.rs, assign.rs--> batches --> Engine::put
 //! ```
 //!
@@ -11,11 +11,10 @@
 
 mod append;
 mod assign;
+mod completed_writes;
 mod insert;
 mod instants;
-mod redeemed;
 mod target;
-mod values;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -26,32 +25,28 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_dialect::HEADING;
+use flightcache_engine::engine::Engine;
 use flightcache_proto::cause::{Cause, CausedError, Result};
 use flightcache_proto::write::{PutMode, PutRequest};
 use flightcache_proto::{Error, ErrorKind};
+use flightcache_table::TableRegistry;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use uuid::Uuid;
 
+use self::completed_writes::CompletedWrites;
 use self::insert::Insert;
-pub(super) use self::redeemed::RedeemedTickets;
-pub use self::target::Destination;
-pub(super) use self::target::Target;
-use self::values::ValueRows;
-use super::arrivals::Preparing;
-use super::handle::Handle;
-use super::long_values;
-use super::parameters::Parameters;
-use super::run::{RunningStatement, Started};
-use super::session::{PreparedStatement, Sql};
-use super::statement::{Input, WriteStatement};
-use super::statement_registry::listed_text;
+pub(crate) use self::target::Target;
+use crate::activity::listed_text;
+use crate::parse::{Input, WriteStatement, fold_long_values};
+use crate::request::{Handle, Parameters, StatementRequest};
+use crate::run::{PreparedStatement, Preparing, Runner, RunningStatement};
 
-type Batches = BoxStream<'static, Result<RecordBatch>>;
+pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
-/// A write whose destination and rights were checked. Nothing is written before [`Sql::write`].
+/// A write whose destination and rights were checked. Nothing is written before [`Sql::write`](crate::Sql::write).
 pub struct PlannedWrite {
-    /// Of the whole statement.
+    /// The whole statement.
     handle: Handle,
     target: Target,
     rows: Rows,
@@ -66,20 +61,20 @@ enum Rows {
 
 /// The query within a write.
 struct InnerQuery {
-    sql: Arc<Sql>,
-    handle: Handle,
-    caller: Caller,
-    meter: Arc<ScanMeter>,
+    runner: Arc<Runner>,
+    request: StatementRequest,
 }
 
 impl InnerQuery {
+    fn with(&self, parameters: Option<Parameters>) -> StatementRequest {
+        let mut request = self.request.clone();
+        request.handle.parameters = parameters;
+        request
+    }
+
     async fn run(&self, parameters: Option<Parameters>) -> Result<RunningStatement> {
-        let handle = Handle { parameters, ..self.handle.clone() };
         // What is written keeps its columns and types, so they are those of whole tables.
-        match self.sql.run_unless_write(handle, true, &self.caller, &self.meter).await? {
-            Started::Answer(answer) => Ok(answer),
-            Started::Write(_) => Err(Error::internal("a write within a write").into()),
-        }
+        self.runner.run_query(self.with(parameters), true).await
     }
 }
 
@@ -89,27 +84,30 @@ impl PlannedWrite {
     }
 }
 
-impl Sql {
-    pub(super) async fn plan_write_caused(
-        self: &Arc<Self>,
-        mut handle: Handle,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<PlannedWrite> {
+/// Runs the writes of a server.
+pub(crate) struct Writer {
+    engine: Arc<Engine>,
+    tables: Arc<TableRegistry>,
+    runner: Arc<Runner>,
+    completed: CompletedWrites,
+}
+
+impl Writer {
+    pub(crate) fn new(engine: Arc<Engine>, runner: Arc<Runner>) -> Self {
+        Self { tables: Arc::clone(engine.catalog().tables().names()), engine, runner, completed: CompletedWrites::default() }
+    }
+
+    pub(crate) async fn plan(&self, mut handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<PlannedWrite> {
         let zone = caller.time_zone()?;
         let is_ticket = !handle.id.is_empty();
         let id = Uuid::from_slice(&handle.id).unwrap_or_else(|_| Uuid::new_v4());
         handle.id = id.into_bytes().to_vec();
         let text = handle.sql.clone();
-        let parsing = async move {
-            let statement = WriteStatement::parse(&long_values::fold(text))?;
-            let values = if let Input::Insert { query, .. } = &statement.input { ValueRows::parse(query) } else { None };
-            Ok((statement, values))
-        };
+        let parsing = async move { Ok(WriteStatement::parse(&fold_long_values(text))?) };
         let listed = Handle { id: handle.id.clone(), ..Handle::of(listed_text(&handle.sql)) };
-        let (WriteStatement { destination, input }, values) =
-            self.supervise_planning(&listed, caller, meter, parsing.boxed()).await?;
-        let mut target = self.target_caused(destination, caller, meter).await?;
+        let WriteStatement { destination, input } =
+            self.runner.plan_once(&StatementRequest::new(listed, caller, meter), parsing.boxed()).await?;
+        let mut target = self.target(destination, caller, meter).await?;
         // Other nodes do not know that a ticket was redeemed here.
         if is_ticket && target.request.mode == PutMode::Append {
             target.request.token = Some(id.to_string());
@@ -117,32 +115,29 @@ impl Sql {
         let (rows, query) = match input {
             Input::Columns(fields) => (Rows::None(Arc::new(Schema::new(fields))), None),
             Input::Query(query) => (Rows::OfQuery, Some(query)),
-            Input::Insert { columns, query } => {
+            Input::Insert { columns, values, query } => {
                 let schema = target.schema.clone().ok_or_else(|| Error::internal("the table of an INSERT was not opened"))?;
-                let query = values.as_ref().map_or(Some(query), ValueRows::query);
                 (Rows::Inserted(Insert::new(schema, &columns, values, zone)?), query)
             }
         };
-        let query = query.map(|text| InnerQuery {
-            sql: Arc::clone(self),
-            handle: Handle { id: handle.id.clone(), parameters: handle.parameters.clone(), ..Handle::of(text) },
-            caller: caller.clone(),
-            meter: Arc::clone(meter),
+        let query = query.map(|text| {
+            let inner = Handle { id: handle.id.clone(), parameters: handle.parameters.clone(), ..Handle::of(text) };
+            InnerQuery { runner: Arc::clone(&self.runner), request: StatementRequest::new(inner, caller, meter) }
         });
         Ok(PlannedWrite { handle, target, rows, query })
     }
 
     /// Checks a write and plans its query, to tell its parameters.
-    pub(super) async fn prepare_write(
-        self: &Arc<Self>,
+    pub(crate) async fn prepare(
+        &self,
         prepared: PreparedStatement,
         preparing: Preparing,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
-        let PlannedWrite { rows, query, .. } = self.plan_write_caused(prepared.handle.clone(), caller, meter).await?;
+        let PlannedWrite { rows, query, .. } = self.plan(prepared.handle.clone(), caller, meter).await?;
         let mut parameters = match query {
-            Some(query) => self.prepare_unless_write(query.handle, preparing, caller, meter).await?.parameters,
+            Some(query) => self.runner.prepare(query.request, preparing).await?.parameters,
             None => Arc::new(Schema::empty()),
         };
         if let Rows::Inserted(insert) = rows {
@@ -152,24 +147,19 @@ impl Sql {
     }
 
     /// Runs a write to its end. A ticket that has succeeded here before writes nothing.
-    pub(super) async fn run_write(
-        self: &Arc<Self>,
-        handle: Handle,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<RunningStatement> {
-        let redemption = self.redeemed.of(&handle, caller);
+    pub(crate) async fn run(&self, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<RunningStatement> {
+        let completion = self.completed.of(&handle, caller);
         let mut urls = Vec::new();
         let write = async {
-            let planned = self.plan_write_caused(handle, caller, meter).await?;
-            self.write_caused(planned, None, caller, meter).await.map(|(_, read)| urls = read)
+            let planned = self.plan(handle, caller, meter).await?;
+            self.write(planned, None, caller, meter).await.map(|(_, read)| urls = read)
         };
         let write = write.boxed();
-        redemption.get_or_try_init(|| write).await?;
+        completion.get_or_try_init(|| write).await?;
         Ok(RunningStatement { schema: Arc::new(Schema::empty()), batches: stream::empty().boxed(), urls })
     }
 
-    pub(super) async fn write_caused(
+    pub(crate) async fn write(
         &self,
         planned: PlannedWrite,
         parameters: Option<Batches>,
@@ -181,7 +171,7 @@ impl Sql {
             return Ok((0, Vec::new()));
         }
         // Its queries have the same id, so they are listed with this text and cancelled with it.
-        let known = self.running.register(&handle, caller, meter, Instant::now());
+        let known = self.runner.running.register(&handle, caller, meter, Instant::now());
         let bound = || handle.parameters.as_ref().map(|bound| stream::iter([bound.row().map_err(Into::into)]).boxed());
         let parameters = parameters.or_else(bound);
         let urls = Arc::new(OnceLock::new());
@@ -200,7 +190,7 @@ impl Sql {
             }
             (Rows::OfQuery, None) => return Err(Error::internal("the write has no query").into()),
         };
-        let stopped = self.supervisor.stopped(caller, known.token());
+        let stopped = self.runner.supervisor.stopped(caller, known.token());
         let batches = async_stream::try_stream! {
             let mut stopped = stopped;
             loop {
@@ -213,12 +203,12 @@ impl Sql {
                 yield batch;
             }
         };
-        let rows = self.put_caused(target, schema, batches.boxed(), caller).await?;
+        let rows = self.put(target, schema, batches.boxed(), caller).await?;
         meter.rows.fetch_add(rows, Ordering::Relaxed);
         Ok((rows, urls.get().cloned().unwrap_or_default()))
     }
 
-    pub(super) async fn put_caused(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
+    pub(crate) async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
         caller.transaction().check_change(&target.summary)?;
         // The writer passes on only the error of the rows, and not its cause.
         let of_rows = Arc::new(OnceLock::new());

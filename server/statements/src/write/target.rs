@@ -6,79 +6,35 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use flightcache_base::caller::Caller;
-use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::conflict;
 use flightcache_engine::plan::{announced_schema, restart_on_change};
 use flightcache_frontend::identifiers::table_spelling;
 use flightcache_proto::cause::{Cause, CausedError};
-use flightcache_proto::write::{DeleteRequest, PutMode, PutRequest, SCRATCH_ROOT, parse_ttl};
+use flightcache_proto::write::{PutMode, PutRequest, SCRATCH_ROOT};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_scratch::DatasetName;
 use flightcache_table::{NameKind, TableDefinition, is_table_name};
 use futures::FutureExt as _;
 
-use super::super::session::Sql;
-use super::super::table_changes::no_schema;
-
-/// What a statement or an ingestion says of its table.
-pub struct Destination {
-    /// The write in short, for messages.
-    summary: String,
-    /// Its URL may still be a table's name.
-    pub request: PutRequest,
-    pub must_exist: bool,
-    pub(crate) if_not_exists: bool,
-    /// The columns that become `key=value` directories. The rows have to be sorted by them.
-    pub(crate) partition_by: Vec<String>,
-}
+use super::Writer;
+use crate::definitions::no_schema;
+use crate::parse::Destination;
 
 /// A destination that the caller may write.
 pub struct Target {
-    pub(super) summary: String,
+    pub(crate) summary: String,
     pub request: PutRequest,
     /// The table's columns, if it had to exist.
-    pub(super) schema: Option<SchemaRef>,
-    pub(super) if_not_exists: bool,
-    pub(super) partition_by: Vec<String>,
+    pub(crate) schema: Option<SchemaRef>,
+    pub(crate) if_not_exists: bool,
+    pub(crate) partition_by: Vec<String>,
     /// `IF NOT EXISTS`, and it does.
     pub(super) is_skipped: bool,
 }
 
-impl Destination {
-    /// `table` is a name or a URL.
-    pub fn new(verb: &str, table: String, mode: PutMode) -> Self {
-        let summary = format!("{verb} {:?}", excerpt(&table));
-        let mut request = PutRequest::new(table);
-        request.mode = mode;
-        Self { summary, request, must_exist: false, if_not_exists: false, partition_by: Vec::new() }
-    }
-
-    pub fn set_option(&mut self, name: &str, value: &str) -> Result<()> {
-        match name.to_ascii_lowercase().as_str() {
-            "ttl" => self.request.ttl = Some(parse_ttl(value)?),
-            "redundancy" => self.request.redundancy = Some(value.parse()?),
-            _ => {
-                let message = format!(
-                    "{} takes no option {name:?}; a dataset has ttl and redundancy, and COPY also mode and partition_by",
-                    self.summary
-                );
-                return Err(Error::new(ErrorKind::Unsupported, message));
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Sql {
-    /// Fails on a server that writes nothing, whatever the request says.
-    pub fn check_writing(&self) -> Result<()> {
-        let message =
-            "this server is read only; --writable turns on writing to a store, and --scratch-capacity datasets and SQL tables";
-        if self.engine.writer().is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
-    }
-
-    pub(crate) async fn target_caused(
+impl Writer {
+    pub(crate) async fn target(
         &self,
         destination: Destination,
         caller: &Caller,
@@ -102,8 +58,11 @@ impl Sql {
             meter.describe("flightcache.url", &url);
             if is_opened {
                 let mut opening = (self, table.as_str(), meter);
-                let columns =
-                    restart_on_change(&mut opening, |(sql, table, meter)| sql.columns_to_write(table, meter).boxed(), |_| true);
+                let columns = restart_on_change(
+                    &mut opening,
+                    |(writer, table, meter)| writer.columns_to_write(table, meter).boxed(),
+                    |_| true,
+                );
                 schema = Some(columns.await?);
             }
         }
@@ -178,38 +137,6 @@ impl Sql {
             Some(error) => Err(error),
             None => Ok(Arc::new(announced_schema(&schema))),
         }
-    }
-
-    /// The dataset that `DROP TABLE name` is about, whether or not it exists. `None` if the statement is one for the registry of names.
-    pub(crate) fn dataset_to_drop(&self, name: &str, caller: &Caller) -> Option<String> {
-        self.engine.scratch()?;
-        if name.starts_with(SCRATCH_ROOT) {
-            return Some(name.to_owned());
-        }
-        let url = DatasetName::new(name).ok().filter(|_| is_table_name(name, caller))?.url();
-        let is_visible = !self.tables.spellings(name, caller).is_empty();
-        if self.tables.is_defined(name) {
-            // A caller without any right to the name is refused in the same words as for a free one.
-            return (!is_visible && !caller.may_manage() && !caller.may_write(&url)).then_some(url);
-        }
-        let found = self.tables.find(name, &caller.unrestricted()).ok().flatten().map(|named| named.text);
-        let found = found.filter(|url| url.starts_with(SCRATCH_ROOT) && (is_visible || caller.may_write(url)));
-        found.or_else(|| (caller.may_write(&url) || !caller.may_manage()).then_some(url))
-    }
-
-    /// Returns whether there was such a dataset.
-    pub(crate) async fn drop_dataset(&self, name: &str, url: String, if_exists: bool, caller: &Caller) -> Result<bool> {
-        let dataset = DatasetName::from_url(&url)?;
-        let scratch = self.engine.scratch().ok_or_else(|| Error::internal("there are no datasets"))?;
-        scratch.catch_up().await;
-        // Datasets below this name are no part of the table.
-        if scratch.schema_tag(&dataset).is_some() {
-            match self.engine.delete(DeleteRequest { url, recursive: false }, caller).await {
-                Err(error) if error.kind == ErrorKind::NotFound => {}
-                deleted => return deleted.map(|_| true),
-            }
-        }
-        if if_exists { Ok(false) } else { Err(self.tables.unknown(name, NameKind::Table, caller)) }
     }
 }
 

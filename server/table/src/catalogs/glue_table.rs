@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_object::hive_directories;
 use flightcache_proto::Result;
+use flightcache_proto::text::quote_identifier;
 use serde::Deserialize;
 
 use super::hive_types::sql_type;
-use super::name::{is_same_ignoring_case, quoted};
+use super::name::is_same_ignoring_case;
 use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
 use crate::{TableDefinition, declared_column};
 
@@ -96,7 +97,7 @@ impl Column {
     /// Its name and type, as in SQL. A type that is not supported is added to `unsupported`, and text stands in for it.
     fn declaration(&self, unsupported: &mut BTreeMap<String, String>) -> String {
         let hive = self.hive_type.as_deref().unwrap_or_default();
-        let declared = |sql: &str| format!("{} {sql}", quoted(&self.name));
+        let declared = |sql: &str| format!("{} {sql}", quote_identifier(&self.name));
         sql_type(hive).map(|sql| declared(&sql)).filter(|text| declared_column(text).is_ok()).unwrap_or_else(|| {
             unsupported.insert(self.name.clone(), excerpt(hive).to_owned());
             declared("VARCHAR")

@@ -1,6 +1,6 @@
 //! Hive's types, as Glue states them, in the SQL of declared columns: `map<string,array<int>>` is `MAP(VARCHAR, ARRAY<INT >)`.
 
-use super::name::quoted;
+use flightcache_proto::text::quote_identifier;
 
 /// Types are read by recursion.
 const MAX_DEPTH: usize = 32;
@@ -46,7 +46,7 @@ impl<'a> Rest<'a> {
             "struct" => {
                 let mut fields = Vec::new();
                 while fields.is_empty() || self.take(',').is_some() {
-                    fields.push(format!("{} {}", quoted(&self.field_name()?), self.data_type(depth)?));
+                    fields.push(format!("{} {}", quote_identifier(&self.field_name()?), self.data_type(depth)?));
                 }
                 format!("STRUCT<{} >", fields.join(", "))
             }

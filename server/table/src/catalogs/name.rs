@@ -3,6 +3,7 @@
 use std::fmt;
 
 use flightcache_base::caller::Caller;
+use flightcache_proto::text::quote_identifier;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CatalogTableName {
@@ -77,11 +78,6 @@ fn first_part(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// A name as a quoted identifier of SQL.
-pub(super) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 pub(super) fn is_same_ignoring_case(a: &str, b: &str) -> bool {
     a == b || a.to_lowercase() == b.to_lowercase()
 }
@@ -92,7 +88,8 @@ impl fmt::Display for CatalogTableName {
         let is_plain = |part: &str| {
             part.starts_with(|c: char| !c.is_ascii_digit()) && part.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'))
         };
-        let parts: Vec<String> = self.parts().map(|part| if is_plain(part) { part.clone() } else { quoted(part) }).collect();
+        let parts: Vec<String> =
+            self.parts().map(|part| if is_plain(part) { part.clone() } else { quote_identifier(part) }).collect();
         f.write_str(&parts.join("."))
     }
 }

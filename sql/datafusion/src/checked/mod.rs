@@ -10,8 +10,8 @@
 //!
 //! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `quotients`, `guard`, `lazy`, then `aggregate` and the accumulators.
 //!
-//! A test in `sql/corrections` fails once `DataFusion` no longer needs a part of this. The names of the functions are on the wire, and must
-//! stay readable. Upstream:
+//! A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` no longer needs a part of this. The names of
+//! the functions are on the wire, and must stay readable. Upstream:
 //!
 //! - Overflow: <https://github.com/apache/datafusion/issues/17539>, <https://github.com/apache/datafusion/issues/3520>.
 //! - `guard.rs`: <https://github.com/apache/datafusion/issues/8927>.

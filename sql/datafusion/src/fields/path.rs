@@ -2,6 +2,7 @@
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use flightcache_piece::field_type;
+use flightcache_proto::text::quote_identifier;
 use flightcache_variant::{Extraction, is_variant};
 
 use super::Call;
@@ -57,7 +58,7 @@ impl FieldPath {
         let joined = |spell: fn(&str) -> String| {
             self.fields(columns).map(|field| spell(field.name())).collect::<Vec<_>>().join(".") + &extraction
         };
-        let spellings: [fn(&str) -> String; 2] = [str::to_owned, |name| format!("\"{}\"", name.replace('"', "\"\""))];
+        let spellings: [fn(&str) -> String; 2] = [str::to_owned, quote_identifier];
         spellings.into_iter().map(joined).find(|name| Self::parse(columns, name).as_ref() == Some(self))
     }
 

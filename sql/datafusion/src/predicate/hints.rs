@@ -8,12 +8,10 @@ use arrow::datatypes::Schema;
 use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr, DynamicFilterTracking, InListExpr};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, split_conjunction};
 use flightcache_piece::KeySet;
-use flightcache_proto::predicate::{
-    self as wire, HINTS_VERSION, Hint, HintKind, Keys, MAX_BYTES, MAX_HINTS, MAX_KEY_SET_BYTES, Predicate,
-};
+use flightcache_proto::predicate::{self as wire, HINTS_VERSION, Hint, HintKind, Keys, MAX_BYTES, MAX_HINTS, MAX_KEY_SET_BYTES};
 
 use super::write::items;
-use super::{InKeySet, Writer, write_for};
+use super::{InKeySet, TypedPredicate, Writer, write_for};
 
 /// Shorter lists stay lists: they prune row groups by Parquet's Bloom filters too.
 const MIN_LISTED_KEYS: usize = 9;
@@ -43,7 +41,7 @@ pub(crate) fn write_with_hints(
     join_conditions: &[Arc<dyn PhysicalExpr>],
     table: &Schema,
     options: HintOptions,
-) -> Option<Option<Predicate>> {
+) -> Option<Option<TypedPredicate>> {
     if options.server_version < HINTS_VERSION {
         return write_for(options.server_version, exact, dynamic, table);
     }
@@ -124,7 +122,7 @@ mod tests {
     use datafusion::physical_expr::expressions::{binary, col, lit};
     use datafusion::prelude::{col as column, lit as literal};
     use flightcache_proto::ErrorKind;
-    use flightcache_proto::predicate::FIRST_VERSION;
+    use flightcache_proto::predicate::{FIRST_VERSION, Predicate};
 
     use super::super::{key_set_of, read, read_parts};
     use super::*;
@@ -159,7 +157,7 @@ mod tests {
         let written =
             write_with_hints(&[greater("a", 1)], &[dynamic(greater("b", 7))], &sets, &table(), REMOTE).unwrap().unwrap();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ci/released/predicate-2/hints.predicate");
-        for predicate in [written, Predicate::parse(&std::fs::read(path).unwrap()).unwrap()] {
+        for predicate in [written.encode(), Predicate::parse(&std::fs::read(path).unwrap()).unwrap()] {
             let (exact, hints) = read_parts(&predicate).unwrap();
             assert_eq!(exact, Some(column("a").gt(literal(1_i64))));
             assert_eq!(keys_of(&hints[0]), [-5, 3, 100_000]);
@@ -170,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_reader_of_the_first_version_keeps_all_rows() {
-        let written = write_with_hints(&[], &[], &[in_set(0..9)], &table(), REMOTE).unwrap().unwrap();
+        let written = write_with_hints(&[], &[], &[in_set(0..9)], &table(), REMOTE).unwrap().unwrap().encode();
         assert_eq!(written.version, FIRST_VERSION);
         assert_eq!(read(&written).unwrap(), literal(true));
         assert_eq!(read_parts(&written).unwrap().0, None);
@@ -181,7 +179,7 @@ mod tests {
         let list = (0..20_i64).map(|key| lit(key * 3)).collect();
         let list = Arc::new(InListExpr::try_new(col("b", &table()).unwrap(), list, false, &table()).unwrap());
         let written = write_with_hints(&[], &[greater("a", 1), dynamic(list)], &[], &table(), REMOTE).unwrap().unwrap();
-        let (exact, hints) = read_parts(&written).unwrap();
+        let (exact, hints) = read_parts(&written.encode()).unwrap();
         assert_eq!(exact, Some(column("a").gt(literal(1_i64))));
         assert_eq!(keys_of(&hints[0]), (0..60).step_by(3).collect::<Vec<_>>());
     }
@@ -191,22 +189,23 @@ mod tests {
         let set = [in_set((0..400_000).step_by(2))];
         assert_eq!(write_with_hints(&[], &[], &set, &table(), REMOTE), Some(None));
         let written = write_with_hints(&[], &[], &set, &table(), HintOptions { rows: 1_000_000, ..REMOTE }).unwrap().unwrap();
-        assert_eq!(written.hints.len(), 1);
+        assert_eq!(written.encode().hints.len(), 1);
     }
 
     #[test]
     fn a_reference_ends_with_its_set() {
         let set = [in_set((0..400_000).step_by(2))];
         let written = write_with_hints(&[], &[], &set, &table(), HintOptions { is_in_process: true, ..REMOTE }).unwrap().unwrap();
-        assert!(written.to_bytes().len() < 1_000);
-        assert_eq!(keys_of(&read_parts(&written).unwrap().1[0]).len(), 200_000);
+        assert!(written.encode().to_bytes().len() < 1_000);
+        assert_eq!(keys_of(&written.parts().unwrap().1[0]).len(), 200_000);
         drop(set);
-        assert_eq!(read_parts(&written).unwrap().1, []);
+        assert_eq!(written.parts().unwrap().1, []);
     }
 
     #[test]
     fn unknown_hints_are_skipped_and_bad_sets_refused() {
         let written = write_with_hints(&[], &[], &[in_set([0, 120_000_000].into_iter())], &table(), REMOTE).unwrap().unwrap();
+        let written = written.encode();
         let with = |hints| read_parts(&Predicate { hints, ..written.clone() });
         assert_eq!(with(vec![Hint::default()]).unwrap().1, []);
         let garbage = wire::KeySet { column: "a".into(), keys: Some(Keys::Encoded(vec![0xff; 9])) };

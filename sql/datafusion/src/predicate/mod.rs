@@ -1,7 +1,8 @@
 //! `flightcache.v1.Predicate` from and to `DataFusion`'s expressions.
 //!
 //! ```text
-//!  PhysicalExpr --write--> Predicate --(the wire)--> Predicate --read--> Expr
+//!  PhysicalExpr --write--> TypedPredicate --encode--> Predicate --(the wire)--> Predicate --read--> Expr
+//!                                `------------------ within a process ---------------------parts--> Expr
 //! ```
 //!
 //! A predicate has an exact part, and hints: conditions from joins and top-k operators, which the plan checks again (`hints.rs`).
@@ -12,6 +13,7 @@ mod key_set;
 mod read;
 #[cfg(test)]
 mod tests;
+mod typed;
 mod values;
 mod write;
 
@@ -23,6 +25,8 @@ pub(crate) use key_set::InKeySet;
 pub use key_set::key_set_of;
 pub(crate) use read::Reader;
 pub use read::{read, read_parts};
+#[doc(hidden)]
+pub use typed::TypedPredicate;
 pub use write::write;
 pub(crate) use write::{Writer, write_for};
 

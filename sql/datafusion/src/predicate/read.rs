@@ -28,19 +28,7 @@ pub fn read(predicate: &Predicate) -> Result<Expr> {
 
 /// A predicate's exact part (`None` if that is true for all rows), and its hints in the sender's order.
 pub fn read_parts(predicate: &Predicate) -> Result<(Option<Expr>, Vec<Expr>)> {
-    let mut reader = Reader::new(predicate.values.as_ref())?;
-    let exact = reader.expr(predicate.expression.as_ref(), 0)?;
-    let exact = Some(exact).filter(|exact| !matches!(exact, Expr::Literal(ScalarValue::Boolean(Some(true)), _)));
-    let mut hints = Vec::new();
-    let mut bytes_left = MAX_KEY_SET_BYTES;
-    for hint in predicate.hints.iter().take(MAX_HINTS) {
-        match &hint.kind {
-            Some(HintKind::Expression(expression)) => hints.push(reader.expr(Some(expression), 0)?),
-            Some(HintKind::KeySet(set)) => hints.extend(read_key_set(set, &mut bytes_left)?),
-            None => {}
-        }
-    }
-    Ok((exact, hints))
+    Reader::new(predicate.values.as_ref())?.parts(predicate)
 }
 
 /// `None` if the keys are in another process, or in a form that is not known here.
@@ -73,8 +61,26 @@ fn invalid(what: impl std::fmt::Display) -> Error {
 
 impl Reader {
     pub(crate) fn new(values: Option<&Values>) -> Result<Self> {
-        let lists = values.map(values::read).transpose()?.unwrap_or_default();
-        Ok(Self { lists, expressions: 0, items: 0, bytes: 0 })
+        Ok(Self::of_lists(values.map(values::read).transpose()?.unwrap_or_default()))
+    }
+
+    pub(super) fn of_lists(lists: Vec<ArrayRef>) -> Self {
+        Self { lists, expressions: 0, items: 0, bytes: 0 }
+    }
+
+    pub(super) fn parts(mut self, predicate: &Predicate) -> Result<(Option<Expr>, Vec<Expr>)> {
+        let exact = self.expr(predicate.expression.as_ref(), 0)?;
+        let exact = Some(exact).filter(|exact| !matches!(exact, Expr::Literal(ScalarValue::Boolean(Some(true)), _)));
+        let mut hints = Vec::new();
+        let mut bytes_left = MAX_KEY_SET_BYTES;
+        for hint in predicate.hints.iter().take(MAX_HINTS) {
+            match &hint.kind {
+                Some(HintKind::Expression(expression)) => hints.push(self.expr(Some(expression), 0)?),
+                Some(HintKind::KeySet(set)) => hints.extend(read_key_set(set, &mut bytes_left)?),
+                None => {}
+            }
+        }
+        Ok((exact, hints))
     }
 
     fn boxed(&mut self, expression: Option<&Expression>, depth: usize) -> Result<Box<Expr>> {

@@ -13,10 +13,10 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, DynamicFilterPhysicalExpr, InListExpr, col, lit};
 use datafusion::prelude::SessionContext;
 use flightcache_proto::ErrorKind;
-use flightcache_proto::predicate::{Expression, Expressions, Kind, MAX_DEPTH, Predicate, VERSION};
+use flightcache_proto::predicate::{Expression, Expressions, FIRST_VERSION, Kind, MAX_DEPTH, Predicate, VERSION};
 use proptest::prelude::*;
 
-use super::{read, write};
+use super::{TypedPredicate, read, read_parts, write, write_for};
 
 const ROWS: usize = 64;
 
@@ -70,8 +70,33 @@ fn can_say(expr: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> bool {
 
 /// As it arrives: through bytes, without dynamic filters.
 fn arrived(expr: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Arc<dyn PhysicalExpr> {
-    let written = write([expr], [], schema).flatten().unwrap_or_else(|| panic!("{expr} cannot be said"));
-    logical(read(&Predicate::parse(&written.to_bytes()).unwrap()).unwrap(), schema)
+    let typed = write_for(FIRST_VERSION, [expr], [], schema).flatten().unwrap_or_else(|| panic!("{expr} cannot be said"));
+    let bytes = typed.encode().to_bytes();
+    let sent = Predicate::parse(&bytes).unwrap();
+    // Local and remote scans share masks and states only if they get the same expression. `==` ignores the zones of timestamps.
+    assert_eq!(format!("{:?}", typed.parts()), format!("{:?}", read_parts(&sent)));
+    assert!(bytes.len() <= 2 * typed.estimated_bytes(), "{expr}");
+    logical(read(&sent).unwrap(), schema)
+}
+
+#[test]
+fn typed_predicates_are_equal_only_with_the_same_types_and_bits() {
+    let typed = |value: &ScalarValue| write_for(VERSION, [&lit(value.clone())], [], &Schema::empty()).unwrap().unwrap();
+    let at = |zone: Option<&str>| ScalarValue::TimestampSecond(Some(0), zone.map(Arc::from));
+    let view = |text: &str| ScalarValue::Utf8View(Some(text.to_owned()));
+    let mut values = vec![at(None), at(Some("UTC")), at(Some("+01:00")), view("thirteen byte"), view("thirteen bytE")];
+    values.extend([Some(0.0), Some(-0.0), Some(f64::NAN), None].map(ScalarValue::Float64));
+    values.extend([1, 2].map(|scale| ScalarValue::Decimal128(Some(1), 9, scale)));
+    for (i, a) in values.iter().enumerate() {
+        for (j, b) in values.iter().enumerate() {
+            assert_eq!(typed(a) == typed(b), i == j, "{a:?}, {b:?}");
+        }
+    }
+}
+
+#[test]
+fn the_stand_in_for_a_typed_predicate_is_refused() {
+    assert!(Predicate::parse(&TypedPredicate::STAND_IN).is_err());
 }
 
 fn check(sql: &str) {

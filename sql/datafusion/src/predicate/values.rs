@@ -20,8 +20,9 @@ pub(super) fn is_sendable(data_type: &DataType) -> bool {
     !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..) | DataType::RunEndEncoded(..))
 }
 
-/// Lists of values as a message. `None` where Arrow cannot say them.
+/// Lists of values as a message. `None` if there are none, and where Arrow cannot say them.
 pub(super) fn write(lists: Vec<ArrayRef>) -> Option<Values> {
+    lists.first()?;
     let mut fields = Vec::new();
     let mut columns: Vec<ArrayRef> = Vec::new();
     for (number, items) in lists.into_iter().enumerate() {

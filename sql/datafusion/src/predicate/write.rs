@@ -18,7 +18,7 @@ use flightcache_proto::predicate::{
     Values, When,
 };
 
-use super::{InBloom, OPERATORS, bloom, values};
+use super::{InBloom, OPERATORS, TypedPredicate, bloom, values};
 use crate::amended::{self, built_in};
 use crate::calendar;
 use crate::checked::{self, Operation};
@@ -49,7 +49,7 @@ pub fn write<'a>(
     dynamic: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
     table: &Schema,
 ) -> Option<Option<Predicate>> {
-    write_for(FIRST_VERSION, exact, dynamic, table)
+    Some(write_for(FIRST_VERSION, exact, dynamic, table)?.map(|typed| typed.encode()))
 }
 
 /// Like [`write()`], with the functions that a server of this version knows.
@@ -59,7 +59,7 @@ pub(crate) fn write_for<'a>(
     exact: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>> + Clone,
     dynamic: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
     table: &Schema,
-) -> Option<Option<Predicate>> {
+) -> Option<Option<TypedPredicate>> {
     let mut writer = Writer::for_server(table, server_version);
     let conjuncts = writer.conjuncts(exact.clone(), dynamic)?;
     // What is too long with the dynamic ones may not be without.
@@ -138,7 +138,7 @@ impl<'a> Writer<'a> {
 
     /// The predicate of what was written. `None` if it is too long; `Some(None)` if it would be empty.
     #[allow(clippy::option_option)]
-    pub(super) fn predicate(mut self, mut conjuncts: Vec<Expression>, hints: Vec<Hint>) -> Option<Option<Predicate>> {
+    pub(super) fn predicate(mut self, mut conjuncts: Vec<Expression>, hints: Vec<Hint>) -> Option<Option<TypedPredicate>> {
         if conjuncts.is_empty() {
             if hints.is_empty() {
                 return Some(None);
@@ -146,10 +146,11 @@ impl<'a> Writer<'a> {
             // A reader of version 1 skips the hints, and needs an expression.
             conjuncts.push(self.literal(&ScalarValue::Boolean(Some(true)))?);
         }
-        let version = self.version();
-        let predicate = Predicate { version, expression: Some(all_of(conjuncts)), values: self.values()?, hints };
-        // What is longer would be refused.
-        (predicate.to_bytes().len() <= MAX_BYTES).then_some(Some(predicate))
+        let message = Predicate { version: self.version, expression: Some(all_of(conjuncts)), values: None, hints };
+        let typed = TypedPredicate { message, lists: self.lists()? };
+        // Another node would refuse a longer one.
+        let fits = typed.estimated_bytes() <= MAX_BYTES / 2 || typed.encode().to_bytes().len() <= MAX_BYTES;
+        fits.then_some(Some(typed))
     }
 
     /// The same, whose next expressions are over other columns.
@@ -160,10 +161,11 @@ impl<'a> Writer<'a> {
     /// The values of what was written. `None` if they cannot be said, or are too many.
     #[allow(clippy::option_option)]
     pub(crate) fn values(self) -> Option<Option<Values>> {
-        if self.lists.iter().map(Array::len).sum::<usize>() > MAX_ITEMS {
-            return None;
-        }
-        if self.lists.is_empty() { Some(None) } else { values::write(self.lists).map(Some) }
+        if self.lists.is_empty() { Some(None) } else { values::write(self.lists()?).map(Some) }
+    }
+
+    fn lists(self) -> Option<Vec<ArrayRef>> {
+        (self.lists.iter().map(Array::len).sum::<usize>() <= MAX_ITEMS).then_some(self.lists)
     }
 
     fn value(&mut self, list: ArrayRef) -> u32 {

@@ -145,7 +145,7 @@ impl CachedSource {
         let predicate = write_for(table.predicate_version, &self.exact, [], &table.schema)?;
         let request = ScanRequest {
             columns: Some(columns),
-            predicate: predicate.map(|predicate| predicate.to_bytes()),
+            predicate: predicate.map(|typed| typed.encode().to_bytes()),
             limit: limit.map(|limit| limit as u64),
             ..ScanRequest::new(&table.url)
         };

@@ -51,9 +51,8 @@ impl TableSnapshot {
         }
         let columns = fields.iter().map(|field| field.name().clone()).collect();
         // As with dynamic filters, what cannot be said is left out.
-        let predicate = predicate::write_for(self.predicate_version, [], filters, &self.schema)
-            .flatten()
-            .map(|predicate| predicate.to_bytes());
+        let predicate = predicate::write_for(self.predicate_version, [], filters, &self.schema).flatten();
+        let predicate = predicate.map(|typed| typed.encode().to_bytes());
         let table = Self::of_part(cache, pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await;
         Ok(Self { url: self.url.clone(), ..table.map_err(to_datafusion)? })
     }

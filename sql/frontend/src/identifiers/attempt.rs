@@ -16,7 +16,7 @@ use crate::literals::{WrittenNumbers, make_printable};
 use crate::null_structs::unnest_by_access;
 use crate::wide_selects;
 
-/// An extension of a session's configuration: rewrites of the syntax tree that [`plan_statement`](super::plan_statement) applies, in order.
+/// An extension of a session's configuration: rewrites of the syntax tree that [`plan_text`](super::plan_text) applies, in order.
 /// A change to the statement that it is given would be lost when it parses the text again.
 #[derive(Debug)]
 pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);

@@ -9,6 +9,7 @@ mod paths;
 mod scopes;
 mod wide_dividends;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDia
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Word};
+use flightcache_dialect::Text;
 use flightcache_dialect::walk::visit_expressions_mut;
 use flightcache_piece::children;
 
@@ -88,29 +90,34 @@ pub fn table_spelling<'a>(
     Err(flightcache_proto::Error::invalid(message))
 }
 
-/// Plans a statement that was parsed from `sql` by [`time_travel::parse_statements`], in the [dialect](flightcache_dialect).
+/// Like [`plan_text`], for a caller that has kept no tokens.
+pub async fn plan_statement(state: &SessionState, statement: Statement, sql: &str) -> Result<LogicalPlan> {
+    plan_text(state, statement, &Text::new(sql)).await
+}
+
+/// Plans a statement that was parsed from `text` by [`time_travel::parse_statements`], in the [dialect](flightcache_dialect).
 ///
 /// Where the planner finds no column for an unquoted name, that word is spelled as the one column that matches, and the statement is planned
 /// again. The planner's own errors say which name and which columns, so scopes are those of SQL. Each round quotes at least one word.
 ///
 /// A statement that uses a column without a common type fails with that conflict. Long numbers
 /// [keep their digits](crate::literals::keep_digits).
-pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql: &str) -> Result<LogicalPlan> {
-    if has_doubles(state) && may_have_long_number(sql) {
+pub async fn plan_text(state: &SessionState, mut statement: Statement, text: &Text) -> Result<LogicalPlan> {
+    if has_doubles(state) && may_have_long_number(text.sql()) {
         keep_digits_of_statement(&mut statement);
     }
-    let parse_again = || parse_exactly(state, tokenize(state, sql)?);
+    let parse_again = || parse_exactly(state, tokens_of(state, text)?);
     let (mut plan, mut tokens) = match attempt::plan(state, statement, parse_again).await {
-        Ok(plan) if !keywords::may_name_column(state, sql, Some(&plan)) => (plan, None),
+        Ok(plan) if !keywords::may_name_column(state, text.sql(), Some(&plan)) => (plan, None),
         first => {
-            let (plan, tokens) = Box::pin(plan_respelled(state, sql, first)).await.map_err(|e| hint::for_function(e, state))?;
+            let (plan, tokens) = Box::pin(plan_respelled(state, text, first)).await.map_err(|e| hint::for_function(e, state))?;
             (plan, Some(tokens))
         }
     };
     for name in scopes::doubtful_outer_names(&plan)? {
         let tokens = match &mut tokens {
             Some(tokens) => tokens,
-            none => none.insert(tokenize(state, sql)?),
+            none => none.insert(tokens_of(state, text)?),
         };
         if Box::pin(scopes::respell_by_scope(state, tokens, &name)).await? {
             plan = Box::pin(plan_tokens(state, tokens.clone())).await?;
@@ -119,12 +126,12 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
     let with_variants = VariantNames::of(&plan)?.map(|names| names.within(state));
     let state = with_variants.as_deref().unwrap_or(state);
     if with_variants.is_some() {
-        plan = Box::pin(plan_tokens(state, tokens.clone().map_or_else(|| tokenize(state, sql), Ok)?)).await?;
+        plan = Box::pin(plan_tokens(state, tokens.clone().map_or_else(|| tokens_of(state, text), Ok)?)).await?;
     }
     if let Some(wide) = WideDividends::of(&plan)? {
         let mut state = Box::new(state.clone());
         state.register_expr_planner(Arc::new(wide))?;
-        plan = Box::pin(plan_tokens(&state, tokens.map_or_else(|| tokenize(&state, sql), Ok)?)).await?;
+        plan = Box::pin(plan_tokens(&state, tokens.map_or_else(|| tokens_of(&state, text), Ok)?)).await?;
     }
     conflicts::check(&plan)?;
     Ok(plan)
@@ -133,10 +140,10 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
 /// Plans a statement that gave `first` as it was written. Returns the tokens of the spelling that works, too.
 async fn plan_respelled(
     state: &SessionState,
-    sql: &str,
+    text: &Text,
     first: Result<LogicalPlan>,
 ) -> Result<(LogicalPlan, Vec<TokenWithSpan>)> {
-    let mut tokens = tokenize(state, sql)?;
+    let mut tokens = tokens_of(state, text)?;
     let Ok(tables) = parse(state, tokens.clone()).and_then(|statement| attempt::tables(state, statement)) else {
         return Ok((first?, tokens));
     };
@@ -160,7 +167,7 @@ async fn plan_respelled(
     if let Some(conflict) = conflicting.filter(is_named).find_map(|field| schema::conflict(field)).filter(|_| first.is_err()) {
         return Err(to_datafusion(conflict));
     }
-    let has_keywords = keywords::may_name_column(&state, sql, None);
+    let has_keywords = keywords::may_name_column(&state, text.sql(), None);
     // It is the statement's error until a word is respelled.
     let mut first = match first {
         Err(error) if !has_keywords && !is_about_a_name(&error) => return Err(error),
@@ -211,11 +218,11 @@ fn dialect(state: &SessionState) -> Box<dyn Dialect> {
 
 /// The tokens of a statement in a session's dialect, with numbered placeholders.
 #[doc(hidden)]
-pub fn tokenize(state: &SessionState, sql: &str) -> Result<Vec<TokenWithSpan>> {
+pub fn tokens_of(state: &SessionState, text: &Text) -> Result<Vec<TokenWithSpan>> {
     let dialect = dialect(state);
     let is_ours = dialect.is::<GenericDialect>() || dialect.is::<PostgreSqlDialect>();
     let tokens =
-        if is_ours { flightcache_dialect::tokenize(sql) } else { Tokenizer::new(&*dialect, sql).tokenize_with_location() };
+        if is_ours { text.tokens().map(Cow::into_owned) } else { Tokenizer::new(&*dialect, text.sql()).tokenize_with_location() };
     let mut tokens = tokens.map_err(ParserError::from)?;
     number_placeholders(&mut tokens);
     Ok(tokens)

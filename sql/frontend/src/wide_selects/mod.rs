@@ -11,7 +11,8 @@
 //!
 //! If a step fails, the statement is planned as it was written. So errors, and the rules for doubtful names, are `DataFusion`'s.
 //!
-//! Upstream: <https://github.com/apache/datafusion/issues/7698>. A test in `sql/corrections` fails once the planner is linear.
+//! A test in `sql/pipeline/src/faults/other_crates.rs` fails once the planner is linear.
+//! Upstream: <https://github.com/apache/datafusion/issues/7698>.
 
 mod narrow;
 #[cfg(test)]

@@ -18,6 +18,7 @@ use datafusion::logical_expr::utils::format_state_name;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl};
 use datafusion::physical_expr::expressions::Literal;
 use flightcache_datafusion::scalars_to_array;
+use flightcache_piece::canonical_float;
 
 use super::{Description, described, deviation};
 use crate::arguments::cast;
@@ -144,8 +145,8 @@ impl Frequencies {
             let value = match ScalarValue::try_from_array(values, row)? {
                 null if null.is_null() => continue,
                 // All NaNs are one value, and so are both zeros.
-                ScalarValue::Float64(Some(x)) => ScalarValue::from(if x.is_nan() { f64::NAN } else { x + 0.0 }),
-                ScalarValue::Float32(Some(x)) => ScalarValue::from(if x.is_nan() { f32::NAN } else { x + 0.0 }),
+                ScalarValue::Float64(Some(x)) => ScalarValue::from(canonical_float(x)),
+                ScalarValue::Float32(Some(x)) => ScalarValue::from(canonical_float(x)),
                 value => value,
             };
             // A nested value would keep its whole batch alive.

@@ -167,7 +167,7 @@ async fn each_value_of_values_is_an_expression() {
     let sql = format!("VALUES {}", vec!["(1)"; ROWS].join(", "));
     let plan = SessionContext::new().sql(&sql).await.unwrap().into_unoptimized_plan();
     let bytes = plan.expressions().len() * (size_of::<TokenWithSpan>() + size_of::<ast::Expr>() + size_of::<Expr>()) / ROWS;
-    assert!(bytes > 200, "A value takes only {bytes} bytes to plan. Delete server/statements/src/long_values.rs.");
+    assert!(bytes > 200, "A value takes only {bytes} bytes to plan. Delete statements/src/plan/folded_values.rs.");
 }
 
 /// How often the partitions of a plan yield to the runtime before they end.
@@ -236,6 +236,6 @@ fn datafusion_distributed_is_the_version_with_known_faults() {
     assert!(
         include_str!("../../../../Cargo.lock").contains("name = \"datafusion-distributed\"\nversion = \"4.0.0\"\n"),
         "Run the server's tests of stages without each of these in server/statements/src, delete what they no longer need, and \
-         then name the new version here: stages/free.rs, stages/drain.rs, `HideLimitsFromStages` of joins.rs."
+         then name the new version here: stages/task_plans.rs, stages/drain.rs, `HideLimitsFromStages` of joins.rs."
     );
 }

@@ -1,13 +1,15 @@
 //! A client's predicate within a statement, as which a scan of a granted view runs.
-
-use std::sync::Arc;
+//!
+//! The predicate is planned already. So it stays hidden in a call until the analyzer has corrected the functions of SQL text.
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, exec_err, plan_datafusion_err};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{DFSchema, Result, internal_err};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, create_udf};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, Filter, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use flightcache_datafusion::predicate;
 use flightcache_dialect::walk::ExprWalks as _;
 use flightcache_frontend::to_datafusion;
@@ -15,15 +17,47 @@ use flightcache_proto::predicate::Predicate;
 
 use super::StepBound;
 
-/// The function whose argument is a `flightcache.v1.Predicate`, in hexadecimal digits.
-pub const PREDICATE: &str = "_predicate";
-
-pub(crate) fn predicate_function() -> Arc<ScalarUDF> {
-    let unread = |_: &[ColumnarValue]| exec_err!("{PREDICATE} was not read");
-    Arc::new(create_udf(PREDICATE, vec![DataType::Utf8], DataType::Boolean, Volatility::Immutable, Arc::new(unread)))
+/// Adds the exact part of a predicate to the `WHERE` of a plain `SELECT`, whose plan is not yet analysed.
+pub fn with_predicate(plan: LogicalPlan, predicate: &Predicate) -> Result<LogicalPlan> {
+    match plan {
+        LogicalPlan::Limit(_) | LogicalPlan::Projection(_) => {
+            Ok(plan.map_children(|input| with_predicate(input, predicate).map(Transformed::yes))?.data)
+        }
+        LogicalPlan::Filter(filter) => {
+            let expr = predicate::read(predicate).map_err(to_datafusion)?;
+            let hidden = ScalarUDF::new_from_impl(Hidden { expr, signature: Signature::nullary(Volatility::Immutable) });
+            Filter::try_new(filter.predicate.and(hidden.call(Vec::new())), filter.input).map(LogicalPlan::Filter)
+        }
+        other => internal_err!("a predicate needs a WHERE clause, not {}", other.display()),
+    }
 }
 
-/// Replaces a call of [`PREDICATE`] by the expression that it holds.
+/// A function that stands for an expression. No session registers it, so SQL cannot call it.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Hidden {
+    expr: Expr,
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for Hidden {
+    fn name(&self) -> &'static str {
+        "_predicate"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Boolean)
+    }
+
+    fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        internal_err!("a predicate was not read")
+    }
+}
+
+/// Replaces the call that [`with_predicate`] adds by the expression that it holds.
 #[derive(Debug)]
 pub(crate) struct ReadPredicates;
 
@@ -33,17 +67,9 @@ impl FunctionRewrite for ReadPredicates {
     }
 
     fn rewrite(&self, expr: Expr, schema: &DFSchema, options: &ConfigOptions) -> Result<Transformed<Expr>> {
-        let digits = match &expr {
-            Expr::ScalarFunction(call) if call.name() == PREDICATE => {
-                call.args.first().and_then(|text| text.as_literal()?.try_as_str()?)
-            }
-            _ => return Ok(Transformed::no(expr)),
-        };
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.as_bytes().chunks(2).map(byte).collect());
-        let bytes = bytes.ok_or_else(|| plan_datafusion_err!("{PREDICATE} takes hexadecimal digits"))?;
-        let read = Predicate::parse(&bytes).and_then(|parsed| predicate::read(&parsed)).map_err(to_datafusion)?;
-        let bound = read.transform_up_dyn(|part| match part {
+        let Expr::ScalarFunction(call) = &expr else { return Ok(Transformed::no(expr)) };
+        let Some(hidden) = call.func.inner().downcast_ref::<Hidden>() else { return Ok(Transformed::no(expr)) };
+        let bound = hidden.expr.clone().transform_up_dyn(|part| match part {
             Expr::Column(column) => Ok(Transformed::yes(schema.qualified_field_with_unqualified_name(&column.name)?.into())),
             other => StepBound.rewrite(other, schema, options),
         });

@@ -14,6 +14,7 @@ use std::sync::LazyLock;
 
 use arrow::array::timezone::Tz;
 use arrow::datatypes::{DataType, Field, TimeUnit};
+use flightcache_proto::text::quote_identifier;
 
 use super::{Extraction, Step, Target};
 use crate::cast::CastType;
@@ -80,7 +81,7 @@ struct Name<'a>(&'a str);
 impl Display for Name<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let is_word = !self.0.is_empty() && self.0.chars().all(is_of_word);
-        if is_word { f.write_str(self.0) } else { write!(f, "\"{}\"", self.0.replace('"', "\"\"")) }
+        if is_word { f.write_str(self.0) } else { f.write_str(&quote_identifier(self.0)) }
     }
 }
 

@@ -36,7 +36,7 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr};
 use flightcache_datafusion::error::{from_datafusion, sources};
 use flightcache_datafusion::fields::{FieldColumns, FieldPath};
 use flightcache_datafusion::monotone::prunable;
-use flightcache_datafusion::predicate::key_set_of;
+use flightcache_datafusion::predicate::{TypedPredicate, key_set_of};
 use flightcache_dialect::parse_expression;
 use flightcache_piece::expand_mask;
 use flightcache_proto::cause::CausedError;
@@ -162,20 +162,26 @@ impl Predicate {
             .map_err(|e| Error::new(e.kind, format!("filter {sql:?}: {}", e.message)))
     }
 
-    /// Reads a `flightcache.v1.Predicate` in the same way.
-    pub(crate) fn read(planner: &Planner, bytes: &[u8], columns: &mut FieldColumns, asked_at_us: i64) -> Result<Self> {
+    /// Reads a `flightcache.v1.Predicate` in the same way: `typed`, or else `bytes`.
+    pub(crate) fn read(
+        planner: &Planner,
+        bytes: &[u8],
+        typed: Option<&TypedPredicate>,
+        columns: &mut FieldColumns,
+        asked_at_us: i64,
+    ) -> Result<Self> {
         let table = &columns.table();
-        let (exact, hints) = read_parts(bytes)?;
+        let (exact, hints) = read_parts(bytes, typed)?;
         let is_deep = exact.iter().chain(&hints).any(may_be_deep);
         let needs_guard = is_deep || exact.iter().chain(&hints).any(is_open_ended);
         let read = || Binder { planner, table, asked_at_us, is_deep, is_text: false }.predicate(exact, hints, columns);
-        guarded_if(needs_guard, bytes.len(), || on_stack(is_deep, read))
+        guarded_if(needs_guard, typed.map_or(bytes.len(), TypedPredicate::estimated_bytes), || on_stack(is_deep, read))
             .map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
     }
 
     /// The conjuncts of a request's filter and predicate that can be bound to these columns alone.
     pub(super) fn conjuncts_over(planner: &Planner, request: &ScanRequest, columns: &SchemaRef, asked_at_us: i64) -> Vec<Self> {
-        let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes).ok()).unwrap_or_default();
+        let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes, None).ok()).unwrap_or_default();
         let text = request.filter.as_deref().and_then(|sql| Some((sql, check_size(sql).ok()?)));
         let needs_guard = text.is_some_and(|(sql, operators)| may_be_open_ended(sql, operators))
             || exact.iter().chain(&hints).any(is_open_ended);

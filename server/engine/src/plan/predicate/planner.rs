@@ -18,6 +18,7 @@ use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, ExprWithAlias};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_base::opaque::Opaque;
+use flightcache_datafusion::predicate::{self, TypedPredicate};
 use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::walk::visit_expressions;
 use flightcache_frontend::check_type_argument;
@@ -169,9 +170,10 @@ fn is_operator(token: &Token) -> bool {
     )
 }
 
-/// The exact part of a `flightcache.v1.Predicate`, if it has one, and its hints.
-pub(super) fn read_parts(bytes: &[u8]) -> Result<(Option<Expr>, Vec<Expr>)> {
-    let (exact, hints) = flightcache_datafusion::predicate::read_parts(&flightcache_proto::predicate::Predicate::parse(bytes)?)?;
+/// The exact part of a `flightcache.v1.Predicate`, if it has one, and its hints. The bytes only stand in for a `typed` one.
+pub(super) fn read_parts(bytes: &[u8], typed: Option<&TypedPredicate>) -> Result<(Option<Expr>, Vec<Expr>)> {
+    let decoded = || predicate::read_parts(&flightcache_proto::predicate::Predicate::parse(bytes)?);
+    let (exact, hints) = typed.map_or_else(decoded, TypedPredicate::parts)?;
     let plain = |expr: Expr| Ok(expr.transform(|expr| Ok(plain_literal(expr))).map_err(|e| super::of_expression(&e))?.data);
     Ok((exact.map(plain).transpose()?, hints.into_iter().map(plain).collect::<Result<_>>()?))
 }

@@ -48,9 +48,14 @@ fn literals_of_any_text_type_are_compared_with_the_column_as_it_is() {
             (in_list(s(), vec![literal("yy"), literal("Xx")], &false, &table).unwrap(), [false, false, true, false, true]),
         ] {
             let written = flightcache_datafusion::predicate::write([&filter], [], &table).flatten().unwrap();
-            let read =
-                Predicate::read(&Planner::default(), &prost::Message::encode_to_vec(&written), &mut FieldColumns::new(&table), 0)
-                    .unwrap();
+            let read = Predicate::read(
+                &Planner::default(),
+                &prost::Message::encode_to_vec(&written),
+                None,
+                &mut FieldColumns::new(&table),
+                0,
+            )
+            .unwrap();
             assert_eq!(read.evaluate(&[Arc::clone(&plain)], 5).unwrap(), BooleanArray::from(expected.to_vec()), "{filter}");
             assert!(!read.announced().to_string().contains("CAST"), "{}", read.announced());
         }

@@ -85,7 +85,7 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<ScanPlan>> {
         let ticket = match (&plan.snapshot.definition, first) {
-            (Some(table), None) => Ticket::Scan(ScanRequest { url: table.to_string(), ..plan.request.clone() }),
+            (Some(table), None) => Ticket::Scan(ScanRequest { url: table.to_string(), ..plan.encoded_request() }),
             (_, first) => {
                 let followed = |object: &ObjectPlan| {
                     let share = object.share(object.row_groups.iter().map(|group| group.number).collect());

@@ -12,6 +12,7 @@ use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, Statistics};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::TableSnapshot;
+use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{Error, ObjectShare, Result, ScanRequest, Share, Ticket};
 use flightcache_table::{ColumnSource, FOOTERS_AT_A_TIME};
@@ -176,8 +177,19 @@ pub(super) fn fingerprint(plan: &ScanPlan) -> Option<u128> {
 impl Catalog {
     /// Binds a request to a described table, once for all shares with the same columns, predicate and aggregation. The plan has no objects.
     pub fn bind_to(&self, table: &TableDescription, request: ScanRequest) -> Result<ScanPlan> {
+        self.bind_typed(table, request, None)
+    }
+
+    /// The same for a request that may have a stand-in for its predicate.
+    #[doc(hidden)]
+    pub fn bind_typed(
+        &self,
+        table: &TableDescription,
+        scan: ScanRequest,
+        typed: Option<Arc<TypedPredicate>>,
+    ) -> Result<ScanPlan> {
         let asked_at_us = chrono::Utc::now().timestamp_micros();
-        self.bind(&Ticket::Scan(request), Purpose::Read, Arc::clone(&table.plan.snapshot), asked_at_us)
+        self.bind(&Ticket::Scan(scan), typed, Purpose::Read, Arc::clone(&table.plan.snapshot), asked_at_us)
     }
 
     /// Plans a share that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`]. The plan holds the

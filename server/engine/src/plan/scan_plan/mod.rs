@@ -30,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::SchemaRef;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::fields::FieldPath;
+use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_proto::action::TableInfoPart;
 use flightcache_proto::table::TableSummary;
@@ -53,6 +54,8 @@ use super::predicate::Predicate;
 /// Everything that is decided about a scan before its data is read.
 pub struct ScanPlan {
     pub request: ScanRequest,
+    /// The request's predicate, if the server's own SQL made it. `request` then has a stand-in: tickets take `encoded_request`.
+    typed: Option<Arc<TypedPredicate>>,
     /// The schema of its rows.
     pub schema: SchemaRef,
     /// All columns of the table, followed by the fields that the scan reads as columns.
@@ -251,7 +254,7 @@ impl ScanPlan {
             part.request.columns.clone().filter(|names| names.len() < self.table.fields().len() || !self.fields.is_empty());
         let request =
             ScanRequest { columns, rows: Some(rows), populate: self.request.populate, ..ScanRequest::new(&self.request.url) };
-        Ok(Self { request, predicate: None, ..part })
+        Ok(Self { request, typed: None, predicate: None, ..part })
     }
 
     /// The table's schema with its snapshot, as tickets and planners get it.
@@ -326,6 +329,7 @@ impl ScanPlan {
     pub(super) fn of_objects(&self, objects: Vec<ObjectPlan>) -> Self {
         Self {
             request: self.request.clone(),
+            typed: self.typed.clone(),
             schema: Arc::clone(&self.schema),
             table: Arc::clone(&self.table),
             fields: Arc::clone(&self.fields),

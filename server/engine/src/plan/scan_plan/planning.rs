@@ -13,6 +13,7 @@ use arrow::datatypes::{Fields, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::fields::{FieldColumns, FieldPath};
+use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_datafusion::schema::conflict;
 use flightcache_object::ObjectRef;
 use flightcache_proto::predicate::FIELDS_VERSION;
@@ -204,7 +205,7 @@ impl Catalog {
             is_for_older_nodes: footers.has_older_nodes,
             ticket_schema: OnceLock::new(),
         });
-        let mut plan = self.bind(ticket, purpose, snapshot, asked_at_us)?;
+        let mut plan = self.bind(ticket, None, purpose, snapshot, asked_at_us)?;
         let planned =
             futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, purpose, footers.meter()));
         let planned = planned.buffered(FOOTERS_AT_A_TIME).try_collect().await?;
@@ -222,6 +223,7 @@ impl Catalog {
     pub(super) fn bind(
         &self,
         ticket: &Ticket,
+        typed: Option<Arc<TypedPredicate>>,
         purpose: Purpose,
         snapshot: Arc<PlannedSnapshot>,
         asked_at_us: i64,
@@ -243,8 +245,8 @@ impl Catalog {
         {
             return Err(Error::new(conflict.kind, format!("{}: {}", request.url, conflict.message)));
         }
-        let predicate =
-            RequestFilter { planner: &self.planner, request: &request, asked_at_us }.predicate(&mut columns)?.map(Arc::new);
+        let filter = RequestFilter { planner: &self.planner, request: &request, asked_at_us };
+        let predicate = filter.predicate(typed.as_deref(), &mut columns)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| Aggregate::read(bytes, &schema)).transpose()?.map(Arc::new);
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
@@ -258,6 +260,7 @@ impl Catalog {
         let fields = columns.paths().map(with_calls).collect::<Result<_>>()?;
         Ok(ScanPlan {
             request,
+            typed,
             schema,
             table: columns.schema(),
             fields,

@@ -1,6 +1,7 @@
 //! Cutting a plan into shares, which clients read concurrently and from several servers.
 
 use arrow::datatypes::Schema;
+use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_proto::{ObjectShare, Part, ScanRequest, Share, Slot, SlotMap, Ticket, aggregation};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -68,11 +69,11 @@ impl ScanPlan {
             shares.push((share, slot));
         }
         if shares.is_empty() {
-            return vec![(Ticket::Scan(self.request.clone()), Slot::of(&self.request.url, Part::Footer))];
+            return vec![(Ticket::Scan(self.encoded_request()), Slot::of(&self.request.url, Part::Footer))];
         }
         // Only a scan that is not cut can have more objects than a share may name. Its ticket is the request itself.
         let ticket = |share: Share| {
-            if share.objects.len() > MAX_SHARE_OBJECTS { Ticket::Scan(self.request.clone()) } else { Ticket::Share(share) }
+            if share.objects.len() > MAX_SHARE_OBJECTS { Ticket::Scan(self.encoded_request()) } else { Ticket::Share(share) }
         };
         shares.into_iter().map(|(share, slot)| (ticket(share), slot)).collect()
     }
@@ -90,13 +91,23 @@ impl ScanPlan {
     pub(crate) fn share_of(&self, objects: Vec<ObjectShare>) -> Share {
         let url = self.snapshot.definition.as_ref().map_or(self.request.url.as_str(), |table| table.url()).to_owned();
         Share {
-            scan: ScanRequest { url, ..self.request.clone() },
+            scan: ScanRequest { url, ..self.encoded_request() },
             objects,
             epoch: 0,
             schema: (!self.snapshot.is_one_object).then(|| self.ticket_schema().to_vec()),
             schema_hash: 0,
             asked_at_us: self.asked_at_us,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn typed_predicate(&self) -> Option<&TypedPredicate> {
+        self.typed.as_deref()
+    }
+
+    /// Its request as a ticket has it.
+    pub(super) fn encoded_request(&self) -> ScanRequest {
+        TypedPredicate::encode_into(self.typed_predicate(), self.request.clone())
     }
 
     /// Whether a message has room for a share of each row group. That is the most there can be if they are cut by owner.

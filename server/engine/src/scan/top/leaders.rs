@@ -8,6 +8,7 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
+use flightcache_piece::canonical_float;
 
 /// One key of the order.
 pub(super) struct SortKey {
@@ -30,11 +31,9 @@ impl SortKey {
 
 /// Gives floats one zero and one NaN, which Arrow then orders as SQL does.
 pub(super) fn canonical(values: ArrayRef) -> ArrayRef {
-    let single = |value: f32| if value.is_nan() { f32::NAN } else { value + 0.0 };
-    let double = |value: f64| if value.is_nan() { f64::NAN } else { value + 0.0 };
     match values.data_type() {
-        DataType::Float32 => Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(single)),
-        DataType::Float64 => Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(double)),
+        DataType::Float32 => Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(canonical_float)),
+        DataType::Float64 => Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(canonical_float)),
         _ => values,
     }
 }

@@ -1,0 +1,186 @@
+//! The open connections of this node's `PostgreSQL` port: what each is doing, and how others cancel or end it.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use chrono::Utc;
+use flightcache_base::caller::Caller;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::statement_registry::listed_text;
+
+/// The low bits of a process id are random. The others are a hash of the node's id.
+const RANDOM_BITS: u32 = 20;
+pub(crate) const ACTIVE: &str = "active";
+
+/// The high bits of a node's process ids, which are positive.
+fn prefix_of(node: &str) -> i32 {
+    (xxh3_64(node.as_bytes()) % (i32::MAX >> RANDOM_BITS) as u64) as i32 + 1
+}
+
+/// Whether a node may have given out a process id. As a rule, only one node of a cluster may.
+pub(super) fn may_have(node: &str, process_id: i32) -> bool {
+    process_id >> RANDOM_BITS == prefix_of(node)
+}
+
+/// A connection, as nodes report it to each other. Times are microseconds since 1970.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ConnectionActivity {
+    pub(crate) id: String,
+    pub(crate) process_id: i32,
+    pub(crate) node: String,
+    /// [`Caller::name`].
+    pub(crate) caller: String,
+    /// [`Caller::user`].
+    pub(crate) user: String,
+    pub(crate) address: String,
+    pub(crate) database: String,
+    /// The value of `session_user`.
+    pub(crate) session_user: String,
+    pub(crate) application: String,
+    /// In the words of `pg_stat_activity`.
+    pub(crate) state: String,
+    /// The beginning of its current or last statement.
+    pub(crate) sql: String,
+    /// The ids of its statements that run, those of cursors too.
+    pub(crate) statements: Vec<String>,
+    pub(crate) connected_us: i64,
+    pub(crate) transaction_us: Option<i64>,
+    pub(crate) statement_us: Option<i64>,
+    pub(crate) changed_us: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Signal {
+    /// Fails the message that the connection is handling, if there is one.
+    Cancel,
+    Terminate,
+}
+
+/// Selects the connections that have all the given values, and signals them. It is the input of the action between nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ConnectionsRequest {
+    pub(crate) id: Option<String>,
+    pub(crate) process_id: Option<i32>,
+    pub(crate) secret: Option<i32>,
+    pub(super) signal: Option<Signal>,
+}
+
+/// The connections by process id. The lock guards the map only, and comes before the lock of a connection's activity.
+#[derive(Default)]
+pub(crate) struct ConnectionRegistry(Mutex<HashMap<i32, Arc<OpenConnection>>>);
+
+/// What a connection's task shares with the registry.
+pub struct OpenConnection {
+    pub process_id: i32,
+    /// A cancel request must have it.
+    pub secret: i32,
+    /// Notifies only a connection that is handling a message.
+    pub cancelled: Notify,
+    pub terminated: CancellationToken,
+    /// The lock guards the fields only.
+    activity: Mutex<ConnectionActivity>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ConnectionRegistry {
+    /// Signals the selected connections, and returns them.
+    pub(crate) fn select(&self, request: &ConnectionsRequest) -> Vec<ConnectionActivity> {
+        let selected = |open: &Arc<OpenConnection>| {
+            if request.process_id.is_some_and(|id| id != open.process_id) || request.secret.is_some_and(|key| key != open.secret)
+            {
+                return None;
+            }
+            let activity =
+                Some(lock(&open.activity).clone()).filter(|found| request.id.as_ref().is_none_or(|id| *id == found.id))?;
+            match request.signal {
+                Some(Signal::Cancel) => open.cancelled.notify_waiters(),
+                Some(Signal::Terminate) => open.terminated.cancel(),
+                None => {}
+            }
+            Some(activity)
+        };
+        lock(&self.0).values().filter_map(selected).collect()
+    }
+}
+
+impl OpenConnection {
+    /// Records that the connection has received a statement.
+    pub fn set_active(&self, sql: &str) {
+        let now = Utc::now().timestamp_micros();
+        let mut activity = lock(&self.activity);
+        ACTIVE.clone_into(&mut activity.state);
+        activity.sql = listed_text(sql);
+        activity.transaction_us.get_or_insert(now);
+        activity.statement_us = Some(now);
+        activity.changed_us = now;
+    }
+
+    /// Records that the connection waits for its client.
+    pub fn set_idle(&self, state: &str, application: &str) {
+        let mut activity = lock(&self.activity);
+        state.clone_into(&mut activity.state);
+        activity.application = listed_text(application);
+        activity.changed_us = Utc::now().timestamp_micros();
+    }
+
+    pub fn end_transaction(&self) {
+        lock(&self.activity).transaction_us = None;
+    }
+}
+
+impl ConnectionRegistry {
+    /// Lists a connection of this `node` until [`Self::close`]. `None` if there are `limit` already.
+    pub(crate) fn open(
+        &self,
+        node: &str,
+        caller: &Caller,
+        database: &str,
+        user: &str,
+        limit: usize,
+    ) -> Option<Arc<OpenConnection>> {
+        let random = || Uuid::new_v4().as_fields().0.cast_signed();
+        let mut all = lock(&self.0);
+        // Half of the process ids stay free, so that one is found quickly.
+        if all.len() >= limit.min(1 << (RANDOM_BITS - 1)) {
+            return None;
+        }
+        let process_id = std::iter::repeat_with(|| prefix_of(node) << RANDOM_BITS | random().rem_euclid(1 << RANDOM_BITS))
+            .find(|id| !all.contains_key(id))?;
+        let activity = ConnectionActivity {
+            id: Uuid::new_v4().to_string(),
+            process_id,
+            node: node.to_owned(),
+            caller: caller.name().to_owned(),
+            user: caller.user(),
+            address: caller.address().to_owned(),
+            database: database.to_owned(),
+            session_user: listed_text(user),
+            connected_us: Utc::now().timestamp_micros(),
+            ..ConnectionActivity::default()
+        };
+        let open = Arc::new(OpenConnection {
+            process_id,
+            secret: random(),
+            cancelled: Notify::new(),
+            terminated: CancellationToken::new(),
+            activity: activity.into(),
+        });
+        all.insert(process_id, Arc::clone(&open));
+        Some(open)
+    }
+
+    pub(crate) fn close(&self, connection: &OpenConnection) {
+        lock(&self.0).remove(&connection.process_id);
+    }
+}

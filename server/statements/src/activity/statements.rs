@@ -1,0 +1,124 @@
+//! Listing and cancelling the statements that run, on all nodes of a cluster.
+
+use std::collections::BTreeSet;
+
+use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementUsage, StatementsRequest};
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use super::connection_registry::Signal;
+use super::{Activity, PATIENCE};
+use crate::request::Handle;
+
+/// In place of an id, between nodes: all statements of the caller that is passed on.
+const ALL_STATEMENTS: &str = "*";
+
+impl Activity {
+    /// What runs on all nodes, as far as the caller may see it; or the statement or connection that was ended.
+    pub(crate) async fn statements(&self, request: StatementsRequest) -> Result<Vec<StatementInfo>> {
+        let whose = match &request.passed_on {
+            Some(passed_on) => {
+                self.caller.check_server()?;
+                passed_on.caller.clone()
+            }
+            None => (!self.caller.may_manage()).then(|| self.caller.name().to_owned()),
+        };
+        if request.passed_on.is_some() {
+            return Ok(self.statements_here(&request, whose.as_deref()));
+        }
+        let (all, _) = self.statements_everywhere(None, whose.clone()).await?;
+        let Some(begin) = request.cancel else { return Ok(all) };
+        if begin.is_empty() {
+            return Err(Error::invalid("name the statement that is to end"));
+        }
+        // The partitions of a flight are listed by each node that runs one.
+        let mut meant = all
+            .into_iter()
+            .map(|statement| statement.id)
+            .filter(|id| id.starts_with(&begin))
+            .collect::<BTreeSet<_>>()
+            .into_iter();
+        match (meant.next(), meant.count()) {
+            (Some(id), 0) => {
+                let (ended, _) = self.statements_everywhere(Some(id), whose).await?;
+                let message = || format!("statement {begin:?} has just ended by itself, or its node does not answer");
+                if ended.is_empty() { Err(Error::new(ErrorKind::NotFound, message())) } else { Ok(ended) }
+            }
+            (None, _) => self.end_connection(&begin).await,
+            (Some(_), more) => Err(Error::invalid(format!("the ids of {} statements begin with {begin:?}", more + 1))),
+        }
+    }
+
+    /// Ends the connection of the `PostgreSQL` port whose id begins so.
+    async fn end_connection(&self, begin: &str) -> Result<Vec<StatementInfo>> {
+        let (mut meant, _) = self.visible_connections().await?;
+        meant.retain(|open| open.id.starts_with(begin));
+        if meant.len() > 1 {
+            return Err(Error::invalid(format!("the ids of {} connections begin with {begin:?}", meant.len())));
+        }
+        match meant.pop() {
+            Some(open) if self.signal(open.process_id, Some(open.id.clone()), Signal::Terminate).await? => {
+                Ok(vec![StatementInfo { id: open.id, node: open.node, caller: open.caller, sql: open.sql, running_ms: 0 }])
+            }
+            _ => Err(Error::new(ErrorKind::NotFound, format!("no statement {begin:?} is under way"))),
+        }
+    }
+
+    /// Cancels the running and waiting statements of a user, on all nodes. Returns them.
+    pub(crate) async fn cancel_user(&self, user: &str) -> Result<Vec<StatementInfo>> {
+        if user != self.caller.name() {
+            self.caller.check_manage()?;
+        }
+        let (cancelled, silent) = self.statements_everywhere(Some(ALL_STATEMENTS.to_owned()), Some(user.to_owned())).await?;
+        self.caller.audit(&format!("end the statements of {user}"), "", cancelled.len() as u64, 0, "ok");
+        let Some(node) = silent else { return Ok(cancelled) };
+        let message = format!("{} statements were cancelled, but node {node} did not respond and may run more", cancelled.len());
+        Err(Error::new(ErrorKind::Unavailable, message))
+    }
+
+    /// Those of one caller, if one is named; ended if their id is.
+    fn statements_here(&self, request: &StatementsRequest, whose: Option<&str>) -> Vec<StatementInfo> {
+        let is_wanted = |StatementUsage { statement, user, .. }: &StatementUsage| {
+            request.cancel.as_ref().is_none_or(|ended| *ended == statement.id || ended == ALL_STATEMENTS)
+                && whose.is_none_or(|name| name == statement.caller || name == user)
+        };
+        let listed = self.running.list(self.engine.cluster().node_id(), request.cancel.is_some(), is_wanted);
+        listed.into_iter().map(|listed| listed.statement).collect()
+    }
+
+    /// Also returns a node that did not respond.
+    async fn statements_everywhere(
+        &self,
+        cancel: Option<String>,
+        whose: Option<String>,
+    ) -> Result<(Vec<StatementInfo>, Option<String>)> {
+        let request = StatementsRequest { cancel, passed_on: Some(PassedOn { caller: whose.clone() }) };
+        let mut statements = self.statements_here(&request, whose.as_deref());
+        let mut silent = None;
+        if self.engine.slot_map().nodes().len() > 1 {
+            let body = serde_json::to_vec(&request).map_err(|e| Error::internal(e.to_string()))?;
+            for (node, answer) in self.engine.peers().act_on_all(action::STATEMENTS, &body, PATIENCE).await {
+                let told = answer.iter().flatten().filter_map(|body| serde_json::from_slice::<Vec<StatementInfo>>(body).ok());
+                statements.extend(told.flatten());
+                silent = answer.err().map(|_| node.id).or(silent);
+            }
+        }
+        Ok((statements, silent))
+    }
+
+    /// Stops the results of a flight's tickets on all nodes, if they are the caller's or the caller may manage. Returns whether there
+    /// were any.
+    pub(crate) async fn cancel_everywhere(&self, handles: &[Handle]) -> Result<bool> {
+        // A flight's tickets share one id. Others are looked for only here, which bounds the calls to other nodes.
+        let Some(first) = handles.first() else { return Ok(false) };
+        let others = handles.iter().filter(|handle| handle.flight_id() != first.flight_id());
+        let has_stopped = others.filter(|handle| self.running.cancel(handle.flight_id(), &self.caller)).count() > 0;
+        let Ok(id) = uuid::Uuid::from_slice(first.flight_id()) else { return Ok(has_stopped) };
+        let whose = (!self.caller.may_manage()).then(|| self.caller.name().to_owned());
+        match self.statements_everywhere(Some(id.to_string()), whose).await? {
+            (ended, Some(node)) if ended.is_empty() || handles.len() > 1 => {
+                Err(Error::new(ErrorKind::Unavailable, format!("node {node} did not respond, and may still run the statement")))
+            }
+            (ended, _) => Ok(has_stopped || !ended.is_empty()),
+        }
+    }
+}

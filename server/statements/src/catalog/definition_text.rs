@@ -1,0 +1,53 @@
+//! Definitions as the SQL that creates them, for `SHOW CREATE`, `information_schema` and dumps.
+
+use std::fmt::Write as _;
+
+use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
+use flightcache_proto::Result;
+use flightcache_proto::text::quote_identifier;
+use flightcache_table::{TableDefinition, ViewDefinition};
+
+use crate::resolve::Names;
+
+pub(crate) fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
+    let location = literal(table.url());
+    // Only the settings can name a table's earlier state. In SQL a view does that.
+    if let Some((keyword, value)) = table.as_of() {
+        return Ok(format!("CREATE VIEW {name} AS SELECT * FROM {location} {keyword} AS OF {}", literal(value)));
+    }
+    let (columns, partitions) = table.declared_in_sql()?;
+    let mut statement = format!("CREATE EXTERNAL TABLE {name}{} STORED AS {format}", in_parentheses(&columns));
+    if !partitions.is_empty() {
+        let _ = write!(statement, " PARTITIONED BY{}", in_parentheses(&partitions));
+    }
+    let options = [("allow_moved_paths", table.allow_moved_paths), ("full_schema", table.full_schema)];
+    let options: Vec<String> = options.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| format!("{name} true")).collect();
+    let options = if options.is_empty() { String::new() } else { format!(" OPTIONS{}", in_parentheses(&options)) };
+    Ok(format!("{statement} LOCATION {location}{options}"))
+}
+
+pub(super) fn create_view(name: &str, view: &ViewDefinition, names: &Names) -> String {
+    let columns: Vec<String> = view.columns.iter().map(String::as_str).map(identifier).collect();
+    format!("CREATE VIEW {}{} AS {}", qualified(name, names.split(name)), in_parentheses(&columns), view.query)
+}
+
+/// A name of the registry as SQL spells it, given its schema and table if it is outside `public`.
+pub(crate) fn qualified(name: &str, split: Option<(&str, &str)>) -> String {
+    split.map_or_else(|| identifier(name), |(schema, table)| format!("{}.{}", identifier(schema), identifier(table)))
+}
+
+pub(crate) fn in_parentheses(items: &[String]) -> String {
+    if items.is_empty() { String::new() } else { format!(" ({})", items.join(", ")) }
+}
+
+pub(crate) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// In double quotes, unless the name reads the same without them.
+pub(crate) fn identifier(name: &str) -> String {
+    let is_plain = name.starts_with(|first: char| first.is_ascii_lowercase())
+        && name.chars().all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '_'))
+        && ALL_KEYWORDS.binary_search(&name.to_ascii_uppercase().as_str()).is_err();
+    if is_plain { name.to_owned() } else { quote_identifier(name) }
+}

@@ -1,0 +1,53 @@
+//! The tables that describe the server itself: `information_schema`, `pg_catalog` and `system`, and the queries behind `SHOW`.
+
+mod definition_text;
+mod function_names;
+mod information_schema;
+mod pg_catalog;
+mod pg_columns;
+mod show;
+mod system;
+mod system_activity;
+
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::ResolvedTableReference;
+use flightcache_postgres::catalog::Listing;
+use futures::future::BoxFuture;
+use tokio::sync::OnceCell;
+
+pub(crate) use self::definition_text::{create_table, identifier, in_parentheses, literal, qualified};
+pub(crate) use self::function_names::FunctionNames;
+pub(crate) use self::information_schema::{InformationSchema, ListingScope};
+pub(crate) use self::pg_catalog::default_scope;
+pub(crate) use self::show::show_query;
+pub(crate) use self::system::SYSTEM_SCHEMA;
+use crate::activity::Activity;
+use crate::resolve::Tables;
+
+/// What one statement sees of the server.
+#[derive(Clone)]
+pub(crate) struct StatementCatalog {
+    tables: Arc<Tables>,
+    /// Also within a granted view, this is what the statement's own caller sees.
+    pub(crate) activity: Activity,
+    /// What `pg_catalog` shows, once the statement has asked.
+    listing: Arc<OnceCell<Arc<Listing>>>,
+}
+
+impl StatementCatalog {
+    pub(crate) fn new(tables: Arc<Tables>, activity: Activity) -> Self {
+        Self { tables, activity, listing: Arc::default() }
+    }
+}
+
+/// Opens the relations whose columns a listing shows. A view has to be planned for that, so `plan` implements it.
+pub(crate) trait Relations: std::fmt::Debug + Send + Sync {
+    /// A table or view. One that cannot be read is logged, and has no columns.
+    fn open_listed(self: Arc<Self>, name: ResolvedTableReference) -> BoxFuture<'static, Option<Arc<dyn TableProvider>>>;
+}
+
+pub(crate) fn reference([catalog, schema, table]: [&str; 3]) -> ResolvedTableReference {
+    ResolvedTableReference { catalog: catalog.into(), schema: schema.into(), table: table.into() }
+}

@@ -1,0 +1,188 @@
+//! `PostgreSQL`'s catalog over the names that a statement's caller may read, and the functions that ask about its connection.
+//!
+//! Names are listed once for a statement. Only the tables of columns open anything (`pg_columns.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError};
+
+use arrow::array::RecordBatch;
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use chrono::{DateTime, SecondsFormat, Utc};
+use datafusion::catalog::{MemTable, TableProvider};
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Result as PlanResult, exec_err};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF, Volatility};
+use flightcache_base::caller::{PostgresSession, Session, StartTimes};
+use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_postgres::catalog::{self, LOOKUP, Listing};
+use flightcache_postgres::{Scope, text_function};
+use flightcache_proto::Result;
+use flightcache_table::ViewDefinition;
+
+use super::pg_columns::ColumnsTable;
+use super::{Relations, StatementCatalog};
+use crate::activity::SIGNAL_BACKEND;
+use crate::request::from_datafusion;
+use crate::{CATALOG, SCHEMA};
+
+const CURRENT_SETTING: &str = "current_setting";
+const SET_CONFIG: &str = "set_config";
+const TIME: &str = "_pg_time";
+/// Calls of `set_config` in one statement.
+const MAX_REQUESTS: usize = 100;
+
+/// The scope in which all views are planned.
+pub(crate) fn default_scope() -> Scope {
+    Scope { database: CATALOG.to_owned(), search_path: vec![SCHEMA.to_owned()], is_default: true }
+}
+
+/// pgAdmin reads a `bigint` as text, and then fails to compare OIDs. All of them fit an `integer`.
+fn with_narrow_oids(rows: &RecordBatch) -> PlanResult<RecordBatch> {
+    let narrow = |field: &FieldRef| match field.data_type() {
+        DataType::Int64 => Arc::new(Field::new(field.name(), DataType::Int32, true)),
+        _ => Arc::clone(field),
+    };
+    let schema = Schema::new(rows.schema().fields().iter().map(narrow).collect::<Vec<_>>());
+    let columns = rows.columns().iter().zip(schema.fields()).map(|(column, field)| cast(column, field.data_type()));
+    let columns = columns.collect::<std::result::Result<_, _>>()?;
+    Ok(RecordBatch::try_new(Arc::new(schema), columns)?)
+}
+
+impl StatementCatalog {
+    /// A table of `pg_catalog`.
+    pub(crate) async fn pg_table(&self, name: &str, relations: Arc<dyn Relations>) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+        let Some(table) = catalog::table(name) else { return Ok(None) };
+        let listing = self.listing().await;
+        Ok(Some(if table.relation_keys().is_empty() {
+            let mut rows = table.rows(&listing)?;
+            if listing.settings.get("application_name").is_some_and(|name| name.starts_with("pgAdmin")) {
+                rows = with_narrow_oids(&rows)?;
+            }
+            Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?)
+        } else {
+            Arc::new(ColumnsTable::new(table, listing, self.scope().database, relations))
+        }))
+    }
+
+    pub(crate) fn scope(&self) -> Scope {
+        self.tables.names.caller.postgres().map_or_else(default_scope, |session| Scope {
+            database: session.database.clone(),
+            search_path: session.search_path.clone(),
+            is_default: session.database == CATALOG
+                && session.search_path.iter().any(|schema| schema == SCHEMA)
+                && !session
+                    .search_path
+                    .iter()
+                    .any(|schema| self.tables.names.registry.has_schema(schema, &self.tables.names.caller)),
+        })
+    }
+
+    /// Has a copy of a session plan `sql` in `PostgreSQL`'s dialect.
+    pub(crate) async fn use_postgres(&self, state: &mut SessionState, scope: Scope, sql: &str) -> Result<()> {
+        let mut functions =
+            self.tables.names.caller.postgres().map_or_else(Vec::new, |session| setting_functions(session).into());
+        functions.extend(self.tables.names.caller.postgres().map(|_| self.activity.signal_function()));
+        functions.push(time_function(self.tables.names.caller.session().and_then(Session::start_times)));
+        if Listing::is_asked_by(sql) {
+            functions.push(self.listing().await.lookup());
+        }
+        let registered = functions.into_iter().try_for_each(|function| state.register_udf(Arc::new(function)).map(drop));
+        registered.and_then(|()| flightcache_postgres::use_dialect(state, scope)).map_err(|error| from_datafusion(&error).error)
+    }
+
+    /// Tells the dialect which of the catalog's names the caller's tables have. A view is not told, so that all callers read
+    /// the same tables through it.
+    pub(crate) async fn list_for_dialect(&self, state: &mut SessionState, sql: &str) {
+        if catalog::may_be_hidden_in(sql) {
+            state.config_mut().set_extension(self.listing().await);
+        }
+    }
+
+    /// Whether a plan has a function that holds what only this caller may see.
+    pub(crate) fn is_private_to_session(&self, plan: &LogicalPlan) -> PlanResult<bool> {
+        if self.tables.names.caller.postgres().is_none() && !self.listing.initialized() {
+            return Ok(false);
+        }
+        let private = [LOOKUP, CURRENT_SETTING, SET_CONFIG, SIGNAL_BACKEND, TIME];
+        let is_private = |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if private.contains(&call.name())));
+        let found = plan.apply_with_subqueries(|node| {
+            node.apply_expressions(|expr| {
+                Ok(if expr.exists(is_private)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            })
+        });
+        Ok(found? == TreeNodeRecursion::Stop)
+    }
+
+    async fn listing(&self) -> Arc<Listing> {
+        let list = async || {
+            let scope = self.scope();
+            let names = &self.tables.names;
+            let names = if scope.database == CATALOG {
+                self.tables.names.registry.discover().await;
+                let query = |schema: &str, name: &str| {
+                    let named = names.named(&names.registered_name(schema, name)?).ok()??;
+                    let view = ViewDefinition::parse(&named.text).ok()?;
+                    Some(if names.may_read_tables_of(&named) { view.query } else { String::new() })
+                };
+                let with_queries = |(schema, names): (String, BTreeSet<String>)| {
+                    let tables: BTreeMap<_, _> = names.into_iter().map(|name| (name.clone(), query(&schema, &name))).collect();
+                    (schema, tables)
+                };
+                names.by_schema().into_iter().map(with_queries).collect()
+            } else {
+                let schemas = self.tables.catalogs.table_names().await.remove(&scope.database).unwrap_or_default();
+                schemas
+                    .into_iter()
+                    .map(|(schema, tables)| (schema, tables.into_iter().map(|name| (name, None)).collect()))
+                    .collect()
+            };
+            let mut listing = Listing::new(&scope, &names);
+            listing.databases = std::iter::once(CATALOG.to_owned()).chain(self.tables.catalogs.names()).collect();
+            listing.settings = self.tables.names.caller.postgres().map(|session| session.settings.clone()).unwrap_or_default();
+            Arc::new(listing)
+        };
+        Arc::clone(self.listing.get_or_init(list).await)
+    }
+}
+
+/// `_pg_time(now(), kind)`: when the `statement` arrived, or the `clock` while it is planned. Without `times`, both are `now()`.
+fn time_function(times: Option<StartTimes>) -> ScalarUDF {
+    let planned_at = Utc::now();
+    text_function(TIME, Volatility::Immutable, move |arguments| {
+        let Some(times) = times else { return Ok(arguments[0].map(str::to_owned)) };
+        let time: DateTime<Utc> = if arguments.last() == Some(&Some("clock")) { planned_at } else { times.statement.into() };
+        Ok(Some(time.to_rfc3339_opts(SecondsFormat::Micros, false)))
+    })
+}
+
+/// `current_setting(name[, missing_ok])`, and `set_config(name, value, is_local)`, which takes effect when its statement has ended.
+fn setting_functions(session: &Arc<PostgresSession>) -> [ScalarUDF; 2] {
+    let read = Arc::clone(session);
+    let current_setting = text_function(CURRENT_SETTING, Volatility::Immutable, move |arguments| {
+        let Some(name) = arguments[0] else { return Ok(None) };
+        match read.settings.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+            None if arguments.get(1) != Some(&Some("true")) => {
+                exec_err!("unrecognized configuration parameter \"{name:.100}\"").because(Cause::UnknownObject)
+            }
+            found => Ok(found.map(|(_, value)| value.clone())),
+        }
+    });
+    let written = Arc::clone(session);
+    let set_config = text_function(SET_CONFIG, Volatility::Volatile, move |arguments| {
+        let [Some(name), Some(value), Some(is_local)] = *arguments else {
+            return exec_err!("set_config takes a name, a value and a boolean");
+        };
+        // The request outlives the statement's job.
+        flightcache_guard::exempt(|| {
+            let mut requests = written.requests.lock().unwrap_or_else(PoisonError::into_inner);
+            if requests.len() == MAX_REQUESTS || name.len() + value.len() > 64 << 10 {
+                return exec_err!("a statement takes {MAX_REQUESTS} calls of set_config, each of up to 64 KiB");
+            }
+            requests.push((name.to_owned(), value.to_owned(), is_local.starts_with('t')));
+            Ok(Some(value.to_owned()))
+        })
+    });
+    [current_setting, set_config]
+}

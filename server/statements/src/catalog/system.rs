@@ -1,0 +1,179 @@
+//! `system.usage`, `system.cache`, `system.statements`, `system.sizing` and `pg_stat_activity`. Only a scan asks the nodes,
+//! so preparing a statement costs nothing.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
+use arrow::datatypes::SchemaRef;
+use datafusion::catalog::{MemTable, Session, TableProvider};
+use datafusion::common::Result;
+use datafusion::logical_expr::{Expr, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use flightcache_datafusion::to_datafusion;
+use flightcache_macros::async_impl;
+use flightcache_proto::action::{Sizing, SizingPoint, TableUsage, Totals, UsageReport, UsageRow, WithSavings};
+use flightcache_proto::{Error, ErrorKind};
+
+use super::system_activity;
+use crate::activity::Activity;
+
+pub(crate) const SYSTEM_SCHEMA: &str = "system";
+
+pub(super) type Columns = Vec<(&'static str, ArrayRef)>;
+
+struct SystemTable {
+    activity: Activity,
+    source: Source,
+    schema: SchemaRef,
+}
+
+/// What the nodes are asked, and how that becomes columns.
+#[derive(Clone, Copy)]
+enum Source {
+    Usage(fn(&UsageReport) -> Columns),
+    Sizing,
+    Statements,
+    Connections,
+}
+
+impl Activity {
+    pub(crate) fn system_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        let source = match name {
+            "usage" => Source::Usage(usage),
+            "cache" => Source::Usage(cache),
+            "statements" => Source::Statements,
+            "sizing" => Source::Sizing,
+            _ => return Ok(None),
+        };
+        self.table_of(source)
+    }
+
+    pub(crate) fn pg_stat_activity(&self) -> Result<Option<Arc<dyn TableProvider>>> {
+        self.table_of(Source::Connections)
+    }
+
+    fn table_of(&self, source: Source) -> Result<Option<Arc<dyn TableProvider>>> {
+        let empty = match source {
+            Source::Usage(columns) => columns(&UsageReport::default()),
+            Source::Sizing => sizing(&[]),
+            Source::Statements => system_activity::statements(&[], &[]),
+            Source::Connections => system_activity::pg_stat_activity(&[]),
+        };
+        Ok(Some(Arc::new(SystemTable { activity: self.clone(), source, schema: batch(empty)?.schema() })))
+    }
+}
+
+fn batch(columns: Columns) -> Result<RecordBatch> {
+    Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, values)| (name, values, true)))?)
+}
+
+pub(super) fn texts<'a, T>(rows: &'a [T], value: impl Fn(&'a T) -> Option<&'a str>) -> ArrayRef {
+    Arc::new(rows.iter().map(value).collect::<StringArray>())
+}
+
+pub(super) fn reals<T>(rows: &[T], value: impl Fn(&T) -> Option<f64>) -> ArrayRef {
+    Arc::new(rows.iter().map(value).collect::<Float64Array>())
+}
+
+fn figures(totals: &[WithSavings<Totals>]) -> Columns {
+    let count = |value: fn(&WithSavings<Totals>) -> u64| -> ArrayRef {
+        Arc::new(Int64Array::from_iter_values(totals.iter().map(|totals| value(totals).cast_signed())))
+    };
+    vec![
+        ("statements", count(|totals| totals.statements)),
+        ("reads", count(|totals| totals.reads)),
+        ("cpu_seconds", reals(totals, |totals| Some(totals.cpu_us as f64 / 1e6))),
+        ("sent_bytes", count(|totals| totals.sent_bytes)),
+        ("store_requests", count(|totals| totals.store_requests)),
+        ("store_bytes", count(|totals| totals.store_bytes)),
+        ("store_cost", reals(totals, |totals| Some(totals.store_cost))),
+        ("chunks", count(|totals| totals.chunks)),
+        ("chunks_cached", count(|totals| totals.chunks_cached)),
+        ("hit_rate", reals(totals, |totals| totals.saved_share(totals.store_bytes))),
+        ("resident_bytes", count(|totals| totals.resident_bytes)),
+        ("saved_bytes", count(|totals| totals.saved_bytes.unwrap_or(0))),
+        ("saved_requests", count(|totals| totals.saved_requests.unwrap_or(0))),
+    ]
+}
+
+fn usage(UsageReport { rows, tables, .. }: &UsageReport) -> Columns {
+    let names: HashMap<_, _> = tables.iter().map(|table| (&table.url, table.name.as_deref())).collect();
+    let keys = vec![
+        ("user_name", texts(rows, |row| Some(&row.user))),
+        ("table_name", texts(rows, |row| *names.get(row.url.as_ref()?)?)),
+        ("url", texts(rows, |row| row.url.as_deref())),
+    ];
+    [keys, figures(&rows.iter().map(WithSavings::<UsageRow>::totals).collect::<Vec<_>>())].concat()
+}
+
+fn cache(UsageReport { tables, .. }: &UsageReport) -> Columns {
+    let keys =
+        vec![("table_name", texts(tables, |table| table.name.as_deref())), ("url", texts(tables, |table| Some(&table.url)))];
+    [keys, figures(&tables.iter().map(WithSavings::<TableUsage>::totals).collect::<Vec<_>>())].concat()
+}
+
+fn sizing(points: &[SizingPoint]) -> Columns {
+    let count = |value: fn(&SizingPoint) -> u64| -> ArrayRef {
+        Arc::new(Int64Array::from_iter_values(points.iter().map(|point| value(point).cast_signed())))
+    };
+    vec![
+        ("tier", texts(points, |point| Some(point.tier.as_str()))),
+        ("scale", reals(points, |point| Some(point.scale))),
+        ("capacity_bytes", count(|point| point.capacity_bytes)),
+        ("hit_rate", reals(points, SizingPoint::hit_rate)),
+        ("store_requests", count(|point| point.store_requests)),
+        ("store_bytes", count(|point| point.store_bytes)),
+        ("store_cost", reals(points, |point| Some(point.store_cost))),
+    ]
+}
+
+impl std::fmt::Debug for SystemTable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SystemTable")
+    }
+}
+
+#[async_impl]
+impl TableProvider for SystemTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::View
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let (columns, missing_nodes) = match self.source {
+            Source::Usage(columns) => {
+                let usage = self.activity.usage().await.map_err(to_datafusion)?;
+                (columns(&usage), usage.missing_nodes)
+            }
+            Source::Statements => {
+                let both = tokio::try_join!(self.activity.usage(), self.activity.visible_connections());
+                let (usage, (connections, missing_nodes)) = both.map_err(to_datafusion)?;
+                (system_activity::statements(&usage.statements, &connections), [usage.missing_nodes, missing_nodes].concat())
+            }
+            Source::Connections => {
+                let (connections, missing_nodes) = self.activity.visible_connections().await.map_err(to_datafusion)?;
+                (system_activity::pg_stat_activity(&connections), missing_nodes)
+            }
+            Source::Sizing => {
+                let Sizing { points, missing_nodes, .. } = self.activity.sizing().await.map_err(to_datafusion)?;
+                (sizing(&points), missing_nodes)
+            }
+        };
+        if let Some(node) = missing_nodes.first() {
+            let message = format!("node {node} did not respond, so rows would be missing: `flightcache stats` shows the rest");
+            return Err(to_datafusion(Error::new(ErrorKind::Unavailable, message)));
+        }
+        MemTable::try_new(self.schema(), vec![vec![batch(columns)?]])?.scan(state, projection, filters, limit).await
+    }
+}

@@ -1,0 +1,43 @@
+//! `DROP TABLE` of a scratch dataset.
+
+use flightcache_base::caller::Caller;
+use flightcache_proto::write::{DeleteRequest, SCRATCH_ROOT};
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_scratch::DatasetName;
+use flightcache_table::{NameKind, is_table_name};
+
+use super::Definitions;
+
+impl Definitions {
+    /// The dataset that `DROP TABLE name` is about, whether or not it exists. `None` if the statement is one for the registry of names.
+    pub(super) fn dataset_to_drop(&self, name: &str, caller: &Caller) -> Option<String> {
+        self.engine.scratch()?;
+        if name.starts_with(SCRATCH_ROOT) {
+            return Some(name.to_owned());
+        }
+        let url = DatasetName::new(name).ok().filter(|_| is_table_name(name, caller))?.url();
+        let is_visible = !self.tables.spellings(name, caller).is_empty();
+        if self.tables.is_defined(name) {
+            // A caller without any right to the name is refused in the same words as for a free one.
+            return (!is_visible && !caller.may_manage() && !caller.may_write(&url)).then_some(url);
+        }
+        let found = self.tables.find(name, &caller.unrestricted()).ok().flatten().map(|named| named.text);
+        let found = found.filter(|url| url.starts_with(SCRATCH_ROOT) && (is_visible || caller.may_write(url)));
+        found.or_else(|| (caller.may_write(&url) || !caller.may_manage()).then_some(url))
+    }
+
+    /// Returns whether there was such a dataset.
+    pub(super) async fn drop_dataset(&self, name: &str, url: String, if_exists: bool, caller: &Caller) -> Result<bool> {
+        let dataset = DatasetName::from_url(&url)?;
+        let scratch = self.engine.scratch().ok_or_else(|| Error::internal("there are no datasets"))?;
+        scratch.catch_up().await;
+        // Datasets below this name are no part of the table.
+        if scratch.schema_tag(&dataset).is_some() {
+            match self.engine.delete(DeleteRequest { url, recursive: false }, caller).await {
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                deleted => return deleted.map(|_| true),
+            }
+        }
+        if if_exists { Ok(false) } else { Err(self.tables.unknown(name, NameKind::Table, caller)) }
+    }
+}

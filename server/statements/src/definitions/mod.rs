@@ -1,0 +1,286 @@
+//! The definitions of tables, views, grants and warm rules: changing them, replicating them to other nodes, and dumping them.
+
+mod bootstrap;
+mod datasets;
+mod declared_views;
+mod dump;
+mod grants;
+mod replay;
+mod replication;
+
+use std::sync::Arc;
+
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::engine::Engine;
+use flightcache_proto::action::WarmRulesRequest;
+use flightcache_proto::cause::{Cause, CausedError};
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{NameKind, NamedDefinition, TableRegistry, is_in_own_schema};
+use tokio::runtime::Handle as IoHandle;
+use tokio::time::Instant;
+
+pub use self::declared_views::declare_views;
+pub use self::dump::as_dump;
+pub use self::replay::{Dependencies, Restored};
+use self::replication::Replication;
+use crate::parse::{Definition, NameChange};
+use crate::plan::{NameResolver, Planner};
+use crate::request::{Handle, StatementRequest, from_datafusion};
+use crate::resolve::has_owner;
+
+pub(crate) fn no_schema(schema: &str) -> CausedError {
+    Error::invalid(format!("schema {schema:?} does not exist: a role with write = [\"{SCRATCH_ROOT}{schema}/\"] makes it"))
+        .because(Cause::UnknownSchema)
+}
+
+/// Changes the names of a server.
+pub(crate) struct Definitions {
+    engine: Arc<Engine>,
+    tables: Arc<TableRegistry>,
+    planner: Arc<Planner>,
+    pub(crate) replication: Replication,
+    io: IoHandle,
+}
+
+impl Definitions {
+    pub(crate) fn new(engine: Arc<Engine>, planner: Arc<Planner>, io: IoHandle) -> Self {
+        let tables = Arc::clone(engine.catalog().tables().names());
+        let replication = Replication { engine: Arc::clone(&engine), tables: Arc::clone(&tables) };
+        Self { engine, tables, planner, replication, io }
+    }
+
+    /// Fails on a server that writes nothing, whatever the request says.
+    pub(crate) fn check_writing(&self) -> Result<()> {
+        let message =
+            "this server is read only; --writable turns on writing to a store, and --scratch-capacity datasets and SQL tables";
+        if self.engine.writer().is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
+    }
+
+    /// Whether a change could be made. It does no I/O. Names are the same for all, so whoever makes and drops them learns which
+    /// there are.
+    pub(crate) fn check(&self, change: &NameChange, caller: &Caller) -> Result<(), CausedError> {
+        if let Some(url) = self.dropped_dataset(change, caller) {
+            return Ok(self.engine.writer().check(&url, caller)?);
+        }
+        // Only a manager learns which schemas were discovered.
+        let has_schema =
+            |schema| if caller.may_manage() { self.tables.has_schema(schema, caller) } else { caller.has_schema(schema) };
+        match change {
+            NameChange::Create { schema: Some(schema), definition: Definition::Table(..), .. }
+                if !has_schema(schema) || caller.has_schema(schema) =>
+            {
+                let message =
+                    format!("an external table is in the schema public or in a discovered one, and {schema:?} lies outside them");
+                return Err(Error::invalid(message).into());
+            }
+            NameChange::Create { schema: Some(schema), .. } if !has_schema(schema) => {
+                self.check_schema(schema, caller)?;
+                return Err(no_schema(schema));
+            }
+            NameChange::Create { name, definition: Definition::View(_), .. } | NameChange::Drop { name, .. } => {
+                self.check_name(name, caller)?;
+            }
+            NameChange::WarmRule(_) => caller.check_manage()?,
+            _ => self.check_naming(caller)?,
+        }
+        self.check_undeclared(change, caller)?;
+        match change {
+            NameChange::Create { definition: Definition::Table(url, _), .. } => {
+                Ok(self.engine.catalog().tables().resolve(url, caller).map(drop)?)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the caller may create and drop a view of this name. A writer may in its schema, unless the view has an owner.
+    fn check_name(&self, name: &str, caller: &Caller) -> Result<()> {
+        if let Some((schema, _)) = name.split_once('/') {
+            self.check_schema(schema, caller)?;
+        }
+        if !is_in_own_schema(name, caller) {
+            return self.check_naming(caller);
+        }
+        match self.tables.get(name, &caller.unrestricted()) {
+            Some(named) if has_owner(&named.text) || (named.is_created && NameKind::of(&named.text) == NameKind::Table) => {
+                self.check_naming(caller)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The refusal does not tell whether the schema exists.
+    fn check_schema(&self, schema: &str, caller: &Caller) -> Result<()> {
+        let url = format!("{SCRATCH_ROOT}{schema}/");
+        if caller.may_write(&url) {
+            return Ok(());
+        }
+        if caller.may_manage() {
+            return self.check_naming(caller);
+        }
+        Err(caller.denied(&url, &format!("you may not change the schema {schema:?}: that needs the right `write` on {url}")))
+    }
+
+    /// Datasets have their own rights, so turning them on takes this right from no role.
+    fn check_naming(&self, caller: &Caller) -> Result<()> {
+        if !caller.may_manage() {
+            let message = "you may not manage this server: grants, views with an owner, and the external tables and views of the \
+                           schema public need the right `manage`";
+            return Err(caller.denied("", message));
+        }
+        caller.check_manage_all(
+            self.engine.catalog().sources().iter().map(|source| source.root()).filter(|root| *root != SCRATCH_ROOT),
+        )
+    }
+
+    fn dropped_dataset(&self, change: &NameChange, caller: &Caller) -> Option<String> {
+        let NameChange::Drop { kind: NameKind::Table, name, .. } = change else { return None };
+        self.dataset_to_drop(name, caller)
+    }
+
+    /// Makes a change. It is called in the statement's job.
+    pub(crate) async fn change(&self, change: NameChange, caller: &Caller, meter: &ScanMeter) -> Result<(), CausedError> {
+        let work = async {
+            self.check(&change, caller)?;
+            let summary = change.summary();
+            caller.transaction().check_change(&summary)?;
+            let Some(change) = self.resolved(change, caller, meter).await? else { return Ok(()) };
+            flightcache_guard::exempt_future(self.apply(change, summary, caller)).await
+        };
+        let mut work = Box::pin(work);
+        // Connections to other nodes must not be made on the job's threads, which the next statement gets.
+        std::future::poll_fn(|cx| {
+            let _entered = self.io.enter();
+            work.as_mut().poll(cx)
+        })
+        .await
+    }
+
+    /// Opens a new table, or plans a new view: what it reads has to be there. `None` if there is nothing to do.
+    async fn resolved(
+        &self,
+        mut change: NameChange,
+        caller: &Caller,
+        meter: &ScanMeter,
+    ) -> Result<Option<NameChange>, CausedError> {
+        if let NameChange::Create { name, definition, if_not_exists, .. } = &mut change {
+            // The name would hide a dataset that this node does not serve yet.
+            if let Some(scratch) = self.engine.scratch() {
+                flightcache_guard::exempt_future(scratch.caught_up()).await?;
+            }
+            let scope = self.planner.scope(&StatementRequest::new(Handle::default(), caller, &Arc::default()), Instant::now());
+            match definition {
+                Definition::Table(text, stated) => {
+                    scope.tables.open(text).await.map_err(|e| from_datafusion(&e))?;
+                    let open = scope.tables.cache.open(text).await?;
+                    let (format, url) = open.table().format_and_location();
+                    if format != stated {
+                        meter.warn("other_format", url, &format!("STORED AS {stated} is ignored: {url} is read as {format}"));
+                    }
+                    scope
+                        .tables
+                        .cache
+                        .meter()
+                        .warnings()
+                        .iter()
+                        .for_each(|warning| meter.warn(&warning.code, url, &warning.message));
+                }
+                Definition::View(_)
+                    if *if_not_exists && self.tables.get(name, caller).is_some() && !self.tables.is_discovered(name, caller) =>
+                {
+                    return Ok(None);
+                }
+                Definition::View(_) if self.would_hide(name, caller).await => {
+                    let message = format!("{:?} already exists, and only a manager's view can hide it", name.replace('/', "."));
+                    return if *if_not_exists { Ok(None) } else { Err(Error::invalid(message).because(Cause::AlreadyExists)) };
+                }
+                Definition::View(view) => NameResolver::new(scope).define(name, view).await?,
+            }
+        }
+        Ok(Some(change))
+    }
+
+    /// Whether a writer's view would hide a discovered table, or a manager's name in another letter case.
+    async fn would_hide(&self, name: &str, caller: &Caller) -> bool {
+        let sources = self.engine.catalog().sources();
+        let everybody = caller.unrestricted();
+        if caller.may_manage() && sources.iter().all(|source| source.root() == SCRATCH_ROOT || caller.may_read(source.root())) {
+            return false;
+        }
+        if self.tables.get(name, &everybody).is_some_and(|named| named.is_created) {
+            return false;
+        }
+        self.tables.discover_missing().await;
+        let is_of_writer = |named: NamedDefinition| {
+            named.text.starts_with(SCRATCH_ROOT)
+                || (named.is_created && NameKind::of(&named.text) == NameKind::View && !has_owner(&named.text))
+        };
+        !self.tables.spellings(name, &everybody).iter().filter_map(|other| self.tables.get(other, &everybody)).all(is_of_writer)
+    }
+
+    /// Changes the registry, which all statements share, and waits for the other nodes.
+    async fn apply(&self, change: NameChange, summary: String, caller: &Caller) -> Result<(), CausedError> {
+        let version = self.tables.version();
+        let before = *version.borrow();
+        let dataset = self.dropped_dataset(&change, caller);
+        match change {
+            NameChange::Grants { name, change } => self.change_grants(&name, change, caller).await?,
+            NameChange::WarmRule(rule) => {
+                let warmer = Arc::clone(self.engine.warmer());
+                let caller = caller.clone();
+                let request = WarmRulesRequest { follow: Some(rule), unfollow: None };
+                // Planning the rule loads footers, which a statement's threads never do. A cancelled statement may still create
+                // it.
+                let created = self.io.spawn(async move { warmer.act(request, &caller, &Arc::default()).await });
+                created.await.map_err(|e| Error::internal(format!("creating a warm rule: {e}")))??;
+            }
+            NameChange::Create { name, definition, if_not_exists, or_replace, .. } => {
+                let text = match definition {
+                    Definition::Table(text, _) => text,
+                    Definition::View(view) => view.to_text()?,
+                };
+                // The view may have got an owner while it was planned.
+                self.check_name(&name, caller)?;
+                self.tables.create(&name, &text, if_not_exists, or_replace).await.map_err(|error| {
+                    let is_taken = error.kind == ErrorKind::InvalidRequest && !self.tables.spellings(&name, caller).is_empty();
+                    error.because(is_taken.then_some(Cause::AlreadyExists))
+                })?;
+                if let Some(other) = self.tables.spellings(&name, caller).into_iter().find(|other| *other != name) {
+                    flightcache_base::log!(warn, name, other, "the names of two tables differ only in letter case");
+                }
+                let kind = NameKind::of(&text);
+                match kind {
+                    NameKind::Table => flightcache_base::log!(info, name, url = excerpt(&text), "create external table"),
+                    NameKind::View => flightcache_base::log!(info, name, "create view"),
+                }
+                caller.audit(&format!("create {kind} {name}"), &text, 0, 0, "ok");
+            }
+            NameChange::Drop { kind, name, if_exists, must_be_unused } => {
+                if must_be_unused && let Some(view) = self.tables.view_of(&name) {
+                    let view =
+                        if self.tables.get(&view, caller).is_some() { format!("view {view:?}") } else { "a view".to_owned() };
+                    let message = format!("{view} reads {name:?}: drop that first, or leave out CASCADE and RESTRICT");
+                    return Err(Error::invalid(message).into());
+                }
+                if let Some(url) = dataset {
+                    if self.drop_dataset(&name, url, if_exists, caller).await? {
+                        caller.transaction().record_change(summary);
+                    }
+                    return Ok(());
+                }
+                // The name may have been a dataset's when the statement was checked.
+                self.check_name(&name, caller)?;
+                self.tables.remove(&name, kind, if_exists, caller).await?;
+                flightcache_base::log!(info, name, "drop {kind}");
+                caller.audit(&format!("drop {kind} {name}"), "", 0, 0, "ok");
+            }
+        }
+        if *version.borrow() != before {
+            caller.transaction().record_change(summary);
+        }
+        self.replication.wait().await;
+        Ok(())
+    }
+}

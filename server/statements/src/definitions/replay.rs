@@ -1,0 +1,147 @@
+//! Decides which statements of a dump may still run after others have failed. The command line runs them.
+//!
+//! The name of a failed definition may now mean a discovered table, or an older view. So nothing may run that uses the name. A view
+//! without its owner must get no grant, which would lend it the rights of whoever replays. What a statement uses comes from its syntax,
+//! as the server reads it: a column or a CTE with a table's name is no use of that table.
+//!
+//! Tests: also `ci/tests/test_restore.py`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use datafusion::execution::SessionState;
+use flightcache_dialect::Text;
+use flightcache_frontend::identifiers::tables_to_open;
+use flightcache_frontend::time_travel::split_name;
+use flightcache_proto::{Error, Result};
+use flightcache_table::{TableDefinition, ViewDefinition};
+
+use super::declared_views::on_large_stack;
+use crate::SqlConfig;
+use crate::catalog::default_scope;
+use crate::parse::{Definition, Grammar, GrantChange, NameChange, Statement, own_name};
+use crate::plan::SessionStates;
+
+/// What a statement restores, and another may need.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Definition(String),
+    Owner(String),
+}
+
+/// What one statement of a dump restores and needs.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Dependencies {
+    restores: Option<Part>,
+    /// `None` for a view whose query cannot be read. It may need anything.
+    needs: Option<Vec<Part>>,
+    /// It is a table at a URL, and so needs no other statement.
+    pub is_at_url: bool,
+}
+
+impl Dependencies {
+    /// Reads each statement. One of a kind that no dump has gives `None`. Makes no request, and blocks.
+    pub fn of_all(config: &SqlConfig, statements: &[&str]) -> Result<Vec<Option<Self>>> {
+        on_large_stack(|| {
+            let states = SessionStates::new(config, &Arc::default())?;
+            let mut postgres = states.base().clone();
+            flightcache_postgres::use_dialect(&mut postgres, default_scope())
+                .map_err(|e| Error::internal(e.strip_backtrace()))?;
+            Ok(statements.iter().map(|statement| Self::of(statement, states.base(), &postgres)).collect())
+        })?
+    }
+
+    fn of(statement: &str, own: &SessionState, postgres: &SessionState) -> Option<Self> {
+        let Statement::Name(change) = Statement::parse(statement).ok()? else { return None };
+        let is_at_url =
+            matches!(&change, NameChange::Create { definition: Definition::Table(text, _), .. } if text.contains("://"));
+        let (restores, needs) = match change {
+            NameChange::Create { name, definition: Definition::Table(text, _), .. } => {
+                (Some(Part::Definition(name)), table_of(&text).map(|table| vec![table]))
+            }
+            NameChange::Create { name, definition: Definition::View(view), .. } => {
+                (Some(Part::Definition(name)), tables_of(&view, own, postgres))
+            }
+            NameChange::Grants { name, change: GrantChange::Owner(_) } => {
+                (Some(Part::Owner(name.clone())), Some(vec![Part::Definition(name)]))
+            }
+            NameChange::Grants { name, change: GrantChange::Grant(_) } => {
+                (None, Some(vec![Part::Definition(name.clone()), Part::Owner(name)]))
+            }
+            NameChange::WarmRule(rule) => (None, table_of(&rule.table).map(|table| vec![table])),
+            NameChange::Grants { .. } | NameChange::Drop { .. } => return None,
+        };
+        Some(Self { restores, needs, is_at_url })
+    }
+}
+
+/// The table of a definition's text. If that is a URL, no statement restores it.
+fn table_of(text: &str) -> Option<Part> {
+    Some(Part::Definition(TableDefinition::parse(split_name(text).0).ok()?.url().to_owned()))
+}
+
+fn tables_of(view: &ViewDefinition, own: &SessionState, postgres: &SessionState) -> Option<Vec<Part>> {
+    let (grammar, state) = if view.is_postgres() { (Grammar::Postgres, postgres) } else { (Grammar::Own, own) };
+    let references = tables_to_open(state, Statement::parse_query(&Text::new(&view.query), grammar).ok()?).ok()?;
+    references.iter().filter_map(|reference| own_name(reference).ok()).map(|name| table_of(&name)).collect()
+}
+
+/// Whether each definition and owner so far was restored.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Restored(BTreeMap<Part, bool>);
+
+impl Restored {
+    /// Records a statement. One that was skipped counts as failed.
+    pub fn record(&mut self, statement: &Dependencies, has_run: bool) {
+        self.0.extend(statement.restores.clone().map(|part| (part, has_run)));
+    }
+
+    /// What keeps a statement from running, in words.
+    pub fn missing(&self, statement: &Dependencies) -> Option<String> {
+        let is_needed = |failed: &Part| {
+            let means_it =
+                |needed: &Part| needed == failed || (!self.0.contains_key(needed) && needed.folded() == failed.folded());
+            statement.needs.as_ref().is_none_or(|needs| needs.iter().any(means_it))
+        };
+        self.0.iter().find(|(part, has_run)| !**has_run && is_needed(part)).map(|(part, _)| match part {
+            Part::Definition(name) => format!("{name:?}"),
+            Part::Owner(name) => format!("the owner of {name:?}"),
+        })
+    }
+}
+
+impl Part {
+    /// What all spellings have in common. Unless it exists as written, a name finds any letter case, and `a.b` finds `a/b`.
+    fn folded(&self) -> Self {
+        let fold = |name: &str| name.to_lowercase().replace('.', "/");
+        match self {
+            Self::Definition(name) => Self::Definition(fold(name)),
+            Self::Owner(name) => Self::Owner(fold(name)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn definition(name: &str, needs: &[&str]) -> Dependencies {
+        let part = |name: &&str| Part::Definition((*name).to_owned());
+        Dependencies { restores: Some(part(&name)), needs: Some(needs.iter().map(part).collect()), is_at_url: false }
+    }
+
+    #[test]
+    fn a_name_means_a_failed_definition_unless_another_has_its_exact_spelling() {
+        let mut restored = Restored::default();
+        for (name, has_run) in [("Orders", false), ("orders", true), ("shop/stock", false)] {
+            restored.record(&definition(name, &[]), has_run);
+        }
+        for (read, may_run) in [("orders", true), ("Orders", false), ("ORDERS", false), ("Shop.stock", false), ("stock", true)] {
+            assert_eq!(restored.missing(&definition("v", &[read])).is_none(), may_run, "{read}");
+        }
+        let unreadable = Dependencies { restores: None, needs: None, is_at_url: false };
+        assert!(restored.missing(&unreadable).is_some() && Restored::default().missing(&unreadable).is_none());
+    }
+}

@@ -1,0 +1,200 @@
+//! Replicates created and dropped tables to the other nodes, by the action `flightcache.tables`.
+//!
+//! One task on each node does this for every other node:
+//!
+//! 1. When it first sees the node, it fetches and merges that node's history. So a node that was away learns of drops before it sends anything.
+//! 2. It sends all its records, and from then on those that changed, until the node has stored them.
+//!
+//! A receiver passes changes on in turn, so they also reach nodes that the first one cannot.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_base::caller::Caller;
+use flightcache_engine::engine::Engine;
+use flightcache_proto::action::{self, NamedTable, TablesRequest};
+use flightcache_proto::{Error, ErrorKind, Node, Result, SlotMap};
+use flightcache_table::{History, TableRegistry};
+use futures::StreamExt as _;
+use tokio::time::{sleep, timeout};
+
+/// How long a node may take to respond.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+/// The time until nodes that were not reached are tried again.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Bytes of names and definitions in one message. Escaped as JSON, they stay within gRPC's 4 MiB.
+const MESSAGE_BYTES: usize = 512 << 10;
+/// Counted for each record besides, so a message has fewer than the 5,000 that the first release accepts.
+const RECORD_BYTES: usize = 128;
+const SERVERS_AT_A_TIME: usize = 16;
+
+/// One run of a node: its id and incarnation.
+pub(super) type NodeRun = (String, u64);
+
+pub(super) fn node_run(node: &Node) -> NodeRun {
+    (node.id.clone(), node.incarnation)
+}
+
+/// A node's side of the replication.
+pub(crate) struct Replication {
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) tables: Arc<TableRegistry>,
+}
+
+impl Replication {
+    /// Replicates created and dropped tables, for as long as it is polled.
+    pub(crate) async fn run(&self) {
+        let cluster = self.engine.cluster();
+        let mut version = self.tables.version();
+        // The version that each node has received.
+        let mut known: HashMap<NodeRun, u64> = HashMap::new();
+        loop {
+            let now = *version.borrow_and_update();
+            let map = self.engine.slot_map();
+            let others: Vec<&Node> = map.nodes().iter().filter(|node| node.id != cluster.node_id()).collect();
+            known.retain(|node, _| others.iter().any(|other| node_run(other) == *node));
+            let behind = others.iter().filter_map(|&node| {
+                let since = known.get(&node_run(node)).copied();
+                (since < Some(now)).then_some((node, since))
+            });
+            let results: Vec<(NodeRun, Result<()>)> =
+                futures::stream::iter(behind.map(|(node, since)| self.send_tables(node, &map, since)).collect::<Vec<_>>())
+                    .buffer_unordered(SERVERS_AT_A_TIME)
+                    .collect()
+                    .await;
+            let mut is_replicated = true;
+            for (node, result) in results {
+                match result {
+                    Err(error) if !is_refusal(&error) => {
+                        flightcache_base::log!(debug, node = node.0, cause = %error, "not told of tables");
+                        is_replicated = false;
+                    }
+                    // It does not take them: one of another version. Its tables are its own.
+                    Err(error) => {
+                        flightcache_base::log!(warn, node = node.0, cause = %error, "a server refuses the tables made on others");
+                        known.insert(node, now);
+                    }
+                    Ok(()) => _ = known.insert(node, now),
+                }
+            }
+            if is_replicated {
+                self.tables.set_replicated(now);
+            }
+            let before: Vec<NodeRun> = map.nodes().iter().map(node_run).collect();
+            tokio::select! {
+                // The sender lives as long as this does.
+                _ = version.changed() => {}
+                _ = cluster.until(|map| !map.nodes().iter().map(node_run).eq(before.iter().cloned())) => {}
+                () = sleep(PAUSE), if !is_replicated => {}
+            }
+        }
+    }
+
+    /// Sends the changes after a version. `since` is `None` for a node that this one meets for the first time.
+    async fn send_tables(&self, node: &Node, map: &SlotMap, since: Option<u64>) -> (NodeRun, Result<()>) {
+        let send = async {
+            if since.is_none() {
+                self.merge_history_of(node, map).await?;
+            }
+            for tables in in_messages(self.tables.since(since.unwrap_or_default())) {
+                self.engine.peers().act_on(node, map, action::TABLES, request(tables)?, PATIENCE).await?;
+            }
+            Ok(())
+        };
+        (node_run(node), send.await)
+    }
+
+    /// Fetches and merges a node's history. Returns false for a node of the first release, which has none to fetch.
+    pub(super) async fn merge_history_of(&self, node: &Node, map: &SlotMap) -> Result<bool> {
+        let mut history = History::default();
+        let mut has_history = false;
+        for body in self.engine.peers().act_on(node, map, action::TABLES, request(Vec::new())?, PATIENCE).await? {
+            let part: Option<History> =
+                serde_json::from_slice(&body).map_err(|e| Error::invalid(format!("its tables cannot be read: {e}")))?;
+            if let Some(part) = part {
+                has_history = true;
+                history.horizon = part.horizon;
+                history.tables.extend(part.tables);
+            }
+        }
+        match self.tables.merge(&history).await {
+            Err(error) if is_refusal(&error) => Err(error),
+            // A history that could not be stored applies all the same, and the failure is logged.
+            _ => Ok(has_history),
+        }
+    }
+
+    /// Answers another node. Records are stored, and the one result is `None`. A request without records asks for this node's history, whose
+    /// parts are the results.
+    pub(crate) async fn exchange(&self, request: &TablesRequest, caller: &Caller) -> Result<Vec<Option<History>>> {
+        caller.check_server()?;
+        if !request.tables.is_empty() {
+            self.tables.take(&request.tables).await?;
+            return Ok(vec![None]);
+        }
+        let History { horizon, tables } = self.tables.history();
+        let mut parts = in_messages(tables);
+        if parts.is_empty() {
+            parts.push(Vec::new());
+        }
+        Ok(parts.into_iter().map(|tables| Some(History { horizon, tables })).collect())
+    }
+
+    /// Returns once all other servers know what was made and dropped here so far, or when some of them would have to be waited for too long:
+    /// they hear of it later.
+    pub(super) async fn wait(&self) {
+        if self.engine.slot_map().nodes().len() < 2 {
+            return;
+        }
+        let version = *self.tables.version().borrow();
+        let mut replicated = self.tables.replicated();
+        if timeout(PATIENCE + PAUSE, replicated.wait_for(|replicated| *replicated >= version)).await.is_err() {
+            flightcache_base::log!(warn, "some servers have not been told yet which tables were made and dropped");
+        }
+    }
+}
+
+/// Whether trying again would fail in the same way.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported)
+}
+
+fn request(tables: Vec<NamedTable>) -> Result<Vec<u8>> {
+    serde_json::to_vec(&TablesRequest { tables }).map_err(|e| Error::internal(e.to_string()))
+}
+
+/// Splits records into messages, in order. None is empty.
+fn in_messages(tables: Vec<NamedTable>) -> Vec<Vec<NamedTable>> {
+    let mut messages: Vec<Vec<NamedTable>> = Vec::new();
+    let mut filled_bytes = 0;
+    for table in tables {
+        let bytes = table.name.len() + table.url.as_ref().map_or(0, String::len) + RECORD_BYTES;
+        filled_bytes += bytes;
+        if let Some(last) = messages.last_mut().filter(|_| filled_bytes <= MESSAGE_BYTES) {
+            last.push(table);
+        } else {
+            messages.push(vec![table]);
+            filled_bytes = bytes;
+        }
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_fit_grpc_and_the_first_release() {
+        let large = (0..20).map(|at| NamedTable { name: format!("t{at}"), url: Some("\u{1}".repeat(64 << 10)), at });
+        let small = (0..10_000).map(|at| NamedTable { name: String::new(), url: None, at });
+        let tables: Vec<_> = large.chain(small).collect();
+        let messages = in_messages(tables.clone());
+        assert_eq!(messages.concat(), tables);
+        for message in messages {
+            assert!((1..=5_000).contains(&message.len()));
+            assert!(request(message).unwrap().len() < 4 << 20);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The first step: text to a [`Statement`]. It refuses what the server does not do, and what exceeds a limit, before anything is
+//! looked up.
+
+mod destination;
+mod grants;
+mod insert_values;
+mod limits;
+mod long_values;
+mod names;
+mod session;
+mod show;
+mod table_functions;
+#[cfg(test)]
+mod tests;
+mod warm;
+mod words;
+mod write;
+
+use std::borrow::Cow;
+
+use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::ast::Statement as Sql;
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
+use flightcache_base::caller::Caller;
+use flightcache_dialect::Text;
+use flightcache_frontend::error::hint;
+use flightcache_frontend::time_travel;
+use flightcache_proto::cause::{Cause, CausedError};
+use flightcache_proto::{Error, ErrorKind, Result};
+
+pub use self::destination::Destination;
+pub(crate) use self::grants::GrantChange;
+pub(crate) use self::insert_values::{Cell, ValueRows};
+pub use self::limits::MAX_SQL_BYTES;
+pub(crate) use self::long_values::{VALUES_FUNCTION, fold_long_values, pieces_of_rows};
+pub(crate) use self::names::{Definition, NameChange, own_name};
+pub use self::session::{Assignment, SessionStatement, shown_setting};
+pub(crate) use self::show::{Listed, Show};
+use self::words::Words;
+pub(crate) use self::write::{Input, WriteStatement};
+use crate::request::from_datafusion;
+
+/// The parser reads the inside of such a comment as tokens. Their locations are not those of the text.
+const EXECUTABLE_COMMENT: &str = "/*!";
+
+#[derive(Debug)]
+pub(crate) enum Statement {
+    /// What `DataFusion` plans: a query, or what describes one or a table.
+    Query(Box<Parsed>),
+    Show(Show),
+    Name(NameChange),
+    Session(SessionStatement),
+    /// It begins like a [`WriteStatement`], and is read only where writing is on.
+    Write,
+}
+
+/// The dialect of a statement's text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Grammar {
+    Own,
+    Postgres,
+}
+
+impl Grammar {
+    pub(crate) fn of(caller: &Caller) -> Self {
+        if caller.postgres().is_some() { Self::Postgres } else { Self::Own }
+    }
+}
+
+impl Statement {
+    /// Reads exactly one statement. Placeholders may be written `$1` or `?`.
+    pub(crate) fn parse(sql: &str) -> Result<Self, CausedError> {
+        Self::parse_in(&Text::new(sql), Grammar::Own)
+    }
+
+    pub(crate) fn parse_in(text: &Text, grammar: Grammar) -> Result<Self, CausedError> {
+        Self::read(text, grammar).map_err(|error| hint::for_syntax(error, text.sql()))
+    }
+
+    fn read(text: &Text, grammar: Grammar) -> Result<Self, CausedError> {
+        let tokens = checked_tokens(text)?;
+        let mut words = Words::of_one_statement(&tokens)?;
+        if let Some(statement) = session::parse(words, grammar) {
+            let statement = statement?;
+            statement.check()?;
+            return Ok(Self::Session(statement));
+        }
+        if let Some(show) = show::parse(words) {
+            return Ok(Self::Show(show?));
+        }
+        if let Some(change) =
+            names::parse(words, text.sql(), grammar).or_else(|| grants::parse(words)).or_else(|| warm::parse(words))
+        {
+            return Ok(Self::Name(change?));
+        }
+        if write::is_write(words) {
+            return Ok(Self::Write);
+        }
+        // Each nests the statement, and one within another says nothing.
+        if words.take("EXPLAIN EXPLAIN") {
+            return Err(refused("EXPLAIN of EXPLAIN").into());
+        }
+        let mut tokens = tokens.into_owned();
+        flightcache_frontend::number_placeholders(&mut tokens);
+        let dialect: &dyn Dialect = if grammar == Grammar::Postgres { &PostgreSqlDialect {} } else { &GenericDialect {} };
+        let mut statements = time_travel::parse_statements(shortened(tokens), dialect).map_err(|e| from_datafusion(&e))?;
+        let parsed = statements.pop_front().ok_or_else(|| Error::invalid("the statement is empty"))?;
+        limits::check_statement(&parsed)?;
+        if is_question(&parsed) {
+            table_functions::check(&parsed, grammar)?;
+            return Ok(Self::Query(Box::new(parsed)));
+        }
+        match parsed {
+            Parsed::CreateExternalTable(create) => Ok(Self::Name(names::create_table(create)?)),
+            other => Err(refused(&first_words(&other.to_string())).into()),
+        }
+    }
+
+    /// Reads a statement that `DataFusion` has to plan.
+    pub(crate) fn parse_query(text: &Text, grammar: Grammar) -> Result<Parsed, CausedError> {
+        match Self::parse_in(text, grammar)? {
+            Self::Query(parsed) => Ok(*parsed),
+            _ => Err(Error::invalid(format!("{} is no query", first_words(text.sql()))).into()),
+        }
+    }
+}
+
+/// The tokens of a text that is safe to parse.
+fn checked_tokens(text: &Text) -> Result<Cow<'_, [TokenWithSpan]>, CausedError> {
+    limits::check_text(text)?;
+    text.tokens().map_err(|e| Error::invalid(format!("syntax error: {e}")).because(Cause::Syntax))
+}
+
+/// Shortens two phrases of `pg_dump` that the parser refuses: `OPERATOR(pg_catalog.=) ANY` to `= ANY`, and `FROM ONLY schema.` to
+/// `FROM schema.`, as no table inherits.
+fn shortened(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    // Each has its tokens, where `*` is any word, and the places of those to leave out.
+    const PHRASES: [(&[&str], &[usize]); 2] = [
+        (&["OPERATOR", "(", "pg_catalog", ".", "=", ")", " ", "ANY"], &[0, 1, 2, 3, 5]),
+        (&["FROM", " ", "ONLY", " ", "*", "."], &[2]),
+    ];
+    let is_like = |(found, text): (&TokenWithSpan, &&str)| match &found.token {
+        Token::Word(word) => *text == "*" || word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text),
+        Token::Whitespace(_) => *text == " ",
+        symbol @ (Token::LParen | Token::RParen | Token::Period | Token::Eq) => symbol.to_string() == *text,
+        _ => false,
+    };
+    for (phrase, needless) in PHRASES {
+        for at in 0..tokens.len() {
+            if tokens.get(at..at + phrase.len()).is_some_and(|found| found.iter().zip(phrase).all(is_like)) {
+                for place in needless {
+                    tokens[at + place].token = Token::Whitespace(Whitespace::Space);
+                }
+            }
+        }
+    }
+    tokens
+}
+
+/// Whether a statement asks and changes nothing. What hides within a query is found in its plan.
+fn is_question(statement: &Parsed) -> bool {
+    match statement {
+        Parsed::Explain(explain) => !matches!(*explain.statement, Parsed::Explain(_)) && is_question(&explain.statement),
+        Parsed::Statement(sql) => match sql.as_ref() {
+            Sql::Explain { statement, .. } => matches!(**statement, Sql::Query(_)),
+            Sql::Query(_)
+            | Sql::ExplainTable { .. }
+            | Sql::ShowTables { .. }
+            | Sql::ShowColumns { .. }
+            | Sql::ShowFunctions { .. } => true,
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+pub(crate) fn refused(what: &str) -> Error {
+    let message = format!(
+        "{what} is refused. This server takes SELECT, EXPLAIN of a query, SHOW, DESCRIBE, CREATE EXTERNAL TABLE, CREATE VIEW, DROP TABLE, \
+         DROP VIEW, GRANT, REVOKE and ALTER VIEW. Unless it is read only, it also takes CREATE TABLE, INSERT INTO and COPY"
+    );
+    Error::new(ErrorKind::Unsupported, message)
+}
+
+/// What kind of statement it is, for people.
+fn first_words(sql: &str) -> String {
+    sql.split_whitespace().take(2).collect::<Vec<_>>().join(" ")
+}
+
+pub(crate) fn is_query(parsed: &Parsed) -> bool {
+    matches!(parsed, Parsed::Statement(sql) if matches!(**sql, Sql::Query(_)))
+}

@@ -1,0 +1,189 @@
+//! The statements that create and drop the names of tables and views.
+
+use datafusion::common::TableReference;
+use datafusion::sql::parser::CreateExternalTable;
+use datafusion::sql::planner::object_name_to_table_reference;
+use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
+use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_frontend::time_travel;
+use flightcache_proto::action::WarmRule;
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{NameKind, TableDefinition, ViewDefinition, name_in_schema};
+
+use super::Grammar;
+use super::grants::GrantChange;
+use super::words::{Words, expected};
+use crate::request::from_datafusion;
+use crate::{CATALOG, SCHEMA};
+
+/// What `STORED AS` may say. The files at the location decide the format.
+const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
+
+#[derive(Debug)]
+pub(crate) enum NameChange {
+    Create {
+        name: String,
+        /// The schema that the statement names, unless that is `public`.
+        schema: Option<String>,
+        definition: Definition,
+        if_not_exists: bool,
+        or_replace: bool,
+    },
+    Drop {
+        kind: NameKind,
+        name: String,
+        if_exists: bool,
+        /// `CASCADE` or `RESTRICT`. Either holds only if no view reads the name.
+        must_be_unused: bool,
+    },
+    Grants {
+        name: String,
+        change: GrantChange,
+    },
+    WarmRule(WarmRule),
+}
+
+#[derive(Debug)]
+pub(crate) enum Definition {
+    /// The text of a [`TableDefinition`], and the format that `STORED AS` states, in capitals.
+    Table(String, String),
+    /// It is not planned yet.
+    View(ViewDefinition),
+}
+
+impl NameChange {
+    /// The statement in short, for messages.
+    pub(crate) fn summary(&self) -> String {
+        match self {
+            Self::Create { name, definition: Definition::Table(..), .. } => format!("CREATE EXTERNAL TABLE {name:?}"),
+            Self::Create { name, definition: Definition::View(_), .. } => format!("CREATE VIEW {name:?}"),
+            Self::Drop { kind, name, .. } => format!("DROP {} {name:?}", kind.keyword()),
+            Self::Grants { name, .. } => format!("a change of the grants of {name:?}"),
+            Self::WarmRule(rule) => format!("CREATE OR REPLACE WARM RULE {:?}", rule.name),
+        }
+    }
+}
+
+/// Reads `CREATE VIEW` and `DROP`. `None` if the statement is of another kind.
+pub(super) fn parse(mut words: Words<'_>, sql: &str, grammar: Grammar) -> Option<Result<NameChange>> {
+    let or_replace = words.take("CREATE OR REPLACE VIEW");
+    if or_replace || words.take("CREATE VIEW") {
+        return Some(create_view(words, or_replace, sql, grammar));
+    }
+    let kind = [NameKind::Table, NameKind::View].into_iter().find(|kind| words.take(&format!("DROP {}", kind.keyword())))?;
+    let if_exists = words.take("IF EXISTS");
+    let name = words.table_reference();
+    let must_be_unused = words.take_any(&["CASCADE", "RESTRICT"]);
+    let name = name.filter(|_| words.is_empty()).ok_or_else(|| expected(&format!("DROP {} [IF EXISTS] name", kind.keyword())));
+    Some(name.and_then(|name| own_name(&name)).map(|name| NameChange::Drop { kind, name, if_exists, must_be_unused }))
+}
+
+fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Grammar) -> Result<NameChange> {
+    let other_form = || expected("CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)] AS query");
+    let if_not_exists = words.take("IF NOT EXISTS");
+    if or_replace && if_not_exists {
+        return Err(Error::invalid("CREATE VIEW takes OR REPLACE or IF NOT EXISTS, not both"));
+    }
+    let reference = words.table_reference().ok_or_else(other_form)?;
+    let name = new_name(&reference)?;
+    let schema = reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned);
+    let mut columns = Vec::new();
+    if words.take_token(&Token::LParen) {
+        columns = words.names(&Token::Comma).filter(|_| words.take_token(&Token::RParen)).ok_or_else(other_form)?;
+    }
+    let mut is_postgres = false;
+    if words.take("WITH") {
+        let mut option = words.parenthesized().ok_or_else(other_form)?;
+        // A dump replays the views of the PostgreSQL port so.
+        is_postgres = option.take("dialect");
+        if is_postgres && !(option.take_token(&Token::Eq) && option.string().is_some_and(|dialect| dialect == "postgres")) {
+            return Err(expected("WITH (dialect = 'postgres')"));
+        }
+        // Every view is a barrier to those who may not read its tables.
+        let is_known = is_postgres
+            || option.take("security_barrier") && (!option.take_token(&Token::Eq) || option.take_any(&["true", "on"]));
+        (is_known && option.is_empty()).then_some(()).ok_or_else(other_form)?;
+    }
+    let query = if words.take("AS") { words.text(sql) } else { None };
+    let mut view = ViewDefinition::new(query.ok_or_else(other_form)?.to_owned(), columns)?;
+    if is_postgres {
+        view.set_postgres();
+    }
+    if words.has_parameter(is_postgres || grammar == Grammar::Postgres) {
+        return Err(Error::invalid("a view's query takes no parameters"));
+    }
+    Ok(NameChange::Create { name, schema, definition: Definition::View(view), if_not_exists, or_replace })
+}
+
+pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
+    let extras = [
+        (!create.order_exprs.is_empty(), "WITH ORDER"),
+        (!create.constraints.is_empty(), "constraints"),
+        (create.unbounded, "UNBOUNDED"),
+        (!FORMATS.contains(&create.file_type.to_ascii_lowercase().as_str()), "another format than PARQUET, ICEBERG or DELTA"),
+    ];
+    if let Some((_, extra)) = extras.iter().find(|(is_there, _)| *is_there) {
+        return Err(Error::new(ErrorKind::Unsupported, format!("CREATE EXTERNAL TABLE does not take {extra}")));
+    }
+    let [url] = <[String; 1]>::try_from(create.locations)
+        .map_err(|urls| Error::invalid(format!("CREATE EXTERNAL TABLE takes one LOCATION, not {}", urls.len())))?;
+    let reference = object_name_to_table_reference(create.name, true).map_err(|e| from_datafusion(&e))?;
+    let schema = reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned);
+    let name = new_name(&reference)?;
+    let plain = |column: &&ColumnDef| {
+        column
+            .options
+            .iter()
+            .all(|option| matches!(option.option, ColumnOption::Null | ColumnOption::NotNull | ColumnOption::Comment(_)))
+    };
+    if let Some(column) = create.columns.iter().find(|column| !plain(column)) {
+        return Err(Error::new(
+            ErrorKind::Unsupported,
+            format!("CREATE EXTERNAL TABLE does not take defaults or constraints: {column}"),
+        ));
+    }
+    let columns = create.columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect();
+    let mut table = TableDefinition::new(&url, columns, create.table_partition_cols)?;
+    for (name, value) in &create.options {
+        let option = match name.to_ascii_lowercase().as_str() {
+            "allow_moved_paths" => &mut table.allow_moved_paths,
+            "full_schema" => &mut table.full_schema,
+            _ => {
+                let message = "CREATE EXTERNAL TABLE does not take OPTIONS other than allow_moved_paths and full_schema: \
+                               sources are declared in the server's settings";
+                return Err(Error::new(ErrorKind::Unsupported, message));
+            }
+        };
+        let value = value.to_string().trim_matches('\'').to_ascii_lowercase().parse();
+        *option = value.map_err(|_| Error::invalid(format!("the option {name} has to be true or false")))?;
+    }
+    Ok(NameChange::Create {
+        name,
+        schema,
+        definition: Definition::Table(table.to_string(), create.file_type.to_ascii_uppercase().replace("DELTATABLE", "DELTA")),
+        if_not_exists: create.if_not_exists,
+        or_replace: create.or_replace,
+    })
+}
+
+/// A name that queries can use.
+fn new_name(reference: &TableReference) -> Result<String> {
+    let name = own_name(reference)?;
+    if name.contains("://") {
+        return Err(Error::invalid(format!("{name:?} is a URL; it needs no other name")));
+    }
+    if time_travel::split_name(&name).1.is_some() {
+        return Err(Error::invalid(format!("{name:?} would be read as a table's earlier state; choose another name")));
+    }
+    Ok(name)
+}
+
+/// The registry's name for a table or view of the server's own catalog. Whether its schema exists depends on the roles.
+pub(crate) fn own_name(reference: &TableReference) -> Result<String> {
+    let table = reference.table();
+    match (reference.catalog().unwrap_or(CATALOG), reference.schema().unwrap_or(SCHEMA)) {
+        (CATALOG, SCHEMA) => Ok(table.to_owned()),
+        (CATALOG, schema) if !schema.contains(['/', ':']) && !table.contains('/') => Ok(name_in_schema(schema, table)),
+        _ => Err(Error::invalid(format!("{reference} lies outside {CATALOG}.{SCHEMA} and the schemas of writers"))),
+    }
+}

@@ -1,0 +1,112 @@
+//! `max` and `min` of a partition column, which directories and one footer prove.
+//!
+//! Such an aggregate has the same value on the files of that one partition, so it needs no others. And a filter that compares
+//! with it, as in `day > (SELECT max(day) FROM t) - 7`, tells its files before anything runs.
+
+use std::collections::{BTreeSet, HashMap};
+
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{Column, Result};
+use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, ident, lit};
+use flightcache_datafusion::{CachedTable, to_datafusion};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+use super::needs::NeedCollector;
+use crate::resolve::Tables;
+
+/// The plan with constants in the place of such aggregates. `collector` gets the files that they need.
+pub(super) async fn fold(plan: LogicalPlan, tables: &Tables, collector: &mut NeedCollector<'_>) -> Result<LogicalPlan> {
+    let mut candidates = Vec::new();
+    plan.apply_with_subqueries_dyn(|node| {
+        if let LogicalPlan::Aggregate(aggregate) = node
+            && aggregate.group_expr.is_empty()
+            && aggregate.aggr_expr.iter().all(|call| extreme_of(call, &aggregate.input).is_some())
+        {
+            candidates.push(aggregate.clone());
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let mut known = HashMap::new();
+    for aggregate in candidates {
+        if let Some(values) = values_of(&aggregate, tables, collector).await? {
+            known.insert(aggregate, values);
+        }
+    }
+    if known.is_empty() {
+        return Ok(plan);
+    }
+    let folded = plan.transform_up_with_subqueries_dyn(|node| match &node {
+        LogicalPlan::Aggregate(aggregate) => {
+            let Some(values) = known.get(aggregate) else { return Ok(Transformed::no(node)) };
+            let named = values.iter().zip(aggregate.schema.fields()).map(|(value, field)| value.clone().alias(field.name()));
+            Ok(Transformed::yes(LogicalPlanBuilder::empty(true).project(named)?.build()?))
+        }
+        LogicalPlan::Filter(_) => node.map_expressions_dyn(|condition| {
+            condition.transform_up_dyn(|expr| {
+                let value = if let Expr::ScalarSubquery(subquery) = &expr { constants(&subquery.subquery) } else { None };
+                Ok(value.and_then(|mut row| row.pop()).map_or(Transformed::no(expr), Transformed::yes))
+            })
+        }),
+        _ => Ok(Transformed::no(node)),
+    });
+    Ok(folded?.data)
+}
+
+/// The scan and the column that a call takes the extreme of, and whether that is the greatest value.
+fn extreme_of<'a>(call: &'a Expr, input: &'a LogicalPlan) -> Option<(&'a TableScan, &'a str, bool)> {
+    let Expr::AggregateFunction(call) = call else { return None };
+    let [Expr::Column(column)] = &call.params.args[..] else { return None };
+    let is_extreme = ["max", "min"].contains(&call.func.name()) && call.params.filter.is_none();
+    let (scan, name) = origin(input, input.schema().index_of_column(column).ok()?).filter(|_| is_extreme)?;
+    Some((scan, name, call.func.name() == "max"))
+}
+
+/// The scan and its column that a plan passes on, with all its rows.
+fn origin(plan: &LogicalPlan, at: usize) -> Option<(&TableScan, &str)> {
+    match plan {
+        LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => source_as_provider(&scan.source)
+            .ok()?
+            .is::<CachedTable>()
+            .then(|| (scan, scan.projected_schema.field(at).name().as_str())),
+        LogicalPlan::SubqueryAlias(alias) => origin(&alias.input, at),
+        LogicalPlan::Projection(Projection { expr, input, .. }) => {
+            origin(input, input.schema().index_of_column(expr[at].clone().unalias().try_as_col()?).ok()?)
+        }
+        _ => None,
+    }
+}
+
+/// The value of each call, if all are known.
+async fn values_of(aggregate: &Aggregate, tables: &Tables, collector: &mut NeedCollector<'_>) -> Result<Option<Vec<Expr>>> {
+    let mut values = Vec::new();
+    for (call, result) in aggregate.aggr_expr.iter().zip(aggregate.schema.fields()) {
+        let Some((scan, name, is_greatest)) = extreme_of(call, &aggregate.input) else { return Ok(None) };
+        let named = tables.resolved().into_iter().filter(|(name, _)| scan.table_name.resolved_eq(&name.clone().into()));
+        let is_one_table = named.map(|(_, table)| table.text.clone()).collect::<BTreeSet<_>>().len() == 1;
+        let [directory] = collector.directories_of(scan)[..] else { return Ok(None) };
+        let column = scan.source.schema().field_with_name(name)?.clone();
+        if !is_one_table || !directory.partitions.contains(&name.to_lowercase()) || column.data_type() != result.data_type() {
+            return Ok(None);
+        }
+        let Some(opened) = tables.cache.files().directories().remove(&directory.id) else { return Ok(None) };
+        let value = tables.cache.at_io(opened.open.extreme(&column, is_greatest)).await.map_err(to_datafusion)?;
+        let Some(value) = value.map(lit) else { return Ok(None) };
+        let Some(need) = collector.matching(scan, [ident(name).eq(value.clone())].into_iter()) else { return Ok(None) };
+        collector.add(directory, need);
+        values.push(value);
+    }
+    Ok(Some(values))
+}
+
+/// The columns of a plan that computes one row from no table.
+fn constants(plan: &LogicalPlan) -> Option<Vec<Expr>> {
+    let LogicalPlan::Projection(Projection { expr, input, .. }) = plan else {
+        return matches!(plan, LogicalPlan::EmptyRelation(empty) if empty.produce_one_row).then(Vec::new);
+    };
+    let inputs = constants(input)?;
+    let of_input = |column: &Column| inputs.get(input.schema().index_of_column(column).ok()?).cloned();
+    let inline = |expr: Expr| Ok(expr.try_as_col().and_then(of_input).map_or(Transformed::no(expr), Transformed::yes));
+    let inlined = expr.iter().map(|expr| Some(expr.clone().unalias().transform_up_dyn(inline).ok()?.data));
+    inlined.map(|value| value.filter(|value| !value.any_column_refs() && !value.is_volatile())).collect()
+}

@@ -1,0 +1,259 @@
+//! Analyses a statement with the files of its directories that it needs.
+//!
+//! A directory's schema comes from footers, and the filters that rule files out are known only once the statement is planned. So:
+//!
+//! 1. The statement is analysed with the columns of each directory's first and last file. A cached one begins with the files
+//!    that it needed last instead, and is done unless its [`NeedsKey`] or a listing has changed.
+//! 2. Its plan is optimised. The filters and limits of its scans tell which files it needs (`needs.rs`, `extremes.rs`).
+//!    It needs all if their types could change its values (`types.rs`).
+//! 3. The directories are opened with those files alone. If they bring other columns, the statement is analysed again, and must
+//!    then need the same files.
+//!
+//! A statement that fails on the way, as for a name that these files lack, is analysed with all files. So is one with a name that
+//! finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]).
+//!
+//! Tests: `ci/tests/test_few_requests.py`.
+
+mod extremes;
+mod mixed_types;
+mod needs;
+mod syntax;
+mod types;
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::sync::{Arc, LazyLock};
+
+use chrono::{DateTime, Utc};
+use datafusion::common::DataFusionError;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::Statement as Parsed;
+use flightcache_datafusion::to_datafusion;
+use flightcache_dialect::Text;
+use flightcache_engine::plan::{FileFilter, NeededFiles};
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
+
+pub(super) use self::mixed_types::warn_of_mixed_types;
+use self::needs::{Directory, NeedCollector};
+pub(super) use self::needs::{aliases, outer_names};
+use self::syntax::{has_telling_word, repeated_words, where_clauses};
+pub(super) use self::types::TypeUses;
+use super::analysed::AnalysedStatement;
+use super::cache::CachedStatement;
+use super::key::identify_names;
+use super::scope::StatementScope;
+use super::sessions::Spilling;
+use super::views::NameResolver;
+use super::{Query, analyse};
+use crate::parse::{Grammar, Statement};
+use crate::request::{StatementRequest, from_datafusion};
+use crate::resolve::{FileChoice, Need, Needs, OpenFiles, STAND_IN, Syntax};
+
+/// Hashes of what the needs of an analysed statement depend on, besides its listings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct NeedsKey {
+    /// What its names stand for.
+    names: u64,
+    /// The same, and the values of its constants of time and its questions about the caller. `None` if no other request can have
+    /// those.
+    run: Option<u64>,
+}
+
+pub(super) struct FileSearch<'a> {
+    pub(crate) request: &'a StatementRequest,
+    pub(crate) query: &'a Query,
+    pub(super) text: &'a Text,
+    pub(crate) context: String,
+    pub(crate) now: DateTime<Utc>,
+    /// The scope with the files that were opened last.
+    pub(crate) scope: Arc<StatementScope>,
+}
+
+/// Whether a statement might not fail so with other files, or with newer ones.
+pub(crate) fn may_depend_on_files(error: &Error) -> bool {
+    use ErrorKind::{Corrupt, Denied, InvalidRequest, NotFound, Unsupported};
+    matches!(error.kind, InvalidRequest | NotFound | Unsupported | Corrupt | Denied)
+}
+
+impl FileSearch<'_> {
+    /// The analysed statement, and the scope that holds its tables.
+    pub(crate) async fn run(mut self, has_all_files: bool) -> Result<(Arc<AnalysedStatement>, Arc<StatementScope>)> {
+        if !has_all_files {
+            match self.with_needed_files().await {
+                Ok(Some(analysed)) => return Ok((analysed, self.scope)),
+                Err(error) if !may_depend_on_files(&error) || self.files().has_all_files() => return Err(error),
+                _ => {}
+            }
+        }
+        let mut statement = self.analyse_with(FileChoice::default()).await?;
+        if has_all_files {
+            return Ok((statement.analysed, self.scope));
+        }
+        statement.files = FileChoice { needs: self.files().needs(None), ..self.undecided()? };
+        Ok((statement.keep(self.request, &self.context, &self.scope), self.scope))
+    }
+
+    /// `None` if the statement needs all files of all its tables.
+    async fn with_needed_files(&mut self) -> Result<Option<Arc<AnalysedStatement>>> {
+        let (mut statement, is_new) = if let Query::Analysed(cached, _) = self.query
+            && self.reopen(cached).await?
+        {
+            (cached.clone(), false)
+        } else {
+            (self.analyse_with_samples().await?, true)
+        };
+        if !is_new && self.is_current(&statement, false)? {
+            return Ok(Some(statement.analysed));
+        }
+        if self.files().lacks_files() {
+            return Ok(None);
+        }
+        if !self.files().has_all_files() {
+            let Some(is_settled) = self.update_needs(&mut statement, is_new).await? else { return Ok(None) };
+            if !is_settled {
+                if !self.reopen(&statement).await? {
+                    statement = self.analyse_with(statement.files).await?;
+                }
+                if !self.is_current(&statement, true)? && self.update_needs(&mut statement, false).await? != Some(true) {
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(statement.keep(self.request, &self.context, &self.scope)))
+    }
+
+    /// Opens the files of an analysed statement. Returns whether its analysis holds for them.
+    async fn reopen(&mut self, statement: &CachedStatement) -> Result<bool> {
+        self.scope = self.scope.with_files(statement.files.clone());
+        statement.holds_for(&NameResolver::new(Arc::clone(&self.scope))).await
+    }
+
+    async fn analyse_with_samples(&mut self) -> Result<CachedStatement> {
+        let undecided = self.undecided()?;
+        match self.analyse_with(undecided.clone()).await {
+            // The files that match may have a name that the first and the last lack.
+            Err(error) if self.files().has_undecided() && may_depend_on_files(&error) => {
+                let Some(guess) = where_clauses(&self.parsed()?) else { return Err(error) };
+                let needs = self.files().needs(Some(&Need::Files(NeededFiles::Matching([FileFilter::Sql(guess)].into()))));
+                self.analyse_with(FileChoice { needs, ..undecided }).await
+            }
+            statement => statement,
+        }
+    }
+
+    /// Whether the open files are known to be those that a statement needs, without a look at its plan.
+    fn is_current(&self, statement: &CachedStatement, is_same_request: bool) -> Result<bool> {
+        if self.files().has_all_files() || self.files().lacks_files() || self.files().has_undecided() {
+            return Ok(self.files().has_all_files());
+        }
+        let key = self.needs_key(statement)?;
+        Ok(statement.needs_key == Some(key) && (key.run.is_some() || is_same_request))
+    }
+
+    /// Derives what a statement needs, and returns whether the open files are just those. `None` if its plan cannot tell.
+    async fn update_needs(&self, statement: &mut CachedStatement, is_new: bool) -> Result<Option<bool>> {
+        let mut texts: Vec<Text> = self.scope.view_queries().iter().map(|query| Text::new(query)).collect();
+        texts.push(self.text.clone());
+        if self.files().lacks_files() || texts.iter().any(has_telling_word) {
+            return Ok(None);
+        }
+        let mut stand_ins = BTreeSet::new();
+        // Only a new analysis or a new listing calls for stand-ins.
+        if is_new || self.files().has_undecided() {
+            stand_ins = statement.analysed.outer_names(&self.scope);
+            stand_ins.extend(repeated_words(&statement.analysed.aliases, &texts));
+            stand_ins.extend(
+                statement.files.syntax.filter(|syntax| syntax.has_wildcard && !syntax.has_limit).map(|_| STAND_IN.to_owned()),
+            );
+        }
+        let needs = if stand_ins.is_empty() {
+            needs_of(&statement.analysed, &self.scope, self.now).await
+        } else {
+            let scope = self.scope.with_files(FileChoice { stand_ins, ..statement.files.clone() });
+            // A stand-in is an integer, which not every column can be compared with.
+            match self.analyse(&scope).await {
+                Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Internal) => return Ok(None),
+                statement => needs_of(&statement?.analysed, &scope, self.now).await,
+            }
+        };
+        let mut needs = match needs.map_err(|error| from_datafusion(&error)) {
+            Err(error) if matches!(error.kind, ErrorKind::Changed | ErrorKind::Unavailable) => return Err(error),
+            // What is wrong with the plan is for its run to report.
+            Err(_) => return Ok(None),
+            Ok(needs) => needs,
+        };
+        let open = self.files().needs(None);
+        // A stand-in may be why a directory has all its files.
+        needs.extend(open.clone().into_iter().filter(|(_, need)| *need == Need::ALL));
+        statement.files.needs = needs;
+        statement.needs_key = Some(self.needs_key(statement)?);
+        Ok(Some(statement.files.needs == open))
+    }
+
+    fn needs_key(&self, statement: &CachedStatement) -> Result<NeedsKey> {
+        // Its key is secret, so no user can make a statement that is taken for another.
+        static HASHES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        let mut hasher = HASHES.build_hasher();
+        identify_names(&self.scope, &mut hasher);
+        let names = hasher.finish();
+        // Without values, a statement's needs follow from its shape.
+        let is_known = statement.analysed.check_bound().is_err()
+            || statement.analysed.identify(&self.scope, self.now, &self.scope.options()?, &mut hasher).is_some();
+        Ok(NeedsKey { names, run: is_known.then(|| hasher.finish()) })
+    }
+
+    fn files(&self) -> &OpenFiles {
+        self.scope.tables.cache.files()
+    }
+
+    fn undecided(&self) -> Result<FileChoice> {
+        let syntax = if let Query::Parsed(parsed, _) = self.query { Syntax::of(parsed) } else { Syntax::of(&self.parsed()?) };
+        Ok(FileChoice { syntax, ..FileChoice::default() })
+    }
+
+    fn parsed(&self) -> Result<Parsed> {
+        match self.query {
+            Query::Parsed(parsed, _) => Ok(Parsed::clone(parsed)),
+            _ => Statement::parse_query(self.text, Grammar::of(&self.request.caller)),
+        }
+    }
+
+    async fn analyse_with(&mut self, files: FileChoice) -> Result<CachedStatement> {
+        self.scope = self.scope.with_files(files.clone());
+        Ok(CachedStatement { files, ..self.analyse(&self.scope).await? })
+    }
+
+    async fn analyse(&self, scope: &Arc<StatementScope>) -> Result<CachedStatement> {
+        let analysed =
+            Box::pin(analyse(self.request, self.parsed()?, self.text, Grammar::of(&self.request.caller), scope, self.now))
+                .await?;
+        CachedStatement::new(analysed, self.request, self.text, scope)
+    }
+}
+
+/// What a statement needs of each directory that its scope has opened. Only the extremes of partition columns read anything.
+async fn needs_of(analysed: &AnalysedStatement, scope: &StatementScope, now: DateTime<Utc>) -> Result<Needs, DataFusionError> {
+    let state = scope.state(Spilling::AsEstimated, now, 1).map_err(to_datafusion)?;
+    let mut plan = analysed.bind(scope)?;
+    if let LogicalPlan::Explain(explain) = plan {
+        plan = state.analyzer().execute_and_check(LogicalPlan::clone(&explain.plan), state.config_options(), |_, _| {})?;
+    }
+    let files = scope.tables.cache.files();
+    let resolved = scope.tables.resolved();
+    let directories = files.directories().into_iter().map(|(id, open)| {
+        let names = resolved.iter().filter(|(_, table)| open.texts.contains(&table.text)).map(|(name, _)| name.clone().into());
+        Directory { id, names: names.collect(), partitions: open.partitions }
+    });
+    let directories: Vec<_> = directories.collect();
+    let has_wildcard = files.choice.syntax.is_none_or(|syntax| syntax.has_wildcard);
+    let mut collector = NeedCollector::new(&state, &analysed.type_uses, has_wildcard, &directories);
+    collector.add_type_uses(&plan)?;
+    if analysed.check_bound().is_ok() {
+        let plan = extremes::fold(plan, &scope.tables, &mut collector).await?;
+        collector.add_scans(&state.optimizer().optimize(plan, &*state, |_, _| {})?)?;
+    } else {
+        collector.add_open_scans(&plan)?;
+    }
+    Ok(collector.finish())
+}

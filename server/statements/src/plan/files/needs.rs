@@ -1,0 +1,264 @@
+//! The files that the scans of a statement need. That follows from its plan and the names of partition columns, without I/O.
+//!
+//! The statement's own operators may be planned otherwise than the plan that is optimised here. That is safe: both plans have the
+//! same result on any table, and this one ignores the files that are left out.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DFSchema, Result, TableReference};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
+use flightcache_datafusion::predicate;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_engine::plan::{FileFilter, NeededFiles};
+
+use super::types::{TypeUses, has_leaf};
+use crate::resolve::{DirectoryId, Need, Needs, STAND_IN};
+
+/// A directory that a statement may do with some files of.
+pub(super) struct Directory {
+    pub(crate) id: DirectoryId,
+    /// The names by which the statement has opened it.
+    pub(crate) names: Vec<TableReference>,
+    /// Its partition columns, in lower case.
+    pub(crate) partitions: BTreeSet<String>,
+}
+
+/// Collects what the scans of one statement need.
+pub(super) struct NeedCollector<'a> {
+    state: &'a SessionState,
+    types: &'a TypeUses,
+    /// The statement's result may have all columns of a table.
+    has_wildcard: bool,
+    directories: &'a [Directory],
+    needs: Needs,
+}
+
+/// The columns of outer queries that a plan's subqueries refer to. A file that is not opened may have such a name, which would
+/// come first.
+pub(crate) fn outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    plan.apply_with_subqueries_dyn(|node| {
+        if let LogicalPlan::Subquery(subquery) = node {
+            for outer in &subquery.outer_ref_columns {
+                if let Expr::OuterReferenceColumn(_, column) = outer {
+                    names.insert(column.name.clone());
+                }
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(names)
+}
+
+/// The aliases that a plan gives to anything but a column of the same name. A file that is not opened may have such a name, which
+/// would come first in most clauses.
+pub(crate) fn aliases(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    plan.apply_with_subqueries_dyn(|node| {
+        node.apply_expressions_dyn(|expr| {
+            if let Expr::Alias(alias) = expr
+                && alias.expr.try_as_col().is_none_or(|column| !column.name.eq_ignore_ascii_case(&alias.name))
+            {
+                names.insert(alias.name.clone());
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    Ok(names)
+}
+
+impl<'a> NeedCollector<'a> {
+    pub(crate) fn new(state: &'a SessionState, types: &'a TypeUses, has_wildcard: bool, directories: &'a [Directory]) -> Self {
+        Self { state, types, has_wildcard, directories, needs: Needs::new() }
+    }
+
+    /// A directory without a scan tells only its columns, and so needs all files.
+    pub(crate) fn finish(mut self) -> Needs {
+        self.directories.iter().map(|Directory { id, .. }| (id.clone(), self.needs.remove(id).unwrap_or(Need::ALL))).collect()
+    }
+
+    /// The directories that a scan may be of, on any search path.
+    pub(super) fn directories_of(&self, scan: &TableScan) -> Vec<&'a Directory> {
+        self.directories.iter().filter(|directory| directory.names.iter().any(|name| scan.table_name.resolved_eq(name))).collect()
+    }
+
+    pub(crate) fn add(&mut self, directory: &Directory, need: Need) {
+        let need = self.needs.remove(&directory.id).unwrap_or(Need::NONE).union(need);
+        self.needs.insert(directory.id.clone(), need);
+    }
+
+    /// The files that may match a condition on a scan's partition columns. `None` if no predicate can state it.
+    pub(super) fn matching(&self, scan: &TableScan, conjuncts: impl Iterator<Item = Expr>) -> Option<Need> {
+        let table = DFSchema::try_from(scan.source.schema()).ok()?;
+        let physical = conjuncts.filter_map(|conjunct| self.state.create_physical_expr(unnormalize_col(conjunct), &table).ok());
+        let predicate = predicate::write([], &physical.collect::<Vec<_>>(), table.as_arrow())??;
+        Some(Need::Files(NeededFiles::Matching([FileFilter::Predicate(predicate.to_bytes())].into())))
+    }
+
+    /// Asks for all files where a wider type could change a value, or where the result has a column that these files leave
+    /// untyped.
+    pub(super) fn add_type_uses(&mut self, analysed: &LogicalPlan) -> Result<()> {
+        let TypeUses { by_values, by_result } = self.types;
+        let matters = |field: &FieldRef| {
+            by_values.contains(field.name()) && !field.data_type().is_string()
+                || by_result.contains(field.name()) && has_leaf(field.data_type(), &DataType::is_null)
+        };
+        let visited = analysed.apply_with_subqueries_dyn(|node| {
+            if let LogicalPlan::TableScan(scan) = node {
+                for directory in self.directories_of(scan) {
+                    if has_file_column(scan, directory, &matters) {
+                        self.add(directory, Need::ALL);
+                    }
+                }
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+        visited.map(drop)
+    }
+
+    pub(super) fn add_scans(&mut self, optimised: &LogicalPlan) -> Result<()> {
+        // A scan does not take the conditions with subqueries from the filter above it. That filter is visited first.
+        let mut above = Vec::new();
+        let visited = optimised.apply_with_subqueries_dyn(|node| {
+            match node {
+                LogicalPlan::Filter(filter) => {
+                    above.extend(
+                        split_conjunction(&filter.predicate).into_iter().map(|part| (Arc::as_ptr(&filter.input), part.clone())),
+                    );
+                }
+                LogicalPlan::TableScan(scan) => {
+                    let conditions: Vec<_> =
+                        above.extract_if(.., |(input, _)| std::ptr::eq(*input, node)).map(|(_, part)| part).collect();
+                    for directory in self.directories_of(scan) {
+                        let need = self.of_scan(scan, &conditions, directory);
+                        self.add(directory, need);
+                    }
+                }
+                _ => {}
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+        visited.map(drop)
+    }
+
+    fn of_scan(&self, scan: &TableScan, above: &[Expr], directory: &Directory) -> Need {
+        // The projection lacks the columns that only the scan's own filters read.
+        let filtered: BTreeSet<&String> = scan.filters.iter().flat_map(Expr::column_refs).map(|column| &column.name).collect();
+        let is_read = |name: &String| filtered.contains(name) || scan.projected_schema.has_column_with_unqualified_name(name);
+        if has_file_column(scan, directory, &|field| field.metadata().contains_key(STAND_IN) && is_read(field.name())) {
+            return Need::ALL;
+        }
+        if let Some(rows) = scan.fetch.filter(|&rows| rows > 0 && scan.filters.is_empty()) {
+            return Need::Files(NeededFiles::Rows(rows as u64));
+        }
+        let has_subquery = |part: Expr| part.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarSubquery(_)))).unwrap_or(false);
+        let awaits_subquery = above.iter().filter_map(|part| on_partitions(part, directory)).any(has_subquery);
+        // The result's columns are announced before the subquery runs.
+        if awaits_subquery
+            && !self.has_wildcard
+            && !has_file_column(scan, directory, &|field| self.types.by_result.contains(field.name()))
+        {
+            return Need::PerScan;
+        }
+        self.matching(scan, scan.filters.iter().filter_map(|filter| on_partitions(filter, directory))).unwrap_or(Need::ALL)
+    }
+
+    /// Adds the scans of a statement whose parameters are open. It only tells its columns, which should be those of its runs.
+    pub(super) fn add_open_scans(&mut self, analysed: &LogicalPlan) -> Result<()> {
+        let mut scans = Vec::new();
+        let mut conditions = Vec::new();
+        let mut takes_any_rows = matches!(analysed, LogicalPlan::Limit(_));
+        analysed.apply_with_subqueries_dyn(|node| {
+            match node {
+                LogicalPlan::TableScan(scan) => scans.extend(self.directories_of(scan)),
+                LogicalPlan::Filter(filter) => conditions.push(filter.predicate.clone()),
+                LogicalPlan::Join(join) => conditions.extend(join.filter.clone()),
+                _ => {}
+            }
+            takes_any_rows &= matches!(
+                node,
+                LogicalPlan::Limit(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
+            );
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        for directory in scans {
+            let is_filtered = conditions.iter().any(|condition| on_partitions(condition, directory).is_some());
+            let files = if is_filtered || takes_any_rows { NeededFiles::Rows(takes_any_rows.into()) } else { NeededFiles::All };
+            self.add(directory, Need::Files(files));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a scan's table has such a column besides its partition columns.
+fn has_file_column(scan: &TableScan, directory: &Directory, is_it: &dyn Fn(&FieldRef) -> bool) -> bool {
+    scan.source.schema().fields().iter().any(|field| is_it(field) && !directory.partitions.contains(&field.name().to_lowercase()))
+}
+
+/// What a condition implies about partition columns alone. Of `day = 1 AND a > 0 OR day = 2`, that is `day = 1 OR day = 2`.
+fn on_partitions(condition: &Expr, directory: &Directory) -> Option<Expr> {
+    let columns = condition.column_refs();
+    if columns.iter().all(|column| directory.partitions.contains(&column.name.to_lowercase())) {
+        return (!columns.is_empty()).then(|| condition.clone());
+    }
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
+    match op {
+        Operator::And => [left, right].into_iter().filter_map(|part| on_partitions(part, directory)).reduce(Expr::and),
+        Operator::Or => Some(on_partitions(left, directory)?.or(on_partitions(right, directory)?)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::datatypes::{Field, Schema};
+    use datafusion::execution::SessionStateBuilder;
+    use datafusion::logical_expr::builder::table_scan_with_filter_and_fetch;
+    use datafusion::logical_expr::{col, lit};
+
+    use super::*;
+
+    /// What scans with these filters and limits need of the table `t`, whose partition column is `day`.
+    fn need(scans: &[(Option<Expr>, Option<usize>)], by_values: &[&str]) -> Need {
+        let schema = Schema::new(["day", "amount"].map(|name| Field::new(name, DataType::Int32, true)).to_vec());
+        let directories = [Directory { id: (String::new(), 0), names: vec!["t".into()], partitions: ["day".to_owned()].into() }];
+        let types = TypeUses { by_values: by_values.iter().map(ToString::to_string).collect(), by_result: BTreeSet::new() };
+        let state = SessionStateBuilder::new().build();
+        let mut collector = NeedCollector::new(&state, &types, false, &directories);
+        for (filter, fetch) in scans {
+            let scan = table_scan_with_filter_and_fetch(Some("t"), &schema, None, Vec::from_iter(filter.clone()), *fetch);
+            let scan = scan.unwrap().build().unwrap();
+            collector.add_type_uses(&scan).and_then(|()| collector.add_scans(&scan)).unwrap();
+        }
+        collector.finish().into_values().next().unwrap()
+    }
+
+    #[test]
+    fn only_partition_columns_and_plain_limits_rule_files_out() {
+        let day = |value: i32| col("day").eq(lit(value));
+        let large = || col("amount").gt(lit(9));
+        let filtered = |filter: Expr| need(&[(Some(filter), None)], &[]);
+        assert!(matches!(filtered(day(1)), Need::Files(NeededFiles::Matching(_))));
+        assert_ne!(filtered(day(1)), filtered(day(2)));
+        assert_eq!(filtered(day(1).and(large())), filtered(day(1)));
+        assert_eq!(filtered(day(1).and(large()).or(day(2))), filtered(day(1).or(day(2))));
+        assert_eq!(need(&[(None, Some(5))], &[]), Need::Files(NeededFiles::Rows(5)));
+        assert_eq!(need(&[(Some(day(1)), None)], &["day"]), filtered(day(1)));
+        for all in [
+            filtered(large()),
+            filtered(day(1).or(large())),
+            need(&[(Some(large()), Some(5))], &[]),
+            need(&[(Some(day(1)), None), (None, None)], &[]),
+            need(&[(Some(day(1)), None)], &["amount"]),
+            need(&[], &[]),
+        ] {
+            assert_eq!(all, Need::ALL);
+        }
+    }
+}

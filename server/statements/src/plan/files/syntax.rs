@@ -1,0 +1,106 @@
+//! What only a statement's syntax tells of the files that it needs.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::ControlFlow;
+
+use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::ast::{Expr, LimitClause, Query, Select, SelectItem, SetExpr, Statement, Visitor};
+use datafusion::sql::sqlparser::tokenizer::{Token, Word};
+use flightcache_dialect::Text;
+use flightcache_dialect::walk::{visit, visit_expressions_mut};
+
+use crate::resolve::Syntax;
+
+impl Syntax {
+    /// `None` unless the statement is a query, or explains one.
+    pub(crate) fn of(parsed: &Parsed) -> Option<Self> {
+        let query = query_of(parsed)?;
+        let has_limit = query.fetch.is_some()
+            || matches!(
+                query.limit_clause,
+                Some(LimitClause::LimitOffset { limit: Some(_), .. } | LimitClause::OffsetCommaLimit { .. })
+            );
+        let is_wildcard = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+        let mut has_wildcard = !query.pipe_operators.is_empty();
+        let mut bodies = vec![&*query.body];
+        while let Some(body) = bodies.pop() {
+            match body {
+                SetExpr::Select(select) => has_wildcard |= select.projection.iter().any(is_wildcard),
+                SetExpr::SetOperation { left, right, .. } => bodies.extend([&**left, &**right]),
+                SetExpr::Query(inner) if inner.pipe_operators.is_empty() => bodies.push(&inner.body),
+                _ => has_wildcard = true,
+            }
+        }
+        Some(Self { has_limit, has_wildcard })
+    }
+}
+
+/// Whether a query needs all files for a reason that its plan does not show. A natural join compares whichever columns its tables
+/// have in common, a pivot keeps all that it does not name, and the name of a type becomes a constant.
+pub(crate) fn has_telling_word(text: &Text) -> bool {
+    const WORDS: [&str; 6] = ["natural", "pivot", "unpivot", "typeof", "pg_typeof", "arrow_typeof"];
+    let is_telling = |token: &Token| matches!(token, Token::Word(word) if WORDS.iter().any(|telling| word.value.eq_ignore_ascii_case(telling)));
+    let lower = text.sql().to_lowercase();
+    WORDS.iter().any(|word| lower.contains(word))
+        && text.tokens().ok().is_none_or(|tokens| tokens.iter().any(|token| is_telling(&token.token)))
+}
+
+/// Those of `names` that the texts have more than once, in any letter case. An alias that is written once is never referred to.
+pub(crate) fn repeated_words(names: &BTreeSet<String>, texts: &[Text]) -> Vec<String> {
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    for text in texts.iter().filter(|_| !names.is_empty()) {
+        let Ok(tokens) = text.tokens() else { return names.iter().cloned().collect() };
+        for token in &*tokens {
+            if let Token::Word(Word { value, .. }) | Token::SingleQuotedString(value) = &token.token {
+                *counts.entry(value.to_lowercase()).or_default() += 1;
+            }
+        }
+    }
+    names.iter().filter(|name| counts.get(&name.to_lowercase()).is_some_and(|&count| count > 1)).cloned().collect()
+}
+
+/// The conjunction of all `WHERE` clauses, without the tables in its names. It is a guess at the files of a statement that cannot
+/// be planned yet.
+pub(crate) fn where_clauses(parsed: &Parsed) -> Option<String> {
+    struct Clauses(Vec<String>);
+
+    impl Visitor for Clauses {
+        type Break = ();
+
+        fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+            let mut clause = select.selection.clone();
+            let _ = visit_expressions_mut(&mut clause, |expr| {
+                if let Expr::CompoundIdentifier(names) = expr
+                    && let Some(name) = names.pop()
+                {
+                    *expr = Expr::Identifier(name);
+                }
+                ControlFlow::<()>::Continue(())
+            });
+            self.0.extend(clause.map(|clause| format!("({clause})")));
+            ControlFlow::Continue(())
+        }
+    }
+
+    let mut clauses = Clauses(Vec::new());
+    let _ = visit(query_of(parsed)?, &mut clauses);
+    (!clauses.0.is_empty()).then(|| clauses.0.join(" AND "))
+}
+
+fn query_of(parsed: &Parsed) -> Option<&Query> {
+    match parsed {
+        Parsed::Explain(explain) => query_of(&explain.statement),
+        Parsed::Statement(statement) => match &**statement {
+            Statement::Query(query) => Some(query),
+            Statement::Explain { statement, .. } => {
+                if let Statement::Query(query) = &**statement {
+                    Some(query)
+                } else {
+                    None
+                }
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}

@@ -1,0 +1,127 @@
+//! The table function that plans the rows which `parse/long_values.rs` has folded, a piece at a time.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::{CastOptions, cast_with_options, concat_batches};
+use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::catalog::{MemTable, TableFunctionArgs, TableFunctionImpl, TableProvider};
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_datafusion_err, plan_err};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::binary::type_union_resolution;
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use flightcache_datafusion::error::labelled;
+use flightcache_dialect::Text;
+use flightcache_frontend::identifiers;
+use futures::FutureExt as _;
+
+use crate::parse::{Grammar, Statement, VALUES_FUNCTION, pieces_of_rows};
+
+/// A value that does not fit its column is an error, not NULL.
+const STRICT: CastOptions<'static> = CastOptions { safe: false, format_options: arrow::util::display::FormatOptions::new() };
+
+/// Adds the function that folded statements call.
+pub(super) fn register(state: &mut SessionState) {
+    state.register_udtf(VALUES_FUNCTION, Arc::new(FoldedValues));
+}
+
+#[derive(Debug)]
+struct FoldedValues;
+
+impl TableFunctionImpl for FoldedValues {
+    fn call_with_args(&self, args: TableFunctionArgs) -> Result<Arc<dyn TableProvider>> {
+        let Some(state) = args.session().as_any().downcast_ref::<SessionState>() else {
+            return internal_err!("{VALUES_FUNCTION} needs a session's state");
+        };
+        // Users may call it too, with any text.
+        let misused = || plan_datafusion_err!("{VALUES_FUNCTION} takes the rows of VALUES as one string");
+        let [Expr::Literal(text, _)] = args.exprs() else { return Err(misused()) };
+        let pieces = text.try_as_str().flatten().and_then(pieces_of_rows).ok_or_else(misused)?;
+        let pieces = pieces.into_iter().map(|piece| evaluate(state, piece)).collect::<Result<Vec<_>>>()?;
+        let schema = Arc::new(common_schema(&pieces)?);
+        let batches = pieces.into_iter().map(|piece| {
+            let columns = piece.columns().iter().zip(schema.fields());
+            let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &STRICT));
+            RecordBatch::try_new(Arc::clone(&schema), columns.collect::<Result<_, _>>()?)
+        });
+        // One batch, as of a short list. Several would be spread over partitions, and lose their order.
+        let batch = concat_batches(&schema, &batches.collect::<Result<Vec<_>, _>>()?)?;
+        Ok(Arc::new(MemTable::try_new(schema, vec![vec![batch]])?))
+    }
+}
+
+/// Parses, plans and analyses some rows as any statement, and computes their values.
+fn evaluate(state: &SessionState, rows: &str) -> Result<RecordBatch> {
+    let text = Text::new(&format!("VALUES {rows}"));
+    let Statement::Query(parsed) = Statement::parse_in(&text, Grammar::Own).map_err(labelled)? else {
+        return internal_err!("VALUES is not a query");
+    };
+    // Planning waits only for tables.
+    let Some(plan) = identifiers::plan_text(state, *parsed, &text).now_or_never() else {
+        return plan_err!("a long list of VALUES cannot read tables");
+    };
+    let LogicalPlan::Values(values) = state.analyzer().execute_and_check(plan?, state.config_options(), |_, _| {})? else {
+        return internal_err!("VALUES has another plan");
+    };
+    let context = SimplifyContext::builder()
+        .with_config_options(Arc::clone(state.config_options()))
+        .with_query_execution_start_time(state.execution_props().query_execution_start_time);
+    let simplifier = ExprSimplifier::new(context.build());
+    let mut columns = vec![Vec::new(); values.schema.fields().len()];
+    for row in values.values {
+        for (column, value) in columns.iter_mut().zip(row) {
+            column.push(constant(value, state, &simplifier)?);
+        }
+    }
+    let columns = columns.into_iter().map(ScalarValue::iter_to_array).collect::<Result<Vec<ArrayRef>>>()?;
+    let fields = values.schema.fields().iter().zip(&columns).map(|(field, column)| {
+        let is_nullable = field.is_nullable() || column.is_nullable();
+        Field::clone(field).with_data_type(column.data_type().clone()).with_nullable(is_nullable)
+    });
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns)?)
+}
+
+fn constant(value: Expr, state: &SessionState, simplifier: &ExprSimplifier) -> Result<ScalarValue> {
+    let computed = match value.unalias() {
+        Expr::Literal(value, _) => return Ok(value),
+        // Such as `DATE '2031-04-05'`. The simplifier would take several times as long.
+        Expr::Cast(cast) if matches!(*cast.expr, Expr::Literal(..) | Expr::Cast(_)) => {
+            return constant(*cast.expr, state, simplifier)?.cast_to(cast.field.data_type());
+        }
+        other => simplifier.simplify(other)?,
+    };
+    if let Expr::Literal(value, _) = computed {
+        return Ok(value);
+    }
+    // It is volatile, or it fails.
+    let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(1));
+    let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)?;
+    let value = state.create_physical_expr(computed, &DFSchema::empty())?.evaluate(&row)?;
+    ScalarValue::try_from_array(&value.into_array(1)?, 0)
+}
+
+fn common_schema(pieces: &[RecordBatch]) -> Result<Schema> {
+    let mut fields: Vec<Field> = Vec::new();
+    for piece in pieces {
+        let others = piece.schema_ref().fields();
+        if fields.is_empty() {
+            fields.extend(others.iter().map(|field| Field::clone(field)));
+        }
+        if others.len() != fields.len() {
+            return plan_err!("VALUES has rows of {} and of {} values", fields.len(), others.len());
+        }
+        for (field, other) in fields.iter_mut().zip(others) {
+            let common = match (field.data_type(), other.data_type()) {
+                (DataType::Null, known) | (known, DataType::Null) => known.clone(),
+                (a, b) if a == b => a.clone(),
+                (a, b) => type_union_resolution(&[a.clone(), b.clone()])
+                    .ok_or_else(|| plan_datafusion_err!("{} of VALUES has values of {a} and of {b}", field.name()))?,
+            };
+            field.set_data_type(common);
+            field.set_nullable(field.is_nullable() || other.is_nullable());
+        }
+    }
+    Ok(Schema::new(fields))
+}

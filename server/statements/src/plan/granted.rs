@@ -1,0 +1,185 @@
+//! Views that a caller may read without their tables.
+//!
+//! 1. The view's query is analysed as a statement of its own, with names of its own and the rights of the view's owner.
+//! 2. To the caller's statement the view is a table: [`GrantedView`] has columns and nothing else. So neither the planner's errors, nor
+//!    `EXPLAIN`, nor a cached plan, nor a ticket has any part of it. Each request opens it anew, and so checks the grant.
+//! 3. Just before the optimizer runs, [`inline`] replaces that table by the view's plan, behind barriers (`barrier.rs`).
+//! 4. Later errors lose their details (`concealed_errors.rs`), and the response has no statistics.
+//!
+//! `resolve/names.rs` checks the grant. `run/view_scans.rs` turns scans of a view into statements.
+//!
+//! Tests: `ci/tests/test_two_lakes.py`, `ci/tests/test_grants.py`.
+
+use std::collections::BTreeSet;
+use std::hash::{Hash as _, Hasher};
+use std::sync::Arc;
+
+use arrow::datatypes::{Schema, SchemaRef};
+use chrono::{DateTime, Utc};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Result as PlanResult, internal_err};
+use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias, TableProviderFilterPushDown, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use flightcache_corrections::prefix_repeated;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_macros::async_impl;
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{NamedDefinition, ViewDefinition};
+use futures::future::BoxFuture;
+
+use super::analyse_view;
+use super::analysed::AnalysedStatement;
+use super::concealed_errors::concealed_view_error;
+use super::scope::StatementScope;
+use super::views::{NameResolver, column_names};
+use crate::request::from_datafusion;
+use flightcache_pipeline::barrier::{is_harmless, with_barriers, without_cast_to_day};
+
+/// A scan replaces these functions by what it knows of its file.
+const FILE_FUNCTIONS: [&str; 2] = ["input_file_name", "file_row_index"];
+
+/// A view as one request has opened it.
+pub(crate) struct GrantedView {
+    name: String,
+    definition: ViewDefinition,
+    schema: SchemaRef,
+    analysed: Arc<AnalysedStatement>,
+    /// What the names in its query stand for.
+    pub(crate) scope: Arc<StatementScope>,
+}
+
+impl GrantedView {
+    /// Plans a view that is granted to the caller of `outer`. `path` has the views that are being planned, with this one last.
+    pub(crate) fn open<'a>(
+        named: &'a NamedDefinition,
+        outer: &'a StatementScope,
+        path: Vec<String>,
+    ) -> BoxFuture<'a, Result<Self>> {
+        // The view may read others.
+        Box::pin(Self::analyse(named, outer, path))
+    }
+
+    async fn analyse(named: &NamedDefinition, outer: &StatementScope, path: Vec<String>) -> Result<Self> {
+        let name = &named.name;
+        let definition = ViewDefinition::parse(&named.text)?;
+        let scope = outer.within_granted(named)?;
+        let hidden = |error: &Error| concealed_view_error(name, error, scope.tables.names.has_displaced_name());
+        let analysed =
+            analyse_view(&definition, NameResolver::below(Arc::clone(&scope), path)).await.map_err(|error| hidden(&error))?;
+        // The login may be unable to tell its claims. That is for the caller to fix.
+        analysed.check_runnable(&scope)?;
+        let query = analysed.columns();
+        let columns = column_names(&query, &definition.columns, false).map_err(|error| hidden(&error))?;
+        // Whether a column can be NULL may depend on files that have only hidden rows.
+        let fields =
+            query.fields().iter().zip(columns).map(|(field, name)| field.as_ref().clone().with_name(name).with_nullable(true));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        Ok(Self { name: name.clone(), definition, schema, analysed, scope })
+    }
+
+    pub(crate) fn query(&self) -> &str {
+        &self.definition.query
+    }
+
+    /// See [`AnalysedStatement::outer_names`].
+    pub(super) fn outer_names(&self) -> BTreeSet<String> {
+        self.analysed.outer_names(&self.scope)
+    }
+
+    pub(super) fn warn_of_mixed_types(&self) {
+        self.analysed.warn_of_mixed_types(&self.scope);
+    }
+
+    /// Writes what determines its rows, besides the tables that it reads. `None` if they may differ from run to run.
+    pub(crate) fn identify(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>, key: &mut impl Hasher) -> Option<()> {
+        (&self.definition.columns, self.definition.is_postgres()).hash(key);
+        self.analysed.identify(&self.scope, now, options, key)
+    }
+
+    /// Its plan, with the columns of its schema.
+    fn plan(&self) -> PlanResult<LogicalPlan> {
+        let plan = inline(with_barriers(self.analysed.bind(&self.scope)?, true)?)?;
+        // Plans of one name share their rows, and the caller's statement was analysed without knowing the view's names.
+        let plan = prefix_repeated(plan, &format!("view {:?} ", self.name))?;
+        let columns = plan.schema().columns().into_iter().zip(self.schema.fields());
+        let columns = columns.map(|(column, field)| Expr::Column(column).alias(field.name())).collect();
+        Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection)
+    }
+}
+
+/// Refuses what would tell of the tables of a granted view. `plan` is that of a statement which reads one.
+pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
+    let mut refused = matches!(plan, LogicalPlan::Analyze(_)).then(|| "EXPLAIN ANALYZE".to_owned());
+    let mut find = |part: &Expr| {
+        if let Expr::ScalarFunction(call) = part
+            && FILE_FUNCTIONS.contains(&call.name())
+        {
+            refused = Some(format!("{}()", call.name()));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    };
+    let walked = plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply_dyn(&mut find)));
+    walked.map_err(|error| from_datafusion(&error))?;
+    refused.map_or(Ok(()), |what| {
+        Err(Error::new(ErrorKind::Denied, format!("{what} needs the right `read` on the tables of all views in the statement")))
+    })
+}
+
+/// Replaces the scans of granted views in an analysed plan by their plans.
+pub(super) fn inline(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
+    let inlined = plan.transform_up_with_subqueries_dyn(|node| {
+        let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
+        let table = source_as_provider(&scan.source).ok();
+        let Some(view) = table.as_ref().and_then(|table| table.downcast_ref::<GrantedView>()) else {
+            return Ok(Transformed::no(node));
+        };
+        if scan.projection.is_some() || !scan.filters.is_empty() || scan.fetch.is_some() {
+            return internal_err!("a view is inlined after its scan was optimised");
+        }
+        let alias = SubqueryAlias::try_new(Arc::new(view.plan()?), scan.table_name.clone())?;
+        Ok(Transformed::yes(LogicalPlan::SubqueryAlias(alias)))
+    });
+    Ok(inlined?.data)
+}
+
+impl std::fmt::Debug for GrantedView {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("GrantedView").field(&self.name).finish()
+    }
+}
+
+#[async_impl]
+impl TableProvider for GrantedView {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::View
+    }
+
+    /// Only `EXPLAIN` optimises a scan of it. That shows which conditions are harmless.
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> PlanResult<Vec<TableProviderFilterPushDown>> {
+        use TableProviderFilterPushDown::{Inexact, Unsupported};
+        let schema = DFSchema::try_from(self.schema())?;
+        let passes = |filter: &Expr| {
+            let filter = unnormalize_col(filter.clone());
+            is_harmless(&without_cast_to_day(&filter, &schema).unwrap_or(filter), &schema)
+        };
+        Ok(filters.iter().map(|filter| if passes(filter) { Inexact } else { Unsupported }).collect())
+    }
+
+    async fn scan(
+        &self,
+        _: &dyn Session,
+        _: Option<&Vec<usize>>,
+        _: &[Expr],
+        _: Option<usize>,
+    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
+        internal_err!("a view was not inlined")
+    }
+}

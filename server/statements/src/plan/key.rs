@@ -1,0 +1,250 @@
+//! The keys under which a statement's answer is reused: its own part, and that of its tables.
+//!
+//! All statements of a server have the same options and functions. So over the same tables, these determine a plan:
+//!
+//! - the tokens of its text, without comments and layout;
+//! - the session's time zone;
+//! - its parameters, as the Arrow messages that they came in;
+//! - the values of its constants that depend on the time, such as `date_trunc('hour', now())`.
+//!
+//! No value is printed, and no plan is serialised: either could make two statements look alike.
+
+use std::hash::{Hash as _, Hasher};
+use std::sync::Arc;
+
+use arrow::array::Array as _;
+use chrono::{DateTime, TimeDelta, Utc};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, WindowFunctionDefinition};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_dialect::Text;
+
+use super::PlannedStatement;
+use super::scope::StatementScope;
+use crate::request::StatementRequest;
+
+/// A constant that has another value after this time, as `now()` has, would never be asked for again.
+const MIN_LIFETIME: TimeDelta = TimeDelta::milliseconds(1);
+
+/// Appends what values feed to a hasher. `Hash` is prefix-free, so different values of one type give different bytes.
+struct KeyWriter<'a>(&'a mut Vec<u8>);
+
+impl Hasher for KeyWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        0
+    }
+}
+
+pub(crate) struct StatementKey {
+    text_and_parameters: Vec<u8>,
+    /// The largest constants that call `now()` or the like.
+    time_constants: Vec<Expr>,
+}
+
+impl StatementKey {
+    /// `None` if two runs at the same time may differ.
+    pub(crate) fn new(request: &StatementRequest, text: &Text, plan: &LogicalPlan) -> Result<Option<Self>> {
+        let Some(time_constants) = time_constants(plan)? else { return Ok(None) };
+        let Ok(tokens) = text.tokens() else { return Ok(None) };
+        let tokens: Vec<&Token> = tokens.iter().map(|token| &token.token).collect();
+        // Whether two tokens are apart can matter to the parser, so they stay in groups. Comments count as whitespace.
+        let tokens: Vec<_> =
+            tokens.split(|token| matches!(token, Token::Whitespace(_))).filter(|group| !group.is_empty()).collect();
+        let mut text_and_parameters = Vec::new();
+        (tokens, request.encoded_values()).hash(&mut KeyWriter(&mut text_and_parameters));
+        Ok(Some(Self { text_and_parameters, time_constants }))
+    }
+
+    /// The key of a run in which `now()` means `now`. `None` if no other run can have it.
+    pub(crate) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
+        let mut bytes = self.text_and_parameters.clone();
+        options.execution.time_zone.hash(&mut KeyWriter(&mut bytes));
+        for constant in &self.time_constants {
+            let value = value_bytes(constant, now, options)?;
+            if value != value_bytes(constant, now + MIN_LIFETIME, options)? {
+                return None;
+            }
+            value.hash(&mut KeyWriter(&mut bytes));
+        }
+        Some(bytes)
+    }
+}
+
+/// Everything that determines an answer.
+pub(crate) struct AnswerKey {
+    pub(crate) bytes: Vec<u8>,
+    /// Its tables and their objects. Evicting one of them removes the answer.
+    pub(crate) urls: Vec<Arc<str>>,
+}
+
+impl PlannedStatement {
+    /// What determines its answer, besides its tables. `None` if no other run can have that answer.
+    pub(crate) fn own_key(&self) -> flightcache_proto::Result<Option<Vec<u8>>> {
+        let mut bytes = Vec::new();
+        let key = &mut KeyWriter(&mut bytes);
+        if self.analysed.identify(&self.scope, self.now, &self.scope.options()?, key).is_none() {
+            return Ok(None);
+        }
+        self.scope.caller().plan_context()?.hash(key);
+        Ok(Some(bytes))
+    }
+
+    /// Completes a key by what has been looked up of the statement's tables. `None` if an object has no version.
+    pub(crate) fn key_with_tables(&self, own: impl std::hash::Hash) -> Option<AnswerKey> {
+        let mut bytes = Vec::new();
+        let key = &mut KeyWriter(&mut bytes);
+        own.hash(key);
+        identify_names(&self.scope, key);
+        let mut urls: Vec<Arc<str>> = self.scope.urls().into_iter().map(Arc::from).collect();
+        for tables in self.scope.all_tables() {
+            urls.extend(tables.cache.identify(key)?);
+        }
+        Some(AnswerKey { bytes, urls })
+    }
+}
+
+/// Writes what each name stands for, also within granted views.
+pub(super) fn identify_names(scope: &StatementScope, key: &mut impl Hasher) {
+    let tables: Vec<_> = scope.tables.resolved().into_iter().map(|(name, table)| (name, table.text.clone())).collect();
+    let views: Vec<_> = scope.tables.names.views().into_iter().map(|(name, view)| (name, view.text)).collect();
+    (tables, views).hash(key);
+    for view in scope.granted() {
+        view.query().hash(key);
+        identify_names(&view.scope, key);
+    }
+}
+
+fn volatility(expr: &Expr) -> Volatility {
+    match expr {
+        Expr::ScalarFunction(call) => call.func.signature().volatility,
+        Expr::HigherOrderFunction(call) => call.func.signature().volatility,
+        Expr::AggregateFunction(call) => call.func.signature().volatility,
+        Expr::WindowFunction(call) => match &call.fun {
+            WindowFunctionDefinition::AggregateUDF(function) => function.signature().volatility,
+            WindowFunctionDefinition::WindowUDF(function) => function.signature().volatility,
+        },
+        _ => Volatility::Immutable,
+    }
+}
+
+/// The constants through which a plan depends on the time. `None` if it calls a function that is neither immutable nor part of one.
+fn time_constants(plan: &LogicalPlan) -> Result<Option<Vec<Expr>>> {
+    let mut constants = Vec::new();
+    let mut may_vary = false;
+    plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            expr.apply(|expr| {
+                if !expr.exists(|expr| Ok(volatility(expr) != Volatility::Immutable))? {
+                    return Ok(TreeNodeRecursion::Jump);
+                }
+                if !expr.exists(|expr| Ok(!may_be_in_constant(expr)))? {
+                    constants.push(expr.clone());
+                    return Ok(TreeNodeRecursion::Jump);
+                }
+                may_vary |= volatility(expr) != Volatility::Immutable;
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    })?;
+    Ok((!may_vary).then_some(constants))
+}
+
+fn may_be_in_constant(expr: &Expr) -> bool {
+    match expr {
+        Expr::ScalarFunction(_) => volatility(expr) != Volatility::Volatile,
+        _ => matches!(
+            expr,
+            Expr::Literal(..) | Expr::BinaryExpr(_) | Expr::Cast(_) | Expr::TryCast(_) | Expr::Negative(_) | Expr::Case(_)
+        ),
+    }
+}
+
+/// The bytes of a constant's value, whose type the statement determines. `None` for NULL, nested values and errors.
+fn value_bytes(constant: &Expr, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
+    let context = SimplifyContext::builder().with_config_options(Arc::clone(options)).with_query_execution_start_time(Some(now));
+    let Expr::Literal(value, _) = ExprSimplifier::new(context.build()).simplify(constant.clone()).ok()? else { return None };
+    match &value {
+        _ if value.is_null() => None,
+        ScalarValue::Boolean(value) => value.map(|value| vec![u8::from(value)]),
+        _ if value.data_type().is_primitive() => Some(value.to_array().ok()?.to_data().buffers().first()?.to_vec()),
+        _ => value.try_as_str()?.map(|text| text.as_bytes().to_vec()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::prelude::SessionContext;
+    use flightcache_base::caller::Caller;
+
+    use super::*;
+    use crate::request::Handle;
+
+    const NOON: &str = "2031-04-05T12:00:30Z";
+
+    async fn key(sql: &str, now: &str) -> Option<Vec<u8>> {
+        let context = SessionContext::new();
+        context.sql("CREATE TABLE t (a DOUBLE, s VARCHAR, ts TIMESTAMP)").await.unwrap();
+        let state = context.state();
+        let plan = state.create_logical_plan(sql).await.unwrap();
+        let plan = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {}).unwrap();
+        let request = StatementRequest::new(Handle::of(sql), &Caller::everybody(), &Arc::default());
+        StatementKey::new(&request, &Text::new(sql), &plan).unwrap()?.at(now.parse().unwrap(), state.config_options())
+    }
+
+    #[tokio::test]
+    async fn only_layout_and_comments_do_not_count() {
+        let plain = key("SELECT a FROM t WHERE s = 'x y'", NOON).await.unwrap();
+        assert_eq!(key(" SELECT a /* panel 3 */\n  FROM t -- of ann\nWHERE s = 'x y' ", NOON).await.unwrap(), plain);
+        let mut keys = vec![plain];
+        for condition in [
+            "s = 'x  y'",
+            "s = 'X y'",
+            "s = 's'",
+            "s = \"s\"",
+            "s = s",
+            "a = 0.1",
+            "a = 0.10000000000000002",
+            "a = -0.0",
+            "a = 0.0",
+        ] {
+            let key = key(&format!("SELECT a FROM t WHERE {condition}"), NOON).await.unwrap();
+            assert!(!keys.contains(&key), "{condition}");
+            keys.push(key);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_time_counts_as_far_as_the_statement_sees_it() {
+        for (since, same, other) in [
+            ("date_trunc('hour', now()) - INTERVAL '1 day'", "2031-04-05T12:59:59Z", "2031-04-05T13:00:00Z"),
+            ("current_date", "2031-04-05T23:00:00Z", "2031-04-06T00:00:00Z"),
+            ("(SELECT max(ts) FROM t WHERE s = to_char(now(), '%Y'))", "2031-12-01T00:00:00Z", "2032-01-01T00:00:00Z"),
+        ] {
+            let sql = format!("SELECT count(*) FROM t WHERE ts > {since}");
+            let at_noon = key(&sql, NOON).await.unwrap();
+            assert_eq!(key(&sql, same).await.unwrap(), at_noon, "{since}");
+            assert_ne!(key(&sql, other).await.unwrap(), at_noon, "{since}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_never_repeats_has_no_key() {
+        for sql in [
+            "SELECT random() FROM t",
+            "SELECT sum(a) FILTER (WHERE random() < 0.5) FROM t",
+            "SELECT a FROM t WHERE EXISTS (SELECT 1 FROM t WHERE s = uuid())",
+            "SELECT a FROM t ORDER BY random()",
+            "SELECT a FROM t WHERE ts > now() - INTERVAL '1 hour'",
+        ] {
+            assert_eq!(key(sql, NOON).await, None, "{sql}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! All that the planning of one statement can name: its tables, the server's catalog, and the granted views that it has opened.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arrow::datatypes::SchemaRef;
+use chrono::{DateTime, Utc};
+use datafusion::catalog::TableProvider;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::{ResolvedTableReference, TableReference};
+use flightcache_base::caller::Caller;
+use flightcache_frontend::identifiers::KeywordsAreCalls;
+use flightcache_proto::Result;
+use flightcache_table::{NamedDefinition, ViewDefinition};
+
+use super::Planner;
+use super::granted::GrantedView;
+use super::sessions::{Spilling, StatementState};
+use crate::activity::Activity;
+use crate::catalog::StatementCatalog;
+use crate::resolve::{FileChoice, Tables};
+use crate::{CATALOG, SCHEMA};
+
+/// The scope of one statement, or of a granted view within it.
+pub(crate) struct StatementScope {
+    pub(crate) planner: Arc<Planner>,
+    pub(crate) tables: Arc<Tables>,
+    pub(crate) catalog: StatementCatalog,
+    /// The lock guards map operations only.
+    granted: Mutex<BTreeMap<ResolvedTableReference, Arc<GrantedView>>>,
+}
+
+impl StatementScope {
+    pub(crate) fn new(planner: &Arc<Planner>, tables: Tables, activity: Activity) -> Arc<Self> {
+        let tables = Arc::new(tables);
+        let catalog = StatementCatalog::new(Arc::clone(&tables), activity);
+        Arc::new(Self { planner: Arc::clone(planner), tables, catalog, granted: Mutex::default() })
+    }
+
+    /// See [`Tables::with_files`].
+    pub(crate) fn with_files(&self, choice: FileChoice) -> Arc<Self> {
+        Self::new(&self.planner, self.tables.with_files(choice), self.catalog.activity.clone())
+    }
+
+    /// See [`Tables::within_granted`].
+    pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Arc<Self>> {
+        Ok(Self::new(&self.planner, self.tables.within_granted(view)?, self.catalog.activity.clone()))
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.tables.names.caller
+    }
+
+    /// The granted views that the statement itself names.
+    pub(crate) fn granted(&self) -> Vec<Arc<GrantedView>> {
+        self.lock().values().cloned().collect()
+    }
+
+    /// Returns the view to use: the first that was opened by a name holds.
+    pub(super) fn add_granted(&self, name: ResolvedTableReference, view: GrantedView) -> Arc<GrantedView> {
+        Arc::clone(self.lock().entry(name).or_insert_with(|| Arc::new(view)))
+    }
+
+    /// Its own tables, and then those within its granted views, at any depth.
+    pub(crate) fn all_tables(&self) -> Vec<Arc<Tables>> {
+        let within = self.granted().into_iter().flat_map(|view| view.scope.all_tables());
+        std::iter::once(Arc::clone(&self.tables)).chain(within).collect()
+    }
+
+    /// What the statement reads, also through granted views. This is for logs, not for the caller.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        let resolved = self.all_tables().into_iter().flat_map(|tables| tables.resolved().into_values());
+        resolved.map(|table| table.url.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// The table or granted view that a name was resolved to.
+    pub(crate) fn opened(&self, name: &TableReference) -> Option<Arc<dyn TableProvider>> {
+        let name = name.clone().resolve(CATALOG, SCHEMA);
+        let table = self.tables.get(&name).map(|table| table.provider());
+        table.or_else(|| self.lock().get(&name).map(|view| Arc::clone(view) as _))
+    }
+
+    /// The names that were resolved, each with its table's schema.
+    pub(crate) fn schemas(&self) -> Vec<(ResolvedTableReference, SchemaRef)> {
+        let tables = self.tables.resolved().into_iter().map(|(name, table)| (name, table.provider().schema()));
+        tables.chain(self.lock().iter().map(|(name, view)| (name.clone(), view.schema()))).collect()
+    }
+
+    /// The queries of all views that were opened, also within granted views.
+    pub(super) fn view_queries(&self) -> Vec<String> {
+        let plain =
+            self.tables.names.views().into_values().filter_map(|view| Some(ViewDefinition::parse(&view.text).ok()?.query));
+        let granted =
+            self.granted().into_iter().flat_map(|view| [vec![view.query().to_owned()], view.scope.view_queries()].concat());
+        plain.chain(granted).collect()
+    }
+
+    /// The metadata of the files of a table that the statement has opened.
+    pub(super) fn file_metadata(&self, name: &TableReference) -> Option<HashMap<String, String>> {
+        self.tables.cache.file_metadata(&self.tables.get(&name.clone().resolve(CATALOG, SCHEMA))?.text)
+    }
+
+    /// A session in the caller's time zone. See `SessionStates::of_statement`.
+    pub(crate) fn state(&self, spilling: Spilling, now: DateTime<Utc>, nodes: usize) -> Result<StatementState> {
+        let mut state = self.planner.sessions.of_statement(spilling, now, nodes, self.caller().time_zone()?)?;
+        // A writer could otherwise disable a granted view's filter by adding a column `current_user` to its table.
+        if self.tables.names.is_of_owner {
+            state.config_mut().set_extension(Arc::new(KeywordsAreCalls));
+        }
+        Ok(state)
+    }
+
+    /// The options of such a session.
+    pub(crate) fn options(&self) -> Result<Arc<ConfigOptions>> {
+        let mut options = Arc::clone(self.planner.sessions.base().config_options());
+        if let Some(zone) = self.caller().time_zone()? {
+            Arc::make_mut(&mut options).execution.time_zone = Some(zone.to_string());
+        }
+        Ok(options)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ResolvedTableReference, Arc<GrantedView>>> {
+        self.granted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for StatementScope {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("StatementScope")
+    }
+}

@@ -1,0 +1,279 @@
+//! Plans the views that a statement names, with its caller's rights. If those are not enough, `granted.rs` does.
+//!
+//! 1. The planner asks for a name, and `resolve` finds a view that the caller may see.
+//! 2. The view's query is planned as a statement of its own, so it sees none of the outer statement's names. It opens its tables through the
+//!    same [`StatementScope`]: rights, snapshots and the answer's key are those of the outer statement.
+//! 3. The planner inlines that plan like a subquery. Filters and columns then move through it.
+//!
+//! Tests: `ci/tests/test_views.py`, `ci/tests/test_grants.py`.
+
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::{DataFusionError, ResolvedTableReference, Result as PlanResult, internal_err};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::sql::parser::Statement as Parsed;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_datafusion::error::labelled;
+use flightcache_dialect::Text;
+use flightcache_engine::plan::sql_schema;
+use flightcache_frontend::{answer_schema, time_travel};
+use flightcache_macros::async_impl;
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
+use flightcache_table::ViewDefinition;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use super::analysed::logical_plan;
+use super::granted::GrantedView;
+use super::providers::StatementCatalogs;
+use super::scope::StatementScope;
+use super::sessions::{Spilling, StatementState};
+use super::transaction_start;
+use crate::CATALOG;
+use crate::catalog::{ListingScope, Relations, default_scope};
+use crate::parse::{Grammar, Statement, is_query};
+use crate::request::from_datafusion;
+use crate::resolve::{FoundView, ResolvedNames};
+
+/// Views over views are planned by recursion, to this depth.
+const MAX_DEPTH: usize = 32;
+
+/// Resolves the names of one query: a statement's, or a view's.
+#[derive(Clone, Debug)]
+pub(crate) struct NameResolver {
+    pub(crate) scope: Arc<StatementScope>,
+    /// The views of the whole statement. Failures are kept too: a query that fails is planned again, and so would be each view below it.
+    /// The lock guards map operations only. It is not held while a view is planned.
+    planned: Arc<Mutex<HashMap<String, Result<PlannedView>>>>,
+    /// The views that are being planned, the outermost first.
+    path: Vec<String>,
+    pub(crate) resolved: Arc<ResolvedNames>,
+}
+
+/// A view, and its depth.
+type PlannedView = (Arc<dyn TableProvider>, usize);
+
+impl NameResolver {
+    pub(crate) fn new(scope: Arc<StatementScope>) -> Self {
+        Self::below(scope, Vec::new())
+    }
+
+    /// The resolver for a granted view, which is the last of `path`.
+    pub(super) fn below(scope: Arc<StatementScope>, path: Vec<String>) -> Self {
+        Self { scope, planned: Arc::default(), path, resolved: Arc::default() }
+    }
+
+    /// Opens a table, or plans a view. `None` if the caller knows no such name.
+    pub(crate) async fn table(&self, name: &ResolvedTableReference) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+        let (table, depth) = if let Some(view) = self.find_view(name).await.map_err(labelled)? {
+            self.view(&view, name).await.map_err(labelled)?
+        } else {
+            let Some(table) = self.scope.tables.table(name).await? else { return Ok(None) };
+            (table.provider(), 0)
+        };
+        self.resolved.add(name.clone(), depth);
+        Ok(Some(table))
+    }
+
+    async fn find_view(&self, reference: &ResolvedTableReference) -> Result<Option<FoundView>> {
+        if &*reference.catalog != CATALOG {
+            return Ok(None);
+        }
+        let names = &self.scope.tables.names;
+        let (table, as_of) = time_travel::split_name(&reference.table);
+        if !self.scope.planner.sessions.base().table_functions().contains_key(table) {
+            names.discover(&reference.schema, table).await;
+        }
+        let Some(name) = names.registered_name(&reference.schema, table) else { return Ok(None) };
+        // A view that is being created is not among the names yet.
+        self.check_cycle(&name)?;
+        let view = names.view(&name)?;
+        if view.is_some() && as_of.is_some() {
+            return Err(Error::invalid(format!("{name:?} is a view, which has no versions")).into());
+        }
+        Ok(view)
+    }
+
+    /// Plans a new view. Adds to its definition what it reads, and all its columns if it names some.
+    pub(crate) async fn define(&self, name: &str, definition: &mut ViewDefinition) -> Result<()> {
+        if self.scope.caller().postgres().is_some() {
+            definition.set_postgres();
+        }
+        let inner = self.within(name);
+        let view = inner.plan(definition, true).await?;
+        if !definition.columns.is_empty() {
+            definition.columns = view.schema.fields().iter().map(|field| field.name().clone()).collect();
+        }
+        for reference in inner.resolved.names() {
+            self.scope.tables.add_source(&reference, definition)?;
+        }
+        Ok(())
+    }
+
+    async fn view(&self, found: &FoundView, reference: &ResolvedTableReference) -> Result<PlannedView> {
+        let (FoundView::Plain(named) | FoundView::Granted(named)) = found;
+        self.check_cycle(&named.name)?;
+        if self.path.len() >= MAX_DEPTH {
+            return Err(too_deep().into());
+        }
+        // A granted view is recorded by the name that the statement has for it.
+        let key = if matches!(found, FoundView::Granted(_)) { format!("{reference:?}") } else { named.name.clone() };
+        let known = lock(&self.planned).get(&key).cloned();
+        if let Some(known) = known {
+            return known;
+        }
+        let inner = self.within(&named.name);
+        let view: Result<PlannedView> = match (found, ViewDefinition::parse(&named.text)) {
+            (_, Err(error)) => Err(error.into()),
+            (FoundView::Plain(_), Ok(definition)) => inner.plan(&definition, false).await.map(|view| {
+                let depth = view.depth;
+                (Arc::new(view) as _, depth)
+            }),
+            (FoundView::Granted(_), Ok(_)) => {
+                let view = GrantedView::open(named, &self.scope, inner.path.clone()).await.map_err(Into::into);
+                view.map(|view| (self.scope.add_granted(reference.clone(), view) as _, 1))
+            }
+        };
+        // An error names only the innermost view that failed. That of a granted view has its name already.
+        let is_named = matches!(found, FoundView::Granted(_)) || lock(&self.planned).values().any(Result::is_err);
+        let view =
+            view.map_err(|error| if is_named { error } else { error.about(&format!("view {:?} cannot be read", named.name)) });
+        lock(&self.planned).insert(key, view.clone());
+        view
+    }
+
+    /// The resolver for a view's query.
+    fn within(&self, view: &str) -> Self {
+        let mut inner = Self { resolved: Arc::default(), ..self.clone() };
+        inner.path.push(view.to_owned());
+        inner
+    }
+
+    fn check_cycle(&self, name: &str) -> Result<()> {
+        let Some(at) = self.path.iter().position(|view| view == name) else { return Ok(()) };
+        let cycle = self.path[at..].join(" -> ");
+        Err(Error::invalid(format!("view {name:?} refers to itself: {cycle} -> {name}")).into())
+    }
+
+    /// A view's parsed query with its text, and the session that plans it with these names.
+    pub(crate) async fn parse(&self, definition: &ViewDefinition) -> Result<(StatementState, Parsed, Text)> {
+        let grammar = if definition.is_postgres() { Grammar::Postgres } else { Grammar::Own };
+        let text = Text::new(&definition.query);
+        let parsed = Statement::parse_query(&text, grammar)?;
+        if !is_query(&parsed) {
+            return Err(Error::invalid("a view is defined by a query, such as SELECT").into());
+        }
+        let mut state = self.scope.state(Spilling::AsEstimated, transaction_start(self.scope.caller()), 1)?;
+        if grammar == Grammar::Postgres {
+            self.scope.catalog.use_postgres(state.make_private(), default_scope(), &definition.query).await?;
+        }
+        state.register_catalog_list(Arc::new(StatementCatalogs::new(self.clone(), ListingScope::All)));
+        Ok((state, parsed, text))
+    }
+
+    /// Plans the last view of the path. Only a new view may name fewer columns than its query has.
+    async fn plan(&self, definition: &ViewDefinition, is_new: bool) -> Result<View> {
+        let failed = |error: DataFusionError| from_datafusion(&error);
+        let (state, parsed, text) = self.parse(definition).await?;
+        let plan = logical_plan(&state, parsed, &text, &self.scope).await?;
+        let depth = self.resolved.depth() + 1;
+        if depth > MAX_DEPTH {
+            return Err(too_deep().into());
+        }
+        let names = column_names(&answer_schema(&plan), &definition.columns, is_new)?;
+        let plan = with_names(plan, &names).map_err(failed)?;
+        // The plan is analysed with the outer statement. This copy only settles the types, of a `UNION` for example.
+        let analysed = state.analyzer().execute_and_check(plan.clone(), state.config_options(), |_, _| {}).map_err(failed)?;
+        let fields = analysed.schema().fields().iter().zip(names).map(|(field, name)| field.as_ref().clone().with_name(name));
+        let schema = Arc::new(sql_schema(&Schema::new(fields.collect::<Vec<_>>())));
+        Ok(View { plan, schema, depth })
+    }
+}
+
+impl Relations for StatementScope {
+    fn open_listed(self: Arc<Self>, name: ResolvedTableReference) -> BoxFuture<'static, Option<Arc<dyn TableProvider>>> {
+        async move {
+            NameResolver::new(self).table(&name).await.unwrap_or_else(|error| {
+                let [catalog, schema, name] = [&*name.catalog, &*name.schema, &*name.table];
+                let error = from_datafusion(&error);
+                flightcache_base::log!(warn, catalog, schema, name, cause = excerpt(&error.message), "a table cannot be read");
+                None
+            })
+        }
+        .boxed()
+    }
+}
+
+/// The given names, and then those of the query's other columns.
+pub(super) fn column_names(query: &Schema, given: &[String], is_new: bool) -> Result<Vec<String>, Error> {
+    let count = query.fields().len();
+    // If `*` stands for other columns by now, the names might land on the wrong ones.
+    if given.len() > count || (!is_new && !given.is_empty() && given.len() < count) {
+        return Err(Error::invalid(format!("the view names {} columns, and its query has {count}", given.len())));
+    }
+    let names: Vec<String> =
+        given.iter().chain(query.fields().iter().skip(given.len()).map(|field| field.name())).cloned().collect();
+    let mut seen = HashSet::new();
+    if let Some(name) = names.iter().find(|name| !seen.insert(*name)) {
+        return Err(Error::invalid(format!("the view has two columns named {name:?}: rename one with AS")));
+    }
+    Ok(names)
+}
+
+fn with_names(plan: LogicalPlan, names: &[String]) -> PlanResult<LogicalPlan> {
+    let columns = plan.schema().columns();
+    if columns.iter().map(|column| &column.name).eq(names) {
+        return Ok(plan);
+    }
+    let renamed = columns.into_iter().zip(names).map(|(column, name)| Expr::Column(column).alias(name));
+    LogicalPlanBuilder::from(plan).project(renamed)?.build()
+}
+
+fn too_deep() -> Error {
+    Error::new(ErrorKind::ResourceExhausted, format!("views are nested more than {MAX_DEPTH} deep"))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Debug)]
+struct View {
+    /// Not analysed.
+    plan: LogicalPlan,
+    /// The columns as a query returns them.
+    schema: SchemaRef,
+    /// 1 if it reads no other view.
+    depth: usize,
+}
+
+#[async_impl]
+impl TableProvider for View {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::View
+    }
+
+    fn get_logical_plan(&self) -> Option<Cow<'_, LogicalPlan>> {
+        Some(Cow::Borrowed(&self.plan))
+    }
+
+    async fn scan(
+        &self,
+        _: &dyn Session,
+        _: Option<&Vec<usize>>,
+        _: &[Expr],
+        _: Option<usize>,
+    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
+        internal_err!("a view was not inlined")
+    }
+}

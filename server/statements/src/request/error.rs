@@ -1,0 +1,66 @@
+//! The errors of statements, also those that arise on other nodes.
+
+use datafusion::common::DataFusionError;
+use flightcache_datafusion::error::{self, labelled, sources};
+use flightcache_proto::cause::{CAUSE_METADATA, Cause, CausedError};
+use flightcache_proto::{Error, ErrorKind};
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// Marks the status of a task whose job was stopped. Its value is the error's kind.
+const STOPPED_METADATA: &str = "flightcache-stopped";
+
+/// The error of a statement that was cancelled.
+pub(crate) fn cancelled() -> Error {
+    Error::new(ErrorKind::Cancelled, "the statement was cancelled")
+}
+
+/// Whether nodes may have failed each other, and not the statement.
+pub(crate) fn is_between_nodes(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Internal)
+}
+
+/// Converts an error of `DataFusion` to ours. A failed call to another node becomes `Unavailable`.
+pub(crate) fn from_datafusion(error: &DataFusionError) -> CausedError {
+    match status_in(error) {
+        Some(status) => Error::new(ErrorKind::Unavailable, format!("another node: {}", status.message())).into(),
+        None => error::from_datafusion(error),
+    }
+}
+
+/// The status that tells a statement's node why its job was stopped here.
+pub(crate) fn stopped_status(error: &CausedError) -> Status {
+    let mut status = Status::aborted(&error.message);
+    status.metadata_mut().insert(STOPPED_METADATA, MetadataValue::from_static(error.kind.as_str()));
+    if let Some(cause) = error.cause {
+        status.metadata_mut().insert(CAUSE_METADATA, MetadataValue::from_static(cause.as_str()));
+    }
+    status
+}
+
+/// Turns a [`stopped_status`] into its error again, which may then pass through further nodes.
+pub(crate) fn from_task(error: DataFusionError) -> DataFusionError {
+    let stopped = status_in(&error).and_then(|status| {
+        let value = |key| status.metadata().get(key)?.to_str().ok();
+        let kind = ErrorKind::ALL.into_iter().find(|kind| Some(kind.as_str()) == value(STOPPED_METADATA))?;
+        Some(Error::new(kind, status.message()).because(value(CAUSE_METADATA).and_then(Cause::parse)))
+    });
+    stopped.map_or(error, labelled)
+}
+
+fn status_in(error: &DataFusionError) -> Option<&Status> {
+    sources(error).find_map(|source| source.downcast_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_on_another_node_keeps_its_cause_and_a_broken_call_has_none() {
+        let received = |status: Status| from_datafusion(&from_task(DataFusionError::External(Box::new(status))));
+        let stopped = Error::new(ErrorKind::ResourceExhausted, "too much").because(Cause::JobMemory);
+        assert_eq!(received(stopped_status(&stopped)), stopped);
+        assert_eq!(received(Status::aborted("reset")), Error::new(ErrorKind::Unavailable, "another node: reset").into());
+    }
+}

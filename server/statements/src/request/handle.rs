@@ -1,0 +1,105 @@
+//! What a statement needs, in bytes that a client carries: any server answers it, and none keeps anything.
+
+use std::collections::BTreeMap;
+
+use datafusion::common::ParamValues;
+use flightcache_proto::{Error, Result};
+use prost::Message as _;
+
+use super::parameters::Parameters;
+use super::partition::Partition;
+
+const ID_BYTES: usize = 16;
+const PARTITION_ID_BYTES: usize = ID_BYTES + 1;
+
+/// A statement with its parameters. As bytes, a protobuf message, opaque to clients.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Handle {
+    #[prost(string, tag = "1")]
+    pub sql: String,
+    /// Its parameters, if any were bound.
+    #[prost(message, optional, tag = "2")]
+    pub parameters: Option<Parameters>,
+    /// The tables and views it reads that were created at run time, and their definitions: another server may not know them.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub tables: BTreeMap<String, String>,
+    /// Tells the answers of one flight from all others, so that they can be cancelled: 16 random bytes, or none.
+    #[prost(bytes = "vec", tag = "4")]
+    pub id: Vec<u8>,
+    /// In a ticket that stands for some of the rows. Its id then has one more byte, so a release without partitions refuses it.
+    #[prost(message, optional, boxed, tag = "5")]
+    pub partition: Option<Box<Partition>>,
+    /// In a ticket: its flight has announced the types that drivers know, not the exact ones.
+    #[prost(bool, tag = "15")]
+    pub has_driver_types: bool,
+}
+
+impl Handle {
+    /// A statement without parameters.
+    pub fn of(sql: impl Into<String>) -> Self {
+        Self { sql: sql.into(), ..Self::default() }
+    }
+
+    /// Reads what [`prost::Message::encode_to_vec`] made.
+    pub fn parse(bytes: &[u8]) -> Result<Self> {
+        let handle = Self::decode(bytes).map_err(|e| Error::invalid(format!("the statement's handle cannot be read: {e}")))?;
+        match (handle.id.len(), &handle.partition) {
+            (0 | ID_BYTES, None) | (PARTITION_ID_BYTES, Some(_)) => Ok(handle),
+            (other, _) => Err(Error::invalid(format!("the statement's handle has an id of {other} bytes"))),
+        }
+    }
+
+    /// The same statement with values in the places of its parameters.
+    pub fn bind(self, parameters: Parameters) -> Result<Self> {
+        parameters.values()?;
+        Ok(Self { parameters: Some(parameters), ..self })
+    }
+
+    /// The id that all partitions of a flight share.
+    pub(crate) fn flight_id(&self) -> &[u8] {
+        &self.id[..self.id.len().min(ID_BYTES)]
+    }
+
+    /// The handle of some of a flight's rows.
+    pub(crate) fn of_partition(&self, partition: Partition) -> Self {
+        let mut id = self.id.clone();
+        id.resize(PARTITION_ID_BYTES, 0);
+        Self { id, partition: Some(Box::new(partition)), ..self.clone() }
+    }
+
+    pub(crate) fn values(&self) -> Result<Option<ParamValues>> {
+        self.parameters.as_ref().map(Parameters::values).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::Int64Array;
+    use datafusion::common::ScalarValue;
+
+    use super::super::parameters::tests::of;
+    use super::*;
+
+    #[test]
+    fn parameters_travel_in_the_handle() {
+        let bound = Handle::of("select $1").bind(of(vec![("0", Arc::new(Int64Array::from(vec![7])))])).unwrap();
+        let read = Handle::parse(&bound.encode_to_vec()).unwrap();
+        assert_eq!(read, bound);
+        assert!(
+            matches!(read.values().unwrap(), Some(ParamValues::List(values)) if values[0].value == ScalarValue::Int64(Some(7)))
+        );
+        assert!(Handle::of("select 1").values().unwrap().is_none());
+    }
+
+    #[test]
+    fn what_is_none_is_refused() {
+        let forged = Handle { parameters: Some(Parameters::default()), ..Handle::of("select $1") };
+        assert!(Handle::parse(&forged.encode_to_vec()).unwrap().values().is_err());
+        assert!(Handle::of("select $1").bind(Parameters::default()).is_err());
+        assert!(Handle::parse(b"\x0a\xff").is_err());
+        let long = Handle { id: vec![0; 1_000], ..Handle::of("select 1") };
+        assert!(Handle::parse(&long.encode_to_vec()).is_err());
+    }
+}

@@ -1,0 +1,219 @@
+//! The settings that drivers set and ask for, on every door, and the values that each takes.
+//!
+//! A connection to the `PostgreSQL` port has its own value of each. On the other doors, a session has its own `TimeZone`, and any
+//! other value is accepted only if the setting has it already.
+//!
+//! Tests: `ci/tests/test_session_statements.py`.
+
+use std::sync::Arc;
+
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use self::Takes::{Anything, Boolean, Isolation, Only, SearchPath, Time, Zone};
+use super::error::from_datafusion;
+use crate::{CATALOG, SCHEMA};
+
+pub const TIME_ZONE: &str = "TimeZone";
+pub const SEARCH_PATH: &str = "search_path";
+pub const READ_ONLY: &str = "transaction_read_only";
+pub const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
+pub const ISOLATION: &str = "transaction_isolation";
+pub const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
+pub const STATEMENT_TIMEOUT: &str = "statement_timeout";
+pub const IDLE_SESSION_TIMEOUT: &str = "idle_session_timeout";
+pub const IDLE_IN_TRANSACTION_TIMEOUT: &str = "idle_in_transaction_session_timeout";
+pub const TRANSACTION_TIMEOUT: &str = "transaction_timeout";
+
+pub const REPEATABLE_READ: &str = "repeatable read";
+const READ_COMMITTED: &str = "read committed";
+const FULL_NAMES: &str = "Name other tables in full, as catalog.schema.table";
+const CONVERT: &str = "Convert text in the client";
+
+#[derive(Clone, Copy, Debug)]
+pub enum Takes {
+    Anything,
+    /// Only words of this list, which all mean the same.
+    Only(&'static str),
+    Boolean,
+    Isolation,
+    SearchPath,
+    Zone,
+    Time,
+}
+
+#[derive(Debug)]
+pub struct Setting {
+    pub name: &'static str,
+    pub takes: Takes,
+    /// Its default on the `PostgreSQL` port, if that has it.
+    pub default: Option<&'static str>,
+    /// Its value on the other doors. It is empty if they lack the setting.
+    pub(crate) value: &'static str,
+    /// An error gives this advice to whoever tries to change it there.
+    advice: &'static str,
+}
+
+const fn of_postgres(name: &'static str, default: &'static str, takes: Takes) -> Setting {
+    Setting { name, takes, default: Some(default), value: "", advice: "" }
+}
+
+const fn of_others(name: &'static str, value: &'static str, takes: Takes, advice: &'static str) -> Setting {
+    Setting { name, takes, default: None, value, advice }
+}
+
+pub static SETTINGS: [Setting; 38] = [
+    of_postgres(TIME_ZONE, "UTC", Zone).elsewhere(
+        "UTC",
+        "Only a session has another one, and that needs cookies: in ADBC, set adbc.flight.sql.rpc.with_cookie_middleware to true. \
+         Or convert values, as in ts AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Paris'",
+    ),
+    of_postgres(SEARCH_PATH, "\"$user\", public", SearchPath).elsewhere(SCHEMA, FULL_NAMES),
+    of_others("schema", SCHEMA, Only("public flightcache.public"), FULL_NAMES),
+    of_others("catalog", CATALOG, Only(""), FULL_NAMES),
+    // `SQL_ASCII` asks for no conversion.
+    of_postgres("client_encoding", "UTF8", Only("utf8 utf-8 utf8mb4 unicode sql_ascii")).elsewhere("UTF8", CONVERT),
+    of_postgres("server_encoding", "UTF8", Only("")).elsewhere("UTF8", CONVERT),
+    // The order applies to dates such as 01/02/03 only, which are errors here.
+    of_postgres("DateStyle", "ISO, MDY", Only("iso mdy dmy ymd us european")).elsewhere("ISO, YMD", "Format dates with to_char"),
+    of_postgres("extra_float_digits", "1", Only("1 2 3")).elsewhere("1", "Floats are sent exactly; shorten them with round"),
+    of_postgres("standard_conforming_strings", "on", Only("on true yes 1")).elsewhere("on", "Write escapes as in E'\\n'"),
+    of_others("autocommit", "on", Boolean, "There are no transactions"),
+    of_postgres(ISOLATION, READ_COMMITTED, Isolation).elsewhere(
+        READ_COMMITTED,
+        "There are no transactions: each statement reads its own snapshot. To read one state twice, use VERSION AS OF, or the \
+         PostgreSQL port",
+    ),
+    of_postgres(DEFAULT_ISOLATION, READ_COMMITTED, Isolation),
+    of_postgres(READ_ONLY, "off", Boolean).elsewhere("on", "There are no transactions: create or drop names without BEGIN"),
+    of_postgres(DEFAULT_READ_ONLY, "off", Boolean).elsewhere("off", "Only the statement SET SESSION turns it on"),
+    of_others("server_version", env!("CARGO_PKG_VERSION"), Only(""), "It is the server's release"),
+    of_postgres(STATEMENT_TIMEOUT, "0", Time),
+    of_postgres(IDLE_SESSION_TIMEOUT, "0", Time),
+    of_postgres(IDLE_IN_TRANSACTION_TIMEOUT, "0", Time),
+    of_postgres(TRANSACTION_TIMEOUT, "0", Time),
+    of_postgres("application_name", "", Anything),
+    of_postgres("client_min_messages", "notice", Anything),
+    of_postgres("jit", "off", Anything),
+    of_postgres("IntervalStyle", "postgres", Only("postgres")),
+    of_postgres("bytea_output", "hex", Only("hex")),
+    of_postgres("lc_numeric", "C", Only("c en_us.utf-8")),
+    of_postgres("lc_time", "C", Only("c en_us.utf-8")),
+    of_postgres("role", "none", Only("none")),
+    of_postgres("replication", "off", Only("off false 0")),
+    of_postgres("lc_collate", "C", Only("")),
+    of_postgres("lc_ctype", "C", Only("")),
+    of_postgres("default_tablespace", "", Only("")),
+    of_postgres("default_table_access_method", "heap", Only("heap")),
+    of_postgres("in_hot_standby", "off", Only("")),
+    of_postgres("integer_datetimes", "on", Only("")),
+    of_postgres("is_superuser", "off", Only("")),
+    of_postgres("max_identifier_length", "63", Only("")),
+    of_postgres("max_index_keys", "32", Only("")),
+    of_postgres("server_version_num", "150000", Only("")),
+];
+
+/// Further names that the other doors take.
+const ALIASES: [(&str, &str); 7] = [
+    ("time_zone", TIME_ZONE),
+    ("current_schema", "schema"),
+    ("db_schema", "schema"),
+    ("current_catalog", "catalog"),
+    ("database", "catalog"),
+    ("names", "client_encoding"),
+    (DEFAULT_ISOLATION, ISOLATION),
+];
+
+impl Setting {
+    const fn elsewhere(self, value: &'static str, advice: &'static str) -> Self {
+        Self { value, advice, ..self }
+    }
+
+    /// The one spelling of a value, if the setting takes it. Doors differ in how they read zones, times and paths.
+    pub fn canonical(&self, value: &str) -> Option<&'static str> {
+        let value = value.trim().to_ascii_lowercase();
+        match self.takes {
+            Only(list) => {
+                let is_known = |word: &str| word.is_empty() || list.split(' ').any(|known| known == word);
+                value.trim_matches('\'').split([',', ' ']).all(is_known).then(|| self.default.unwrap_or(self.value))
+            }
+            Boolean => boolean(&value).map(|is_on| if is_on { "on" } else { "off" }),
+            Isolation if value == REPEATABLE_READ => Some(REPEATABLE_READ),
+            Isolation => [READ_COMMITTED, "read uncommitted"].contains(&value.as_str()).then_some(READ_COMMITTED),
+            Anything | SearchPath | Zone | Time => None,
+        }
+    }
+}
+
+/// Fails with `Unsupported` for an unknown setting, and with `InvalidRequest` for a value that does not hold.
+pub fn check_setting(name: &str, value: &str) -> Result<()> {
+    let setting @ Setting { name, value: fixed, advice, .. } = find(name)?;
+    let value = value.trim().to_ascii_lowercase();
+    let holds = match setting.takes {
+        Zone => is_utc(&value),
+        SearchPath => is_own_search_path(&value),
+        _ => !value.is_empty() && setting.canonical(&value).is_some_and(|given| Some(given) == setting.canonical(fixed)),
+    };
+    if holds || value.eq_ignore_ascii_case(fixed) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("{name} is '{fixed}' and cannot be changed. {advice}")))
+}
+
+/// Sets a setting of the caller's session, or resets it if there is no value. Fails like [`check_setting`] for one that cannot be changed.
+pub fn set_option(caller: &Caller, name: &str, value: Option<&str>) -> Result<()> {
+    match caller.session() {
+        Some(session) if find(name)?.name == TIME_ZONE => {
+            session.set_time_zone(value.map(canonical_time_zone).transpose()?.as_deref());
+            Ok(())
+        }
+        _ => value.map_or(Ok(()), |value| check_setting(name, value)),
+    }
+}
+
+/// The name by which a session knows a time zone.
+pub fn canonical_time_zone(zone: &str) -> Result<Arc<str>> {
+    if is_utc(&zone.trim().to_ascii_lowercase()) {
+        return Ok("UTC".into());
+    }
+    flightcache_functions::zone_name(zone.trim()).map_err(|error| from_datafusion(&error).error)
+}
+
+/// A setting of the doors beside the `PostgreSQL` port.
+pub(crate) fn find(name: &str) -> Result<&'static Setting> {
+    let own = ALIASES.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(name)).map_or(name, |(_, own)| own);
+    let settings = SETTINGS.iter().filter(|setting| !setting.value.is_empty());
+    settings.clone().find(|setting| setting.name.eq_ignore_ascii_case(own)).ok_or_else(|| {
+        let known: Vec<&str> = settings.map(|setting| setting.name).collect();
+        let message = format!("there is no setting {:?}: leave it out. The settings are {}", excerpt(name), known.join(", "));
+        Error::new(ErrorKind::Unsupported, message)
+    })
+}
+
+pub(crate) fn boolean(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "on" | "true" | "yes" | "1" | "t" => Some(true),
+        "off" | "false" | "no" | "0" | "f" => Some(false),
+        _ => None,
+    }
+}
+
+/// The time zone database's names for UTC, and offsets of zero such as `+00:00` and `GMT-0`.
+fn is_utc(zone: &str) -> bool {
+    let zone = zone.strip_prefix("etc/").unwrap_or(zone);
+    let offset = zone.strip_prefix("utc").or_else(|| zone.strip_prefix("gmt")).unwrap_or(zone);
+    let offset = offset.strip_prefix(['+', '-']).unwrap_or(offset);
+    matches!(zone, "utc" | "uct" | "gmt" | "z" | "zulu" | "universal" | "greenwich")
+        || (offset.starts_with('0') && offset.chars().all(|digit| matches!(digit, '0' | ':')))
+}
+
+fn is_own_schema(name: &str) -> bool {
+    matches!(name.split_once('.').unwrap_or((CATALOG, name)), (CATALOG, SCHEMA))
+}
+
+/// `PostgreSQL`'s default path has two more schemas, in which no table can be found here.
+fn is_own_search_path(path: &str) -> bool {
+    let mut schemas = path.split(',').map(|schema| schema.trim().trim_matches('"'));
+    schemas.clone().any(is_own_schema) && schemas.all(|schema| is_own_schema(schema) || matches!(schema, "$user" | "pg_catalog"))
+}

@@ -1,0 +1,116 @@
+//! The server's Iceberg REST and Glue catalogs, as one caller's statements see them. A namespace is a schema: `a.b` if it is nested.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_base::caller::Caller;
+use flightcache_engine::engine::Engine;
+use flightcache_postgres::SCHEMA_SEPARATOR;
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{CatalogListing, CatalogTable, CatalogTableName};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+
+/// How long a request waits for a listing of the catalogs, at most.
+const MAX_LISTING_WAIT: Duration = Duration::from_secs(30);
+
+/// Names of tables, by catalog and schema.
+pub type TableNames = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
+
+#[derive(Clone)]
+pub struct ExternalCatalogs {
+    engine: Arc<Engine>,
+    caller: Caller,
+    /// Requests run there, and not on the threads that operators keep busy.
+    io: Handle,
+}
+
+impl ExternalCatalogs {
+    pub(crate) fn new(engine: Arc<Engine>, caller: Caller, io: Handle) -> Self {
+        Self { engine, caller, io }
+    }
+
+    /// The names of the configured catalogs. No I/O.
+    pub fn names(&self) -> Vec<String> {
+        self.engine.catalog().tables().catalogs().names()
+    }
+
+    /// A table's name in its catalog, and its location. `None` if the catalog has no such table.
+    pub(crate) async fn find(&self, catalog: &str, schema: &str, table: &str) -> Result<Option<(CatalogTableName, String)>> {
+        // A search path stands for each of its schemas.
+        let schemas = if self.caller.postgres().is_some() { schema.split(SCHEMA_SEPARATOR).collect() } else { vec![schema] };
+        for namespace in schemas.into_iter().flat_map(namespaces) {
+            let name = CatalogTableName { catalog: catalog.to_owned(), namespace, table: table.to_owned() };
+            let Self { engine, caller, .. } = self.clone();
+            let asked = name.clone();
+            let loading = self.io.spawn(async move { engine.catalog().tables().catalogs().load(&asked, &caller).await });
+            let loaded =
+                AbortOnDropHandle::new(loading).await.map_err(|_| Error::internal("loading a catalog's table panicked"))?;
+            match loaded {
+                Ok((CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _)) => {
+                    return Ok(Some((name, location)));
+                }
+                Ok((CatalogTable::Parquet(definition), _)) => return Ok(Some((name, definition.url().to_owned()))),
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The tables that the caller may read; none if listing them takes longer than `wait`. The catalogs go on listing for later requests.
+    pub async fn list(&self, wait: Duration) -> Vec<CatalogListing> {
+        if wait.is_zero() || self.names().is_empty() {
+            return Vec::new();
+        }
+        let Self { engine, caller, .. } = self.clone();
+        let listing = async move { engine.catalog().tables().catalogs().list(&caller, wait.min(MAX_LISTING_WAIT)).await };
+        AbortOnDropHandle::new(self.io.spawn(listing)).await.unwrap_or_default()
+    }
+
+    /// The SQL names of the catalogs, namespaces and tables that the caller may read.
+    pub async fn table_names(&self) -> TableNames {
+        table_names(self.list(MAX_LISTING_WAIT).await)
+    }
+}
+
+/// The namespaces that a schema may stand for. A dot separates levels, or else is a part of the one level's name.
+fn namespaces(schema: &str) -> Vec<Vec<String>> {
+    let mut namespaces = vec![schema.split('.').map(str::to_owned).collect(), vec![schema.to_owned()]];
+    namespaces.dedup();
+    namespaces
+}
+
+fn table_names(listings: Vec<CatalogListing>) -> TableNames {
+    let mut names = TableNames::new();
+    for listing in listings {
+        let schemas = names.entry(listing.catalog).or_default();
+        for namespace in listing.namespaces {
+            schemas.entry(namespace.join(".")).or_default();
+        }
+        for (name, _) in listing.tables {
+            schemas.entry(name.namespace.join(".")).or_default().insert(name.table);
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listed_schema_leads_back_to_its_namespace() {
+        for namespace in [&["sales"][..], &["sales", "eu"], &["v1.2"]] {
+            let namespace: Vec<String> = namespace.iter().map(ToString::to_string).collect();
+            let name = CatalogTableName { catalog: "prod".into(), namespace: namespace.clone(), table: "orders".into() };
+            let tables = vec![(name, "s3://lake/orders/".into())];
+            let names =
+                table_names(vec![CatalogListing { catalog: "prod".into(), namespaces: vec![vec!["empty".into()]], tables }]);
+            let [(_, none), (schema, tables)] = names["prod"].iter().collect::<Vec<_>>()[..] else { panic!("{names:?}") };
+            assert!(none.is_empty() && tables.contains("orders") && namespaces(schema).contains(&namespace), "{names:?}");
+        }
+        assert_eq!(namespaces("sales").len(), 1);
+    }
+}

@@ -1,0 +1,166 @@
+//! The files with which a statement opens its directories. `plan/files/` derives the choice, and this module applies it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::common::DataFusionError;
+use flightcache_datafusion::{TableSnapshot, schema, statistics};
+use flightcache_engine::plan::{NeededFiles, OpenTable};
+use flightcache_proto::action::TableInfo;
+use flightcache_table::{FEW_FILES, column_position};
+
+/// The key of the metadata that marks a stand-in, and the name of the one that only `*` finds.
+pub(crate) const STAND_IN: &str = "flightcache.other_columns";
+
+/// The text of a directory's definition, and the id of its listing.
+pub(crate) type DirectoryId = (String, u64);
+
+/// What a statement needs of one directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Files(NeededFiles),
+    /// A subquery decides that. Each scan describes its own files when the statement runs, and it starts over with all files
+    /// if those bring other columns. So the types of its result must not depend on them.
+    PerScan,
+}
+
+impl Need {
+    pub(crate) const ALL: Self = Self::Files(NeededFiles::All);
+    pub(crate) const NONE: Self = Self::Files(NeededFiles::NONE);
+
+    pub(crate) fn union(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Files(a), Self::Files(b)) => Self::Files(a.union(b)),
+            (a, b) if a == Self::ALL || b == Self::ALL => Self::ALL,
+            _ => Self::PerScan,
+        }
+    }
+}
+
+pub(crate) type Needs = BTreeMap<DirectoryId, Need>;
+
+/// Facts about a statement's outermost query.
+#[derive(Clone, Copy)]
+pub(crate) struct Syntax {
+    pub(crate) has_limit: bool,
+    /// Its result may have all columns of a table, whichever those are.
+    pub(crate) has_wildcard: bool,
+}
+
+/// How the directories of a statement are opened. By default they have all their files.
+#[derive(Clone, Default)]
+pub(crate) struct FileChoice {
+    /// With this, a directory that `needs` lacks is *undecided*. It is opened without files.
+    pub(crate) syntax: Option<Syntax>,
+    pub(crate) needs: Needs,
+    /// Columns that are added to each directory that is not opened whole. They stand for those of its other files, so a statement
+    /// that uses one needs all files.
+    pub(crate) stand_ins: BTreeSet<String>,
+}
+
+impl FileChoice {
+    pub(crate) fn weight_bytes(&self) -> usize {
+        let bytes = |((table, _), need): (&DirectoryId, &Need)| {
+            table.len() + if let Need::Files(files) = need { files.weight_bytes() } else { 0 }
+        };
+        self.needs.iter().map(bytes).sum()
+    }
+}
+
+/// A directory that a statement may do with some files of.
+#[derive(Clone)]
+pub(crate) struct OpenDirectory {
+    pub(crate) open: Arc<OpenTable>,
+    /// The texts that it was opened by.
+    pub(crate) texts: BTreeSet<String>,
+    /// In lower case.
+    pub(crate) partitions: BTreeSet<String>,
+    /// `None` if it is undecided.
+    need: Option<Need>,
+}
+
+/// A [`FileChoice`] as one request applies it to the tables of its caller. The default opens all files.
+#[derive(Default)]
+pub(crate) struct OpenFiles {
+    pub(crate) choice: FileChoice,
+    /// The lock guards map operations only.
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    directories: BTreeMap<DirectoryId, OpenDirectory>,
+    needs_all: bool,
+}
+
+impl OpenFiles {
+    pub(crate) fn new(choice: FileChoice) -> Self {
+        Self { choice, state: Mutex::default() }
+    }
+
+    /// A table of these columns and the stand-ins that it lacks. `None` if there are no stand-ins. The table cannot be scanned.
+    pub(super) fn with_stand_ins(&self, url: &str, table: &Schema) -> Option<Result<TableSnapshot, DataFusionError>> {
+        self.choice.stand_ins.first()?;
+        let lacking = self.choice.stand_ins.iter().filter(|name| column_position(table.fields(), name).is_none());
+        let marked = || [(STAND_IN.to_owned(), String::new())].into();
+        let stand_ins = lacking.map(|name| Arc::new(Field::new(name, DataType::Int64, true).with_metadata(marked())));
+        let table = Schema::new(table.fields().iter().cloned().chain(stand_ins).collect::<Vec<_>>());
+        let info = |statistics| TableInfo { schema: schema::write(&table), statistics, ..TableInfo::default() };
+        Some(statistics::write(&table, &[]).and_then(|statistics| TableSnapshot::read(url, info(statistics))))
+    }
+
+    /// What is needed of a table that `text` has opened.
+    pub(super) fn need(&self, text: &str, open: &Arc<OpenTable>) -> Need {
+        let Some(directory) = open.table().partial_directory() else { return Need::ALL };
+        // A limit reads the first few files anyway. Of two files, one is the first and one the last.
+        let may_limit = self.choice.syntax.is_none_or(|syntax| syntax.has_limit) && directory.file_count() > FEW_FILES;
+        if !may_limit && (directory.partitions().is_empty() || directory.file_count() <= 2) {
+            return Need::ALL;
+        }
+        let id = (open.table().definition().to_string(), directory.listing_id());
+        let mut state = self.state();
+        let need = if self.choice.syntax.is_none() || state.needs_all { Some(&Need::ALL) } else { self.choice.needs.get(&id) };
+        let opened = state.directories.entry(id).or_insert_with(|| OpenDirectory {
+            open: Arc::clone(open),
+            texts: BTreeSet::new(),
+            partitions: directory.partitions().iter().map(|field| field.name().to_lowercase()).collect(),
+            need: need.cloned(),
+        });
+        opened.texts.insert(text.to_owned());
+        opened.need.clone().unwrap_or(Need::NONE)
+    }
+
+    /// Notes that the statement needs all files after all. That holds at once for the directories that are not open yet.
+    pub(crate) fn ask_for_all(&self) {
+        self.state().needs_all = true;
+    }
+
+    /// Whether the statement has to be planned again, with all files.
+    pub(crate) fn lacks_files(&self) -> bool {
+        let needs_all = self.state().needs_all;
+        needs_all && !self.has_all_files()
+    }
+
+    pub(crate) fn has_all_files(&self) -> bool {
+        self.state().directories.values().all(|directory| directory.need == Some(Need::ALL))
+    }
+
+    pub(crate) fn has_undecided(&self) -> bool {
+        self.state().directories.values().any(|directory| directory.need.is_none())
+    }
+
+    /// What each directory was opened with. An undecided one counts as opened with `undecided`.
+    pub(crate) fn needs(&self, undecided: Option<&Need>) -> Needs {
+        let need = |directory: &OpenDirectory| directory.need.as_ref().or(undecided).cloned().unwrap_or(Need::NONE);
+        self.state().directories.iter().map(|(id, directory)| (id.clone(), need(directory))).collect()
+    }
+
+    pub(crate) fn directories(&self) -> BTreeMap<DirectoryId, OpenDirectory> {
+        self.state().directories.clone()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

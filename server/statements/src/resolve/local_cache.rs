@@ -1,0 +1,398 @@
+//! The cache as the tables of one statement see it: in this process, without a network and without an encoding.
+
+use std::collections::HashMap;
+use std::hash::Hasher;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use arrow::array::RecordBatch;
+use datafusion::common::DataFusionError;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::{RawStats, ScanMeter};
+use flightcache_datafusion::error::{from_datafusion, labelled};
+use flightcache_datafusion::predicate::TypedPredicate;
+use flightcache_datafusion::top::Top;
+use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
+use flightcache_engine::engine::Engine;
+use flightcache_engine::plan::{Described, FileFilter, NeededFiles, OpenTable, ScanPlan, TableDescription};
+use flightcache_engine::scan::{Batch, ReadAt};
+use flightcache_proto::action::{Bounds, TableInfo, TablePart};
+use flightcache_proto::cause::CausedError;
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use super::external_catalogs::ExternalCatalogs;
+use super::files::{FileChoice, Need, OpenFiles};
+use super::lookups::TableLookups;
+use super::snapshots::Snapshots;
+
+/// Rows that operators are given at a time.
+const SLICE_ROWS: usize = 8_192;
+
+/// What one statement reads. Each URL is looked up once, and URLs that overlap have to agree: all mentions of an object are of one
+/// version.
+#[derive(Clone)]
+pub(crate) struct LocalCache {
+    engine: Arc<Engine>,
+    caller: Caller,
+    /// Where reading, decoding and filtering go on: not on the threads that operators keep busy.
+    io: Handle,
+    /// What all of it takes.
+    meter: Arc<ScanMeter>,
+    /// The lock guards map operations and comparisons of versions only.
+    looked_up: Arc<Mutex<TableLookups>>,
+    files: Arc<OpenFiles>,
+    /// When the statement arrived. Its tables are as fresh as their sources ask at that time.
+    arrived_at: Instant,
+    /// The text that names the snapshot to read, if the statement has one table and must not read its newest.
+    pinned: Option<Arc<str>>,
+}
+
+impl LocalCache {
+    pub(crate) fn new(engine: Arc<Engine>, caller: Caller, io: Handle, meter: Arc<ScanMeter>) -> Self {
+        Self {
+            engine,
+            caller,
+            io,
+            meter,
+            looked_up: Arc::default(),
+            files: Arc::default(),
+            arrived_at: Instant::now(),
+            pinned: None,
+        }
+    }
+
+    pub(crate) fn since(self, arrived_at: Instant) -> Self {
+        Self { arrived_at, ..self }
+    }
+
+    /// The same open tables, of which nothing is described yet.
+    pub(crate) fn with_files(&self, choice: FileChoice) -> Self {
+        let looked_up = Arc::new(Mutex::new(self.looked_up().only_open()));
+        Self { looked_up, files: Arc::new(OpenFiles::new(choice)), ..self.clone() }
+    }
+
+    pub(crate) fn pinned_to(self, text: Option<String>) -> Self {
+        Self { pinned: text.map(Arc::from), ..self }
+    }
+
+    pub(crate) fn files(&self) -> &OpenFiles {
+        &self.files
+    }
+
+    pub(crate) fn tables(&self) -> &flightcache_table::Tables {
+        self.engine.catalog().tables()
+    }
+
+    pub(super) fn external_catalogs(&self) -> ExternalCatalogs {
+        ExternalCatalogs::new(Arc::clone(&self.engine), self.caller.clone(), self.io.clone())
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    pub(crate) fn meter(&self) -> &Arc<ScanMeter> {
+        &self.meter
+    }
+
+    /// The cache for the same statement with other rights. It shares no look-ups, as those are not checked again.
+    ///
+    /// It opens all files of its tables. Otherwise a granted view's types would tell of partitions whose rows it hides.
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        Self { caller, looked_up: Arc::default(), files: Arc::default(), pinned: None, ..self.clone() }
+    }
+
+    pub(super) fn has_opened(&self, url: &str) -> bool {
+        self.looked_up().open(url).is_some()
+    }
+
+    /// Invalidates what was looked up, some of which turned out overwritten; the next statement asks the store.
+    pub(crate) fn invalidate(&self) {
+        let looked_up = std::mem::take(&mut *self.looked_up());
+        flightcache_guard::exempt(|| self.engine.catalog().invalidate_objects(looked_up.object_urls().map(|url| &**url)));
+    }
+
+    /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
+    pub(crate) async fn confirm(&self, scan: ScanRequest, may_skip: bool, since: Instant) -> Result<()> {
+        self.at_io(async {
+            let open = self.open(&scan.url).await?;
+            if open.table().is_versioned() {
+                return Ok(());
+            }
+            let needed = match self.files.need(&scan.url, &open) {
+                Need::Files(needed) => needed,
+                Need::PerScan => matching(scan.predicate.clone()),
+            };
+            // What is wrong with the scan is for the scan itself to report.
+            let Ok(plan) = self.engine.catalog().plan_needed(&open, &needed, &Ticket::Scan(scan)).await else { return Ok(()) };
+            if plan.row_groups().nth(1).is_none() {
+                Ok(())
+            } else {
+                self.engine.confirm(&plan, may_skip, since, &self.meter).await
+            }
+        })
+        .await
+    }
+
+    /// The metadata of the files of a table that was described.
+    pub(crate) fn file_metadata(&self, url: &str) -> Option<HashMap<String, String>> {
+        Some(self.looked_up().whole(url)?.table_schema().metadata().clone())
+    }
+
+    /// Whether a table was described with all the objects that the statement needs.
+    pub(crate) fn has_all_objects(&self, url: &str) -> bool {
+        self.looked_up().whole(url).is_some()
+    }
+
+    /// The described tables whose files disagree on the type of a column.
+    pub(crate) fn with_mixed_types(&self) -> Vec<Arc<TableDescription>> {
+        self.looked_up().with_mixed_types()
+    }
+
+    /// See [`TableLookups::identify`].
+    pub(crate) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Arc<str>>> {
+        self.looked_up().identify(key)
+    }
+
+    /// Polls work in the current task, as a hop to another thread would cost more than most of it. The loads that it starts run at `io`.
+    /// It is exempt from the statement's guard, since it changes caches that all requests share.
+    pub(crate) async fn at_io<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = Box::pin(work);
+        std::future::poll_fn(|cx| {
+            let _entered = self.io.enter();
+            flightcache_guard::exempt(|| work.as_mut().poll(cx))
+        })
+        .await
+    }
+
+    pub(crate) async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
+        if let Some(open) = self.looked_up().open(url) {
+            return Ok(open);
+        }
+        let text = self.pinned.as_deref().unwrap_or(url);
+        // A dataset is revalidated in memory, which costs nothing.
+        let arrived_at = if text.contains(SCRATCH_ROOT) { Instant::now() } else { self.arrived_at };
+        let catalog = self.engine.catalog();
+        let open = match Snapshots::of(&self.caller) {
+            Some(snapshots) => self.at_io(snapshots.open(catalog, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
+            None => self.at_io(catalog.open_table_since(text, arrived_at, &self.caller, &self.meter)).await?,
+        };
+        Ok(self.looked_up().add_open(url, open))
+    }
+
+    async fn describe(&self, url: &str, part: TablePart) -> Result<TableSnapshot> {
+        if let Some(table) = self.looked_up().whole(url) {
+            return Ok(table.snapshot().clone());
+        }
+        let open = self.open(url).await?;
+        let catalog = self.engine.catalog();
+        let unreadable = |error: DataFusionError| Error::internal(error.strip_backtrace());
+        let need = self.files.need(url, &open);
+        let definition = open.table().definition();
+        // A definition is opened by its schema, since it may declare columns. This one is described as its URL would be, if that
+        // works.
+        let is_like_url =
+            part == TablePart::Schema && definition.full_schema && !definition.is_declared() && !open.table().is_versioned();
+        let whole = if is_like_url { catalog.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
+        let (table, is_whole) = match (&need, part) {
+            _ if let Some(whole) = whole => (whole, true),
+            (Need::Files(NeededFiles::All), part) => match Described::of(Some(part), None, &open) {
+                Described::Schema => {
+                    let info = self.info(&open, Described::Schema).await?;
+                    self.looked_up().add_schema(url, &info.schema);
+                    return TableSnapshot::read(url, info).map_err(unreadable);
+                }
+                what => (catalog.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
+            },
+            (Need::Files(needed), _) => (catalog.describe_needed(&open, needed, &self.meter).await?, true),
+            (Need::PerScan, TablePart::Scan { predicate, .. }) => {
+                let table = catalog.describe_needed(&open, &matching(predicate), &self.meter).await?;
+                if self.looked_up().has_other_columns(url, table.table_schema()) {
+                    self.files.ask_for_all();
+                }
+                (table, false)
+            }
+            (Need::PerScan, _) => (catalog.describe_needed(&open, &NeededFiles::NONE, &self.meter).await?, false),
+        };
+        if let Some(table) = self.files.with_stand_ins(url, table.table_schema()).filter(|_| need != Need::ALL) {
+            return table.map_err(unreadable);
+        }
+        let added = self.looked_up().add_description(url, table, is_whole);
+        let table = added.map_err(|object| {
+            self.invalidate();
+            Error::new(ErrorKind::Changed, format!("{object}: overwritten while the statement was planned"))
+        })?;
+        Ok(table.snapshot().clone())
+    }
+
+    async fn info(&self, open: &OpenTable, what: Described) -> Result<TableInfo> {
+        let (mut table, mut more) = self.engine.catalog().describe(open, what, &self.meter).await?;
+        while let Some(more) = more.try_next().await? {
+            table.extend(more);
+        }
+        Ok(table)
+    }
+
+    /// Plans a share from the statement's description of its table. The tasks of another node's statement have none.
+    async fn plan(&self, share: Share, typed: Option<TypedPredicate>, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
+        let catalog = self.engine.catalog();
+        let Some(table) = self.looked_up().covering(&share) else {
+            let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);
+            return catalog.plan(&Ticket::Share(Share { scan, ..share }), &self.caller, meter).await;
+        };
+        let bound = self.bound(&table, &share.scan, typed)?;
+        catalog.plan_described(&table, &bound, share, meter).await
+    }
+
+    fn bound(
+        &self,
+        table: &Arc<TableDescription>,
+        request: &ScanRequest,
+        typed: Option<TypedPredicate>,
+    ) -> Result<Arc<ScanPlan>> {
+        if let Some(bound) = self.looked_up().bound(table, request, typed.as_ref()) {
+            return Ok(bound);
+        }
+        let bound = Arc::new(self.engine.catalog().bind_typed(table, request.clone(), typed.map(Arc::new))?);
+        // Partitions may bind at the same time. All take the first plan, so that the statement's filter is noted only once.
+        let mut looked_up = self.looked_up();
+        Ok(looked_up.bound(table, request, bound.typed_predicate()).unwrap_or_else(|| {
+            looked_up.add_bound(table, &bound);
+            bound
+        }))
+    }
+
+    fn looked_up(&self) -> MutexGuard<'_, TableLookups> {
+        self.looked_up.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn matching(predicate: Option<Vec<u8>>) -> NeededFiles {
+    predicate.map_or(NeededFiles::All, |predicate| NeededFiles::Matching([FileFilter::Predicate(predicate)].into()))
+}
+
+impl std::fmt::Debug for LocalCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LocalCache")
+    }
+}
+
+impl Cache for LocalCache {
+    fn table(&self, url: &str) -> BoxFuture<'static, Result<TableInfo>> {
+        let cache = self.clone();
+        let url = url.to_owned();
+        async move { cache.at_io(async { cache.info(&*cache.open(&url).await?, Described::Objects(None)).await }).await }.boxed()
+    }
+
+    fn snapshot(&self, url: &str, part: &TablePart) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
+        let cache = self.clone();
+        let url = url.to_owned();
+        let part = part.clone();
+        Some(async move { cache.at_io(cache.describe(&url, part)).await }.boxed())
+    }
+
+    fn rows_by_partition(
+        &self,
+        url: &str,
+        columns: Vec<String>,
+        predicate: Option<Vec<u8>>,
+    ) -> BoxFuture<'static, Result<Option<(RecordBatch, Vec<u64>)>>> {
+        let cache = self.clone();
+        let url = url.to_owned();
+        async move {
+            let open = cache.open(&url).await?;
+            cache.at_io(cache.engine.catalog().rows_by_partition(&open, &columns, predicate)).await
+        }
+        .boxed()
+    }
+
+    fn is_in_process(&self) -> bool {
+        self.engine.slot_map().nodes().len() <= 1
+    }
+
+    fn bounds(&self, url: &str, column: &str) -> BoxFuture<'static, Result<Bounds>> {
+        let cache = self.clone();
+        let url = url.to_owned();
+        let column = column.to_owned();
+        async move { cache.at_io(cache.engine.catalog().bounds(&url, &column, &cache.caller)).await }.boxed()
+    }
+
+    fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {
+        self.read_typed(share, None, None, figures).map_err(|error| from_datafusion(&error).error).boxed()
+    }
+
+    fn read_typed(
+        &self,
+        share: Share,
+        typed: Option<TypedPredicate>,
+        top: Option<Arc<Top>>,
+        figures: SharedScanStats,
+    ) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
+        let cache = self.clone();
+        let mut counted = ReadMeter { meter: Arc::new(self.meter.part()), added: RawStats::default() };
+        let batches = async_stream::try_stream! {
+            let meter = Arc::clone(&counted.meter);
+            let plan = cache.plan(share, typed, &meter).await?;
+            counted.show(&figures);
+            let mut batches = match top {
+                Some(top) => cache.engine.scanner().top_rows(plan, top, meter).boxed(),
+                None => cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners).boxed(),
+            };
+            while let Some(batch) = batches.next().await {
+                // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
+                let Batch { rows, held: _held } = batch?;
+                counted.show(&figures);
+                // Few rows at a time stay in the processor's caches from one operator to the next.
+                for start in (0..rows.num_rows()).step_by(SLICE_ROWS) {
+                    yield rows.slice(start, SLICE_ROWS.min(rows.num_rows() - start));
+                }
+            }
+            counted.show(&figures);
+        };
+        let batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled));
+        RuntimeStream { runtime: self.io.clone(), stream: batches.boxed() }.boxed()
+    }
+}
+
+/// Adds a read's figures to its statement's as it goes on, and when it ends, however it does.
+struct ReadMeter {
+    meter: Arc<ScanMeter>,
+    added: RawStats,
+}
+
+impl ReadMeter {
+    fn show(&mut self, figures: &SharedScanStats) {
+        self.meter.add_to_request(&mut self.added);
+        figures.set(self.meter.snapshot());
+        figures.add_events(self.meter.take_events());
+    }
+}
+
+impl Drop for ReadMeter {
+    fn drop(&mut self) {
+        self.meter.add_to_request(&mut self.added);
+    }
+}
+
+/// A stream whose tasks are started on a given runtime, whoever polls it. It is exempt from the statement's guard.
+struct RuntimeStream<T> {
+    runtime: Handle,
+    stream: BoxStream<'static, T>,
+}
+
+impl<T> Stream for RuntimeStream<T> {
+    type Item = T;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        let this = &mut *self;
+        let _entered = this.runtime.enter();
+        flightcache_guard::exempt(|| this.stream.poll_next_unpin(cx))
+    }
+}

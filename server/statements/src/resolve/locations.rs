@@ -1,0 +1,95 @@
+//! The names in a view with an owner keep their locations.
+//!
+//! Only a manager changes what a configured or created name stands for. A dataset's name and a discovered name follow what
+//! writers write: `team_a/acl/` takes the name `team_a.acl` from `team/a/acl/`. So such a name must still have the URL that the
+//! view recorded when it was created. The check runs where a name is resolved, because a search may end at any time.
+//!
+//! Tests: `ci/tests/test_view_locations.py`.
+
+use std::collections::{BTreeSet, HashSet};
+
+use flightcache_base::caller::Caller;
+use flightcache_table::{NamedDefinition, TableRegistry, ViewDefinition};
+
+/// Names that views have recorded, each with the URLs that it read then. Two views may disagree on a name.
+#[derive(Debug, Default)]
+pub(crate) struct RecordedLocations(BTreeSet<(String, BTreeSet<String>)>);
+
+impl RecordedLocations {
+    /// The records of a view, and of the views below it.
+    pub(crate) fn of(text: &str, tables: &TableRegistry) -> Self {
+        let everybody = Caller::everybody();
+        let mut recorded = BTreeSet::new();
+        let mut visited = HashSet::new();
+        let mut pending = vec![text.to_owned()];
+        while let Some(text) = pending.pop() {
+            for (name, urls) in ViewDefinition::parse(&text).map(|view| view.names).unwrap_or_default() {
+                if visited.insert(name.clone()) {
+                    pending.extend(tables.get(&name, &everybody).map(|named| named.text));
+                }
+                recorded.insert((name, urls));
+            }
+        }
+        Self(recorded)
+    }
+
+    /// Whether any of the names has been taken over, as far as this node has searched.
+    pub(crate) fn has_displaced(&self, tables: &TableRegistry, caller: &Caller) -> bool {
+        let mut found = self.0.iter().filter_map(|(name, _)| tables.find(name, caller).ok()?);
+        found.any(|named| self.is_taken_by(&named, tables))
+    }
+
+    /// Whether what a name stands for now is a dataset or a discovered table in the place of what a view recorded.
+    pub(crate) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry) -> bool {
+        !named.is_created && !tables.is_configured(&named.name) && self.is_displaced_by(&named.name, &named.text)
+    }
+
+    pub(crate) fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    /// Whether the dataset or discovered table `name` at `url` has taken the place of what a view recorded. A query finds a
+    /// name in any letter case and with a dot for its slash, so a new spelling can do that too.
+    fn is_displaced_by(&self, name: &str, url: &str) -> bool {
+        let folded = |name: &str| name.to_lowercase().replace('/', ".");
+        let is_recorded = self.0.iter().any(|(recorded, _)| recorded == name);
+        let is_same = |recorded: &str| if is_recorded { recorded == name } else { folded(recorded) == folded(name) };
+        let has_url = |urls: &BTreeSet<String>| urls.iter().map(|url| url.trim_end_matches('/')).eq([url.trim_end_matches('/')]);
+        self.0.iter().any(|(recorded, urls)| is_same(recorded) && !has_url(urls))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_displaced_by_another_url_in_any_spelling() {
+        let records = [
+            ("team_a/acl", "s3://lake/team/a/acl/"),
+            ("Staff", "scratch://Staff"),
+            ("twin", "scratch://twin"),
+            ("Twin", "scratch://Twin"),
+            ("torn", "s3://lake/Torn/"),
+            ("torn", "s3://lake/torn/"),
+            ("created", "s3://lake/created"),
+        ];
+        let recorded = RecordedLocations(records.map(|(name, url)| (name.to_owned(), [url.to_owned()].into())).into());
+        for (name, url, is_displaced) in [
+            ("team_a/acl", "s3://lake/team/a/acl/", false),
+            ("team_a/acl", "s3://lake/team_a/acl/", true),
+            ("team_a/acl", "s3://lake/team/a/acl.parquet", true),
+            ("team_a/acl", "scratch://team_a/acl", true),
+            ("team_a/ACL", "scratch://team_a/ACL", true),
+            ("team_a.acl", "scratch://team_a.acl", true),
+            ("staff", "scratch://staff", true),
+            ("twin", "scratch://twin", false),
+            ("Twin", "scratch://Twin", false),
+            ("torn", "s3://lake/torn/", true),
+            ("created", "s3://lake/created/", false),
+            ("other", "s3://lake/other/", false),
+        ] {
+            assert_eq!(recorded.is_displaced_by(name, url), is_displaced, "{name} at {url}");
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The second step: names to tables and views, with the caller's rights and the transaction's snapshots. It knows no plans.
+//!
+//! ```text
+//!  name --names.rs--> a view's definition, or a table's text --tables.rs--> ResolvedTable, which reads through local_cache.rs
+//! ```
+
+mod external_catalogs;
+mod files;
+mod local_cache;
+mod locations;
+mod lookups;
+mod names;
+mod snapshots;
+mod tables;
+
+pub(crate) use self::external_catalogs::ExternalCatalogs;
+pub use self::external_catalogs::TableNames;
+pub(crate) use self::files::{DirectoryId, FileChoice, Need, Needs, OpenFiles, STAND_IN, Syntax};
+pub(crate) use self::local_cache::LocalCache;
+pub(crate) use self::locations::RecordedLocations;
+pub(crate) use self::names::{FoundView, Names, ResolvedNames, UsedViews, has_owner};
+pub use self::snapshots::Snapshots;
+pub(crate) use self::tables::Tables;

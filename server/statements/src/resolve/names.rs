@@ -1,0 +1,376 @@
+//! What the names of the server's own catalog stand for in one statement, as far as its caller may know. URLs stand for
+//! themselves. Nothing here opens a table.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use datafusion::common::ResolvedTableReference;
+use flightcache_base::caller::{Caller, Need};
+use flightcache_postgres::SCHEMA_SEPARATOR;
+use flightcache_proto::Result;
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition, name_in_schema};
+
+use super::locations::RecordedLocations;
+use super::snapshots::Snapshots;
+use crate::SCHEMA;
+
+/// The views that a statement reads, at any depth, by their names as the queries spell them.
+pub(crate) type UsedViews = BTreeMap<String, NamedDefinition>;
+
+/// A view that a caller may see.
+pub(crate) enum FoundView {
+    /// The caller may read its tables.
+    Plain(NamedDefinition),
+    /// The caller needs a grant to read it.
+    Granted(NamedDefinition),
+}
+
+/// The names that one query has resolved itself, each with the depth of its view: 0 for a table. The lock guards map
+/// operations only.
+#[derive(Debug, Default)]
+pub(crate) struct ResolvedNames(Mutex<HashMap<ResolvedTableReference, usize>>);
+
+impl ResolvedNames {
+    pub(crate) fn names(&self) -> BTreeSet<ResolvedTableReference> {
+        self.lock().keys().cloned().collect()
+    }
+
+    pub(crate) fn add(&self, name: ResolvedTableReference, depth: usize) {
+        self.lock().insert(name, depth);
+    }
+
+    pub(crate) fn depth(&self) -> usize {
+        self.lock().values().copied().max().unwrap_or(0)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<ResolvedTableReference, usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The names of one statement, or of a granted view within it.
+pub(crate) struct Names {
+    pub(crate) registry: Arc<TableRegistry>,
+    pub(crate) caller: Caller,
+    /// The definitions that came with the statement's handle. They win.
+    given: BTreeMap<String, String>,
+    /// These are the names within a granted view.
+    pub(crate) is_of_owner: bool,
+    /// The statement has met a name that no longer has the location which a view recorded.
+    has_displaced_name: Arc<AtomicBool>,
+    /// The lock guards map operations only.
+    used: Mutex<UsedNames>,
+}
+
+#[derive(Default)]
+struct UsedNames {
+    views: UsedViews,
+    /// The names that were made at run time, with their definitions.
+    created: BTreeMap<String, String>,
+    /// What the views with an owner have recorded of their names.
+    locations: RecordedLocations,
+}
+
+impl Names {
+    pub(crate) fn new(registry: Arc<TableRegistry>, caller: Caller, given: BTreeMap<String, String>) -> Self {
+        Self { registry, caller, given, is_of_owner: false, has_displaced_name: Arc::default(), used: Mutex::default() }
+    }
+
+    /// The same names, of which none is used yet.
+    pub(super) fn unused(&self) -> Self {
+        Self::new(Arc::clone(&self.registry), self.caller.clone(), self.given.clone())
+    }
+
+    /// The names within a view, with its owner's rights. Fails unless the caller has a grant, and the owner may read the tables.
+    pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Self> {
+        let denied = |why: &str| self.caller.denied(&view.name, &format!("view {:?} {why}", view.name));
+        let grants = ViewDefinition::parse(&view.text)?.grants.filter(|grants| grants.include(&self.caller));
+        let grants = grants.ok_or_else(|| denied("needs a grant, or the right `read` on all its tables"))?;
+        let owner = self.caller.as_owner(&grants.owner).filter(|owner| self.registry.may_read_tables(&view.text, owner));
+        let owner = owner.ok_or_else(|| denied("cannot be read: its owner lacks the right `read` on its tables"))?;
+        Ok(Self {
+            is_of_owner: true,
+            has_displaced_name: Arc::clone(&self.has_displaced_name),
+            used: Mutex::new(UsedNames { locations: RecordedLocations::of(&view.text, &self.registry), ..UsedNames::default() }),
+            // No handle supplies a name there.
+            ..Self::new(Arc::clone(&self.registry), owner, BTreeMap::new())
+        })
+    }
+
+    pub(crate) fn has_displaced_name(&self) -> bool {
+        self.has_displaced_name.load(Ordering::Relaxed)
+    }
+
+    /// The tables and views that were named and made at run time, with their definitions.
+    pub(crate) fn created(&self) -> BTreeMap<String, String> {
+        self.lock().created.clone()
+    }
+
+    /// The view of a name in the registry. A statement sees one definition of a plain view.
+    pub(crate) fn view(&self, name: &str) -> Result<Option<FoundView>> {
+        if let Some(known) = self.lock().views.get(name) {
+            return Ok(Some(FoundView::Plain(known.clone())));
+        }
+        let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
+        let is_granted = !self.may_read_tables_of(&view);
+        // A view that came with the statement may be unknown to this node.
+        if !self.given.contains_key(name) || self.registry.get(name, &self.caller).is_some() {
+            let granted_query = is_granted.then(|| ViewDefinition::query_only(&view.text)).transpose()?;
+            self.caller.needs(|| Need::View { name: view.name.clone(), granted_query });
+        }
+        if is_granted {
+            return Ok(Some(FoundView::Granted(view)));
+        }
+        // Its writer could make it read anything that the owner may.
+        if self.is_of_owner && self.caller.split_schema(&view.name).is_some() && !has_owner(&view.text) {
+            return Err(self.caller.denied(name, &format!("view {name:?} of a writer needs an owner")));
+        }
+        let is_fixed = self.is_of_owner || has_owner(&view.text);
+        let locations = if is_fixed { RecordedLocations::of(&view.text, &self.registry) } else { RecordedLocations::default() };
+        view.text = ViewDefinition::query_only(&view.text)?;
+        let mut used = self.lock();
+        used.locations.extend(locations);
+        if view.is_created {
+            used.created.insert(name.to_owned(), view.text.clone());
+        }
+        used.views.insert(name.to_owned(), view.clone());
+        Ok(Some(FoundView::Plain(view)))
+    }
+
+    /// Whether the caller reads a view with its own rights, and so may see its query. The tables of a view that came with the statement are
+    /// checked when it is planned.
+    pub(crate) fn may_read_tables_of(&self, view: &NamedDefinition) -> bool {
+        self.given.contains_key(&view.name) || self.registry.may_read_tables(&view.text, &self.caller)
+    }
+
+    /// The registry's name for a table in a schema of the server's own catalog, or in the first of a search path that has it.
+    pub(crate) fn registered_name(&self, schema: &str, table: &str) -> Option<String> {
+        let in_schema = |schema: &str| match schema {
+            SCHEMA => Some(table.to_owned()),
+            _ => self.registry.has_schema(schema, &self.caller).then(|| name_in_schema(schema, table)),
+        };
+        if !schema.contains(SCHEMA_SEPARATOR) {
+            return in_schema(schema);
+        }
+        schema.split(SCHEMA_SEPARATOR).filter_map(in_schema).find(|name| !matches!(self.named(name), Ok(None)))
+    }
+
+    /// Has the sources searched again, if a name of the server's own catalog is unknown.
+    pub(crate) async fn discover(&self, schema: &str, table: &str) {
+        let is_known =
+            |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
+        if self.registry.discovers() && !is_url(table) && !self.registered_name(schema, table).is_some_and(is_known) {
+            self.registry.discover_missing().await;
+        }
+    }
+
+    /// The views with an owner that the caller may see.
+    pub(crate) fn owned_views(&self) -> Vec<NamedDefinition> {
+        let caller = &self.caller;
+        let views = self.registry.view_names(caller).into_iter().filter_map(|name| self.registry.get(&name, caller));
+        views.filter(|view| has_owner(&view.text)).collect()
+    }
+
+    pub(crate) fn views(&self) -> UsedViews {
+        self.lock().views.clone()
+    }
+
+    /// Whether the caller may see all views of an earlier request, and they are unchanged.
+    pub(crate) fn has_views(&self, views: &UsedViews) -> bool {
+        views.iter().all(|(name, used)| matches!(self.view(name), Ok(Some(FoundView::Plain(view))) if view.text == used.text))
+    }
+
+    /// The names that the caller may see, by schema. The schemas in which it may read or write are there even if they are empty.
+    pub(crate) fn by_schema(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let caller = &self.caller;
+        // A handle has a name as the statement spells it.
+        let is_unknown = |name: &str| self.registry.spellings(name, caller).is_empty();
+        let given = self.given.iter().filter(|(name, text)| self.may_use_given(text) && is_unknown(name));
+        let is_open = |url: &str| caller.may_read(url) || caller.may_write(url);
+        let open = caller.schemas().filter(|schema| is_open(&format!("{SCRATCH_ROOT}{schema}/")));
+        let mut schemas: BTreeMap<_, _> = open.chain([SCHEMA]).map(|schema| (schema.to_owned(), BTreeSet::new())).collect();
+        for name in given.map(|(name, _)| name.clone()).chain(self.registry.names(caller)) {
+            let (schema, table) = self.split(&name).unwrap_or((SCHEMA, &name));
+            schemas.entry(schema.to_owned()).or_default().insert(table.to_owned());
+        }
+        schemas
+    }
+
+    /// The definition's text of a table. `None` if there is no such table, or it is a view.
+    pub(crate) fn table(&self, schema: &str, name: &str) -> Result<Option<String>> {
+        let Some(name) = self.registered_name(schema, name) else { return Ok(None) };
+        let table = self.named(&name)?.filter(|named| NameKind::of(&named.text) == NameKind::Table);
+        let Some(NamedDefinition { text, is_created, .. }) = table else { return Ok(None) };
+        if is_created {
+            self.lock().created.insert(name, text.clone());
+        }
+        Ok(Some(text))
+    }
+
+    /// The names that scans read, and what they stand for: a URL, or the text of a definition. That of a view with an owner has
+    /// its name only.
+    pub(crate) fn for_scans(&self) -> BTreeMap<String, String> {
+        let url = |name: String| match self.registry.get(&name, &self.caller)?.text {
+            // Clients take a name that stands for itself for a catalog's table.
+            text if has_owner(&text) => Some((name.clone(), serde_json::json!({"url": name}).to_string())),
+            text => (!ViewDefinition::is_view(&text)).then_some((name, text)),
+        };
+        self.registry.names(&self.caller).into_iter().filter_map(url).collect()
+    }
+
+    /// The name of the view that a scan's table stands for, if that has an owner and the caller may see it.
+    pub(crate) fn owned_view(&self, table: &str) -> Option<String> {
+        let mut keys: BTreeMap<String, String> = serde_json::from_str(table).unwrap_or_default();
+        let name = keys.remove("url").filter(|_| keys.is_empty());
+        let named = self.registry.find(name.as_deref().unwrap_or(table), &self.caller).ok()??;
+        has_owner(&named.text).then_some(named.name)
+    }
+
+    /// The schema and the table of a name in the registry, if it is outside `public`.
+    pub(crate) fn split<'a>(&self, name: &'a str) -> Option<(&'a str, &'a str)> {
+        self.registry.split_schema(name, &self.caller)
+    }
+
+    /// What a URL, or a name in the registry, stands for.
+    pub(crate) fn named(&self, name: &str) -> Result<Option<NamedDefinition>> {
+        let named = |text: &str, is_created| NamedDefinition { name: name.to_owned(), text: text.to_owned(), is_created };
+        if is_url(name) {
+            // Only a name can stand for a view.
+            return Ok((!ViewDefinition::is_view(name)).then(|| named(name, false)));
+        }
+        match self.given.get(name) {
+            Some(text) if self.may_use_given(text) => Ok(Some(named(text, true))),
+            Some(_) => {
+                self.caller.misses(name);
+                Ok(None)
+            }
+            None => {
+                let found = self.registry.find(name, &self.caller)?;
+                found.iter().try_for_each(|found| self.check_location(found))?;
+                if let Some((found, snapshots)) = found.as_ref().zip(Snapshots::of(&self.caller)) {
+                    snapshots.check_name(found)?;
+                }
+                Ok(found)
+            }
+        }
+    }
+
+    /// Refuses a dataset or a discovered table that has taken over a name in a view with an owner.
+    fn check_location(&self, named: &NamedDefinition) -> Result<()> {
+        let NamedDefinition { name, text, .. } = named;
+        if !self.lock().locations.is_taken_by(named, &self.registry) {
+            return Ok(());
+        }
+        self.has_displaced_name.store(true, Ordering::Relaxed);
+        let message = format!(
+            "{:?} has come to mean {text}, and a view with an owner keeps the data that it was created over: remove that \
+             table, or have a manager replace the view",
+            name.replace('/', ".")
+        );
+        Err(self.caller.denied(text, &message))
+    }
+
+    /// Of others' tables not even the names are there. A view that came with the statement is the caller's own text, and its tables are
+    /// checked when it is planned.
+    fn may_use_given(&self, text: &str) -> bool {
+        ViewDefinition::is_view(text) || TableDefinition::may_read(text, &self.caller)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, UsedNames> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn has_owner(text: &str) -> bool {
+    ViewDefinition::is_view(text) && ViewDefinition::parse(text).is_ok_and(|view| view.grants.is_some())
+}
+
+pub(super) fn is_url(name: &str) -> bool {
+    name.contains("://")
+}
+
+#[cfg(test)]
+mod tests {
+    use flightcache_base::caller::{CallerKind, Role};
+    use flightcache_proto::ErrorKind;
+    use flightcache_table::Grants;
+
+    use super::*;
+
+    fn view(over: &str, owner: Option<&str>) -> String {
+        let mut view = ViewDefinition::new(format!("SELECT * FROM {over}"), Vec::new()).unwrap();
+        view.names.insert(over.to_owned(), BTreeSet::new());
+        view.grants = owner.map(|owner| Grants::new(owner.to_owned(), ["tenant".to_owned()].into()));
+        view.to_text().unwrap()
+    }
+
+    /// The names of a role. `steward` reads the whole lake, `tenant` one folder, and `etl` writes a schema.
+    fn names(role: &str, given: &[(&str, &str)]) -> Names {
+        let list = |url: &str| Vec::from_iter((!url.is_empty()).then(|| url.to_owned()));
+        let roles = [("steward", "s3://lake/", ""), ("tenant", "s3://lake/open/", ""), ("etl", "", "scratch://etl/")];
+        let roles = roles.map(|(name, read, write)| {
+            Arc::new(Role { name: name.to_owned(), read: list(read), write: list(write), ..Role::default() })
+        });
+        let own = roles.iter().filter(|known| known.name == role).cloned().collect();
+        let caller = Caller::new(CallerKind::Client, role.to_owned(), "", own, ()).logged_in(roles.into(), None);
+        let registry = TableRegistry::default();
+        let definitions = [
+            ("open", "s3://lake/open/".to_owned()),
+            ("pay", "s3://lake/pay/".to_owned()),
+            ("plain", view("pay", None)),
+            ("granted", view("pay", Some("steward"))),
+            ("of_weak_owner", view("pay", Some("etl"))),
+            ("of_former_role", view("pay", Some("gone"))),
+        ];
+        registry.configure(definitions.map(|(name, text)| (name.to_owned(), text)).into());
+        Names::new(
+            Arc::new(registry),
+            caller,
+            given.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect(),
+        )
+    }
+
+    #[test]
+    fn a_table_is_known_only_to_its_readers_whatever_their_handle_says() {
+        let given = [("forged", "s3://lake/pay/"), ("open", "s3://lake/open/a/")];
+        for (role, name, text) in [
+            ("steward", "PAY", Some("s3://lake/pay/")),
+            ("steward", "plain", None),
+            ("tenant", "pay", None),
+            ("tenant", "forged", None),
+            ("tenant", "open", Some("s3://lake/open/a/")),
+            ("etl", "open", None),
+        ] {
+            assert_eq!(names(role, &given).table(SCHEMA, name).unwrap().as_deref(), text, "{role} {name}");
+        }
+        let listed = names("tenant", &given).by_schema();
+        assert_eq!(Vec::from_iter(&listed[SCHEMA]), ["granted", "of_former_role", "of_weak_owner", "open"]);
+    }
+
+    #[test]
+    fn a_view_is_plain_for_the_readers_of_its_tables_and_granted_for_others() {
+        for (role, name, is_plain) in [
+            ("steward", "plain", Some(true)),
+            ("steward", "granted", Some(true)),
+            ("tenant", "plain", None),
+            ("tenant", "granted", Some(false)),
+            ("etl", "granted", None),
+        ] {
+            let found = names(role, &[]).view(name).unwrap();
+            assert_eq!(found.map(|view| matches!(view, FoundView::Plain(_))), is_plain, "{role} {name}");
+        }
+    }
+
+    #[test]
+    fn a_granted_view_needs_a_grant_and_an_owner_who_may_read_and_takes_no_name_from_the_handle() {
+        let steward = names("steward", &[]);
+        let within =
+            |role, view| names(role, &[("pay", "s3://lake/open/")]).within_granted(&steward.named(view).unwrap().unwrap());
+        assert_eq!(within("tenant", "granted").unwrap().table(SCHEMA, "pay").unwrap().unwrap(), "s3://lake/pay/");
+        for (role, view) in [("etl", "granted"), ("tenant", "plain"), ("tenant", "of_weak_owner"), ("tenant", "of_former_role")] {
+            assert_eq!(within(role, view).err().map(|error| error.kind), Some(ErrorKind::Denied), "{role} {view}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The snapshots of a `REPEATABLE READ` transaction: each table stays as it was when a statement first read it.
+//!
+//! 1. The door gives all statements of the transaction one [`Snapshots`], through their caller.
+//! 2. The first statement that runs on a table opens it as usual, and keeps its state.
+//! 3. Every statement opens the kept state, with the rights that its caller has now. A file that was overwritten or removed since
+//!    fails it with `Changed`, unless the cache still has the kept version. So does a name that has another definition.
+//!
+//! Plans, reused answers and the tasks of other nodes name the versions that their statement has opened, so they need no more.
+//!
+//! Tests: `ci/tests/test_repeatable_read.py`.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::engine::Engine;
+use flightcache_engine::plan::{Catalog, OpenTable};
+use flightcache_guard::exempt;
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{KeptTable, NamedDefinition, ViewDefinition};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// All transactions of a node together keep this part of the cache's capacity and reserve at most.
+const CAPACITY_SHARE: u64 = 4;
+/// Estimated bytes of an entry, beside its texts and its listing.
+const ENTRY_BYTES: usize = 512;
+
+/// One transaction keeps its tables in this. Clones share it, and the door holds one for as long as a statement may need it.
+#[derive(Clone)]
+pub struct Snapshots {
+    /// The lock guards map operations only.
+    kept: Arc<Mutex<Kept>>,
+    is_planning: bool,
+}
+
+#[derive(Default)]
+struct Kept {
+    /// The states by their canonical definitions. Each has the number of the request that took it, until another uses it.
+    tables: HashMap<String, (Arc<KeptTable>, Option<u64>)>,
+    /// The keys of `tables`, by the texts that statements open.
+    keys: HashMap<String, String>,
+    /// Hashes of what names stand for.
+    names: HashMap<String, u128>,
+    bytes: u64,
+    node_bytes: Arc<AtomicU64>,
+    max_node_bytes: u64,
+}
+
+impl Kept {
+    fn charge(&mut self, text_bytes: usize, listing_bytes: u64) -> Result<()> {
+        let bytes = (ENTRY_BYTES + text_bytes) as u64 + listing_bytes;
+        let max_bytes = self.max_node_bytes;
+        let add = |used: u64| Some(used + bytes).filter(|&used| used <= max_bytes);
+        if self.node_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+            let message =
+                format!("the snapshots of open transactions may take {max_bytes} bytes: end some, or use READ COMMITTED");
+            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        }
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    fn table(&mut self, key: &str, request: u64) -> Option<Arc<KeptTable>> {
+        let (table, taken_by) = self.tables.get_mut(self.keys.get(key).map_or(key, String::as_str))?;
+        taken_by.take_if(|taken_by| *taken_by != request);
+        Some(Arc::clone(table))
+    }
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        self.node_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Snapshots {
+    /// Begins the snapshots of a transaction. `node_bytes` counts what all transactions of the node keep.
+    pub(crate) fn new(engine: &Engine, node_bytes: Arc<AtomicU64>) -> Self {
+        let memory = engine.store().memory();
+        let mut kept = Kept::default();
+        kept.node_bytes = node_bytes;
+        kept.max_node_bytes = memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / CAPACITY_SHARE;
+        Self { kept: Arc::new(Mutex::new(kept)), is_planning: false }
+    }
+
+    /// The caller of one statement. One that `is_planning` takes no snapshot, as its tables need not be fresh.
+    pub fn give_to(&self, caller: Caller, is_planning: bool) -> Caller {
+        // Callers outlive their transactions, as in the list of slow requests.
+        caller.with_snapshots(Arc::new((Arc::downgrade(&self.kept), is_planning)))
+    }
+
+    pub(crate) fn of(caller: &Caller) -> Option<Self> {
+        let (kept, is_planning) = caller.snapshots::<(Weak<Mutex<Kept>>, bool)>()?;
+        Some(Self { kept: kept.upgrade()?, is_planning: *is_planning })
+    }
+
+    /// Opens a table in the state that the transaction keeps. It must run exempt from the statement's guard.
+    pub(crate) async fn open(
+        &self,
+        catalog: &Arc<Catalog>,
+        text: &str,
+        arrived_at: Instant,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<OpenTable> {
+        let known = self.lock().table(text, meter.number());
+        if let Some(table) = known {
+            return catalog.reopen_table(table, arrived_at, caller, meter).await;
+        }
+        let open = catalog.open_table_since(text, arrived_at, caller, meter).await?;
+        let key = open.table().definition().to_string();
+        let Some(table) = self.keep(text, &key, open.keep().await?, meter.number())? else { return Ok(open) };
+        catalog.reopen_table(table, arrived_at, caller, meter).await
+    }
+
+    /// Returns the state to use: another text may stand for the same table, and then the first state holds.
+    fn keep(&self, text: &str, key: &str, new: KeptTable, request: u64) -> Result<Option<Arc<KeptTable>>> {
+        let mut kept = self.lock();
+        if !self.is_planning {
+            let is_new = !kept.tables.contains_key(key);
+            kept.charge(text.len() + 3 * key.len(), if is_new { new.listing_bytes() } else { 0 })?;
+            kept.tables.entry(key.to_owned()).or_insert_with(|| (Arc::new(new), Some(request)));
+            kept.keys.insert(text.to_owned(), key.to_owned());
+        }
+        Ok(kept.table(key, request))
+    }
+
+    /// Drops the states that only this request has used. It has sent no row, so it may start over on newer ones.
+    pub(crate) fn release(&self, request: u64) {
+        exempt(|| {
+            let mut kept = self.lock();
+            let released = kept.tables.extract_if(|_, (_, taken_by)| *taken_by == Some(request));
+            let bytes: u64 = released.map(|(_, (table, _))| table.listing_bytes()).sum();
+            kept.bytes -= bytes;
+            kept.node_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        });
+    }
+
+    /// Fails with `Changed` if a name stood for something else earlier. A new view may hide more, so the old one is not read.
+    pub(crate) fn check_name(&self, NamedDefinition { name, text, .. }: &NamedDefinition) -> Result<()> {
+        let without_grants = ViewDefinition::is_view(text).then(|| ViewDefinition::query_only(text)).transpose()?;
+        let hash = xxh3_128(without_grants.as_ref().unwrap_or(text).as_bytes());
+        exempt(|| {
+            let mut kept = self.lock();
+            match kept.names.get(name) {
+                Some(first) if *first == hash => Ok(()),
+                Some(_) => {
+                    Err(Error::new(ErrorKind::Changed, format!("{name:?} was replaced since the transaction first used it")))
+                }
+                None => kept.charge(name.len(), 0).map(|()| kept.names.extend([(name.clone(), hash)])),
+            }
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,165 @@
+//! The tables that one statement has opened, in any catalog. A table may have a version ([`time_travel`]).
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::{ResolvedTableReference, Result as PlanResult};
+use flightcache_datafusion::{CachedTable, to_datafusion};
+use flightcache_frontend::error::hint::near_tables;
+use flightcache_frontend::time_travel;
+use flightcache_proto::Result;
+use flightcache_table::{NamedDefinition, TableDefinition, ViewDefinition};
+
+use super::external_catalogs::ExternalCatalogs;
+use super::files::FileChoice;
+use super::local_cache::LocalCache;
+use super::names::{Names, is_url};
+use crate::CATALOG;
+
+/// The tables of one statement, or of a granted view within it.
+pub(crate) struct Tables {
+    pub(crate) names: Names,
+    pub(crate) cache: LocalCache,
+    pub(crate) catalogs: ExternalCatalogs,
+    /// What the statement reads with the rights of each role that owns a granted view. The lock guards map operations only.
+    owners: Arc<Mutex<HashMap<String, LocalCache>>>,
+    /// The lock guards map operations only. It is not held while a table is opened.
+    opened: Mutex<Opened>,
+}
+
+#[derive(Default)]
+struct Opened {
+    by_text: HashMap<String, Arc<dyn TableProvider>>,
+    by_name: BTreeMap<ResolvedTableReference, Arc<ResolvedTable>>,
+}
+
+/// A table that its caller may read. Only [`Tables::table`] makes one, by opening it with the caller's rights.
+pub(crate) struct ResolvedTable {
+    /// The text that opens the table, with its version.
+    pub(crate) text: String,
+    pub(crate) url: String,
+    provider: Arc<dyn TableProvider>,
+}
+
+impl ResolvedTable {
+    pub(crate) fn provider(&self) -> Arc<dyn TableProvider> {
+        Arc::clone(&self.provider)
+    }
+}
+
+impl Tables {
+    /// `given` has the definitions that came with the statement.
+    pub(crate) fn new(cache: LocalCache, given: BTreeMap<String, String>) -> Self {
+        Self::of(Names::new(Arc::clone(cache.tables().names()), cache.caller().clone(), given), cache)
+    }
+
+    fn of(names: Names, cache: LocalCache) -> Self {
+        Self { names, catalogs: cache.external_catalogs(), cache, owners: Arc::default(), opened: Mutex::default() }
+    }
+
+    /// The same tables with another choice of files. No name is resolved yet, but the listings that were read stay.
+    pub(crate) fn with_files(&self, choice: FileChoice) -> Self {
+        Self::of(self.names.unused(), self.cache.with_files(choice))
+    }
+
+    /// The tables within a view that is granted to the caller. From here on, the request's statistics and warnings are concealed.
+    pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Self> {
+        let names = self.names.within_granted(view)?;
+        self.cache.meter().conceal();
+        let owner = names.caller.role_names().next().unwrap_or_default().to_owned();
+        let cache = lock(&self.owners).entry(owner).or_insert_with(|| self.cache.for_caller(names.caller.clone())).clone();
+        Ok(Self { owners: Arc::clone(&self.owners), ..Self::of(names, cache) })
+    }
+
+    /// The cache through which a scan of the statement reads.
+    pub(crate) fn cache_of(&self, text: &str) -> LocalCache {
+        lock(&self.owners).values().find(|cache| cache.has_opened(text)).unwrap_or(&self.cache).clone()
+    }
+
+    /// The names that were resolved to tables so far.
+    pub(crate) fn resolved(&self) -> BTreeMap<ResolvedTableReference, Arc<ResolvedTable>> {
+        lock(&self.opened).by_name.clone()
+    }
+
+    pub(crate) fn get(&self, name: &ResolvedTableReference) -> Option<Arc<ResolvedTable>> {
+        lock(&self.opened).by_name.get(name).cloned()
+    }
+
+    /// Opens a table by its name in SQL. `None` if there is no such table, or it is a view.
+    pub(crate) async fn table(&self, name: &ResolvedTableReference) -> PlanResult<Option<Arc<ResolvedTable>>> {
+        if let Some(known) = self.get(name) {
+            return Ok(Some(known));
+        }
+        let (table, as_of) = time_travel::split_name(&name.table);
+        let Some((text, url)) = self.locate(&name.catalog, &name.schema, table).await.map_err(to_datafusion)? else {
+            return Ok(None);
+        };
+        let text = as_of.map(|as_of| as_of.text(&text)).unwrap_or(text);
+        let table = Arc::new(ResolvedTable { provider: self.open(&text).await?, text, url });
+        lock(&self.opened).by_name.insert(name.clone(), Arc::clone(&table));
+        Ok(Some(table))
+    }
+
+    /// The text that opens a table, and its URL.
+    async fn locate(&self, catalog: &str, schema: &str, name: &str) -> Result<Option<(String, String)>> {
+        if catalog != CATALOG {
+            return Ok(self.catalogs.find(catalog, schema, name).await?.map(|(name, url)| (name.to_string(), url)));
+        }
+        let Some(text) = self.names.table(schema, name)? else { return Ok(None) };
+        let url = TableDefinition::parse(&text)?.url().to_owned();
+        Ok(Some((text, url)))
+    }
+
+    /// Opens a table by its text: a URL, a definition, or the name of a catalog's table. The engine checks the caller's rights.
+    pub(crate) async fn open(&self, text: &str) -> PlanResult<Arc<dyn TableProvider>> {
+        if let Some(table) = lock(&self.opened).by_text.get(text) {
+            return Ok(Arc::clone(table));
+        }
+        let table: Arc<dyn TableProvider> = Arc::new(CachedTable::open(Arc::new(self.cache.clone()), text).await?);
+        Ok(Arc::clone(lock(&self.opened).by_text.entry(text.to_owned()).or_insert(table)))
+    }
+
+    /// Whether the objects of all tables are known, before any scan is planned.
+    pub(crate) fn has_all_objects(&self) -> bool {
+        let texts: Vec<String> = lock(&self.opened).by_text.keys().cloned().collect();
+        texts.iter().all(|text| self.cache.has_all_objects(text))
+    }
+
+    /// Records in a new view that its query has resolved a name.
+    pub(crate) fn add_source(&self, reference: &ResolvedTableReference, view: &mut ViewDefinition) -> Result<()> {
+        let Names { registry, caller, .. } = &self.names;
+        let name = time_travel::split_name(&reference.table).0;
+        if &*reference.catalog == CATALOG
+            && !is_url(name)
+            && let Some(name) = self.names.registered_name(&reference.schema, name)
+            && let Some(named) = registry.find(&name, caller)?
+        {
+            view.names.insert(named.name, registry.urls_of(&named.text)?);
+        } else if let Some(table) = self.get(reference) {
+            if &*reference.catalog == CATALOG {
+                view.urls.insert(table.url.clone());
+            } else {
+                view.names.insert(format!("{}{}", ViewDefinition::OF_CATALOG, table.text), [table.url.clone()].into());
+            }
+        }
+        Ok(())
+    }
+
+    /// The names and URLs that may have been meant, of those that the caller may see.
+    pub(crate) fn suggestions(&self, schema: &str, table: &str) -> Vec<String> {
+        let names = self.names.by_schema();
+        let known = names.iter().flat_map(|(schema, tables)| tables.iter().map(|table| (schema.as_str(), table.as_str())));
+        [near_tables(schema, table, known), self.cache.tables().urls_of_path(table, &self.names.caller)].concat()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl std::fmt::Debug for Tables {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Tables")
+    }
+}

@@ -1,0 +1,287 @@
+//! One attempt at a statement: its answer comes from the cache or from its operators, and goes to its reader.
+
+use std::collections::HashSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::datatypes::SchemaRef;
+use datafusion::common::DataFusionError;
+use datafusion::common::tree_node::TreeNode as _;
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::physical_plan::execution_plan::EmissionType;
+use datafusion::physical_plan::explain::ExplainExec;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::{collect, execute_stream};
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::{object_runs, spread, to_datafusion};
+use flightcache_engine::guard;
+use flightcache_engine::reuse::Reuse;
+use flightcache_guard::{Guard, exempt, exempt_future};
+use flightcache_operators::{own, sort_once};
+use flightcache_piece::copied_bytes;
+use flightcache_proto::cause::{CausedError, Result};
+use flightcache_proto::{Error, ErrorKind};
+use futures::StreamExt as _;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::Runner;
+use super::answer_collector::AnswerCollector;
+use super::channel::{AnswerChannel, reader_left};
+use super::partitions::narrow;
+use super::retry::{Attempt, Failure, Step, Suspect};
+use super::subqueries::SubquerySource;
+use crate::plan::{PhysicalPlan, PlannedStatement, Spilling};
+use crate::request::{from_datafusion, is_between_nodes};
+use crate::stages::{ReadyPlan, analyze, end_joins_with, with_our_algorithms};
+
+/// Rows that the reader is given at a time, and about their bytes. What waits for a paused reader cannot be taken back.
+const SLICE_ROWS: usize = 8_192;
+const SLICE_BYTES: usize = 16 << 20;
+
+/// A planned statement that runs in one job.
+pub(super) struct Execution<'a> {
+    runner: &'a Runner,
+    channel: &'a AnswerChannel,
+    guard: Arc<Guard>,
+    attempt: Attempt,
+    began_at: Instant,
+    /// The nodes that run it, if it is not this one alone.
+    nodes: Vec<String>,
+}
+
+impl<'a> Execution<'a> {
+    pub(crate) fn new(
+        runner: &'a Runner,
+        channel: &'a AnswerChannel,
+        guard: Arc<Guard>,
+        attempt: Attempt,
+        began_at: Instant,
+    ) -> Self {
+        Self { runner, channel, guard, attempt, began_at, nodes: Vec::new() }
+    }
+
+    /// Sends the whole answer, or finds out what a further attempt would have to know.
+    pub(crate) async fn run(mut self, planned: PlannedStatement) -> Result<(), Failure> {
+        let scope = Arc::clone(&planned.scope);
+        let Err(mut error) = self.answer(planned).await else { return Ok(()) };
+        let suspect = match &self.runner.stages {
+            _ if error.kind == ErrorKind::Changed && scope.tables.cache.files().lacks_files() => Suspect::Files,
+            _ if error.kind == ErrorKind::Changed => {
+                scope.all_tables().iter().for_each(|tables| tables.cache.invalidate());
+                Suspect::Nothing
+            }
+            Some(_) if self.nodes.is_empty() && error.kind == ErrorKind::Unavailable => Suspect::Owner,
+            Some(stages) if !self.nodes.is_empty() && is_between_nodes(&error) => {
+                let lost = stages.lost(&self.nodes).await;
+                let node = lost.first().map_or(String::new(), |node| format!("node {node} was lost: "));
+                error = Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message)).into();
+                // If all are there, the next attempt does without them.
+                Suspect::Nodes(if lost.is_empty() { self.nodes } else { lost })
+            }
+            _ => Suspect::Nothing,
+        };
+        Err(Failure { is_concealed: !scope.granted().is_empty(), ..Failure::at(Step::Run(suspect), error) })
+    }
+
+    async fn answer(&mut self, planned: PlannedStatement) -> Result<()> {
+        let failed = |error: DataFusionError| from_datafusion(&error);
+        let runner = self.runner;
+        let spilling = self.attempt.spilling();
+        let meter = Arc::clone(planned.scope.tables.cache.meter());
+        let (key, physical) = SubquerySource::computed(runner, self).answer_key(&planned, spilling).await.map_err(failed)?;
+        let collector = match exempt_future(runner.look_up(key, &meter)).await {
+            Reuse::Hit(answer) => return self.send_cached(planned, &answer).await,
+            Reuse::Compute(publisher) => AnswerCollector::new(publisher, runner.engine.results().max_result_bytes()),
+        };
+        let physical = match physical {
+            Some(physical) => physical,
+            None => planned.physical(spilling, &mut SubquerySource::computed(runner, self)).await.map_err(failed)?,
+        };
+        // It is cancelled when this ends as well, since operators have tasks of their own.
+        let ended = self.guard.token();
+        let _running = ended.clone().drop_guard();
+        let ReadyPlan { plan, context, is_analyzed, .. } = self.ready(&planned, physical, &ended).await.map_err(failed)?;
+        let schema = planned.schema();
+        self.channel.begin(&schema, planned.scope.urls())?;
+        let batches =
+            if is_analyzed { analyze(plan, context, &self.nodes, Arc::clone(&schema)) } else { execute_stream(plan, context) };
+        self.stream(batches.map_err(failed)?, &schema, collector, &meter).await
+    }
+
+    /// Runs a query of one row for the statement itself, and gives that row to `collector` too.
+    pub(super) async fn only_row(
+        &mut self,
+        planned: &PlannedStatement,
+        physical: PhysicalPlan,
+        collector: Option<AnswerCollector>,
+    ) -> Result<RecordBatch> {
+        let failed = |error: DataFusionError| from_datafusion(&error);
+        let ended = self.guard.token();
+        let _running = ended.clone().drop_guard();
+        let ReadyPlan { plan, context, nodes, .. } = self.ready(planned, physical, &ended).await.map_err(failed)?;
+        let batches = tokio::select! {
+            batches = collect(plan, context) => batches,
+            node = self.runner.engine.cluster().lost_node(&nodes) => return Err(node_lost(&node).into()),
+        };
+        self.check_running()?;
+        let row = batches.map_err(failed)?.into_iter().find(|batch| batch.num_rows() > 0);
+        let row = row.ok_or_else(|| Error::internal("the subqueries returned no row"))?;
+        self.nodes.clear();
+        if let Some(mut collector) = collector {
+            let is_small = collector.push(&row);
+            exempt(|| if is_small { collector.finish(planned.scope.tables.cache.meter()) } else { collector.give_up() });
+        }
+        Ok(row)
+    }
+
+    /// Decides what is executed and where. It notes what the next attempt would depend on.
+    async fn ready(
+        &mut self,
+        planned: &PlannedStatement,
+        physical: PhysicalPlan,
+        ended: &CancellationToken,
+    ) -> Result<ReadyPlan, DataFusionError> {
+        let PhysicalPlan { plan, state, explained, is_streamed } = physical;
+        let plan = match &planned.partition {
+            Some(partition) => narrow(partition, planned, plan).map_err(to_datafusion)?,
+            None => end_joins_with(ended, plan)?,
+        };
+        // A statement whose rows all come at its end can still start over when it meets an overwrite.
+        if is_streamed && plan.properties().emission_type != EmissionType::Final {
+            for (scan, may_skip) in spread::requests(&*plan) {
+                planned.scope.tables.cache_of(&scan.url).confirm(scan, may_skip, self.began_at).await.map_err(to_datafusion)?;
+            }
+        }
+        let ready = match (
+            self.runner.stages.as_ref().filter(|_| planned.partition.is_none()),
+            explained,
+            plan.downcast_ref::<ExplainExec>(),
+        ) {
+            (None, ..) => ReadyPlan::here(plan, &state),
+            (Some(stages), Some(explained), Some(told)) => {
+                let explained = state.query_planner().create_physical_plan(&explained, &*state).await?;
+                ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
+            }
+            (Some(stages), ..) => stages.ready(plan, &state, &self.excluded_nodes(), planned.scope.tables.cache.meter()).await?,
+        };
+        let is_here = ready.nodes.is_empty();
+        let mut plan = if is_here { object_runs::pack(ready.plan)? } else { ready.plan };
+        // A statement that has run out of memory leaves all of it to the algorithms that spill.
+        if self.attempt.spilling() == Spilling::AsEstimated {
+            plan = with_our_algorithms(if is_here { sort_once(plan)? } else { plan })?;
+        }
+        self.nodes.clone_from(&ready.nodes);
+        self.channel.has_hash_join.store(plan.exists(|plan| Ok(plan.is::<HashJoinExec>()))?, Ordering::SeqCst);
+        Ok(ReadyPlan { plan, ..ready })
+    }
+
+    fn excluded_nodes(&self) -> HashSet<String> {
+        if self.attempt.spilling() == Spilling::InFewPartitions {
+            return self.runner.engine.slot_map().nodes().iter().map(|node| node.id.clone()).collect();
+        }
+        self.attempt.excluded_nodes.iter().cloned().collect()
+    }
+
+    async fn send_cached(&self, planned: PlannedStatement, answer: &[RecordBatch]) -> Result<()> {
+        self.channel.begin(&planned.schema(), planned.scope.urls())?;
+        drop(planned);
+        self.send_all(answer.iter().cloned()).await
+    }
+
+    async fn stream(
+        &self,
+        mut batches: SendableRecordBatchStream,
+        schema: &SchemaRef,
+        mut collector: Option<AnswerCollector>,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<()> {
+        // The engine needs all nodes until the end. One that stands still keeps its connections for much longer than its place on the slot map.
+        let nodes = self.nodes.clone();
+        let mut lost_node = pin!(self.runner.engine.cluster().lost_node(&nodes));
+        loop {
+            let unsent = collector.as_ref().and_then(AnswerCollector::unsent).cloned();
+            let batch = tokio::select! {
+                biased;
+                permit = self.channel.sender.reserve(), if unsent.is_some() => {
+                    if let (Some(batch), Some(collector)) = (unsent, &mut collector) {
+                        self.send(permit.map_err(|_| reader_left())?, batch)?;
+                        collector.mark_sent();
+                    }
+                    continue;
+                }
+                batch = batches.next() => batch,
+                node = &mut lost_node => return Err(node_lost(&node).into()),
+            };
+            self.check_running()?;
+            let Some(batch) = batch else { break };
+            let batch = batch.map_err(|error| from_datafusion(&error))?;
+            // Some operators make one batch of all they have.
+            for slice in slices(conform(&batch, schema)?) {
+                if collector.as_mut().is_some_and(|collector| collector.push(&slice)) {
+                    continue;
+                }
+                let earlier = exempt(|| collector.take().map(AnswerCollector::give_up)).unwrap_or_default();
+                // A reader may be slow: what waits for it must not keep chunks that the cache has evicted.
+                let rows = own(&slice).map_err(|e| Error::internal(format!("the answer cannot be copied: {e}")))?;
+                self.send_all(earlier.into_iter().chain([rows])).await?;
+            }
+        }
+        // Reads that a limit has cut short report their demand when they are dropped.
+        drop(batches);
+        let unsent = exempt(|| collector.map(|collector| collector.finish(meter)));
+        self.send_all(unsent.into_iter().flatten()).await
+    }
+
+    async fn send_all(&self, batches: impl Iterator<Item = RecordBatch>) -> Result<()> {
+        for batch in batches {
+            self.send(self.channel.sender.reserve().await.map_err(|_| reader_left())?, batch)?;
+        }
+        Ok(())
+    }
+
+    fn send(&self, permit: mpsc::Permit<'_, RecordBatch>, batch: RecordBatch) -> Result<()> {
+        // In this order: the supervisor stops a job, and then asks whether it has sent.
+        self.channel.has_sent.store(true, Ordering::SeqCst);
+        self.check_running()?;
+        exempt(|| permit.send(batch));
+        Ok(())
+    }
+
+    /// The tasks of a stopped job vanish. What their consumers make after that may lack rows, and must be neither sent nor cached.
+    fn check_running(&self) -> Result<()> {
+        self.guard.cause().map_or(Ok(()), |cause| Err(guard::stopped("the statement", cause)))
+    }
+}
+
+pub(crate) fn slices(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
+    let bytes: usize = batch.columns().iter().map(|column| copied_bytes(column)).sum();
+    let rows = (batch.num_rows() / bytes.div_ceil(SLICE_BYTES).max(1)).clamp(1, SLICE_ROWS);
+    (0..batch.num_rows()).step_by(rows).map(move |start| batch.slice(start, rows.min(batch.num_rows() - start)))
+}
+
+fn node_lost(node: &str) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("node {node} is no longer on the slot map"))
+}
+
+/// The batch in the announced types.
+fn conform(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+    let failed = |error: arrow::error::ArrowError| {
+        let Error { kind, message, .. } = from_datafusion(&error.into()).error;
+        let kind = if kind == ErrorKind::ResourceExhausted { kind } else { ErrorKind::Internal };
+        CausedError::from(Error::new(kind, message)).about("the answer does not fit its schema")
+    };
+    let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
+        if column.data_type() == field.data_type() {
+            Ok(Arc::clone(column))
+        } else {
+            arrow::compute::cast(column, field.data_type())
+        }
+    });
+    let columns = columns.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).map_err(failed)
+}

@@ -1,0 +1,68 @@
+//! Lets a statement whose reader is idle give up its turn, so that cursors and streams keep no other statement waiting.
+//!
+//! 1. The reader has asked for nothing for [`IDLE_AFTER`], and its channel is full, so the statement's operators wait.
+//! 2. The statement exchanges its turn for a place among the paused ones. They are limited, as it keeps its memory and threads.
+//! 3. When the reader asks again, it gets no batch until the statement has a turn. So the operators go on waiting until then.
+//!
+//! Tests: `ci/tests/test_connections.py`.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use flightcache_base::caller::Caller;
+use flightcache_base::fair_queue::FairPermit;
+use flightcache_base::telemetry::meter::ScanMeter;
+use tokio::sync::{Notify, watch};
+
+use super::channel::AnswerChannel;
+use super::supervisor::Supervisor;
+
+const IDLE_AFTER: Duration = Duration::from_millis(200);
+
+/// What a statement's reader and its supervisor know of each other.
+#[derive(Default)]
+pub(super) struct ReaderPace {
+    reads: Notify,
+    is_paused: watch::Sender<bool>,
+}
+
+impl ReaderPace {
+    /// Returns when the reader may take a batch. The reader must also watch the supervisor, which may end while it is paused.
+    pub(super) async fn before_read(&self) {
+        self.reads.notify_one();
+        // The sender is in `self`, so this cannot fail.
+        let _ = self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
+    }
+
+    /// Holds a turn whenever the reader is not idle. Dropping the future returns what it holds.
+    pub(super) async fn hold(
+        &self,
+        mut turn: FairPermit,
+        channel: &AnswerChannel,
+        supervisor: &Supervisor,
+        caller: &Caller,
+        meter: &ScanMeter,
+    ) -> Infallible {
+        loop {
+            let idle = async {
+                tokio::time::sleep(IDLE_AFTER).await;
+                while !channel.is_full() {
+                    tokio::time::sleep(IDLE_AFTER).await;
+                }
+                supervisor.pause(meter).await
+            };
+            let place = tokio::select! {
+                biased;
+                () = self.reads.notified() => continue,
+                place = idle => place,
+            };
+            self.is_paused.send_replace(true);
+            drop(turn);
+            self.reads.notified().await;
+            // The statement that has the turn may be idle, and waiting for this place.
+            drop(place);
+            turn = supervisor.resume(caller, meter).await;
+            self.is_paused.send_replace(false);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The last step: a statement's turn, its jobs, and its answer.
+//!
+//! ```text
+//!  supervisor.rs: a turn --> Runner::until_done --attempt--> a job: parse, plan, execution.rs --> channel.rs --> the reader
+//!                                 ^------- retry.rs <--failure--+
+//! ```
+//!
+//! `prepare.rs` and `partitions.rs` only plan a statement, under the same limits.
+
+mod answer_collector;
+mod answers;
+mod channel;
+mod execution;
+mod freshness;
+mod idle_readers;
+mod memory;
+mod partitions;
+mod prepare;
+mod retry;
+mod session_changes;
+mod statement;
+mod subqueries;
+mod supervisor;
+mod view_scans;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::execution::runtime_env::RuntimeEnv;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_engine::engine::Engine;
+use flightcache_proto::cause::Result;
+use futures::future::BoxFuture;
+use tokio::runtime::Handle as IoHandle;
+
+pub(crate) use self::execution::slices;
+use self::freshness::Arrivals;
+pub(crate) use self::freshness::Preparing;
+pub use self::prepare::PreparedStatement;
+use self::retry::{Attempt, Failure, Reason};
+pub(crate) use self::statement::{RunningStatement, Started};
+use self::supervisor::Supervisor;
+use crate::SqlConfig;
+use crate::activity::{Activity, StatementRegistry};
+use crate::definitions::Definitions;
+use crate::plan::{Planner, concealed_error};
+use crate::stages::Stages;
+
+/// A statement that is about to spill looks so often whether memory was freed, with this pause.
+const MAX_MEMORY_POLLS: usize = 500;
+const MEMORY_POLL_PAUSE: Duration = Duration::from_millis(10);
+/// Operators filter the log by this name, so it does not follow the module's path.
+const CHANGES_LOG_TARGET: &str = "flightcache_server::catalog::plan::changes";
+
+/// Runs the statements of a server.
+pub(crate) struct Runner {
+    engine: Arc<Engine>,
+    pub(crate) planner: Arc<Planner>,
+    pub(crate) definitions: Definitions,
+    /// `None` where there is one node.
+    pub(crate) stages: Option<Stages>,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) running: Arc<StatementRegistry>,
+    runtime_env: Arc<RuntimeEnv>,
+    arrivals: Arrivals,
+}
+
+impl Runner {
+    pub(crate) fn new(
+        config: &SqlConfig,
+        engine: &Arc<Engine>,
+        io: &IoHandle,
+        activity: &Activity,
+    ) -> flightcache_proto::Result<Self> {
+        let runtime_env = memory::runtime_env(config)?;
+        let planner = Arc::new(Planner::new(config, &runtime_env, Arc::clone(engine), io.clone(), activity.clone())?);
+        let stages = config.one_node_bytes.map(|min_bytes| {
+            let share = config.memory_bytes as usize / config.statements;
+            Stages::new(Arc::clone(engine), planner.sessions.base(), Arc::clone(&runtime_env), io, min_bytes, share)
+        });
+        Ok(Self {
+            engine: Arc::clone(engine),
+            definitions: Definitions::new(Arc::clone(engine), Arc::clone(&planner), io.clone()),
+            planner,
+            stages,
+            supervisor: Supervisor::new(config, engine),
+            running: Arc::clone(&activity.running),
+            runtime_env,
+            arrivals: Arrivals::default(),
+        })
+    }
+
+    pub(crate) fn memory_used(&self) -> usize {
+        self.runtime_env.memory_pool.reserved()
+    }
+
+    /// Makes attempts until one succeeds, or none follows. The job of an attempt has been stopped when `run` returns.
+    async fn until_done<'a, T>(
+        &self,
+        mut attempt: Attempt,
+        run: impl Fn(Attempt) -> BoxFuture<'a, Result<T, Failure>>,
+    ) -> Result<T> {
+        loop {
+            let failure = match run(attempt.clone()).await {
+                Ok(done) => return Ok(done),
+                Err(failure) => failure,
+            };
+            let Some((next, reason)) = attempt.next(&failure) else {
+                return Err(if failure.is_concealed { concealed_error(failure.error) } else { failure.error });
+            };
+            let cause = excerpt(&failure.error.message);
+            match reason {
+                Reason::Tables => {}
+                Reason::Changed => {
+                    tracing::info!(target: CHANGES_LOG_TARGET, cause, "an object changed while it was read: starting over");
+                }
+                Reason::Owner => flightcache_base::log!(info, cause, "an owner failed: starting the statement over"),
+                Reason::Nodes => {
+                    flightcache_base::log!(info, gone = ?next.excluded_nodes, cause, "nodes failed each other: starting the statement over");
+                }
+                Reason::Memory => {
+                    self.engine.metrics().statement_retries.inc();
+                    flightcache_base::log!(info, cause, "planning a statement again so that it spills");
+                    self.memory_freed().await;
+                }
+            }
+            attempt = next;
+        }
+    }
+
+    /// Waits until most of what statements hold is free, for a moment: a plan that is dropped frees its memory as its tasks end.
+    async fn memory_freed(&self) {
+        let held = self.memory_used();
+        for _ in 0..MAX_MEMORY_POLLS {
+            if self.memory_used() <= held / 2 {
+                return;
+            }
+            tokio::time::sleep(MEMORY_POLL_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! A statement that only scans, filters and projects, as one partition for each node: clients read them side by side, at the rows' owners.
+//!
+//! A partition's ticket is the statement and a [`Partition`]. Any node can redeem it: it plans the statement for its caller as always, and then
+//! leaves out the row groups of other slots. All partitions have to read the same table, although they are planned at other times and places.
+//! So a ticket names the snapshot of an Iceberg or Delta table, and the objects of any other. Objects that have been added since are left out.
+//!
+//! Tests: `ci/tests/test_sql_partitions.py`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::ExecutionPlan;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::spread;
+use flightcache_proto::action::TableObject;
+use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
+use futures::FutureExt as _;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Runner;
+use super::subqueries::SubquerySource;
+use crate::plan::{Asked, Opening, PlannedStatement, Spilling};
+use crate::request::{Handle, Partition, StatementRequest, from_datafusion};
+
+/// All tickets travel in one message, of which clients take 4 MiB.
+const MAX_TICKETS_BYTES: usize = 2 << 20;
+
+fn slot_of(object: &str, row_group: u32) -> Slot {
+    Slot::of(object, Part::RowGroup(row_group))
+}
+
+fn hash_of(object: &TableObject) -> u64 {
+    xxh3_64(format!("{}\n{}", object.url, object.version.as_deref().unwrap_or_default()).as_bytes())
+}
+
+/// The plan of a statement, with a scan of a partition's row groups alone.
+pub(super) fn narrow(
+    partition: &Partition,
+    planned: &PlannedStatement,
+    plan: Arc<dyn ExecutionPlan>,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    if !only_scans(planned)? {
+        return Err(Error::invalid("this statement has no partitions: it does more than scan, filter and project one table"));
+    }
+    if columns_hash(planned) != partition.columns_hash {
+        return Err(Error::new(
+            ErrorKind::Changed,
+            "the table's columns have changed since the statement was planned: run it again",
+        ));
+    }
+    let mut missing: BTreeSet<u64> = partition.objects.iter().copied().collect();
+    let wanted = missing.clone();
+    let narrowed = plan.transform_up(|plan| {
+        let Some(objects) = spread::objects(&*plan) else { return Ok(Transformed::no(plan)) };
+        let mut urls = BTreeSet::new();
+        for (object, _) in objects.filter(|(object, _)| partition.pinned.is_some() || wanted.contains(&hash_of(object))) {
+            missing.remove(&hash_of(object));
+            urls.insert(object.url.as_str());
+        }
+        let is_left_out = |url: &str, row_group| usize::from(!urls.contains(url) || !partition.has(slot_of(url, row_group)));
+        Ok(Transformed::yes(spread::parts(&*plan, 1, is_left_out)?.remove(0)))
+    });
+    let narrowed = narrowed.data().map_err(|error| from_datafusion(&error))?;
+    if missing.is_empty() {
+        return Ok(narrowed);
+    }
+    let message = format!(
+        "{} of the table's files were overwritten or deleted since the statement was planned: run it again",
+        missing.len()
+    );
+    Err(Error::new(ErrorKind::Changed, message))
+}
+
+impl Runner {
+    /// Cuts a query that was prepared to run. Each partition comes with a slot whose owners should be asked for it. There are
+    /// none if the query has to run as a whole, or reads little.
+    pub(crate) async fn partitions(
+        self: &Arc<Self>,
+        handle: &Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Vec<(Handle, Slot)> {
+        let Some(min_bytes) = self.supervisor.config.one_node_bytes.filter(|_| self.engine.slot_map().nodes().len() > 1) else {
+            return Vec::new();
+        };
+        let runner = Arc::clone(self);
+        let listed = StatementRequest::new(handle.clone(), caller, meter);
+        let mut request = listed.clone();
+        let planning = async move {
+            let Asked::Query(query) = runner.planner.read(&mut request)? else { return Ok(Vec::new()) };
+            let opening = Opening { arrived_at: runner.arrivals.of_flight(&request.handle).checked_since, has_all_files: false };
+            let planned = runner.planner.plan(&request, &query, opening).await?;
+            Ok(runner.cut(&planned, &request.handle, min_bytes).await?)
+        };
+        // What is wrong with the query is for its run to report.
+        self.plan_once(&listed, planning.boxed()).await.unwrap_or_default()
+    }
+
+    async fn cut(&self, planned: &PlannedStatement, handle: &Handle, min_bytes: u64) -> Result<Vec<(Handle, Slot)>> {
+        let cluster = self.engine.cluster();
+        let map = cluster.slot_map();
+        // A node of another version may refuse the tickets.
+        let version = |node: &str| cluster.profile(node).map(|profile| profile.version.clone());
+        let are_alike = map.nodes().iter().all(|node| version(&node.id) == version(cluster.node_id()));
+        if !are_alike || !only_scans(planned)? {
+            return Ok(Vec::new());
+        }
+        let physical = planned.physical(Spilling::AsEstimated, &mut SubquerySource::cached(self)).await;
+        let physical = physical.map_err(|error| from_datafusion(&error))?;
+        let mut scan = &physical.plan;
+        while let [input] = scan.children()[..] {
+            scan = input;
+        }
+        let is_large = spread::size(&**scan).is_some_and(|size| size.bytes >= min_bytes);
+        let Some(objects) = spread::objects(&**scan).filter(|_| is_large) else { return Ok(Vec::new()) };
+        let pinned = spread::pinned(&**scan).map(str::to_owned);
+        let empty = Partition {
+            now_us: planned.now.timestamp_micros(),
+            pinned,
+            columns_hash: columns_hash(planned),
+            ..Partition::default()
+        };
+        let mut by_owner: BTreeMap<&str, (Partition, Slot)> = BTreeMap::new();
+        for (object, row_groups) in objects {
+            for slot in row_groups.into_iter().map(|row_group| slot_of(&object.url, row_group)) {
+                let (partition, _) = by_owner.entry(&map.owner(slot).id).or_insert_with(|| (empty.clone(), slot));
+                partition.add(slot);
+                if partition.pinned.is_none() && partition.objects.last() != Some(&hash_of(object)) {
+                    partition.objects.push(hash_of(object));
+                }
+            }
+        }
+        let with_handle = |(partition, slot)| (handle.of_partition(partition), slot);
+        let handles: Vec<_> = by_owner.into_values().map(with_handle).collect();
+        let bytes: usize = handles.iter().map(|(handle, _)| prost::Message::encoded_len(handle)).sum();
+        Ok(if handles.len() > 1 && bytes <= MAX_TICKETS_BYTES { handles } else { Vec::new() })
+    }
+}
+
+/// Whether each row of the result comes of one row of one table, in no order.
+fn only_scans(planned: &PlannedStatement) -> Result<bool> {
+    let visit = |node: &LogicalPlan| {
+        let is_by_row = matches!(
+            node,
+            LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
+        );
+        Ok(if is_by_row { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
+    };
+    let walked = planned.analysed.bind(&planned.scope).and_then(|plan| plan.apply_with_subqueries(visit));
+    // A ticket chooses the time and the snapshot, which the reader of a granted view must not.
+    Ok(walked.map_err(|error| from_datafusion(&error))? != TreeNodeRecursion::Stop && planned.scope.granted().is_empty())
+}
+
+fn columns_hash(planned: &PlannedStatement) -> u64 {
+    let columns: Vec<String> =
+        planned.schema().fields().iter().map(|field| format!("{:?} {}", field.name(), field.data_type())).collect();
+    xxh3_64(columns.join("\n").as_bytes())
+}

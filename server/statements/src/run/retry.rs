@@ -1,0 +1,243 @@
+//! Whether a statement that has failed is attempted again, and how. [`Attempt::next`] decides that, and nothing else does.
+//!
+//! Each attempt is a job of its own, and begins with the statement's text. None follows once a row has been sent.
+
+use std::collections::BTreeSet;
+
+use flightcache_proto::ErrorKind;
+use flightcache_proto::cause::{Cause, CausedError};
+use tokio::time::Instant;
+
+use crate::plan::{Opening, Spilling, may_depend_on_files};
+
+/// Times that a statement starts over because an object was overwritten.
+const MAX_CHANGES: usize = 5;
+/// Times that it starts over because a node failed.
+const MAX_NODE_FAILURES: usize = 3;
+/// Times that it runs again with only operators that spill. At first, what another statement is about to free may be in its way.
+/// The last time it has as few operators as can be, as all of them share the memory: in few partitions, on this node alone.
+const MAX_SPILLS: usize = 3;
+
+/// How a statement is attempted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Attempt {
+    /// Its tables are as fresh as their sources ask at this time, or else when the attempt begins.
+    fresh_at: Option<Instant>,
+    /// `fresh_at` lies before the statement's arrival, so newer tables may cure what fails.
+    is_on_older_tables: bool,
+    /// Directories have all their files, whichever the statement needs.
+    has_all_files: bool,
+    /// The nodes that it does without.
+    pub(super) excluded_nodes: BTreeSet<String>,
+    changes: usize,
+    node_failures: usize,
+    spills: usize,
+    has_exceeded_job_memory: bool,
+}
+
+/// What is known of an attempt that has failed.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    pub(crate) error: CausedError,
+    pub(crate) step: Step,
+    pub(super) has_sent: bool,
+    /// Its last plan had a join that cannot spill.
+    pub(super) has_hash_join: bool,
+    /// It read a granted view, so its caller may not see the error.
+    pub(super) is_concealed: bool,
+}
+
+/// Where an attempt has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// It was parsed, it changed a definition, or its job was stopped.
+    Other,
+    Plan,
+    Run(Suspect),
+}
+
+/// What may have failed a statement that ran, besides the statement itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Suspect {
+    Nothing,
+    /// The files that a subquery has chosen have other columns than the statement was planned with.
+    Files,
+    /// An owner may have broken off its states of an aggregate, which no other node can go on with.
+    Owner,
+    /// These nodes ran a part of it, and are lost or failed each other.
+    Nodes(Vec<String>),
+}
+
+/// Why there is another attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    Tables,
+    Changed,
+    Memory,
+    Owner,
+    Nodes,
+}
+
+impl Failure {
+    pub(crate) fn at(step: Step, error: CausedError) -> Self {
+        Self { error, step, has_sent: false, has_hash_join: false, is_concealed: false }
+    }
+}
+
+impl From<CausedError> for Failure {
+    fn from(error: CausedError) -> Self {
+        Self::at(Step::Other, error)
+    }
+}
+
+impl Attempt {
+    pub(crate) fn first(fresh_at: Instant, has_all_files: bool) -> Self {
+        Self { fresh_at: Some(fresh_at), has_all_files, ..Self::default() }
+    }
+
+    /// An attempt on the tables as they were at an earlier time, if there is one.
+    pub(super) fn on_older_tables(earlier: Option<Instant>) -> Self {
+        Self { fresh_at: earlier, is_on_older_tables: earlier.is_some(), ..Self::default() }
+    }
+
+    pub(super) fn opening(&self) -> Opening {
+        Opening { arrived_at: self.fresh_at.unwrap_or_else(Instant::now), has_all_files: self.has_all_files }
+    }
+
+    pub(crate) fn spilling(&self) -> Spilling {
+        match self.spills {
+            0 => Spilling::AsEstimated,
+            MAX_SPILLS => Spilling::InFewPartitions,
+            _ => Spilling::All,
+        }
+    }
+
+    /// The attempt that follows a failure. `None` ends the statement with that failure.
+    ///
+    /// Each arm sets a flag or raises a bounded count, so every statement ends.
+    pub(crate) fn next(&self, failure: &Failure) -> Option<(Self, Reason)> {
+        let Failure { error, step, has_sent, has_hash_join, .. } = failure;
+        let is_changed = error.kind == ErrorKind::Changed;
+        let same = self.clone();
+        Some(match step {
+            _ if *has_sent => return None,
+            // A refusal is not cached, so it is as new as can be.
+            Step::Plan
+                if self.is_on_older_tables && error.kind != ErrorKind::Denied && (is_changed || may_depend_on_files(error)) =>
+            {
+                (Self { fresh_at: None, is_on_older_tables: false, ..same }, Reason::Tables)
+            }
+            // A hash join copies its build side without declaring that. No other excess of a job is cured by spilling.
+            _ if error.cause == Some(Cause::JobMemory) && *has_hash_join && !self.has_exceeded_job_memory => {
+                (Self { has_exceeded_job_memory: true, spills: self.spills.max(1), ..same }, Reason::Memory)
+            }
+            Step::Run(Suspect::Files) if is_changed && !self.has_all_files => {
+                (Self { has_all_files: true, ..same }, Reason::Tables)
+            }
+            Step::Plan | Step::Run(_) if is_changed && self.changes < MAX_CHANGES => {
+                (Self { fresh_at: None, changes: self.changes + 1, ..same }, Reason::Changed)
+            }
+            Step::Run(_) if error.cause == Some(Cause::OperatorMemory) && self.spills < MAX_SPILLS => {
+                (Self { spills: self.spills + 1, ..same }, Reason::Memory)
+            }
+            Step::Run(Suspect::Owner) if self.node_failures < MAX_NODE_FAILURES => {
+                (Self { node_failures: self.node_failures + 1, ..same }, Reason::Owner)
+            }
+            Step::Run(Suspect::Nodes(nodes)) if self.node_failures < MAX_NODE_FAILURES => {
+                let excluded_nodes = self.excluded_nodes.iter().chain(nodes).cloned().collect();
+                (Self { node_failures: self.node_failures + 1, excluded_nodes, ..same }, Reason::Nodes)
+            }
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use flightcache_proto::Error;
+
+    use super::*;
+
+    fn failure(step: Step, kind: ErrorKind, cause: Option<Cause>) -> Failure {
+        Failure { has_hash_join: true, ..Failure::at(step, Error::new(kind, "").because(cause)) }
+    }
+
+    /// The attempts that follow `first` while each has the same failure.
+    fn attempts(first: &Attempt, failure: &Failure) -> Vec<(Attempt, Reason)> {
+        std::iter::successors(first.next(failure), |(attempt, _)| attempt.next(failure)).collect()
+    }
+
+    #[test]
+    fn each_failure_has_its_attempts() {
+        use ErrorKind::{Changed, Denied, Internal, InvalidRequest, NotFound, ResourceExhausted, Unavailable};
+        let usual = Attempt::first(Instant::now(), false);
+        let older = Attempt::on_older_tables(Some(Instant::now()));
+        let run = || Step::Run(Suspect::Nothing);
+        let of_join = failure(Step::Other, ResourceExhausted, Some(Cause::JobMemory));
+        for (first, failure, reasons) in [
+            (&usual, failure(Step::Plan, Changed, None), vec![Reason::Changed; 5]),
+            (&usual, failure(run(), Changed, None), vec![Reason::Changed; 5]),
+            (
+                &usual,
+                failure(Step::Run(Suspect::Files), Changed, None),
+                [vec![Reason::Tables], vec![Reason::Changed; 5]].concat(),
+            ),
+            (&usual, failure(run(), ResourceExhausted, Some(Cause::OperatorMemory)), vec![Reason::Memory; 3]),
+            (&usual, of_join.clone(), vec![Reason::Memory]),
+            (&usual, failure(Step::Run(Suspect::Owner), Unavailable, None), vec![Reason::Owner; 3]),
+            (&usual, failure(Step::Run(Suspect::Nodes(Vec::new())), Unavailable, None), vec![Reason::Nodes; 3]),
+            (&older, failure(Step::Plan, NotFound, None), vec![Reason::Tables]),
+            (&older, failure(Step::Plan, Denied, None), vec![]),
+            (&older, failure(Step::Other, InvalidRequest, None), vec![]),
+            (&usual, failure(Step::Plan, NotFound, None), vec![]),
+            (&usual, failure(Step::Plan, Unavailable, None), vec![]),
+            (&usual, failure(Step::Other, Changed, None), vec![]),
+            (&usual, failure(Step::Run(Suspect::Files), Internal, None), vec![]),
+            (&usual, failure(run(), ResourceExhausted, Some(Cause::Timeout)), vec![]),
+            (&usual, Failure { has_hash_join: false, ..of_join }, vec![]),
+        ] {
+            assert_eq!(
+                attempts(first, &failure).into_iter().map(|(_, reason)| reason).collect::<Vec<_>>(),
+                reasons,
+                "{failure:?}"
+            );
+            assert_eq!(first.next(&Failure { has_sent: true, ..failure }), None);
+        }
+    }
+
+    #[test]
+    fn the_next_attempt_avoids_what_has_failed() {
+        let first = Attempt::first(Instant::now(), false);
+        let of_memory = failure(Step::Run(Suspect::Nothing), ErrorKind::ResourceExhausted, Some(Cause::OperatorMemory));
+        let spilling: Vec<_> = attempts(&first, &of_memory).iter().map(|(attempt, _)| attempt.spilling()).collect();
+        assert_eq!(spilling, [Spilling::All, Spilling::All, Spilling::InFewPartitions]);
+        let after = |attempt: &Attempt, suspect, kind| attempt.next(&failure(Step::Run(suspect), kind, None)).unwrap().0;
+        let without =
+            |attempt: &Attempt, node: &str| after(attempt, Suspect::Nodes(vec![node.to_owned()]), ErrorKind::Unavailable);
+        assert_eq!(Vec::from_iter(without(&without(&first, "a"), "b").excluded_nodes), ["a", "b"]);
+        assert_eq!(after(&first, Suspect::Nothing, ErrorKind::Changed).fresh_at, None);
+        assert_eq!(after(&first, Suspect::Files, ErrorKind::Changed), Attempt { has_all_files: true, ..first });
+    }
+
+    #[test]
+    fn every_sequence_of_failures_ends() {
+        let suspects = [Suspect::Nothing, Suspect::Files, Suspect::Owner, Suspect::Nodes(vec!["a".to_owned()])];
+        let mut failures = Vec::new();
+        for step in suspects.map(Step::Run).into_iter().chain([Step::Other, Step::Plan]) {
+            for cause in [None, Some(Cause::JobMemory), Some(Cause::OperatorMemory)] {
+                failures.extend(ErrorKind::ALL.map(|kind| failure(step.clone(), kind, cause)));
+            }
+        }
+        let mut possible = HashSet::from([Attempt::on_older_tables(Some(Instant::now()))]);
+        for _ in 0..MAX_CHANGES + MAX_NODE_FAILURES + MAX_SPILLS + 4 {
+            assert!(!possible.is_empty());
+            possible = possible
+                .iter()
+                .flat_map(|attempt| failures.iter().filter_map(|failure| Some(attempt.next(failure)?.0)))
+                .collect();
+        }
+        assert!(possible.is_empty());
+    }
+}

@@ -1,0 +1,49 @@
+//! Runs the statements about a connection for the doors without transactions, which are all but the `PostgreSQL` port.
+//!
+//! A session has its own `TimeZone`, and a connection its `default_transaction_read_only`. Any other setting takes only the value
+//! that it has.
+
+use flightcache_base::caller::Caller;
+use flightcache_proto::{Error, Result};
+
+use crate::parse::SessionStatement;
+use crate::request::settings::{self, DEFAULT_READ_ONLY, TIME_ZONE, boolean, canonical_time_zone, set_option};
+
+impl SessionStatement {
+    pub(crate) fn run(&self, caller: &Caller) -> Result<()> {
+        let transaction = caller.transaction();
+        match self {
+            Self::Begin(_) => transaction.begin(),
+            Self::End { is_commit: true, .. } => transaction.commit(),
+            Self::End { .. } => transaction.roll_back()?,
+            _ => {}
+        }
+        if let Some((value, false)) = self.assigned(DEFAULT_READ_ONLY) {
+            transaction.set_read_only(value.and_then(boolean) == Some(true));
+        }
+        self.set_time_zone(caller)
+    }
+
+    /// The part of [`Self::run`] that changes the caller's session.
+    pub(crate) fn set_time_zone(&self, caller: &Caller) -> Result<()> {
+        match self.assigned(TIME_ZONE) {
+            Some((zone, false)) => set_option(caller, TIME_ZONE, zone),
+            Some((zone, true))
+                if *canonical_time_zone(zone.unwrap_or("UTC"))? != *caller.time_zone()?.as_deref().unwrap_or("UTC") =>
+            {
+                Err(Error::invalid("SET LOCAL cannot change TimeZone, as there are no transactions: leave out LOCAL"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The value that the statement gives to a setting, and whether that is local.
+    fn assigned(&self, setting: &str) -> Option<(Option<&str>, bool)> {
+        let is_it = |name: &str| settings::find(name).is_ok_and(|found| found.name == setting);
+        match self {
+            Self::Set(all) => all.iter().rfind(|set| is_it(&set.name)).map(|set| (set.value.as_deref(), set.is_local)),
+            Self::Reset(name) => name.as_deref().is_none_or(is_it).then_some((None, false)),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! One request to run a statement: its supervisor, which waits and computes nothing, and what each of its jobs does.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Instant;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{Schema, SchemaRef};
+use flightcache_base::eager_task::{self, EagerTask};
+use flightcache_engine::guard;
+use flightcache_engine::reuse::{Kept, Reuse};
+use flightcache_guard::{Guard, Purpose, Stop, exempt};
+use flightcache_proto::Error;
+use flightcache_proto::cause::Result;
+use futures::future::{MaybeDone, maybe_done};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::{mpsc, oneshot};
+
+use super::Runner;
+use super::answers::CachedAnswer;
+use super::channel::AnswerChannel;
+use super::execution::Execution;
+use super::freshness::Arrival;
+use super::idle_readers::ReaderPace;
+use super::retry::{Attempt, Failure, Step};
+use super::subqueries::SubquerySource;
+use super::supervisor::run_on;
+use crate::plan::{Asked, Query, Spilling};
+use crate::request::{Handle, StatementRequest, cancelled};
+use crate::resolve::Snapshots;
+
+/// Batches that wait for the connection.
+const BATCHES_AHEAD: usize = 2;
+
+/// A running statement. Dropping it stops the work.
+pub struct RunningStatement {
+    /// Of all batches. Without dictionaries, as all that is sent.
+    pub schema: SchemaRef,
+    /// The rows.
+    pub batches: BoxStream<'static, Result<RecordBatch>>,
+    /// What it reads.
+    pub urls: Vec<String>,
+}
+
+pub(crate) enum Started {
+    Answer(RunningStatement),
+    /// Nothing has been done for it yet.
+    Write(Handle),
+}
+
+/// What a statement's supervisor and its jobs share.
+struct Run {
+    runner: Arc<Runner>,
+    request: StatementRequest,
+    arrival: Arrival,
+    first: Attempt,
+    channel: AnswerChannel,
+    pace: ReaderPace,
+    /// The statement has turned out to be a write, which runs outside its jobs.
+    is_write: AtomicBool,
+}
+
+/// What became of a statement while it waited for its turn.
+enum BeforeAdmission {
+    Done,
+    Cached(Kept<CachedAnswer>),
+    HasToRun,
+}
+
+impl Runner {
+    /// Begins a statement. With `has_all_files`, its columns and types are those of whole tables.
+    pub(crate) async fn run(self: &Arc<Self>, request: StatementRequest, has_all_files: bool) -> Result<Started> {
+        let StatementRequest { handle, caller, meter, .. } = &request;
+        let arrival = self.arrivals.take(handle);
+        self.engine.catalog().tables().names().catch_up().await;
+        let (schema_sender, mut schema) = oneshot::channel();
+        let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
+        meter.charge_to(self.engine.ledger(), caller, None);
+        meter.clear_demand();
+        let known = self.running.register(handle, caller, meter, Instant::now());
+        let run = Arc::new(Run {
+            runner: Arc::clone(self),
+            request,
+            arrival,
+            first: Attempt::first(arrival.checked_since, has_all_files),
+            channel: AnswerChannel::new(schema_sender, sender),
+            pace: ReaderPace::default(),
+            is_write: AtomicBool::new(false),
+        });
+        let cancellation = known.token();
+        let supervised = Arc::clone(&run);
+        // It has a task of its own, since the reader may not come back. A reader that leaves aborts it.
+        let supervisor = async move {
+            supervised.runner.supervisor.supervise(&supervised.request.caller, cancellation, supervised.answer().boxed()).await
+        };
+        let mut supervisor = maybe_done(eager_task::begin(supervisor));
+        let begun = tokio::select! {
+            biased;
+            begun = &mut schema => begun.ok(),
+            () = &mut supervisor => schema.try_recv().ok(),
+        };
+        let Some((schema, urls)) = begun else {
+            outcome(&mut supervisor)?;
+            let write = run.is_write.load(Ordering::SeqCst).then(|| Started::Write(run.request.handle.clone()));
+            return write.ok_or_else(|| Error::internal("the statement has no schema").into());
+        };
+        let batches = async_stream::try_stream! {
+            loop {
+                let batch = tokio::select! {
+                    biased;
+                    () = known.cancelled() => Err(cancelled()),
+                    batch = run.pace.before_read().then(|()| batches.recv()) => Ok(batch),
+                    () = &mut supervisor => Ok(batches.try_recv().ok()),
+                };
+                let Some(batch) = batch? else { break };
+                yield batch;
+            }
+            outcome(&mut supervisor)?;
+        };
+        Ok(Started::Answer(RunningStatement { schema, batches: batches.boxed(), urls }))
+    }
+
+    /// Begins a statement that is known to be a query.
+    pub(crate) async fn run_query(self: &Arc<Self>, request: StatementRequest, has_all_files: bool) -> Result<RunningStatement> {
+        match self.run(request, has_all_files).await? {
+            Started::Answer(answer) => Ok(answer),
+            Started::Write(_) => Err(Error::internal("a write in the place of a query").into()),
+        }
+    }
+}
+
+impl Run {
+    async fn answer(self: &Arc<Self>) -> Result<()> {
+        let supervisor = &self.runner.supervisor;
+        let StatementRequest { caller, meter, .. } = &self.request;
+        let mut turn = Box::pin(supervisor.turn(Purpose::Statement, caller, meter));
+        let turn = match futures::poll!(&mut turn) {
+            Poll::Ready(turn) => turn?,
+            // A change and a cached answer need no turn. While that is found out, the statement keeps its place in the queue.
+            Poll::Pending => {
+                let outcome = match supervisor.turn(Purpose::Planning, caller, meter).now_or_never() {
+                    Some(Ok(_planning)) => supervisor.plan_in_job(meter, Arc::clone(self).before_admission().boxed()).await?,
+                    _ => BeforeAdmission::HasToRun,
+                };
+                match outcome {
+                    BeforeAdmission::Done => return Ok(()),
+                    BeforeAdmission::Cached(answer) => {
+                        drop(turn);
+                        return self.channel.send_cached(&answer).await;
+                    }
+                    BeforeAdmission::HasToRun => turn.await?,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = self.runner.until_done(self.first.clone(), |attempt| self.attempt_in_job(attempt).boxed()) => ended,
+            never = self.pace.hold(turn, &self.channel, supervisor, caller, meter) => match never {},
+        }
+    }
+
+    /// The job is stopped when this returns, or is dropped.
+    async fn attempt_in_job(self: &Arc<Self>, attempt: Attempt) -> Result<(), Failure> {
+        let ended = {
+            let job = Arc::new(self.runner.supervisor.job(Purpose::Statement, &self.request.meter)?);
+            let _shared = self.runner.stages.as_ref().map(|stages| stages.jobs().share(&job));
+            self.channel.hold(Arc::clone(job.guard()));
+            run_on(&job, Arc::clone(self).attempt(attempt, Arc::clone(job.guard())).boxed()).await
+        };
+        ended.map_err(|failure| Failure {
+            has_sent: self.channel.end_job(),
+            has_hash_join: self.channel.has_hash_join(),
+            ..failure
+        })
+    }
+
+    async fn attempt(self: Arc<Self>, attempt: Attempt, guard: Arc<Guard>) -> Result<(), Failure> {
+        let Some((request, query)) = self.query().boxed().await? else { return Ok(()) };
+        if let Some(snapshots) = Snapshots::of(&request.caller) {
+            snapshots.release(request.meter.number());
+        }
+        let planned = self.runner.planner.plan(&request, &query, attempt.opening()).boxed().await;
+        let planned = planned.map_err(|error| Failure::at(Step::Plan, error))?;
+        planned.analysed.check_runnable(&planned.scope)?;
+        Execution::new(&self.runner, &self.channel, guard, attempt, self.arrival.began_at).run(planned).boxed().await
+    }
+
+    /// Reads the statement. A change is made at once, and leaves no query.
+    async fn query(&self) -> Result<Option<(StatementRequest, Query)>> {
+        let mut request = self.request.clone();
+        let definitions = &self.runner.definitions;
+        match self.runner.planner.read(&mut request)? {
+            Asked::Query(query) => return Ok(Some((request, query))),
+            Asked::Write => {
+                definitions.check_writing()?;
+                self.is_write.store(true, Ordering::SeqCst);
+                return Ok(None);
+            }
+            Asked::Session(statement) => statement.run(&request.caller)?,
+            Asked::Name(change) => definitions.change(change, &request.caller, &request.meter).await?,
+        }
+        self.channel.begin(&Arc::new(Schema::empty()), Vec::new())?;
+        Ok(None)
+    }
+
+    /// A failure to find the cached answer is for the statement's own run to report.
+    async fn before_admission(self: Arc<Self>) -> Result<BeforeAdmission> {
+        let runner = &self.runner;
+        let Some((request, query)) = self.query().boxed().await? else { return Ok(BeforeAdmission::Done) };
+        if runner.engine.results().is_on()
+            && let Ok(planned) = runner.planner.plan(&request, &query, self.first.opening()).await
+            && let Ok((key, _)) = SubquerySource::cached(runner).answer_key(&planned, Spilling::AsEstimated).await
+            && let Some(Reuse::Hit(answer)) = exempt(|| runner.look_up(key, &request.meter).now_or_never())
+        {
+            self.channel.begin(&planned.schema(), planned.scope.urls())?;
+            return Ok(BeforeAdmission::Cached(answer));
+        }
+        Ok(BeforeAdmission::HasToRun)
+    }
+}
+
+/// The result of a supervisor that has ended.
+fn outcome(supervisor: &mut MaybeDone<EagerTask<Result<()>>>) -> Result<()> {
+    let ended = Pin::new(supervisor).take_output().and_then(Result::ok);
+    ended.unwrap_or_else(|| Err(guard::stopped("the statement", Stop::Panicked)))
+}

@@ -1,0 +1,185 @@
+//! Admits statements, gives each a job, and ends it on time. It runs outside the statement's threads, which may never yield.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_base::caller::Caller;
+use flightcache_base::fair_queue::{FairPermit, FairQueue};
+use flightcache_base::memory_limit::memory_limit_bytes;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_engine::engine::Engine;
+use flightcache_engine::guard;
+use flightcache_guard::{Allowance, Job, Purpose};
+use flightcache_proto::cause::{Cause, CausedError, Result};
+use flightcache_proto::{Error, ErrorKind};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::Runner;
+use crate::SqlConfig;
+use crate::request::{StatementRequest, cancelled};
+
+/// A user with so many stopped statements that still compute gets no further one.
+const MAX_STUCK_STATEMENTS: usize = 64;
+/// So many statements, or `sql_statements` if that is more, may wait for idle readers without a turn.
+const MIN_PAUSED_STATEMENTS: usize = 32;
+/// Planning is listed once it has taken this long. A client's statement is planned once or twice before it runs, and would come and go.
+const LISTED_AFTER: Duration = Duration::from_millis(200);
+
+pub(crate) struct Supervisor {
+    pub(crate) config: SqlConfig,
+    metrics: Arc<Metrics>,
+    running: Arc<FairQueue>,
+    /// For statements that are only planned.
+    planning: Arc<FairQueue>,
+    /// For statements whose readers are idle.
+    paused: Arc<FairQueue>,
+    _allowance: Allowance,
+}
+
+impl Supervisor {
+    pub(crate) fn new(config: &SqlConfig, engine: &Engine) -> Self {
+        guard::install();
+        let cache = engine.store().memory();
+        let cache_bytes =
+            cache.capacity_bytes().saturating_add(cache.reserve_bytes()).saturating_add(config.scratch_memory_bytes);
+        Self {
+            config: config.clone(),
+            metrics: Arc::clone(engine.metrics()),
+            running: FairQueue::new(config.statements, 1),
+            planning: FairQueue::new(config.statements, 1),
+            paused: FairQueue::new(config.statements.max(MIN_PAUSED_STATEMENTS), 1),
+            _allowance: Allowance::new(guard::limit_bytes(config.memory_bytes, cache_bytes, memory_limit_bytes()) as usize),
+        }
+    }
+
+    /// Waits until a caller's statement may run, or may be planned.
+    pub(super) async fn turn(&self, purpose: Purpose, caller: &Caller, meter: &ScanMeter) -> Result<FairPermit> {
+        let (queue, what) = if purpose == Purpose::Planning { (&self.planning, "are planned") } else { (&self.running, "run") };
+        let SqlConfig { statements, wait, .. } = self.config;
+        let limit = caller.limits().statements.filter(|_| purpose != Purpose::Planning);
+        tokio::time::timeout(wait, queue.acquire(meter.as_ref(), limit)).await.map_err(|_| {
+            let full = match limit.filter(|&limit| queue.held_by(&meter.as_ref().user) >= limit) {
+                Some(limit) => format!("{limit} of your statements run already, which is your role's sql_statements"),
+                None => format!("{statements} statements {what} already"),
+            };
+            Error::new(ErrorKind::ResourceExhausted, format!("{full}, and none ended within {wait:?}: try again later")).into()
+        })
+    }
+
+    /// Waits for a place among the statements whose readers are idle.
+    pub(super) async fn pause(&self, meter: &ScanMeter) -> FairPermit {
+        self.paused.acquire(meter.as_ref(), None).await
+    }
+
+    /// Waits until a paused statement may go on. Only its timeout limits that, since a refusal would lose a half-read result.
+    pub(super) async fn resume(&self, caller: &Caller, meter: &ScanMeter) -> FairPermit {
+        self.running.acquire(meter.as_ref(), caller.limits().statements).await
+    }
+
+    fn timeout(&self, caller: &Caller) -> Duration {
+        caller.limits().timeout.map_or(self.config.timeout, |timeout| timeout.min(self.config.timeout))
+    }
+
+    /// A job for a statement that has its turn. Other nodes know its tasks by its id.
+    pub(super) fn job(&self, purpose: Purpose, meter: &Arc<ScanMeter>) -> Result<Job> {
+        if flightcache_guard::stuck_jobs_of(&ScanMeter::as_ref(meter).user) >= MAX_STUCK_STATEMENTS {
+            let message =
+                format!("{MAX_STUCK_STATEMENTS} of your statements were stopped and are still computing: try again later");
+            return Err(Error::new(ErrorKind::ResourceExhausted, message).into());
+        }
+        let is_shared = purpose == Purpose::Statement && self.config.one_node_bytes.is_some();
+        let id = if is_shared { Uuid::new_v4().to_string() } else { String::new() };
+        Ok(Job::new(guard::threads(purpose)?, meter.payer(), id))
+    }
+
+    pub(super) async fn plan_in_job<T: Send + 'static, E: From<CausedError> + Send + 'static>(
+        &self,
+        meter: &Arc<ScanMeter>,
+        task: BoxFuture<'static, Result<T, E>>,
+    ) -> Result<T, E> {
+        run_on(&self.job(Purpose::Planning, meter)?, task).await
+    }
+
+    /// Completes when a statement that begins now is cancelled, or its time is over.
+    pub(crate) fn stopped(&self, caller: &Caller, cancellation: CancellationToken) -> BoxFuture<'static, CausedError> {
+        let timeout = self.timeout(caller);
+        tokio::time::timeout(timeout, cancellation.cancelled_owned())
+            .map(move |ended| if ended.is_ok() { cancelled().into() } else { timed_out(timeout) })
+            .boxed()
+    }
+
+    /// Ends work that waits for turns and jobs when its time is over, or when it is cancelled. That drops its job, which stops.
+    pub(super) async fn supervise<T>(
+        &self,
+        caller: &Caller,
+        cancellation: CancellationToken,
+        work: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        let timeout = self.timeout(caller);
+        let (cause, error) = tokio::select! {
+            biased;
+            () = cancellation.cancelled() => ("cancelled", cancelled().into()),
+            ended = work => match ended {
+                Err(error) if error.cause == Some(Cause::JobMemory) => ("memory", error),
+                ended => return ended,
+            },
+            () = tokio::time::sleep(timeout) => ("timeout", timed_out(timeout)),
+        };
+        self.metrics.statements_stopped.with_label_values(&[cause]).inc();
+        Err(error)
+    }
+}
+
+fn timed_out(timeout: Duration) -> CausedError {
+    Error::new(ErrorKind::ResourceExhausted, format!("the statement took longer than {timeout:?}, which is as long as one may"))
+        .because(Cause::Timeout)
+}
+
+/// Runs a statement's task.
+pub(super) async fn run_on<T: Send + 'static, E: From<CausedError> + Send + 'static>(
+    job: &Job,
+    task: BoxFuture<'static, Result<T, E>>,
+) -> Result<T, E> {
+    job.run(task).await.map_err(|cause| guard::stopped("the statement", cause))?
+}
+
+impl Runner {
+    /// Runs the planning of a statement as one job. It is listed as `listed`, and has the limits of a statement that runs.
+    pub(crate) async fn plan_once<T: Send + 'static>(
+        &self,
+        listed: &StatementRequest,
+        task: BoxFuture<'static, Result<T>>,
+    ) -> Result<T> {
+        self.supervise_planning(listed, self.supervisor.plan_in_job(&listed.meter, task).boxed()).await
+    }
+
+    /// Gives a turn to `planning`, which waits for its jobs.
+    pub(super) async fn supervise_planning<T: Send>(
+        &self,
+        listed: &StatementRequest,
+        planning: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        let StatementRequest { handle: listed, caller, meter, .. } = listed;
+        meter.charge_to(self.engine.ledger(), caller, None);
+        let cancellation = CancellationToken::new();
+        let began = std::time::Instant::now();
+        let work = async {
+            let _turn = self.supervisor.turn(Purpose::Planning, caller, meter).await?;
+            planning.await
+        };
+        let list = async {
+            tokio::time::sleep(LISTED_AFTER).await;
+            self.running.register(listed, caller, meter, began).cancelled().await;
+            cancellation.cancel();
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = self.supervisor.supervise(caller, cancellation.clone(), work.boxed()) => ended,
+            never = list => never,
+        }
+    }
+}

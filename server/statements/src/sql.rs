@@ -1,0 +1,414 @@
+//! [`Sql`], the facade through which the server's doors use this crate. It only delegates.
+//!
+//! The released methods have the error type [`Error`]. Those whose names end in `_caused` keep the error's cause.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::engine::Engine;
+use flightcache_proto::action::{
+    DumpPart, Sizing, StatementInfo, StatementsRequest, TableInfo, TableRequest, TablesRequest, Usage, UsageReport, UsageRequest,
+};
+use flightcache_proto::cause::CausedError;
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Slot};
+use flightcache_table::{History, TableRegistry};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use http::{Request, Response};
+use tokio::runtime::Handle as IoHandle;
+
+use crate::activity::{Activity, ConnectionActivity, ConnectionsRequest, OpenConnection};
+use crate::catalog::{FunctionNames, reference};
+use crate::parse::Destination;
+use crate::request::{Handle, StatementRequest};
+use crate::resolve::{ExternalCatalogs, Names, Snapshots};
+use crate::run::{PreparedStatement, Preparing, Runner, RunningStatement, Started};
+use crate::write::{PlannedWrite, Target, Writer};
+use crate::{CATALOG, SCHEMA, SqlConfig};
+
+/// Answers SQL from an [`Engine`].
+pub struct Sql {
+    engine: Arc<Engine>,
+    tables: Arc<TableRegistry>,
+    io: IoHandle,
+    activity: Activity,
+    runner: Arc<Runner>,
+    writer: Writer,
+    /// Bytes of the snapshots that all transactions keep.
+    snapshot_bytes: Arc<AtomicU64>,
+}
+
+/// A running statement. Dropping it stops the work.
+pub struct StatementStream {
+    /// The schema of all batches. It has no dictionaries, like all that is sent.
+    pub schema: SchemaRef,
+    /// The rows.
+    pub batches: BoxStream<'static, Result<RecordBatch>>,
+    /// What it reads.
+    pub urls: Vec<String>,
+}
+
+impl StatementStream {
+    fn of(RunningStatement { schema, batches, urls }: RunningStatement) -> Self {
+        Self { schema, batches: batches.err_into().boxed(), urls }
+    }
+}
+
+impl std::fmt::Debug for Sql {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sql").field("tables", &self.tables).finish_non_exhaustive()
+    }
+}
+
+/// The server.
+impl Sql {
+    /// SQL over an engine. Reading goes on at `io`. Makes no request.
+    pub fn new(config: SqlConfig, engine: Arc<Engine>, io: IoHandle) -> Result<Arc<Self>> {
+        let activity = Activity::new(Arc::clone(&engine), io.clone());
+        let runner = Arc::new(Runner::new(&config, &engine, &io, &activity)?);
+        let writer = Writer::new(Arc::clone(&engine), Arc::clone(&runner));
+        let tables = Arc::clone(engine.catalog().tables().names());
+        tables.configure(config.tables);
+        Ok(Arc::new(Self { engine, tables, io, activity, runner, writer, snapshot_bytes: Arc::default() }))
+    }
+
+    pub fn engine(&self) -> &Arc<Engine> {
+        &self.engine
+    }
+
+    pub fn timeout(&self) -> Duration {
+        self.runner.supervisor.config.timeout
+    }
+
+    /// Bytes that running statements hold beyond the cache.
+    pub fn memory_used(&self) -> usize {
+        self.runner.memory_used()
+    }
+
+    pub fn function_names(&self) -> FunctionNames {
+        FunctionNames::of(self.runner.planner.sessions.base())
+    }
+
+    /// Looks whether this node is where it tells the others.
+    pub async fn check_location(&self) {
+        if let Some(stages) = &self.runner.stages {
+            stages.check_location().await;
+        }
+    }
+
+    /// Answers what another node asks for a statement of its own.
+    pub async fn answer_node<B>(&self, request: Request<B>, caller: &Caller) -> Result<Response<tonic::body::Body>>
+    where
+        B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
+        B::Error: Into<tower::BoxError>,
+    {
+        let none = || Error::new(ErrorKind::Unsupported, "this server is of no cluster");
+        let stages = self.runner.stages.as_ref().ok_or_else(none)?;
+        stages.check(&request, caller)?;
+        stages.answer(request).await
+    }
+}
+
+/// Statements.
+impl Sql {
+    /// Plans a statement. Parameters need not be bound, unless it is `to_run`: then its handle is that of a flight, with an id.
+    /// What planning takes is counted by `meter`.
+    pub async fn prepare(
+        self: &Arc<Self>,
+        handle: Handle,
+        to_run: bool,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement> {
+        Ok(self.prepare_caused(handle, to_run, caller, meter).await?)
+    }
+
+    #[doc(hidden)]
+    pub async fn prepare_caused(
+        &self,
+        handle: Handle,
+        to_run: bool,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement, CausedError> {
+        self.prepare_for(handle, if to_run { Preparing::Flight } else { Preparing::Description }, caller, meter).await
+    }
+
+    /// Prepares a statement whose runs check their tables themselves. Its types may be some seconds older than its sources'
+    /// freshness allows.
+    #[doc(hidden)]
+    pub async fn prepare_ahead(
+        &self,
+        handle: Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement, CausedError> {
+        self.prepare_for(handle, Preparing::Ahead, caller, meter).await
+    }
+
+    async fn prepare_for(
+        &self,
+        handle: Handle,
+        preparing: Preparing,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement, CausedError> {
+        let prepared = self.runner.prepare(StatementRequest::new(handle, caller, meter), preparing).await?;
+        if prepared.is_write { self.writer.prepare(prepared, preparing, caller, meter).boxed().await } else { Ok(prepared) }
+    }
+
+    /// Runs a statement. What it takes is counted by `meter`, but for rows and bytes, which are its sender's to count. A write
+    /// is complete when this returns.
+    pub async fn run(self: &Arc<Self>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<StatementStream> {
+        Ok(StatementStream::of(self.run_caused(handle, caller, meter).await?))
+    }
+
+    #[doc(hidden)]
+    pub async fn run_caused(
+        &self,
+        handle: Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<RunningStatement, CausedError> {
+        match self.runner.run(StatementRequest::new(handle, caller, meter), false).await? {
+            Started::Answer(answer) => Ok(answer),
+            Started::Write(handle) => self.writer.run(handle, caller, meter).boxed().await,
+        }
+    }
+
+    /// Cuts a query that was [prepared](Self::prepare) to run. Each partition comes with a slot whose owners should be asked for
+    /// it. There are none if the query has to run as a whole, or reads little.
+    pub async fn partitions(self: &Arc<Self>, handle: &Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Vec<(Handle, Slot)> {
+        self.runner.partitions(handle, caller, meter).await
+    }
+
+    /// Begins the snapshots of a transaction.
+    #[doc(hidden)]
+    pub fn snapshots(&self) -> Snapshots {
+        Snapshots::new(&self.engine, Arc::clone(&self.snapshot_bytes))
+    }
+
+    /// The name of the view that a scan's table stands for, if that has an owner and the caller may see it. No I/O.
+    pub fn owned_view(&self, table: &str, caller: &Caller) -> Option<String> {
+        if table.contains("://") { None } else { self.names(caller).owned_view(table) }
+    }
+
+    /// The schema of a scan of a view.
+    pub async fn view_scan_schema(
+        self: &Arc<Self>,
+        scan: &ScanRequest,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<SchemaRef> {
+        self.runner.view_scan_schema(scan, caller, meter).await
+    }
+
+    pub async fn scan_view(
+        self: &Arc<Self>,
+        scan: &ScanRequest,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<StatementStream> {
+        self.runner.scan_view(scan, caller, meter).await.map(StatementStream::of)
+    }
+
+    /// A view as the action `flightcache.table` describes tables.
+    pub async fn describe_view(
+        self: &Arc<Self>,
+        request: TableRequest,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<TableInfo> {
+        self.runner.describe_view(request, caller, meter).await
+    }
+}
+
+/// Writes.
+impl Sql {
+    /// Fails on a server that writes nothing, whatever the request says.
+    pub fn check_writing(&self) -> Result<()> {
+        self.runner.definitions.check_writing()
+    }
+
+    /// Resolves a destination, and checks that the caller may write it.
+    pub async fn target(&self, destination: Destination, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Target> {
+        Ok(self.writer.target(destination, caller, meter).await?)
+    }
+
+    /// Parses a statement that writes, and resolves its destination.
+    pub async fn plan_write(self: &Arc<Self>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<PlannedWrite> {
+        Ok(self.writer.plan(handle, caller, meter).await?)
+    }
+
+    /// Makes one put, for all rows of `parameters`, or else for those in the handle. Returns the rows written, and the URLs read.
+    pub async fn write(
+        &self,
+        planned: PlannedWrite,
+        parameters: Option<BoxStream<'static, Result<RecordBatch>>>,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<(u64, Vec<String>)> {
+        Ok(self.writer.write(planned, parameters.map(|rows| rows.err_into().boxed()), caller, meter).await?)
+    }
+
+    /// Writes batches as a change of the caller's connection, which no rollback undoes. Returns their rows.
+    pub async fn put(
+        &self,
+        target: Target,
+        schema: SchemaRef,
+        batches: BoxStream<'static, Result<RecordBatch>>,
+        caller: &Caller,
+    ) -> Result<u64> {
+        Ok(self.writer.put(target, schema, batches.err_into().boxed(), caller).await?)
+    }
+}
+
+/// Names and definitions.
+impl Sql {
+    /// Restores the created tables from the data directory, and stores all later changes there.
+    pub async fn keep_tables_in(&self, directory: &Path) -> Result<()> {
+        self.tables.keep_in(directory).await
+    }
+
+    /// Replaces the tables of `[tables]`. Requests that have resolved their names are not affected. Returns whether the tables changed.
+    pub fn set_configured_tables(&self, tables: BTreeMap<String, String>) -> bool {
+        let count = tables.len();
+        let is_changed = self.tables.configure(tables);
+        if is_changed {
+            self.engine.catalog().invalidate_plans();
+            flightcache_base::log!(info, tables = count, "the configured tables have changed");
+        }
+        is_changed
+    }
+
+    /// Waits until this node knows the datasets that other nodes have acknowledged.
+    pub async fn catch_up(&self) {
+        self.tables.catch_up().await;
+    }
+
+    /// Names of the tables and views that the caller may see, ascending. `etl/orders` is in the schema `etl`.
+    pub fn table_names(&self, caller: &Caller) -> Vec<String> {
+        self.tables.names(caller)
+    }
+
+    /// The tables and views that the caller may see, by schema.
+    pub fn tables_by_schema(&self, caller: &Caller) -> BTreeMap<String, BTreeSet<String>> {
+        self.names(caller).by_schema()
+    }
+
+    /// Names of the views that the caller may see.
+    pub fn view_names(&self, caller: &Caller) -> BTreeSet<String> {
+        self.tables.view_names(caller).into_iter().collect()
+    }
+
+    /// The names that scans read, and what they stand for: a URL, or the text of a definition. That of a view with an owner has
+    /// its name only.
+    pub fn table_urls(&self, caller: &Caller) -> BTreeMap<String, String> {
+        self.names(caller).for_scans()
+    }
+
+    fn names(&self, caller: &Caller) -> Names {
+        Names::new(Arc::clone(&self.tables), caller.clone(), BTreeMap::new())
+    }
+
+    pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {
+        self.table_schema_in(CATALOG, SCHEMA, name, caller).await
+    }
+
+    /// The columns of a view, or of a table of any catalog.
+    pub async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
+        Ok(self.runner.columns_of(reference([catalog, schema, name]), caller).await?)
+    }
+
+    /// The server's Iceberg REST and Glue catalogs, as the caller sees them.
+    pub fn external_catalogs(&self, caller: &Caller) -> ExternalCatalogs {
+        ExternalCatalogs::new(Arc::clone(&self.engine), caller.clone(), self.io.clone())
+    }
+
+    /// Responds to `flightcache.dump` with what the caller may see. Makes no request.
+    #[doc(hidden)]
+    pub fn dump(&self, caller: &Caller) -> Result<Vec<DumpPart>> {
+        self.runner.definitions.dump(caller)
+    }
+
+    /// Returns once this node of a cluster knows the tables of the others, or has waited for them as long as it may.
+    pub async fn learn_tables(&self) {
+        self.runner.definitions.replication.bootstrap().await;
+    }
+
+    /// Replicates created and dropped tables, for as long as it is polled.
+    pub async fn replicate_tables(self: Arc<Self>) {
+        self.runner.definitions.replication.run().await;
+    }
+
+    /// Stores the records of another node, or returns this node's history.
+    pub async fn exchange_tables(&self, request: &TablesRequest, caller: &Caller) -> Result<Vec<Option<History>>> {
+        self.runner.definitions.replication.exchange(request, caller).await
+    }
+}
+
+/// What runs, and what was used.
+impl Sql {
+    /// What runs on all nodes, as far as the caller may see it; or the statement or connection that was ended.
+    pub async fn statements(&self, request: StatementsRequest, caller: &Caller) -> Result<Vec<StatementInfo>> {
+        self.activity.for_caller(caller).statements(request).await
+    }
+
+    /// Stops the answers that are being read of a handle, which have to be the caller's own unless it may manage. Returns whether
+    /// this node has any.
+    pub fn cancel(&self, handle: &Handle, caller: &Caller) -> bool {
+        self.activity.running.cancel(handle.flight_id(), caller)
+    }
+
+    #[doc(hidden)]
+    pub async fn cancel_everywhere(&self, handles: &[Handle], caller: &Caller) -> Result<bool> {
+        self.activity.for_caller(caller).cancel_everywhere(handles).await
+    }
+
+    /// Cancels the running and waiting statements of a user, on all nodes. Returns them.
+    pub async fn cancel_user(&self, user: &str, caller: &Caller) -> Result<Vec<StatementInfo>> {
+        self.activity.for_caller(caller).cancel_user(user).await
+    }
+
+    /// What the caller may see of the whole cluster; or for another node, all of this one.
+    pub async fn usage(&self, request: UsageRequest, caller: &Caller) -> Result<Usage> {
+        Ok(self.usage_report(request, caller).await?.without_savings())
+    }
+
+    #[doc(hidden)]
+    pub async fn usage_report(&self, request: UsageRequest, caller: &Caller) -> Result<UsageReport> {
+        self.activity.for_caller(caller).usage_report(request).await
+    }
+
+    #[doc(hidden)]
+    pub async fn sizing(&self, request: UsageRequest, caller: &Caller) -> Result<Sizing> {
+        self.activity.for_caller(caller).sizing_report(request).await
+    }
+
+    #[doc(hidden)]
+    pub fn open_connection(&self, caller: &Caller, database: &str, user: &str, limit: usize) -> Option<Arc<OpenConnection>> {
+        self.activity.connections.open(self.engine.cluster().node_id(), caller, database, user, limit)
+    }
+
+    #[doc(hidden)]
+    pub fn close_connection(&self, connection: &OpenConnection) {
+        self.activity.connections.close(connection);
+    }
+
+    #[doc(hidden)]
+    pub fn connections(&self, request: &ConnectionsRequest, caller: &Caller) -> Result<Vec<ConnectionActivity>> {
+        self.activity.for_caller(caller).connections_for_node(request)
+    }
+
+    #[doc(hidden)]
+    pub async fn cancel_backend(&self, process_id: i32, secret: i32) {
+        self.activity.cancel_backend(process_id, secret).await;
+    }
+}

@@ -1,0 +1,152 @@
+//! Joins that can be cancelled. This works around <https://github.com/apache/datafusion/issues/19358>, and a test in
+//! `sql/pipeline/src/faults/other_crates.rs` says when to delete it.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{FieldRef, Schema};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{Result, internal_err};
+use datafusion::logical_expr::ColumnarValue;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr_common::physical_expr::proto_encode::PhysicalExprEncodeCtx;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::utils::JoinFilter;
+use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
+use datafusion_proto::protobuf::PhysicalExprNode;
+use flightcache_datafusion::to_datafusion;
+use tokio_util::sync::CancellationToken;
+
+use crate::request::cancelled;
+
+/// Has the joins of a plan fail once `ended` is cancelled.
+///
+/// Operators see that their statement has ended when they yield. A join yields between two batches. If no rows meet its condition, it makes none, and
+/// compares whole batches with all rows that it holds: for minutes. Meanwhile it computes its condition over and over, for some thousand pairs of
+/// rows at a time. So the condition looks.
+pub(crate) fn end_joins_with(ended: &CancellationToken, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let until_ended = |filter: &JoinFilter| {
+        let condition = UntilEnded { condition: Arc::clone(filter.expression()), ended: ended.clone() };
+        Some(JoinFilter::new(Arc::new(condition), filter.column_indices().to_vec(), Arc::clone(filter.schema())))
+    };
+    plan.transform_up(|plan| {
+        let join: Arc<dyn ExecutionPlan> = if let Some(join) = plan.downcast_ref::<NestedLoopJoinExec>()
+            && let Some(filter) = join.filter()
+        {
+            Arc::new(NestedLoopJoinExecBuilder::from(join).with_filter(until_ended(filter)).build()?)
+        } else if let Some(join) = plan.downcast_ref::<HashJoinExec>()
+            && let Some(filter) = join.filter()
+        {
+            join.builder().with_filter(until_ended(filter)).build_exec()?
+        } else if let Some(join) = plan.downcast_ref::<SortMergeJoinExec>()
+            && let Some(filter) = join.filter()
+        {
+            let (left, right, filter) = (Arc::clone(join.left()), Arc::clone(join.right()), until_ended(filter));
+            let (on, options) = (join.on().to_vec(), join.sort_options().to_vec());
+            Arc::new(SortMergeJoinExec::try_new(left, right, on, filter, join.join_type(), options, join.null_equality())?)
+        } else {
+            return Ok(Transformed::no(plan));
+        };
+        Ok(Transformed::yes(join))
+    })
+    .data()
+}
+
+/// A join's condition, which fails once a statement has ended.
+#[derive(Debug)]
+struct UntilEnded {
+    condition: Arc<dyn PhysicalExpr>,
+    ended: CancellationToken,
+}
+
+impl PartialEq for UntilEnded {
+    fn eq(&self, other: &Self) -> bool {
+        self.condition.eq(&other.condition)
+    }
+}
+
+impl Eq for UntilEnded {}
+
+impl Hash for UntilEnded {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.condition.hash(state);
+    }
+}
+
+impl fmt::Display for UntilEnded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.condition)
+    }
+}
+
+impl PhysicalExpr for UntilEnded {
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        if self.ended.is_cancelled() { Err(to_datafusion(cancelled())) } else { self.condition.evaluate(batch) }
+    }
+
+    fn return_field(&self, schema: &Schema) -> Result<FieldRef> {
+        self.condition.return_field(schema)
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn PhysicalExpr>> {
+        vec![&self.condition]
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
+        match <[_; 1]>::try_from(children) {
+            Ok([condition]) => Ok(Arc::new(Self { condition, ended: self.ended.clone() })),
+            Err(children) => internal_err!("{} conditions for one", children.len()),
+        }
+    }
+
+    /// Other nodes get the condition alone, and have it end with their task.
+    fn try_to_proto(&self, context: &PhysicalExprEncodeCtx<'_>) -> Result<Option<PhysicalExprNode>> {
+        context.encode_child(&self.condition).map(Some)
+    }
+
+    fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.condition.fmt_sql(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::physical_plan::{collect, displayable};
+    use datafusion::prelude::{SessionConfig, SessionContext};
+    use flightcache_proto::ErrorKind;
+
+    use super::*;
+    use crate::request::from_datafusion;
+
+    #[tokio::test]
+    async fn joins_without_a_match_end_with_their_statement() {
+        let same_key = "a.column1 = b.column1 AND a.column2 + b.column2 < 0";
+        for (prefers_hash_join, condition, join) in [
+            (true, "a.column2 + b.column2 < 0", "NestedLoopJoinExec"),
+            (true, same_key, "HashJoinExec"),
+            (false, same_key, "SortMergeJoinExec"),
+        ] {
+            let config = SessionConfig::new().with_target_partitions(4);
+            let config = config.set_bool("datafusion.optimizer.prefer_hash_join", prefers_hash_join);
+            let context = SessionContext::new_with_config(config);
+            context.sql("CREATE TABLE t AS VALUES (1, 1), (2, 2), (3, 3)").await.unwrap();
+            let sql = format!("SELECT * FROM t a JOIN t b ON {condition}");
+            for has_ended in [false, true] {
+                let plan = context.sql(&sql).await.unwrap().create_physical_plan().await.unwrap();
+                let ended = CancellationToken::new();
+                let plan = end_joins_with(&ended, plan).unwrap();
+                let shown = displayable(&*plan).indent(false).to_string();
+                assert!(shown.contains(join), "{shown}");
+                if has_ended {
+                    ended.cancel();
+                }
+                let answer = collect(plan, context.task_ctx()).await;
+                let rows = answer.map(|batches| batches.iter().map(RecordBatch::num_rows).sum::<usize>());
+                let expected = if has_ended { Err(ErrorKind::Cancelled) } else { Ok(0) };
+                assert_eq!(rows.map_err(|error| from_datafusion(&error).kind), expected, "{join}");
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Frees the plans of tasks that have ended. Until then a plan keeps its buffered rows and its share of `sql_memory`.
+//!
+//! `datafusion-distributed` keeps plans in a private `moka` cache, which delays freeing a removed entry in two ways:
+//!
+//! - It drops entries only while it is used, and only once no thread is pinned to an older `crossbeam-epoch`. No fixed number of uses is
+//!   enough, so [`sweep`] runs an empty task again and again while any plan is alive.
+//! - When two calls race for one entry, it may leave a reference in the garbage of the losing thread, which no other thread can collect.
+//!   So the threads of jobs hand their garbage over before they park: [`share_garbage`].
+//!
+//! Upstream, <https://github.com/datafusion-contrib/datafusion-distributed/issues/551> asks for control over that cache.
+//! A test in `sql/pipeline/src/faults/other_crates.rs` fails with a new version of the library: try that version without this
+//! module.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use arrow::datatypes::Schema;
+use datafusion::common::Result;
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion_distributed::{MaybeEncoded, SetPlanRequest, TaskKey, Worker};
+use futures::{FutureExt as _, StreamExt as _};
+use http::HeaderMap;
+use prometheus::IntGauge;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::placement;
+
+/// The cache does its housekeeping when it is used at least 300 ms after its previous housekeeping.
+const PAUSE: Duration = Duration::from_millis(350);
+
+/// Counts the plans of tasks that are in this node's memory.
+pub(super) struct TaskPlans {
+    count: IntGauge,
+    added: Notify,
+}
+
+/// Counts one plan. It lives in the task's session, which the cache drops together with the plan.
+pub(super) struct CountedPlan(IntGauge);
+
+impl TaskPlans {
+    pub(crate) fn new(count: IntGauge) -> Self {
+        Self { count, added: Notify::new() }
+    }
+
+    pub(crate) fn add(&self) -> CountedPlan {
+        self.count.inc();
+        let counted = CountedPlan(self.count.clone());
+        self.added.notify_one();
+        counted
+    }
+}
+
+impl Drop for CountedPlan {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
+/// Installs the hook for the life of the process. Call it before a job uses the cache: a server that runs no stages does not pay for it.
+pub(super) fn share_garbage() {
+    // A flush may drop plans, and a panic there would end the thread.
+    flightcache_guard::before_parking(|| drop(std::panic::catch_unwind(|| crossbeam_epoch::pin().flush())));
+}
+
+/// Uses the worker's cache for as long as there are plans, even after `stopped`: plans refer to the cache, so dropping the worker frees none.
+pub(super) async fn sweep(plans: Arc<TaskPlans>, worker: Weak<Worker>, stopped: CancellationToken) {
+    while stopped.run_until_cancelled(plans.added.notified()).await.is_some()
+        && let Some(worker) = worker.upgrade()
+    {
+        while plans.count.get() > 0 {
+            tokio::time::sleep(PAUSE).await;
+            // A task count of 0 keeps it out of the metrics and of `plans`. A plan that panics when it is dropped does not end the sweep.
+            if let Ok(Err(error)) = AssertUnwindSafe(run_empty_task(&worker, 0)).catch_unwind().await {
+                flightcache_base::log!(debug, %error, "plans of tasks are freed later");
+            }
+        }
+    }
+}
+
+async fn run_empty_task(worker: &Worker, task_count: usize) -> Result<()> {
+    let request = SetPlanRequest {
+        task_key: TaskKey { query_id: Uuid::new_v4(), stage_id: 0, task_number: 0 },
+        task_count,
+        plan: MaybeEncoded::Decoded(Arc::new(EmptyExec::new(Arc::new(Schema::empty())))),
+        work_unit_feed_declarations: Vec::new(),
+        target_worker_url: placement::url("nobody")?,
+        query_start_time_ns: 0,
+    };
+    let messages = worker.coordinator_channel(HeaderMap::new(), request, futures::stream::empty().boxed()).await?;
+    messages.for_each(|_| std::future::ready(())).await;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use datafusion_distributed::{DistributedTaskContext, WorkerQueryContext};
+    use flightcache_guard::{Purpose, Threads};
+
+    use super::*;
+
+    /// A timeout against hangs, not a bound on speed.
+    const PATIENCE: Duration = Duration::from_mins(1);
+
+    fn counting_worker(plans: Arc<TaskPlans>) -> Worker {
+        Worker::from_session_builder(move |WorkerQueryContext { mut builder, .. }| {
+            let config = builder.config().get_or_insert_default();
+            if config.get_extension::<DistributedTaskContext>().unwrap().task_count > 0 {
+                config.set_extension(Arc::new(plans.add()));
+            }
+            std::future::ready(Ok(builder.build()))
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_plan_is_freed_however_long_a_thread_was_pinned() {
+        let plans = Arc::new(TaskPlans::new(IntGauge::new("plans", "Plans").unwrap()));
+        let worker = Arc::new(counting_worker(Arc::clone(&plans)));
+        let stopped = CancellationToken::new();
+        let sweeping = tokio::spawn(sweep(Arc::clone(&plans), Arc::downgrade(&worker), stopped.clone()));
+        for stops in [false, true] {
+            // Simulates a thread that is preempted while it is pinned.
+            let pinned = crossbeam_epoch::pin();
+            run_empty_task(&worker, 1).await.unwrap();
+            tokio::time::sleep(70 * PAUSE).await;
+            assert_eq!(plans.count.get(), 1);
+            if stops {
+                stopped.cancel();
+            }
+            drop(pinned);
+            let began = Instant::now();
+            while plans.count.get() > 0 {
+                assert!(began.elapsed() < PATIENCE, "the plan is never freed");
+                tokio::time::sleep(PAUSE).await;
+            }
+            // The sweep comes to rest, and the next plan has to wake it.
+            tokio::time::sleep(3 * PAUSE).await;
+            assert_eq!(sweeping.is_finished(), stops);
+        }
+    }
+
+    #[test]
+    fn garbage_of_an_idle_thread_is_collected() {
+        share_garbage();
+        let threads = Threads::lease(Purpose::Statement, 2).unwrap();
+        let plan = Arc::new(());
+        let freed = Arc::downgrade(&plan);
+        threads.handle().spawn(async move { crossbeam_epoch::pin().defer(move || drop(plan)) });
+        let began = Instant::now();
+        while freed.strong_count() > 0 {
+            assert!(began.elapsed() < PATIENCE, "the thread keeps its garbage");
+            crossbeam_epoch::pin().flush();
+            std::thread::yield_now();
+        }
+    }
+}

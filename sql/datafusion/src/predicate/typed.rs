@@ -1,0 +1,46 @@
+//! A predicate within a process. It is encoded only if a share leaves the process, or has to be planned from its ticket.
+
+use arrow::array::ArrayRef;
+use datafusion::logical_expr::Expr;
+use flightcache_piece::copied_bytes;
+use flightcache_proto::predicate::Predicate;
+use flightcache_proto::{Result, ScanRequest};
+use prost::Message as _;
+
+use super::{Reader, values};
+
+/// Estimated bytes that Arrow IPC adds to a list.
+const LIST_BYTES: usize = 512;
+
+/// A predicate whose values are arrays. Two are equal only if their values have the same types and the same bits.
+#[doc(hidden)]
+#[derive(Debug, PartialEq)]
+pub struct TypedPredicate {
+    /// Its own `values` are absent.
+    pub(super) message: Predicate,
+    pub(super) lists: Vec<ArrayRef>,
+}
+
+impl TypedPredicate {
+    /// A request has these bytes in the place of a typed predicate. Every reader refuses them, so the filter cannot get lost.
+    pub(crate) const STAND_IN: [u8; 1] = [0];
+
+    /// Returns what [`read_parts`](super::read_parts) does for the encoded predicate.
+    pub fn parts(&self) -> Result<(Option<Expr>, Vec<Expr>)> {
+        Reader::of_lists(self.lists.clone()).parts(&self.message)
+    }
+
+    /// At least half of the bytes that it takes when it is encoded.
+    pub fn estimated_bytes(&self) -> usize {
+        self.message.encoded_len() + self.lists.iter().map(|list| LIST_BYTES + copied_bytes(list)).sum::<usize>()
+    }
+
+    pub(crate) fn encode(&self) -> Predicate {
+        Predicate { values: values::write(self.lists.clone()), ..self.message.clone() }
+    }
+
+    /// Replaces the stand-in of a request that has a typed predicate by that predicate's bytes.
+    pub fn encode_into(typed: Option<&Self>, request: ScanRequest) -> ScanRequest {
+        ScanRequest { predicate: typed.map(|typed| typed.encode().to_bytes()).or(request.predicate), ..request }
+    }
+}

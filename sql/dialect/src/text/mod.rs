@@ -1,0 +1,62 @@
+//! A statement's text, with its tokens.
+
+mod stream;
+
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
+
+use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, TokenizerError};
+
+pub use self::stream::{TokenStream, for_each_token, token_bytes};
+use crate::tokenize;
+
+/// Tokens take up to 88 times the bytes of their text, and the parser consumes a copy. So a longer text keeps none.
+const MAX_KEPT_BYTES: usize = 64 << 10;
+
+/// A statement's text. It is tokenised when its tokens are first asked for, and its clones share them.
+#[derive(Clone, Debug)]
+pub struct Text {
+    sql: Arc<str>,
+    tokens: Arc<OnceLock<Vec<TokenWithSpan>>>,
+}
+
+impl Text {
+    /// Tokenises nothing yet.
+    pub fn new(sql: &str) -> Self {
+        Self { sql: sql.into(), tokens: Arc::default() }
+    }
+
+    /// The text as it was written.
+    pub fn sql(&self) -> &str {
+        &self.sql
+    }
+
+    /// Whether it has more than 64 KiB. Each call of [`tokens`](Self::tokens) then tokenises it again.
+    pub fn is_long(&self) -> bool {
+        self.sql.len() > MAX_KEPT_BYTES
+    }
+
+    /// The result of [`tokenize`].
+    pub fn tokens(&self) -> Result<Cow<'_, [TokenWithSpan]>, TokenizerError> {
+        if let Some(tokens) = self.tokens.get() {
+            return Ok(Cow::Borrowed(tokens));
+        }
+        let tokens = tokenize(&self.sql)?;
+        Ok(if self.is_long() { Cow::Owned(tokens) } else { Cow::Borrowed(self.tokens.get_or_init(|| tokens)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clones_share_the_tokens_of_a_short_text_and_a_long_one_keeps_none() {
+        let short = Text::new("SELECT 1");
+        let clone = short.clone();
+        assert_eq!(short.tokens().unwrap().as_ptr(), clone.tokens().unwrap().as_ptr());
+        let long = Text::new(&" ".repeat(MAX_KEPT_BYTES + 1));
+        assert_eq!(long.tokens().unwrap().len(), MAX_KEPT_BYTES + 1);
+        assert!(long.tokens.get().is_none());
+    }
+}
