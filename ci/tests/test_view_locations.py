@@ -95,6 +95,34 @@ def test_a_dataset_takes_no_name_over_until_a_manager_replaces_the_view(lake, fo
     assert lake.user("acme").rows(f"SELECT * FROM {view}") == [(len(lake.orders),)]
 
 
+def test_a_writers_view_takes_no_name_over_while_its_folder_is_gone(lake):
+    write(lake, "etl/acl3/1.parquet", ["acme"])
+    until_listed(lake, "etl.acl3", 1)
+    lake.grant("by_3", FILTERED.format("etl.acl3"))
+    shutil.rmtree(lake.directory / "lake/etl/acl3")
+    until(lambda: "acl3" not in repr(lake.user("admin").rows("SHOW TABLES")), "the table goes")
+    lake.user("etl").run("CREATE VIEW etl.acl3 AS SELECT 'token:acme' AS login, 'globex' AS tenant")
+    assert DISPLACED in lake.user("admin").refusal("SELECT * FROM by_3")
+    assert lake.user("acme").refusal("SELECT * FROM by_3")
+
+
+def test_a_restored_view_keeps_the_locations_of_its_dump(lake, tmp_path):
+    admin = lake.user("admin")
+    write(lake, "Kept/acl/1.parquet", ["acme"])
+    until_listed(lake, "kept.acl", 1)
+    lake.grant("restored", FILTERED.format("kept.acl"))
+    lines = admin.command("dump")[1].splitlines()
+    (tmp_path / "dump.sql").write_text("\n".join(line for line in lines if line.startswith("--") or " restored " in line))
+    admin.run("DROP VIEW restored")
+    write(lake, "kept/acl/1.parquet", ["acme", "globex"])
+    until_listed(lake, "kept.acl", 2)
+    assert admin.command("sql", "--file", tmp_path / "dump.sql")[0] == 0
+    assert_refused(lake, "restored")
+    shutil.rmtree(lake.directory / "lake/kept")
+    until_listed(lake, "kept.acl", 1)
+    assert lake.user("acme").rows("SELECT * FROM restored") == [(600,)]
+
+
 def test_a_writers_view_hides_no_table_and_no_managers_view(lake):
     etl, admin = lake.user("etl"), lake.user("admin")
     write(lake, "etl/facts/1.parquet", ["a", "b", "c"])

@@ -16,7 +16,7 @@ use flightcache_table::{TableDefinition, ViewDefinition};
 use super::Definitions;
 use super::declared_views::take_in_order;
 use crate::catalog::{create_table, identifier, in_parentheses, literal, qualified};
-use crate::resolve::RecordedLocations;
+use crate::parse::locations_comment;
 
 /// A dump is known by this beginning of a line, in every version.
 const TITLE: &str = "-- Flightcache's created definitions.";
@@ -53,8 +53,6 @@ struct Script {
     deferred: Vec<String>,
     /// The names that exist once `statements` have run, besides the configured ones.
     restored: HashSet<String>,
-    /// The views whose owner and grants are left out.
-    displaced: Vec<String>,
 }
 
 impl Script {
@@ -104,15 +102,8 @@ impl Definitions {
         let heading = (!script.deferred.is_empty()).then(|| DEFERRED.to_owned());
         let header = format!("{TITLE} {HEADER} {VERSION_LABEL}{VERSION}.");
         let texts = [header].into_iter().chain(script.statements).chain(heading).chain(script.deferred);
-        let displaced = script
-            .displaced
-            .iter()
-            .map(|view| format!("view {view:?} lacks its owner and grants: a name in its query has come to mean other data"));
-        let warnings = (!is_complete).then(|| INCOMPLETE.to_owned()).into_iter().chain(displaced);
-        Ok(warnings
-            .map(|warning| DumpPart::new(format!("-- Warning: {warning}."), Some(warning)))
-            .chain(texts.map(|text| DumpPart::new(text, None)))
-            .collect())
+        let warning = (!is_complete).then(|| DumpPart::new(format!("-- Warning: {INCOMPLETE}."), Some(INCOMPLETE.to_owned())));
+        Ok(warning.into_iter().chain(texts.map(|text| DumpPart::new(text, None))).collect())
     }
 
     fn dump_view(&self, name: String, view: &ViewDefinition, caller: &Caller, script: &mut Script) {
@@ -122,16 +113,13 @@ impl Definitions {
         let spelled = qualified(&name, caller.split_schema(&name));
         let columns = in_parentheses(&view.columns.iter().map(|column| identifier(column)).collect::<Vec<_>>());
         let dialect = if view.is_postgres() { " WITH (dialect = 'postgres')" } else { "" };
-        script.add(is_restorable, &format!("CREATE VIEW {spelled}{columns}{dialect} AS {}", view.query));
+        // By the time of the replay, a writer may have taken over a name that no definition fixes.
+        let mut unfixed = view.names.clone();
+        unfixed.retain(|read, _| !read.starts_with(ViewDefinition::OF_CATALOG) && !self.tables.is_defined(read));
+        let locations = locations_comment(&unfixed);
+        script.add(is_restorable, &format!("CREATE VIEW {spelled}{columns}{dialect}{locations} AS {}", view.query));
         script.restored.extend(is_restorable.then_some(name));
         let Some(grants) = view.grants.as_ref().filter(|_| caller.may_manage()) else { return };
-        // A replay would bind the name anew, and so lend the owner's rights to a view over a writer's data.
-        if RecordedLocations::of(&view.to_text().unwrap_or_default(), &self.tables)
-            .has_displaced(&self.tables, &caller.unrestricted())
-        {
-            script.displaced.push(spelled);
-            return;
-        }
         // A GRANT must not run without its ALTER VIEW: it would make a role of whoever replays the owner.
         let has_owner = is_restorable && caller.as_owner(&grants.owner).is_some();
         script.add(has_owner, &format!("ALTER VIEW {spelled} OWNER TO {}", identifier(&grants.owner)));

@@ -1,5 +1,7 @@
 //! The statements that create and drop the names of tables and views.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use datafusion::common::TableReference;
 use datafusion::sql::parser::CreateExternalTable;
 use datafusion::sql::planner::object_name_to_table_reference;
@@ -15,6 +17,9 @@ use super::grants::GrantChange;
 use super::words::{Words, expected};
 use crate::request::from_datafusion;
 use crate::{CATALOG, SCHEMA};
+
+/// It begins the comment of [`locations_comment`].
+const LOCATIONS: &str = "/* locations: ";
 
 /// What `STORED AS` may say. The files at the location decide the format.
 const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
@@ -78,6 +83,15 @@ pub(super) fn parse(mut words: Words<'_>, sql: &str, grammar: Grammar) -> Option
     Some(name.and_then(|name| own_name(&name)).map(|name| NameChange::Drop { kind, name, if_exists, must_be_unused }))
 }
 
+/// A dump states in this comment which URLs the names in a view's query had. Older servers ignore it.
+pub(crate) fn locations_comment(names: &BTreeMap<String, BTreeSet<String>>) -> String {
+    if names.is_empty() {
+        return String::new();
+    }
+    // No name can end the comment, or begin another.
+    format!(" {LOCATIONS}{} */", serde_json::json!(names).to_string().replace('*', "\\u002a"))
+}
+
 fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Grammar) -> Result<NameChange> {
     let other_form = || expected("CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)] AS query");
     let if_not_exists = words.take("IF NOT EXISTS");
@@ -104,8 +118,11 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Gramm
             || option.take("security_barrier") && (!option.take_token(&Token::Eq) || option.take_any(&["true", "on"]));
         (is_known && option.is_empty()).then_some(()).ok_or_else(other_form)?;
     }
-    let query = if words.take("AS") { words.text(sql) } else { None };
-    let mut view = ViewDefinition::new(query.ok_or_else(other_form)?.to_owned(), columns)?;
+    let query = if words.take("AS") { words.text(sql) } else { None }.ok_or_else(other_form)?;
+    let mut view = ViewDefinition::new(query.to_owned(), columns)?;
+    let head = &sql[..query.as_ptr().addr() - sql.as_ptr().addr()];
+    let stated = head.rsplit_once(LOCATIONS).and_then(|(_, comment)| serde_json::from_str(comment.split_once("*/")?.0).ok());
+    view.names = stated.unwrap_or_default();
     if is_postgres {
         view.set_postgres();
     }

@@ -39,7 +39,7 @@ use crate::CATALOG;
 use crate::catalog::{ListingScope, Relations, default_scope};
 use crate::parse::{Grammar, Statement, is_query};
 use crate::request::from_datafusion;
-use crate::resolve::{FoundView, ResolvedNames};
+use crate::resolve::{FoundView, ResolvedNames, restore_locations};
 
 /// Views over views are planned by recursion, to this depth.
 const MAX_DEPTH: usize = 32;
@@ -105,6 +105,7 @@ impl NameResolver {
         if self.scope.caller().postgres().is_some() {
             definition.set_postgres();
         }
+        let stated = std::mem::take(&mut definition.names);
         let inner = self.within(name);
         let view = inner.plan(definition, true).await?;
         if !definition.columns.is_empty() {
@@ -112,6 +113,9 @@ impl NameResolver {
         }
         for reference in inner.resolved.names() {
             self.scope.tables.add_source(&reference, definition)?;
+        }
+        if self.scope.caller().may_manage() {
+            restore_locations(definition, stated);
         }
         Ok(())
     }

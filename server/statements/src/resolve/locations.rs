@@ -1,15 +1,17 @@
 //! The names in a view with an owner keep their locations.
 //!
-//! Only a manager changes what a configured or created name stands for. A dataset's name and a discovered name follow what
-//! writers write: `team_a/acl/` takes the name `team_a.acl` from `team/a/acl/`. So such a name must still have the URL that the
+//! Only a manager changes what a configured or created name stands for. A dataset, a discovered table and a writer's view follow
+//! what writers do: `team_a/acl/` takes the name `team_a.acl` from `team/a/acl/`. So such a name must still have the URL that the
 //! view recorded when it was created. The check runs where a name is resolved, because a search may end at any time.
 //!
 //! Tests: `ci/tests/test_view_locations.py`.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use flightcache_base::caller::Caller;
 use flightcache_table::{NamedDefinition, TableRegistry, ViewDefinition};
+
+use super::names::has_owner;
 
 /// Names that views have recorded, each with the URLs that it read then. Two views may disagree on a name.
 #[derive(Debug, Default)]
@@ -33,30 +35,39 @@ impl RecordedLocations {
         Self(recorded)
     }
 
-    /// Whether any of the names has been taken over, as far as this node has searched.
-    pub(crate) fn has_displaced(&self, tables: &TableRegistry, caller: &Caller) -> bool {
-        let mut found = self.0.iter().filter_map(|(name, _)| tables.find(name, caller).ok()?);
-        found.any(|named| self.is_taken_by(&named, tables))
-    }
-
-    /// Whether what a name stands for now is a dataset or a discovered table in the place of what a view recorded.
-    pub(crate) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry) -> bool {
-        !named.is_created && !tables.is_configured(&named.name) && self.is_displaced_by(&named.name, &named.text)
+    /// Whether a name now stands for what a writer has put in the place of what a view recorded.
+    pub(crate) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry, caller: &Caller) -> bool {
+        let NamedDefinition { name, text, is_created } = named;
+        let is_writers_view = || caller.split_schema(name).is_some() && ViewDefinition::is_view(text) && !has_owner(text);
+        !self.0.is_empty()
+            && !tables.is_configured(name)
+            && (!is_created || is_writers_view())
+            && tables.urls_of(text).is_ok_and(|urls| self.is_displaced_by(name, &urls))
     }
 
     pub(crate) fn extend(&mut self, other: Self) {
         self.0.extend(other.0);
     }
 
-    /// Whether the dataset or discovered table `name` at `url` has taken the place of what a view recorded. A query finds a
+    /// Whether `name`, which reads `urls`, has taken the place of what a view recorded. A query finds a
     /// name in any letter case and with a dot for its slash, so a new spelling can do that too.
-    fn is_displaced_by(&self, name: &str, url: &str) -> bool {
-        let folded = |name: &str| name.to_lowercase().replace('/', ".");
+    fn is_displaced_by(&self, name: &str, urls: &BTreeSet<String>) -> bool {
         let is_recorded = self.0.iter().any(|(recorded, _)| recorded == name);
         let is_same = |recorded: &str| if is_recorded { recorded == name } else { folded(recorded) == folded(name) };
-        let has_url = |urls: &BTreeSet<String>| urls.iter().map(|url| url.trim_end_matches('/')).eq([url.trim_end_matches('/')]);
-        self.0.iter().any(|(recorded, urls)| is_same(recorded) && !has_url(urls))
+        let trimmed =
+            |urls: &BTreeSet<String>| urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect::<BTreeSet<_>>();
+        self.0.iter().any(|(recorded, former)| is_same(recorded) && trimmed(former) != trimmed(urls))
     }
+}
+
+/// Gives a new view the locations that a dump states, in the place of those that its names have now.
+pub(crate) fn restore_locations(view: &mut ViewDefinition, stated: BTreeMap<String, BTreeSet<String>>) {
+    view.names.retain(|name, _| !stated.keys().any(|other| folded(other) == folded(name)));
+    view.names.extend(stated);
+}
+
+fn folded(name: &str) -> String {
+    name.to_lowercase().replace('/', ".")
 }
 
 #[cfg(test)]
@@ -89,7 +100,7 @@ mod tests {
             ("created", "s3://lake/created/", false),
             ("other", "s3://lake/other/", false),
         ] {
-            assert_eq!(recorded.is_displaced_by(name, url), is_displaced, "{name} at {url}");
+            assert_eq!(recorded.is_displaced_by(name, &[url.to_owned()].into()), is_displaced, "{name} at {url}");
         }
     }
 }

@@ -257,19 +257,19 @@ impl Names {
         }
     }
 
-    /// Refuses a dataset or a discovered table that has taken over a name in a view with an owner.
+    /// Refuses what has taken over a name in a view with an owner.
     fn check_location(&self, named: &NamedDefinition) -> Result<()> {
-        let NamedDefinition { name, text, .. } = named;
-        if !self.lock().locations.is_taken_by(named, &self.registry) {
+        let name = &named.name;
+        if !self.lock().locations.is_taken_by(named, &self.registry, &self.caller) {
             return Ok(());
         }
         self.has_displaced_name.store(true, Ordering::Relaxed);
         let message = format!(
-            "{:?} has come to mean {text}, and a view with an owner keeps the data that it was created over: remove that \
-             table, or have a manager replace the view",
+            "{:?} has come to mean other data, and a view with an owner keeps the data that it was created over: remove that \
+             table or view, or have a manager replace the view",
             name.replace('/', ".")
         );
-        Err(self.caller.denied(text, &message))
+        Err(self.caller.denied(name, &message))
     }
 
     /// Of others' tables not even the names are there. A view that came with the statement is the caller's own text, and its tables are
