@@ -68,7 +68,7 @@ fn a_bad_query_file_is_named_with_its_fault() {
         (b"SELECT 1;\nSELECT 'a;\n", "line 2: a quote is not closed"),
         (b"SELECT 1;\n\n/*/ SELECT 2;", "line 3: a comment is not closed"),
         (b"SELECT 1;\n-- two\nSELECT a FROM t\nSELECT b FROM t\n", "starts on line 3 is not valid"),
-        (b"\xff\xfeS\0", "UTF-8"),
+        (b"SELECT \xe9", "UTF-8"),
     ] {
         let error = statements_of_file(bytes).unwrap_err();
         assert!(error.starts_with("--query-file /") && error.contains(fault), "{error}");
