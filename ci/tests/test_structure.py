@@ -57,7 +57,7 @@ FAULTS = [
     (SRC + "run/mod.rs", "// See run/gone.rs.", "there is no run/gone.rs"),
     (SRC + "run/mod.rs", "//! Tests: `server/statements/src/parse/`,\n//! `server/statements/src/sql.rs`.", "no tests in server/statements/src/sql.rs"),
     ("Cargo.toml", "# See gone.rs.", "there is no gone.rs"),
-    ("docs/page.md", "`run/words.rs`", "there is no run/words.rs"),
+    ("docs/testing.md", "`run/words.rs`", "there is no run/words.rs"),
     ("ARCHITECTURE.md", "`statements/gone/`", "there is no statements/gone/"),
     ("server/new/Cargo.toml", '[package]\nname = "new"', "the map lacks server/new/\n.cargo/measure.toml: add new"),
     (".cargo/measure.toml", "gone.codegen-units = 64", "remove gone"),
