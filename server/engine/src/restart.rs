@@ -1,4 +1,4 @@
-//! Starting work over when an object has changed under it. Planning, scans and statements all do that here.
+//! Starting work over when an object has changed under it. Planning and scans do that here. Statements have their own loop.
 //!
 //! Tests: `server/tests/it/faults.rs`, `ci/tests/test_lake_changes.py`.
 
