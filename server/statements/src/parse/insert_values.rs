@@ -3,12 +3,11 @@
 //! As a query, `VALUES` would cast each column to one type first, and its parameters would have no types. So in
 //! `VALUES (?, '007', DEFAULT), (?, now(), ? + 1)`:
 //!
-//! 1. a parameter, a string or an integer that stands alone goes straight to its column, so a batch of such rows needs no query at all;
+//! 1. a parameter, a string or an integer that stands alone goes straight to its column, so such rows need no query at all;
 //! 2. the other cells are the columns of one query, `SELECT (now()) AS c0, ($3 + 1) AS c1`;
 //! 3. each cell is then converted to its column's type by itself.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
@@ -39,19 +38,89 @@ pub(crate) struct ValueRows {
     /// Of all [`Cell::Text`].
     pub(crate) text_bytes: usize,
     expressions: Vec<String>,
+    question_marks: usize,
 }
 
 impl ValueRows {
     /// `None` if the query, which is a part of `sql`, is anything but `VALUES` and rows.
-    pub(super) fn parse(query: Words<'_>, sql: &str) -> Option<Self> {
+    pub(super) fn parse(mut query: Words<'_>, sql: &str) -> Option<Self> {
         // The tokens within such a comment have wrong locations.
-        if query.text(sql)?.contains(EXECUTABLE_COMMENT) {
+        if query.text(sql)?.contains(EXECUTABLE_COMMENT) || !query.take("VALUES") {
             return None;
         }
-        let mut reader = Reader::default();
-        let mut tokens = query.tokens().iter().zip(token_bytes(sql, query.tokens()));
-        let read = tokens.try_for_each(|(token, bytes)| reader.add(&token.token, &sql[bytes]));
-        (read.is_continue() && matches!(reader.place, Place::AfterRow)).then_some(reader.values)
+        let bytes = token_bytes(sql, query.tokens());
+        let mut tokens = query.tokens().iter().zip(bytes).map(|(token, bytes)| (&token.token, &sql[bytes]));
+        let is_visible = |(token, _): &(&Token, &str)| !matches!(token, Token::Whitespace(_));
+        let mut values = Self::default();
+        while let (Token::LParen, _) = tokens.find(is_visible)? {
+            let mut row = Vec::new();
+            while values.take_cell(&mut tokens, &mut row)? == &Token::Comma {}
+            values.rows.push(row);
+            match tokens.find(is_visible) {
+                Some((Token::Comma, _)) => {}
+                other => return other.is_none().then_some(values),
+            }
+        }
+        None
+    }
+
+    /// Adds the next cell to a row. Returns the comma or the parenthesis that ends it.
+    fn take_cell<'a>(
+        &mut self,
+        tokens: &mut impl Iterator<Item = (&'a Token, &'a str)>,
+        row: &mut Vec<Cell>,
+    ) -> Option<&'a Token> {
+        let mut text = String::new();
+        // What the cell is, if its first token stays its only one.
+        let mut alone = None;
+        let mut depth = 0_usize;
+        let end = loop {
+            let (token, written) = tokens.next()?;
+            match token {
+                Token::Comma | Token::RParen if depth == 0 => break token,
+                Token::Whitespace(_) if text.is_empty() => continue,
+                Token::LParen | Token::LBracket | Token::LBrace => depth += 1,
+                Token::RParen | Token::RBracket | Token::RBrace => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+            let is_first = text.is_empty();
+            let cell = self.cell_of(token, is_first);
+            match &cell {
+                Some(Cell::Parameter(name)) => text.extend([" ", name, " "]),
+                _ => text.push_str(written),
+            }
+            if !matches!(token, Token::Whitespace(_)) {
+                alone = cell.filter(|_| is_first);
+            }
+        };
+        row.push(match alone {
+            Some(cell) => cell,
+            None if text.is_empty() || self.expressions.len() == MAX_EXPRESSIONS => return None,
+            None => {
+                self.expressions.push(text);
+                Cell::Expression(self.expressions.len() - 1)
+            }
+        });
+        Some(end)
+    }
+
+    /// The cell that a token is if it stands alone. Parameters and the bytes of strings are counted here.
+    fn cell_of(&mut self, token: &Token, is_first: bool) -> Option<Cell> {
+        match token {
+            Token::Placeholder(name) => {
+                self.question_marks += usize::from(name == "?");
+                let name = if name == "?" { format!("${}", self.question_marks) } else { name.clone() };
+                self.parameters.insert(name.clone());
+                Some(Cell::Parameter(name))
+            }
+            Token::Word(word) if matches!(word.keyword, Keyword::NULL | Keyword::DEFAULT) => Some(Cell::Null),
+            Token::Number(digits, false) => digits.parse().ok().map(Cell::Integer),
+            Token::SingleQuotedString(text) if is_first => {
+                self.text_bytes += text.len();
+                Some(Cell::Text(text.clone()))
+            }
+            _ => None,
+        }
     }
 
     /// The query that computes the expressions, if there are any.
@@ -68,98 +137,5 @@ impl ValueRows {
 
     pub(crate) fn expression_count(&self) -> usize {
         self.expressions.len()
-    }
-}
-
-#[derive(Clone, Copy, Default)]
-enum Place {
-    #[default]
-    Start,
-    BeforeRow,
-    /// With the brackets that are open within the cell.
-    InCell(usize),
-    AfterRow,
-}
-
-#[derive(Default)]
-struct Reader {
-    values: ValueRows,
-    place: Place,
-    row: Vec<Cell>,
-    text: String,
-    /// What the cell is, if its first token stays its only one.
-    alone: Option<Cell>,
-    question_marks: usize,
-}
-
-impl Reader {
-    fn add(&mut self, token: &Token, text: &str) -> ControlFlow<()> {
-        self.place = match (self.place, token) {
-            (place, Token::Whitespace(_)) => {
-                if !self.text.is_empty() {
-                    self.text.push_str(text);
-                }
-                place
-            }
-            (Place::Start, Token::Word(word)) if word.keyword == Keyword::VALUES => Place::BeforeRow,
-            (Place::BeforeRow, Token::LParen) => Place::InCell(0),
-            (Place::AfterRow, Token::Comma) => Place::BeforeRow,
-            (Place::InCell(0), Token::Comma) => {
-                self.end_cell()?;
-                Place::InCell(0)
-            }
-            (Place::InCell(0), Token::RParen) => {
-                self.end_cell()?;
-                self.values.rows.push(std::mem::take(&mut self.row));
-                Place::AfterRow
-            }
-            (Place::InCell(depth), _) => {
-                self.add_to_cell(token, text);
-                Place::InCell(match token {
-                    Token::LParen | Token::LBracket | Token::LBrace => depth + 1,
-                    Token::RParen | Token::RBracket | Token::RBrace => depth.saturating_sub(1),
-                    _ => depth,
-                })
-            }
-            _ => return ControlFlow::Break(()),
-        };
-        ControlFlow::Continue(())
-    }
-
-    fn add_to_cell(&mut self, token: &Token, text: &str) {
-        let is_first = self.text.is_empty();
-        let alone = if let Token::Placeholder(name) = token {
-            self.question_marks += usize::from(name == "?");
-            let name = if name == "?" { format!("${}", self.question_marks) } else { name.clone() };
-            self.text.extend([" ", name.as_str(), " "]);
-            self.values.parameters.insert(name.clone());
-            Some(Cell::Parameter(name))
-        } else {
-            self.text.push_str(text);
-            match token {
-                Token::Word(word) if matches!(word.keyword, Keyword::NULL | Keyword::DEFAULT) => Some(Cell::Null),
-                Token::Number(digits, false) => digits.parse().ok().map(Cell::Integer),
-                Token::SingleQuotedString(text) if is_first => {
-                    self.values.text_bytes += text.len();
-                    Some(Cell::Text(text.clone()))
-                }
-                _ => None,
-            }
-        };
-        self.alone = alone.filter(|_| is_first);
-    }
-
-    fn end_cell(&mut self) -> ControlFlow<()> {
-        let text = std::mem::take(&mut self.text);
-        let expressions = &mut self.values.expressions;
-        match self.alone.take() {
-            Some(cell) => self.row.push(cell),
-            None if text.is_empty() || expressions.len() == MAX_EXPRESSIONS => return ControlFlow::Break(()),
-            None => {
-                self.row.push(Cell::Expression(expressions.len()));
-                expressions.push(text);
-            }
-        }
-        ControlFlow::Continue(())
     }
 }

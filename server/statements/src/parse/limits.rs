@@ -1,12 +1,13 @@
 //! Limits on a statement's text and on its syntax tree.
 //!
-//! Trees are cloned, printed and dropped by recursion, and a stack overflow ends the process. So these limits are on depth. The length of a
-//! list costs only memory and time, which are bounded for each statement.
+//! Trees are cloned, printed and dropped by recursion, and a stack overflow ends the process. So these limits are on depth. The
+//! length of a list costs only memory and time, which are bounded for each statement.
 //!
-//! 1. [`check_text`] bounds how deep a tree the parser can build. The parser limits its own recursion, but reads `a + b + c + …` in a loop.
+//! 1. [`check_text`] bounds how deep a tree the parser can build. The parser limits its own recursion, but reads
+//!    `a + b + c + …` in a loop.
 //! 2. `time_travel::parse_statements` bounds the tree's real depth, far lower, before anything else walks it.
 //! 3. [`check_statement`] bounds what makes a deep plan of a flat tree.
-//! 4. `size.rs` bounds what the optimizer can make of the plan.
+//! 4. `plan/size.rs` bounds what the optimizer can make of the plan.
 //!
 //! Tests: `server/statements/src/parse/tests.rs`, `ci/tests/test_sql_limits.py`.
 
@@ -90,7 +91,7 @@ struct Group {
     inner_depth: usize,
     /// The parser's recursions that have not returned: `ARRAY<`, `STRUCT<`, `EXPLAIN`.
     recursions: usize,
-    /// Square brackets that follow each other, as in `INT[][]`. The type that they make is no expression, whose depth would be checked later.
+    /// Square brackets that follow each other, as in `INT[][]`. They make a type, and only expressions are checked later.
     suffixes: usize,
 }
 

@@ -107,8 +107,8 @@ impl Statement {
         let mut statements = time_travel::parse_statements(shortened(tokens), dialect).map_err(|e| from_datafusion(&e))?;
         let parsed = statements.pop_front().ok_or_else(|| Error::invalid("the statement is empty"))?;
         limits::check_statement(&parsed)?;
-        if is_question(&parsed) {
-            table_functions::check(&parsed, grammar)?;
+        if let Some(question) = question(&parsed) {
+            table_functions::check(question, grammar)?;
             return Ok(Self::Query(Box::new(parsed)));
         }
         match parsed {
@@ -158,20 +158,18 @@ fn shortened(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// Whether a statement asks and changes nothing. What hides within a query is found in its plan.
-fn is_question(statement: &Parsed) -> bool {
-    match statement {
-        Parsed::Explain(explain) => !matches!(*explain.statement, Parsed::Explain(_)) && is_question(&explain.statement),
-        Parsed::Statement(sql) => match sql.as_ref() {
-            Sql::Explain { statement, .. } => matches!(**statement, Sql::Query(_)),
-            Sql::Query(_)
-            | Sql::ExplainTable { .. }
-            | Sql::ShowTables { .. }
-            | Sql::ShowColumns { .. }
-            | Sql::ShowFunctions { .. } => true,
-            _ => false,
-        },
-        _ => false,
+/// The statement, or the one that it explains, if that asks and changes nothing. What hides within a query is found in its plan.
+fn question(statement: &Parsed) -> Option<&Sql> {
+    let explained = if let Parsed::Explain(explain) = statement { &explain.statement } else { statement };
+    let Parsed::Statement(sql) = explained else { return None };
+    match &**sql {
+        Sql::Explain { statement, .. } if matches!(**statement, Sql::Query(_)) => Some(sql),
+        Sql::Query(_)
+        | Sql::ExplainTable { .. }
+        | Sql::ShowTables { .. }
+        | Sql::ShowColumns { .. }
+        | Sql::ShowFunctions { .. } => Some(sql),
+        _ => None,
     }
 }
 

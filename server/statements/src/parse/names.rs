@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use datafusion::common::TableReference;
 use datafusion::sql::parser::CreateExternalTable;
 use datafusion::sql::planner::object_name_to_table_reference;
-use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
+use datafusion::sql::sqlparser::ast::ColumnOption;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_frontend::time_travel;
 use flightcache_proto::action::WarmRule;
@@ -99,12 +99,8 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Gramm
         return Err(Error::invalid("CREATE VIEW takes OR REPLACE or IF NOT EXISTS, not both"));
     }
     let reference = words.table_reference().ok_or_else(other_form)?;
-    let name = new_name(&reference)?;
-    let schema = reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned);
-    let mut columns = Vec::new();
-    if words.take_token(&Token::LParen) {
-        columns = words.names(&Token::Comma).filter(|_| words.take_token(&Token::RParen)).ok_or_else(other_form)?;
-    }
+    let (name, schema) = new_name(&reference)?;
+    let columns = words.name_list().unwrap_or_default();
     let mut is_postgres = false;
     if words.take("WITH") {
         let mut option = words.parenthesized().ok_or_else(other_form)?;
@@ -126,13 +122,16 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Gramm
     if is_postgres {
         view.set_postgres();
     }
-    if words.has_parameter(is_postgres || grammar == Grammar::Postgres) {
+    // To `PostgreSQL`, `?` is an operator.
+    let has_operator = is_postgres || grammar == Grammar::Postgres;
+    if words.tokens().iter().any(|token| matches!(&token.token, Token::Placeholder(name) if !has_operator || name != "?")) {
         return Err(Error::invalid("a view's query takes no parameters"));
     }
     Ok(NameChange::Create { name, schema, definition: Definition::View(view), if_not_exists, or_replace })
 }
 
 pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
+    let not_taken = |what: &str| Error::new(ErrorKind::Unsupported, format!("CREATE EXTERNAL TABLE does not take {what}"));
     let extras = [
         (!create.order_exprs.is_empty(), "WITH ORDER"),
         (!create.constraints.is_empty(), "constraints"),
@@ -140,24 +139,16 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
         (!FORMATS.contains(&create.file_type.to_ascii_lowercase().as_str()), "another format than PARQUET, ICEBERG or DELTA"),
     ];
     if let Some((_, extra)) = extras.iter().find(|(is_there, _)| *is_there) {
-        return Err(Error::new(ErrorKind::Unsupported, format!("CREATE EXTERNAL TABLE does not take {extra}")));
+        return Err(not_taken(extra));
     }
     let [url] = <[String; 1]>::try_from(create.locations)
         .map_err(|urls| Error::invalid(format!("CREATE EXTERNAL TABLE takes one LOCATION, not {}", urls.len())))?;
     let reference = object_name_to_table_reference(create.name, true).map_err(|e| from_datafusion(&e))?;
-    let schema = reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned);
-    let name = new_name(&reference)?;
-    let plain = |column: &&ColumnDef| {
-        column
-            .options
-            .iter()
-            .all(|option| matches!(option.option, ColumnOption::Null | ColumnOption::NotNull | ColumnOption::Comment(_)))
-    };
-    if let Some(column) = create.columns.iter().find(|column| !plain(column)) {
-        return Err(Error::new(
-            ErrorKind::Unsupported,
-            format!("CREATE EXTERNAL TABLE does not take defaults or constraints: {column}"),
-        ));
+    let (name, schema) = new_name(&reference)?;
+    let is_plain =
+        |option: &ColumnOption| matches!(option, ColumnOption::Null | ColumnOption::NotNull | ColumnOption::Comment(_));
+    if let Some(column) = create.columns.iter().find(|column| !column.options.iter().all(|option| is_plain(&option.option))) {
+        return Err(not_taken(&format!("defaults or constraints: {column}")));
     }
     let columns = create.columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect();
     let mut table = TableDefinition::new(&url, columns, create.table_partition_cols)?;
@@ -166,25 +157,19 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
             "allow_moved_paths" => &mut table.allow_moved_paths,
             "full_schema" => &mut table.full_schema,
             _ => {
-                let message = "CREATE EXTERNAL TABLE does not take OPTIONS other than allow_moved_paths and full_schema: \
-                               sources are declared in the server's settings";
-                return Err(Error::new(ErrorKind::Unsupported, message));
+                let what = "OPTIONS other than allow_moved_paths and full_schema: sources are declared in the server's settings";
+                return Err(not_taken(what));
             }
         };
         let value = value.to_string().trim_matches('\'').to_ascii_lowercase().parse();
         *option = value.map_err(|_| Error::invalid(format!("the option {name} has to be true or false")))?;
     }
-    Ok(NameChange::Create {
-        name,
-        schema,
-        definition: Definition::Table(table.to_string(), create.file_type.to_ascii_uppercase().replace("DELTATABLE", "DELTA")),
-        if_not_exists: create.if_not_exists,
-        or_replace: create.or_replace,
-    })
+    let definition = Definition::Table(table.to_string(), create.file_type.to_ascii_uppercase().replace("DELTATABLE", "DELTA"));
+    Ok(NameChange::Create { name, schema, definition, if_not_exists: create.if_not_exists, or_replace: create.or_replace })
 }
 
-/// A name that queries can use.
-fn new_name(reference: &TableReference) -> Result<String> {
+/// A name that queries can use, and its schema unless that is `public`.
+fn new_name(reference: &TableReference) -> Result<(String, Option<String>)> {
     let name = own_name(reference)?;
     if name.contains("://") {
         return Err(Error::invalid(format!("{name:?} is a URL; it needs no other name")));
@@ -192,7 +177,7 @@ fn new_name(reference: &TableReference) -> Result<String> {
     if time_travel::split_name(&name).1.is_some() {
         return Err(Error::invalid(format!("{name:?} would be read as a table's earlier state; choose another name")));
     }
-    Ok(name)
+    Ok((name, reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned)))
 }
 
 /// The registry's name for a table or view of the server's own catalog. Whether its schema exists depends on the roles.

@@ -49,7 +49,7 @@ impl SessionStatement {
 
 /// The name in a `SHOW` of the `PostgreSQL` port, unless the statement has another form.
 pub fn shown_setting(sql: &str) -> Option<String> {
-    let name = |mut words: Words<'_>| words.take("SHOW").then(|| whole(words, |words| setting_name(words, Grammar::Postgres)))?;
+    let name = |mut words: Words<'_>| words.take("SHOW").then(|| words.whole(|words| setting_name(words, Grammar::Postgres)))?;
     with_words(sql, name).ok()?
 }
 
@@ -63,23 +63,23 @@ fn with_words<T>(sql: &str, read: impl FnOnce(Words<'_>) -> T) -> Result<T> {
 /// `None` if the statement is of another kind.
 pub(super) fn parse(mut words: Words<'_>, grammar: Grammar) -> Option<Result<SessionStatement>> {
     let (statement, form) = if words.take("SET") {
-        (whole(words, |words| set(words, grammar)).map(SessionStatement::Set), "SET name = value")
+        (words.whole(|words| set(words, grammar)).map(SessionStatement::Set), "SET name = value")
     } else if words.take_any(&["RESET", "DISCARD"]) {
-        let name = whole(words, |words| setting_name(words, grammar));
+        let name = words.whole(|words| setting_name(words, grammar));
         (name.map(|name| SessionStatement::Reset(Some(name).filter(|name| name != "all"))), "RESET name or RESET ALL")
     } else if words.take("USE") {
-        (whole(words, use_schema), "USE flightcache.public")
+        (words.whole(use_schema), "USE flightcache.public")
     } else if words.take_any(&["BEGIN", "START"]) {
         words.take_any(&["TRANSACTION", "WORK"]);
         (modes(&mut words, "").map(SessionStatement::Begin), "BEGIN [ISOLATION LEVEL level] [READ ONLY]")
     } else if words.take_any(&["COMMIT", "END"]) {
-        (whole(words, |words| end(words, true)), "COMMIT")
+        (words.whole(|words| end(words, true)), "COMMIT")
     } else if words.take_any(&["ROLLBACK", "ABORT"]) {
-        (whole(words, |words| end(words, false)), "ROLLBACK")
+        (words.whole(|words| end(words, false)), "ROLLBACK")
     } else if words.take("SAVEPOINT") {
-        (whole(words, Words::name).map(SessionStatement::Savepoint), "SAVEPOINT name")
+        (words.whole(Words::name).map(SessionStatement::Savepoint), "SAVEPOINT name")
     } else if words.take_any(&["RELEASE SAVEPOINT", "RELEASE"]) {
-        (whole(words, Words::name).map(SessionStatement::Release), "RELEASE SAVEPOINT name")
+        (words.whole(Words::name).map(SessionStatement::Release), "RELEASE SAVEPOINT name")
     } else {
         return None;
     };
@@ -88,11 +88,6 @@ pub(super) fn parse(mut words: Words<'_>, grammar: Grammar) -> Option<Result<Ses
 
 fn malformed(form: &str) -> CausedError {
     expected(form).because(Cause::Syntax)
-}
-
-/// Returns the result of `read`, if it takes all the words.
-fn whole<'a, T>(mut words: Words<'a>, read: impl FnOnce(&mut Words<'a>) -> Option<T>) -> Option<T> {
-    read(&mut words).filter(|_| words.is_empty())
 }
 
 fn set(words: &mut Words<'_>, grammar: Grammar) -> Option<Vec<Assignment>> {

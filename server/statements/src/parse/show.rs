@@ -1,4 +1,4 @@
-//! The forms of `SHOW` that `DataFusion` lacks. `sql/show.rs` answers them.
+//! The forms of `SHOW` that `DataFusion` lacks. `catalog/show.rs` answers them.
 
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::tokenizer::Token;
@@ -53,15 +53,14 @@ pub(super) fn parse(mut words: Words<'_>) -> Option<Result<Show>> {
     } else if words.take("FUNCTIONS") {
         list(words, Listed::Functions).ok_or_else(|| expected("SHOW FUNCTIONS [LIKE 'pattern']"))
     } else {
-        let name = setting_name(&mut words, Grammar::Own).filter(|_| words.is_empty()).ok_or_else(|| expected("SHOW setting"));
+        let name = words.whole(|words| setting_name(words, Grammar::Own)).ok_or_else(|| expected("SHOW setting"));
         name.and_then(|name| settings::find(&name)).map(Show::Setting)
     })
 }
 
 fn create(mut words: Words<'_>) -> Option<Show> {
     let kind = [NameKind::Table, NameKind::View].into_iter().find(|kind| words.take(kind.keyword()))?;
-    let name = words.table_reference()?;
-    words.is_empty().then_some(Show::Create(kind, name))
+    Some(Show::Create(kind, words.whole(Words::table_reference)?))
 }
 
 fn list(mut words: Words<'_>, listed: Listed) -> Option<Show> {

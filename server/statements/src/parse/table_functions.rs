@@ -2,9 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
-    DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, TableFactor, UnaryOperator, Visitor,
+    DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, Statement, TableFactor, UnaryOperator, Visitor,
 };
 use flightcache_dialect::walk::visit;
 use flightcache_dialect::{is_own_table_function, series_function};
@@ -13,12 +12,8 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use super::Grammar;
 use super::long_values::VALUES_FUNCTION;
 
-pub(super) fn check(statement: &Parsed, grammar: Grammar) -> Result<()> {
-    match statement {
-        Parsed::Explain(explain) => check(&explain.statement, grammar),
-        Parsed::Statement(sql) => visit(&**sql, &mut ConstantArguments(grammar)).break_value().map_or(Ok(()), Err),
-        _ => Ok(()),
-    }
+pub(super) fn check(statement: &Statement, grammar: Grammar) -> Result<()> {
+    visit(statement, &mut ConstantArguments(grammar)).break_value().map_or(Ok(()), Err)
 }
 
 struct ConstantArguments(Grammar);

@@ -1,6 +1,5 @@
 //! The statement by which a dump replays a warm rule.
 
-use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_proto::Result;
 use flightcache_proto::action::WarmRule;
 
@@ -21,9 +20,7 @@ fn rule(mut words: Words<'_>) -> Result<WarmRule> {
     let other_form = || expected(FORM);
     let name = words.name().filter(|_| words.take("ON")).ok_or_else(other_form)?;
     let mut rule = WarmRule { name, ..WarmRule::new(words.name().ok_or_else(other_form)?) };
-    if let Some(mut columns) = words.parenthesized() {
-        rule.columns = Some(columns.names(&Token::Comma).filter(|_| columns.is_empty()).ok_or_else(other_form)?);
-    }
+    rule.columns = words.name_list();
     if words.take("WHERE") {
         rule.filter = Some(words.string().ok_or_else(other_form)?);
     }

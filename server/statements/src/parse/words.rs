@@ -1,5 +1,5 @@
-//! A cursor over one statement's tokens, for the short statements that are read without `sqlparser`'s parser. That takes many dialects'
-//! clauses, each of which would have to be refused.
+//! A cursor over one statement's tokens, for the short statements that are read without `sqlparser`'s parser. That takes many
+//! dialects' clauses, each of which would have to be refused.
 
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -26,8 +26,13 @@ impl<'a> Words<'a> {
         }
     }
 
-    pub(crate) fn is_empty(self) -> bool {
+    pub(super) fn is_empty(self) -> bool {
         self.rest.is_empty()
+    }
+
+    /// Returns the result of `read`, if it takes all the words.
+    pub(super) fn whole<T>(mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        read(&mut self).filter(|_| self.is_empty())
     }
 
     pub(super) fn next_token(&mut self) -> Option<&'a Token> {
@@ -37,7 +42,7 @@ impl<'a> Words<'a> {
     }
 
     /// Takes keywords, such as `"TIME ZONE"`, if all of them come next.
-    pub(crate) fn take(&mut self, keywords: &str) -> bool {
+    pub(super) fn take(&mut self, keywords: &str) -> bool {
         let mut ahead = *self;
         let is_there = keywords.split(' ').all(|keyword| {
             matches!(ahead.next_token(), Some(Token::Word(word)) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword))
@@ -57,14 +62,14 @@ impl<'a> Words<'a> {
         self.rest.first().is_some_and(|next| next.token == *token) && self.next_token().is_some()
     }
 
-    pub(crate) fn string(&mut self) -> Option<String> {
+    pub(super) fn string(&mut self) -> Option<String> {
         let Token::SingleQuotedString(text) = &self.rest.first()?.token else { return None };
         self.next_token();
         Some(text.clone())
     }
 
     /// A name as the planner reads it: in lower case unless it is quoted.
-    pub(crate) fn name(&mut self) -> Option<String> {
+    pub(super) fn name(&mut self) -> Option<String> {
         match self.next_token()? {
             Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_ascii_lowercase()),
             Token::Word(word) => Some(word.value.clone()),
@@ -74,12 +79,18 @@ impl<'a> Words<'a> {
     }
 
     /// One or more names with a separator between them.
-    pub(crate) fn names(&mut self, separator: &Token) -> Option<Vec<String>> {
+    pub(super) fn names(&mut self, separator: &Token) -> Option<Vec<String>> {
         let mut names = vec![self.name()?];
         while self.take_token(separator) {
             names.push(self.name()?);
         }
         Some(names)
+    }
+
+    /// Takes `(name, …)`, if that comes next.
+    pub(super) fn name_list(&mut self) -> Option<Vec<String>> {
+        let mut ahead = *self;
+        ahead.parenthesized()?.whole(|list| list.names(&Token::Comma)).inspect(|_| *self = ahead)
     }
 
     pub(super) fn table_reference(&mut self) -> Option<TableReference> {
@@ -115,15 +126,10 @@ impl<'a> Words<'a> {
     }
 
     /// The remaining tokens as they are written in `sql`, the text that they come from.
-    pub(crate) fn text(self, sql: &str) -> Option<&str> {
+    pub(super) fn text(self, sql: &str) -> Option<&str> {
         let mut bytes = token_bytes(sql, self.rest);
         let first = bytes.next()?;
         sql.get(first.start..bytes.last().map_or(first.end, |last| last.end))
-    }
-
-    /// To `PostgreSQL`, `?` is an operator.
-    pub(super) fn has_parameter(self, is_postgres: bool) -> bool {
-        self.rest.iter().any(|token| matches!(&token.token, Token::Placeholder(name) if !is_postgres || name != "?"))
     }
 }
 

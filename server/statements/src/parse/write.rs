@@ -1,7 +1,7 @@
 //! The statements that write rows: `CREATE TABLE`, `INSERT` and `COPY`.
 //!
-//! Only their heads are read here, word by word, so any clause that is not known is refused. The query within stays text, and runs as a
-//! statement of its own.
+//! Only their heads are read here, word by word, so any clause that is not known is refused. The query within stays text, and runs
+//! as a statement of its own.
 
 use std::collections::HashSet;
 
@@ -79,7 +79,7 @@ fn create(mut words: Words<'_>, mode: PutMode, sql: &str) -> Result<WriteStateme
     destination.if_not_exists = if_not_exists;
     let columns = words.parenthesized();
     if words.take("WITH") {
-        for (name, value) in words.parenthesized().and_then(options).ok_or_else(|| expected(CREATE_FORM))? {
+        for (name, value) in options(&mut words).ok_or_else(|| expected(CREATE_FORM))? {
             destination.set_option(&name, &value.join(", "))?;
         }
     }
@@ -95,16 +95,8 @@ fn insert(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
     let name = own_name(&words.table_reference().ok_or_else(|| expected(INSERT_FORM))?)?;
     let mut destination = Destination::new("INSERT INTO", name, PutMode::Append);
     destination.must_exist = true;
-    let mut columns = Vec::new();
-    let mut ahead = words;
-    // Parentheses may also begin the query.
-    if let Some(mut list) = ahead.parenthesized()
-        && let Some(names) = list.names(&Token::Comma)
-        && list.is_empty()
-    {
-        columns = names;
-        words = ahead;
-    }
+    // Other parentheses begin the query.
+    let columns = words.name_list().unwrap_or_default();
     if !is_query(words) {
         return Err(expected(INSERT_FORM));
     }
@@ -136,13 +128,13 @@ fn copy(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
         if words.take("STORED AS") {
             given.push(("format".to_owned(), vec![words.name().ok_or_else(other_form)?]));
         } else if words.take("PARTITIONED BY") {
-            given.push(("partition_by".to_owned(), names(&mut words).ok_or_else(other_form)?));
+            given.push(("partition_by".to_owned(), words.name_list().ok_or_else(other_form)?));
         } else {
             break;
         }
     }
     if words.take_any(&["WITH", "OPTIONS"]) || !words.is_empty() {
-        given.extend(words.parenthesized().and_then(options).filter(|_| words.is_empty()).ok_or_else(other_form)?);
+        given.extend(words.whole(options).ok_or_else(other_form)?);
     }
     let extension = url.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
     if OTHER_EXTENSIONS.contains(&extension.as_str()) && given.iter().all(|(name, _)| name != "format") {
@@ -182,23 +174,17 @@ fn sort_key(name: &str) -> String {
     if is_plain { format!("copied.{name}") } else { quote_identifier(name) }
 }
 
-/// Reads `(name, …)`.
-fn names(words: &mut Words<'_>) -> Option<Vec<String>> {
-    let mut list = words.parenthesized()?;
-    list.names(&Token::Comma).filter(|_| list.is_empty())
-}
-
-/// Reads `name [[=] value], …`, where a value may be a list of names. No name may come twice.
-fn options(mut words: Words<'_>) -> Option<Vec<(String, Vec<String>)>> {
+/// Reads `(name [[=] value], …)`, where a value may be a list of names. No name may come twice.
+fn options(words: &mut Words<'_>) -> Option<Vec<(String, Vec<String>)>> {
+    let mut words = words.parenthesized()?;
     let mut options = Vec::new();
     let mut seen = HashSet::new();
     loop {
         let name = words.name()?.to_ascii_lowercase();
         words.take_token(&Token::Eq);
-        let mut ahead = words;
-        let values = match ahead.next_token() {
+        let values = match words.clone().next_token() {
             None | Some(Token::Comma) => Vec::new(),
-            Some(Token::LParen) => names(&mut words)?,
+            Some(Token::LParen) => words.name_list()?,
             Some(Token::Number(digits, _)) => words.next_token().map(|_| vec![digits.clone()])?,
             Some(_) => vec![words.name()?],
         };

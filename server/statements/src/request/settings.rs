@@ -161,7 +161,8 @@ pub fn check_setting(name: &str, value: &str) -> Result<()> {
     Err(Error::invalid(format!("{name} is '{fixed}' and cannot be changed. {advice}")))
 }
 
-/// Sets a setting of the caller's session, or resets it if there is no value. Fails like [`check_setting`] for one that cannot be changed.
+/// Sets a setting of the caller's session, or resets it if there is no value. Fails like [`check_setting`] for one that
+/// cannot be changed.
 pub fn set_option(caller: &Caller, name: &str, value: Option<&str>) -> Result<()> {
     match caller.session() {
         Some(session) if find(name)?.name == TIME_ZONE => {
