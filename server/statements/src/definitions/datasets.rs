@@ -7,13 +7,15 @@ use flightcache_scratch::DatasetName;
 use flightcache_table::{NameKind, is_table_name};
 
 use super::Definitions;
+use crate::parse::NameChange;
 
 impl Definitions {
     /// The dataset that `DROP TABLE name` is about, whether or not it exists. `None` if the statement is one for the registry of names.
-    pub(super) fn dataset_to_drop(&self, name: &str, caller: &Caller) -> Option<String> {
+    pub(super) fn dataset_to_drop(&self, change: &NameChange, caller: &Caller) -> Option<String> {
+        let NameChange::Drop { kind: NameKind::Table, name, .. } = change else { return None };
         self.engine.scratch()?;
         if name.starts_with(SCRATCH_ROOT) {
-            return Some(name.to_owned());
+            return Some(name.clone());
         }
         let url = DatasetName::new(name).ok().filter(|_| is_table_name(name, caller))?.url();
         let is_visible = !self.tables.spellings(name, caller).is_empty();

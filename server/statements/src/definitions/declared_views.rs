@@ -25,7 +25,6 @@ const STACK_BYTES: usize = 64 << 20;
 
 /// The definitions' texts for views over `config.tables` and over each other. Each view is given as its query and its grants. An
 /// error comes with the name of its view. Makes no request, and blocks.
-#[doc(hidden)]
 pub fn declare_views(
     config: &SqlConfig,
     views: &BTreeMap<String, (String, Option<Grants>)>,

@@ -30,7 +30,6 @@ const DEFERRED: &str =
 const INCOMPLETE: &str = "this may not be all: a full dump needs the right `manage`, and `read` on all that the definitions read";
 
 /// The script with the line ends that the server wrote, if the comments at its top are a dump's. Fails for a newer version.
-#[doc(hidden)]
 pub fn as_dump(script: &str) -> Result<Option<String>> {
     let lines = script.split(['\n', '\r']).map(str::trim).take_while(|line| line.is_empty() || line.starts_with("--"));
     let header: Vec<&str> = lines.skip_while(|line| !line.starts_with(TITLE)).collect();

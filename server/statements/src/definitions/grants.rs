@@ -11,7 +11,7 @@ use crate::parse::GrantChange;
 
 impl Definitions {
     /// The caller has the right to change names.
-    pub(crate) async fn change_grants(&self, name: &str, change: GrantChange, caller: &Caller) -> Result<()> {
+    pub(super) async fn change_grants(&self, name: &str, change: GrantChange, caller: &Caller) -> Result<()> {
         // Managing gives no right to read datasets, so it must not let a role of the caller read them through a view.
         let view = self.tables.find(name, caller)?.filter(|view| self.tables.may_read_tables(&view.text, caller));
         let view = view.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no view {name:?} whose tables you may read")))?;

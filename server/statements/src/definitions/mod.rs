@@ -62,7 +62,7 @@ impl Definitions {
     /// Whether a change could be made. It does no I/O. Names are the same for all, so whoever makes and drops them learns which
     /// there are.
     pub(crate) fn check(&self, change: &NameChange, caller: &Caller) -> Result<(), CausedError> {
-        if let Some(url) = self.dropped_dataset(change, caller) {
+        if let Some(url) = self.dataset_to_drop(change, caller) {
             return Ok(self.engine.writer().check(&url, caller)?);
         }
         // Only a manager learns which schemas were discovered.
@@ -87,12 +87,10 @@ impl Definitions {
             _ => self.check_naming(caller)?,
         }
         self.check_undeclared(change, caller)?;
-        match change {
-            NameChange::Create { definition: Definition::Table(url, _), .. } => {
-                Ok(self.engine.catalog().tables().resolve(url, caller).map(drop)?)
-            }
-            _ => Ok(()),
+        if let NameChange::Create { definition: Definition::Table(url, _), .. } = change {
+            self.engine.catalog().tables().resolve(url, caller)?;
         }
+        Ok(())
     }
 
     /// Whether the caller may create and drop a view of this name. A writer may in its schema, unless the view has an owner.
@@ -135,11 +133,6 @@ impl Definitions {
         )
     }
 
-    fn dropped_dataset(&self, change: &NameChange, caller: &Caller) -> Option<String> {
-        let NameChange::Drop { kind: NameKind::Table, name, .. } = change else { return None };
-        self.dataset_to_drop(name, caller)
-    }
-
     /// Makes a change. It is called in the statement's job.
     pub(crate) async fn change(&self, change: NameChange, caller: &Caller, meter: &ScanMeter) -> Result<(), CausedError> {
         let work = async {
@@ -165,39 +158,34 @@ impl Definitions {
         caller: &Caller,
         meter: &ScanMeter,
     ) -> Result<Option<NameChange>, CausedError> {
-        if let NameChange::Create { name, definition, if_not_exists, .. } = &mut change {
-            // The name would hide a dataset that this node does not serve yet.
-            if let Some(scratch) = self.engine.scratch() {
-                flightcache_guard::exempt_future(scratch.caught_up()).await?;
+        let NameChange::Create { name, definition, if_not_exists, .. } = &mut change else { return Ok(Some(change)) };
+        // The name would hide a dataset that this node does not serve yet.
+        if let Some(scratch) = self.engine.scratch() {
+            flightcache_guard::exempt_future(scratch.caught_up()).await?;
+        }
+        let scope = self.planner.scope(&StatementRequest::new(Handle::default(), caller, &Arc::default()), Instant::now());
+        match definition {
+            Definition::Table(text, stated) => {
+                scope.tables.open(text).await.map_err(|e| from_datafusion(&e))?;
+                let open = scope.tables.cache.open(text).await?;
+                let (format, url) = open.table().format_and_location();
+                if format != stated {
+                    meter.warn("other_format", url, &format!("STORED AS {stated} is ignored: {url} is read as {format}"));
+                }
+                for warning in scope.tables.cache.meter().warnings() {
+                    meter.warn(&warning.code, url, &warning.message);
+                }
             }
-            let scope = self.planner.scope(&StatementRequest::new(Handle::default(), caller, &Arc::default()), Instant::now());
-            match definition {
-                Definition::Table(text, stated) => {
-                    scope.tables.open(text).await.map_err(|e| from_datafusion(&e))?;
-                    let open = scope.tables.cache.open(text).await?;
-                    let (format, url) = open.table().format_and_location();
-                    if format != stated {
-                        meter.warn("other_format", url, &format!("STORED AS {stated} is ignored: {url} is read as {format}"));
-                    }
-                    scope
-                        .tables
-                        .cache
-                        .meter()
-                        .warnings()
-                        .iter()
-                        .for_each(|warning| meter.warn(&warning.code, url, &warning.message));
-                }
-                Definition::View(_)
-                    if *if_not_exists && self.tables.get(name, caller).is_some() && !self.tables.is_discovered(name, caller) =>
-                {
-                    return Ok(None);
-                }
-                Definition::View(_) if self.would_hide(name, caller).await => {
-                    let message = format!("{:?} already exists, and only a manager's view can hide it", name.replace('/', "."));
-                    return if *if_not_exists { Ok(None) } else { Err(Error::invalid(message).because(Cause::AlreadyExists)) };
-                }
-                Definition::View(view) => NameResolver::new(scope).define(name, view).await?,
+            Definition::View(_)
+                if *if_not_exists && self.tables.get(name, caller).is_some() && !self.tables.is_discovered(name, caller) =>
+            {
+                return Ok(None);
             }
+            Definition::View(_) if self.would_hide(name, caller).await => {
+                let message = format!("{:?} already exists, and only a manager's view can hide it", name.replace('/', "."));
+                return if *if_not_exists { Ok(None) } else { Err(Error::invalid(message).because(Cause::AlreadyExists)) };
+            }
+            Definition::View(view) => NameResolver::new(scope).define(name, view).await?,
         }
         Ok(Some(change))
     }
@@ -224,7 +212,7 @@ impl Definitions {
     async fn apply(&self, change: NameChange, summary: String, caller: &Caller) -> Result<(), CausedError> {
         let version = self.tables.version();
         let before = *version.borrow();
-        let dataset = self.dropped_dataset(&change, caller);
+        let dataset = self.dataset_to_drop(&change, caller);
         match change {
             NameChange::Grants { name, change } => self.change_grants(&name, change, caller).await?,
             NameChange::WarmRule(rule) => {

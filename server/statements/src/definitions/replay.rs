@@ -30,7 +30,6 @@ enum Part {
 }
 
 /// What one statement of a dump restores and needs.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Dependencies {
     restores: Option<Part>,
@@ -88,7 +87,6 @@ fn tables_of(view: &ViewDefinition, own: &SessionState, postgres: &SessionState)
 }
 
 /// Whether each definition and owner so far was restored.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Restored(BTreeMap<Part, bool>);
 

@@ -38,8 +38,8 @@ pub(super) fn node_run(node: &Node) -> NodeRun {
 
 /// A node's side of the replication.
 pub(crate) struct Replication {
-    pub(crate) engine: Arc<Engine>,
-    pub(crate) tables: Arc<TableRegistry>,
+    pub(super) engine: Arc<Engine>,
+    pub(super) tables: Arc<TableRegistry>,
 }
 
 impl Replication {
