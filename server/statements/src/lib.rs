@@ -31,6 +31,7 @@ mod write;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
@@ -83,4 +84,9 @@ pub struct SqlConfig {
     pub one_node_bytes: Option<u64>,
     /// Ignored: each caller says whether it was authenticated.
     pub is_open: bool,
+}
+
+/// Locks a mutex, even if a statement has panicked while it held it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

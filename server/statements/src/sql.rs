@@ -110,9 +110,7 @@ impl Sql {
         B::Error: Into<tower::BoxError>,
     {
         let none = || Error::new(ErrorKind::Unsupported, "this server is of no cluster");
-        let stages = self.runner.stages.as_ref().ok_or_else(none)?;
-        stages.check(&request, caller)?;
-        stages.answer(request).await
+        self.runner.stages.as_ref().ok_or_else(none)?.answer(request, caller).await
     }
 }
 
@@ -179,14 +177,14 @@ impl Sql {
     ) -> Result<RunningStatement, CausedError> {
         match self.runner.run(StatementRequest::new(handle, caller, meter), false).await? {
             Started::Answer(answer) => Ok(answer),
-            Started::Write(handle) => self.writer.run(handle, caller, meter).boxed().await,
+            Started::Write(request) => self.writer.run(*request).boxed().await,
         }
     }
 
     /// Cuts a query that was [prepared](Self::prepare) to run. Each partition comes with a slot whose owners should be asked for
     /// it. There are none if the query has to run as a whole, or reads little.
     pub async fn partitions(self: &Arc<Self>, handle: &Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Vec<(Handle, Slot)> {
-        self.runner.partitions(handle, caller, meter).await
+        self.runner.partitions(StatementRequest::new(handle.clone(), caller, meter)).await
     }
 
     /// Begins the snapshots of a transaction.
@@ -244,7 +242,7 @@ impl Sql {
 
     /// Parses a statement that writes, and resolves its destination.
     pub async fn plan_write(self: &Arc<Self>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<PlannedWrite> {
-        Ok(self.writer.plan(handle, caller, meter).await?)
+        Ok(self.writer.plan(StatementRequest::new(handle, caller, meter)).await?)
     }
 
     /// Makes one put, for all rows of `parameters`, or else for those in the handle. Returns the rows written, and the URLs read.

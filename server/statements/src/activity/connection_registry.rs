@@ -1,7 +1,7 @@
 //! The open connections of this node's `PostgreSQL` port: what each is doing, and how others cancel or end it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use chrono::Utc;
 use flightcache_base::caller::Caller;
@@ -12,6 +12,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::statement_registry::listed_text;
+use crate::lock;
 
 /// The low bits of a process id are random. The others are a hash of the node's id.
 const RANDOM_BITS: u32 = 20;
@@ -57,7 +58,7 @@ pub struct ConnectionActivity {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Signal {
+pub(super) enum Signal {
     /// Fails the message that the connection is handling, if there is one.
     Cancel,
     Terminate,
@@ -67,9 +68,9 @@ pub(crate) enum Signal {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConnectionsRequest {
-    pub(crate) id: Option<String>,
-    pub(crate) process_id: Option<i32>,
-    pub(crate) secret: Option<i32>,
+    pub(super) id: Option<String>,
+    pub(super) process_id: Option<i32>,
+    pub(super) secret: Option<i32>,
     pub(super) signal: Option<Signal>,
 }
 
@@ -87,56 +88,6 @@ pub struct OpenConnection {
     pub terminated: CancellationToken,
     /// The lock guards the fields only.
     activity: Mutex<ConnectionActivity>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl ConnectionRegistry {
-    /// Signals the selected connections, and returns them.
-    pub(crate) fn select(&self, request: &ConnectionsRequest) -> Vec<ConnectionActivity> {
-        let selected = |open: &Arc<OpenConnection>| {
-            if request.process_id.is_some_and(|id| id != open.process_id) || request.secret.is_some_and(|key| key != open.secret)
-            {
-                return None;
-            }
-            let activity =
-                Some(lock(&open.activity).clone()).filter(|found| request.id.as_ref().is_none_or(|id| *id == found.id))?;
-            match request.signal {
-                Some(Signal::Cancel) => open.cancelled.notify_waiters(),
-                Some(Signal::Terminate) => open.terminated.cancel(),
-                None => {}
-            }
-            Some(activity)
-        };
-        lock(&self.0).values().filter_map(selected).collect()
-    }
-}
-
-impl OpenConnection {
-    /// Records that the connection has received a statement.
-    pub fn set_active(&self, sql: &str) {
-        let now = Utc::now().timestamp_micros();
-        let mut activity = lock(&self.activity);
-        ACTIVE.clone_into(&mut activity.state);
-        activity.sql = listed_text(sql);
-        activity.transaction_us.get_or_insert(now);
-        activity.statement_us = Some(now);
-        activity.changed_us = now;
-    }
-
-    /// Records that the connection waits for its client.
-    pub fn set_idle(&self, state: &str, application: &str) {
-        let mut activity = lock(&self.activity);
-        state.clone_into(&mut activity.state);
-        activity.application = listed_text(application);
-        activity.changed_us = Utc::now().timestamp_micros();
-    }
-
-    pub fn end_transaction(&self) {
-        lock(&self.activity).transaction_us = None;
-    }
 }
 
 impl ConnectionRegistry {
@@ -182,5 +133,49 @@ impl ConnectionRegistry {
 
     pub(crate) fn close(&self, connection: &OpenConnection) {
         lock(&self.0).remove(&connection.process_id);
+    }
+
+    /// Signals the selected connections, and returns them.
+    pub(super) fn select(&self, request: &ConnectionsRequest) -> Vec<ConnectionActivity> {
+        let selected = |open: &Arc<OpenConnection>| {
+            if request.process_id.is_some_and(|id| id != open.process_id) || request.secret.is_some_and(|key| key != open.secret)
+            {
+                return None;
+            }
+            let activity =
+                Some(lock(&open.activity).clone()).filter(|found| request.id.as_ref().is_none_or(|id| *id == found.id))?;
+            match request.signal {
+                Some(Signal::Cancel) => open.cancelled.notify_waiters(),
+                Some(Signal::Terminate) => open.terminated.cancel(),
+                None => {}
+            }
+            Some(activity)
+        };
+        lock(&self.0).values().filter_map(selected).collect()
+    }
+}
+
+impl OpenConnection {
+    /// Records that the connection has received a statement.
+    pub fn set_active(&self, sql: &str) {
+        let now = Utc::now().timestamp_micros();
+        let mut activity = lock(&self.activity);
+        ACTIVE.clone_into(&mut activity.state);
+        activity.sql = listed_text(sql);
+        activity.transaction_us.get_or_insert(now);
+        activity.statement_us = Some(now);
+        activity.changed_us = now;
+    }
+
+    /// Records that the connection waits for its client.
+    pub fn set_idle(&self, state: &str, application: &str) {
+        let mut activity = lock(&self.activity);
+        state.clone_into(&mut activity.state);
+        activity.application = listed_text(application);
+        activity.changed_us = Utc::now().timestamp_micros();
+    }
+
+    pub fn end_transaction(&self) {
+        lock(&self.activity).transaction_us = None;
     }
 }

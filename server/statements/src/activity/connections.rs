@@ -7,7 +7,6 @@ use datafusion::logical_expr::{ScalarUDF, Volatility};
 use flightcache_datafusion::to_datafusion;
 use flightcache_postgres::text_function;
 use flightcache_proto::{Error, ErrorKind, Result, action};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_registry::{ConnectionActivity, ConnectionsRequest, Signal, may_have};
 use super::{Activity, PATIENCE};
@@ -63,19 +62,18 @@ impl Activity {
         self.caller.may_manage() || connection.user == self.caller.user()
     }
 
-    /// The connections that the caller may see, and the nodes that did not respond. Runs outside any job.
+    /// The connections that the caller may see, and the nodes that did not respond.
     pub(crate) async fn visible_connections(&self) -> Result<(Vec<ConnectionActivity>, Vec<String>)> {
         let view = self.clone();
         let collect = async move { view.connections_everywhere(&ConnectionsRequest::default()).await };
-        let task = flightcache_guard::exempt(|| AbortOnDropHandle::new(self.io.spawn(collect)));
-        let (mut found, missing) = task.await.map_err(|e| Error::internal(e.to_string()))?;
+        let (mut found, missing) = self.outside_job(collect).await?;
         found.retain(|connection| self.may_see(connection));
         found.sort_by_key(|connection| connection.connected_us);
         Ok((found, missing))
     }
 
     /// Signals a connection if the caller may. Returns whether it exists.
-    pub(crate) async fn signal(&self, process_id: i32, id: Option<String>, signal: Signal) -> Result<bool> {
+    pub(super) async fn signal(&self, process_id: i32, id: Option<String>, signal: Signal) -> Result<bool> {
         let request = ConnectionsRequest { id, process_id: Some(process_id), ..ConnectionsRequest::default() };
         let Some(connection) = self.only(&request).await? else { return Ok(false) };
         if !self.may_see(&connection) {

@@ -2,7 +2,6 @@
 
 mod connection_registry;
 mod connections;
-mod sizing;
 mod statement_registry;
 mod statements;
 mod usage;
@@ -12,13 +11,15 @@ use std::time::Duration;
 
 use flightcache_base::caller::Caller;
 use flightcache_engine::engine::Engine;
+use flightcache_proto::{Error, Result};
 use tokio::runtime::Handle as IoHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::connection_registry::ACTIVE;
 use self::connection_registry::ConnectionRegistry;
 pub use self::connection_registry::{ConnectionActivity, ConnectionsRequest, OpenConnection};
 pub(crate) use self::connections::SIGNAL_BACKEND;
-pub(crate) use self::statement_registry::{StatementRegistry, listed_text};
+pub(crate) use self::statement_registry::StatementRegistry;
 
 /// How long another node may take to respond. The page asks every few seconds.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -41,5 +42,11 @@ impl Activity {
 
     pub(crate) fn for_caller(&self, caller: &Caller) -> Self {
         Self { caller: caller.clone(), ..self.clone() }
+    }
+
+    /// Runs work that connects to other nodes, which no job may do.
+    async fn outside_job<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T> {
+        let task = flightcache_guard::exempt(|| AbortOnDropHandle::new(self.io.spawn(work)));
+        task.await.map_err(|e| Error::internal(e.to_string()))
     }
 }

@@ -1,7 +1,7 @@
 //! Statements that are being planned or answered, to be cancelled by others than those who read the answer.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use flightcache_base::caller::Caller;
@@ -10,12 +10,13 @@ use flightcache_proto::action::{StatementInfo, StatementUsage};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::request::Handle;
+use crate::lock;
+use crate::request::StatementRequest;
 
 /// Of a statement's text, what is told to who asks what runs.
 const TOLD_CHARS: usize = 1_000;
 
-pub(crate) fn listed_text(sql: &str) -> String {
+pub(super) fn listed_text(sql: &str) -> String {
     sql.chars().take(TOLD_CHARS).collect()
 }
 
@@ -36,31 +37,20 @@ struct RunningStatement {
     answers: usize,
 }
 
-impl RunningStatement {
-    /// Whether a caller may see it, and end it.
-    fn is_of(&self, caller: &Caller) -> bool {
-        caller.may_manage() || caller.is_same(&self.caller)
-    }
-}
-
 /// One answer. It is known until it is dropped.
 pub(crate) struct RegisteredStatement {
     running: Arc<StatementRegistry>,
     id: Vec<u8>,
-    token: CancellationToken,
+    /// Is cancelled when the statement is.
+    pub(crate) token: CancellationToken,
 }
 
 impl StatementRegistry {
     /// Makes an answer known by its id, or by one of its own.
-    pub(crate) fn register(
-        self: &Arc<Self>,
-        handle: &Handle,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-        began: Instant,
-    ) -> RegisteredStatement {
+    pub(crate) fn register(self: &Arc<Self>, request: &StatementRequest, began: Instant) -> RegisteredStatement {
+        let StatementRequest { handle, caller, meter, .. } = request;
         let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.flight_id().to_vec() };
-        let mut running = self.lock();
+        let mut running = lock(&self.0);
         let statement = running.entry(id.clone()).or_insert_with(|| RunningStatement {
             caller: caller.clone(),
             meter: Arc::clone(meter),
@@ -70,14 +60,12 @@ impl StatementRegistry {
             answers: 0,
         });
         statement.answers += 1;
-        let token = statement.token.clone();
-        drop(running);
-        RegisteredStatement { running: Arc::clone(self), id, token }
+        RegisteredStatement { running: Arc::clone(self), id, token: statement.token.clone() }
     }
 
     /// The statements that `is_wanted` selects, the longest first. They are cancelled if `ends`.
-    pub(crate) fn list(&self, node: &str, ends: bool, is_wanted: impl Fn(&StatementUsage) -> bool) -> Vec<StatementUsage> {
-        let running = self.lock();
+    pub(super) fn list(&self, node: &str, ends: bool, is_wanted: impl Fn(&StatementUsage) -> bool) -> Vec<StatementUsage> {
+        let running = lock(&self.0);
         let wanted = running.iter().filter_map(|(id, running)| {
             let statement = StatementInfo {
                 id: Uuid::from_slice(id).ok()?.to_string(),
@@ -101,7 +89,7 @@ impl StatementRegistry {
     /// The ids of the statements of the `PostgreSQL` port, by the process ids of their connections.
     pub(super) fn ids_by_process(&self) -> HashMap<i32, Vec<String>> {
         let mut ids = HashMap::<_, Vec<_>>::new();
-        for (id, running) in self.lock().iter() {
+        for (id, running) in lock(&self.0).iter() {
             let process_id = running.caller.postgres().and_then(|session| session.settings.get("flightcache.backend_pid"));
             if let (Some(Ok(process_id)), Ok(id)) = (process_id.map(|text| text.parse()), Uuid::from_slice(id)) {
                 ids.entry(process_id).or_default().push(id.to_string());
@@ -112,33 +100,15 @@ impl StatementRegistry {
 
     /// Cancels the answers of an id, if they are the caller's to cancel. Returns whether there were such.
     pub(crate) fn cancel(&self, id: &[u8], caller: &Caller) -> bool {
-        let running = self.lock();
-        let found = running.get(id).filter(|statement| statement.is_of(caller));
-        let token = found.map(|statement| statement.token.clone());
-        drop(running);
+        let is_allowed = |statement: &&RunningStatement| caller.may_manage() || caller.is_same(&statement.caller);
+        let token = lock(&self.0).get(id).filter(is_allowed).map(|statement| statement.token.clone());
         token.inspect(CancellationToken::cancel).is_some()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Vec<u8>, RunningStatement>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl RegisteredStatement {
-    /// Is cancelled when the statement is.
-    pub(crate) fn token(&self) -> CancellationToken {
-        self.token.clone()
-    }
-
-    /// Waits until it is cancelled.
-    pub(crate) async fn cancelled(&self) {
-        self.token.cancelled().await;
     }
 }
 
 impl Drop for RegisteredStatement {
     fn drop(&mut self) {
-        let mut running = self.running.lock();
+        let mut running = lock(&self.running.0);
         if let Some(statement) = running.get_mut(&self.id) {
             statement.answers -= 1;
             if statement.answers == 0 {
@@ -150,9 +120,8 @@ impl Drop for RegisteredStatement {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
-
     use super::*;
+    use crate::request::Handle;
 
     #[test]
     fn all_answers_of_an_id_are_cancelled() {
@@ -160,18 +129,19 @@ mod tests {
         let everybody = Caller::everybody();
         let id = |id: &[u8]| if id.is_empty() { Vec::new() } else { id.repeat(16) };
         let register = |name: &[u8]| {
-            running.register(&Handle { id: id(name), ..Handle::of("SELECT 1") }, &everybody, &Arc::default(), Instant::now())
+            let handle = Handle { id: id(name), ..Handle::of("SELECT 1") };
+            running.register(&StatementRequest::new(handle, &everybody, &Arc::default()), Instant::now())
         };
         let cancel = |name: &[u8]| running.cancel(&id(name), &everybody);
         let (one, two, other, nameless) = (register(b"a"), register(b"a"), register(b"b"), register(b""));
         let all = running.list("node", false, |_| true);
         assert!(all.len() == 3 && all.iter().all(|listed| listed.statement.sql == "SELECT 1"), "{all:?}");
         assert!(cancel(b"a") && !cancel(b"c") && !cancel(b""));
-        assert!(one.cancelled().now_or_never().is_some() && two.cancelled().now_or_never().is_some());
-        assert!(other.cancelled().now_or_never().is_none() && nameless.cancelled().now_or_never().is_none());
+        assert!(one.token.is_cancelled() && two.token.is_cancelled());
+        assert!(!other.token.is_cancelled() && !nameless.token.is_cancelled());
         drop(one);
         assert!(cancel(b"a"), "one is left");
         drop((two, other, nameless));
-        assert!(!cancel(b"a") && running.lock().is_empty());
+        assert!(!cancel(b"a") && lock(&running.0).is_empty());
     }
 }

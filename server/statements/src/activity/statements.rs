@@ -15,37 +15,29 @@ const ALL_STATEMENTS: &str = "*";
 impl Activity {
     /// What runs on all nodes, as far as the caller may see it; or the statement or connection that was ended.
     pub(crate) async fn statements(&self, request: StatementsRequest) -> Result<Vec<StatementInfo>> {
-        let whose = match &request.passed_on {
-            Some(passed_on) => {
-                self.caller.check_server()?;
-                passed_on.caller.clone()
-            }
-            None => (!self.caller.may_manage()).then(|| self.caller.name().to_owned()),
-        };
-        if request.passed_on.is_some() {
-            return Ok(self.statements_here(&request, whose.as_deref()));
+        if let Some(passed_on) = &request.passed_on {
+            self.caller.check_server()?;
+            return Ok(self.statements_here(request.cancel.as_deref(), passed_on.caller.as_deref()));
         }
-        let (all, _) = self.statements_everywhere(None, whose.clone()).await?;
+        let (all, _) = self.statements_everywhere(None, self.whose()).await?;
         let Some(begin) = request.cancel else { return Ok(all) };
         if begin.is_empty() {
             return Err(Error::invalid("name the statement that is to end"));
         }
         // The partitions of a flight are listed by each node that runs one.
-        let mut meant = all
-            .into_iter()
-            .map(|statement| statement.id)
-            .filter(|id| id.starts_with(&begin))
-            .collect::<BTreeSet<_>>()
-            .into_iter();
-        match (meant.next(), meant.count()) {
-            (Some(id), 0) => {
-                let (ended, _) = self.statements_everywhere(Some(id), whose).await?;
-                let message = || format!("statement {begin:?} has just ended by itself, or its node does not answer");
-                if ended.is_empty() { Err(Error::new(ErrorKind::NotFound, message())) } else { Ok(ended) }
-            }
-            (None, _) => self.end_connection(&begin).await,
-            (Some(_), more) => Err(Error::invalid(format!("the ids of {} statements begin with {begin:?}", more + 1))),
+        let mut meant: BTreeSet<_> = all.into_iter().map(|statement| statement.id).filter(|id| id.starts_with(&begin)).collect();
+        if meant.len() > 1 {
+            return Err(Error::invalid(format!("the ids of {} statements begin with {begin:?}", meant.len())));
         }
+        let Some(id) = meant.pop_first() else { return self.end_connection(&begin).await };
+        let (ended, _) = self.statements_everywhere(Some(&id), self.whose()).await?;
+        let message = || format!("statement {begin:?} has just ended by itself, or its node does not answer");
+        if ended.is_empty() { Err(Error::new(ErrorKind::NotFound, message())) } else { Ok(ended) }
+    }
+
+    /// The only one whose statements the caller may see. `None` for a manager, who sees all.
+    fn whose(&self) -> Option<&str> {
+        (!self.caller.may_manage()).then(|| self.caller.name())
     }
 
     /// Ends the connection of the `PostgreSQL` port whose id begins so.
@@ -68,7 +60,7 @@ impl Activity {
         if user != self.caller.name() {
             self.caller.check_manage()?;
         }
-        let (cancelled, silent) = self.statements_everywhere(Some(ALL_STATEMENTS.to_owned()), Some(user.to_owned())).await?;
+        let (cancelled, silent) = self.statements_everywhere(Some(ALL_STATEMENTS), Some(user)).await?;
         self.caller.audit(&format!("end the statements of {user}"), "", cancelled.len() as u64, 0, "ok");
         let Some(node) = silent else { return Ok(cancelled) };
         let message = format!("{} statements were cancelled, but node {node} did not respond and may run more", cancelled.len());
@@ -76,31 +68,30 @@ impl Activity {
     }
 
     /// Those of one caller, if one is named; ended if their id is.
-    fn statements_here(&self, request: &StatementsRequest, whose: Option<&str>) -> Vec<StatementInfo> {
+    fn statements_here(&self, cancel: Option<&str>, whose: Option<&str>) -> Vec<StatementInfo> {
         let is_wanted = |StatementUsage { statement, user, .. }: &StatementUsage| {
-            request.cancel.as_ref().is_none_or(|ended| *ended == statement.id || ended == ALL_STATEMENTS)
+            cancel.is_none_or(|ended| ended == statement.id || ended == ALL_STATEMENTS)
                 && whose.is_none_or(|name| name == statement.caller || name == user)
         };
-        let listed = self.running.list(self.engine.cluster().node_id(), request.cancel.is_some(), is_wanted);
+        let listed = self.running.list(self.engine.cluster().node_id(), cancel.is_some(), is_wanted);
         listed.into_iter().map(|listed| listed.statement).collect()
     }
 
     /// Also returns a node that did not respond.
     async fn statements_everywhere(
         &self,
-        cancel: Option<String>,
-        whose: Option<String>,
+        cancel: Option<&str>,
+        whose: Option<&str>,
     ) -> Result<(Vec<StatementInfo>, Option<String>)> {
-        let request = StatementsRequest { cancel, passed_on: Some(PassedOn { caller: whose.clone() }) };
-        let mut statements = self.statements_here(&request, whose.as_deref());
+        let mut statements = self.statements_here(cancel, whose);
         let mut silent = None;
-        if self.engine.slot_map().nodes().len() > 1 {
-            let body = serde_json::to_vec(&request).map_err(|e| Error::internal(e.to_string()))?;
-            for (node, answer) in self.engine.peers().act_on_all(action::STATEMENTS, &body, PATIENCE).await {
-                let told = answer.iter().flatten().filter_map(|body| serde_json::from_slice::<Vec<StatementInfo>>(body).ok());
-                statements.extend(told.flatten());
-                silent = answer.err().map(|_| node.id).or(silent);
-            }
+        let passed_on = Some(PassedOn { caller: whose.map(str::to_owned) });
+        let request = StatementsRequest { cancel: cancel.map(str::to_owned), passed_on };
+        let body = serde_json::to_vec(&request).map_err(|e| Error::internal(e.to_string()))?;
+        for (node, answer) in self.engine.peers().act_on_all(action::STATEMENTS, &body, PATIENCE).await {
+            let told = answer.iter().flatten().filter_map(|body| serde_json::from_slice::<Vec<StatementInfo>>(body).ok());
+            statements.extend(told.flatten());
+            silent = answer.err().map(|_| node.id).or(silent);
         }
         Ok((statements, silent))
     }
@@ -113,8 +104,7 @@ impl Activity {
         let others = handles.iter().filter(|handle| handle.flight_id() != first.flight_id());
         let has_stopped = others.filter(|handle| self.running.cancel(handle.flight_id(), &self.caller)).count() > 0;
         let Ok(id) = uuid::Uuid::from_slice(first.flight_id()) else { return Ok(has_stopped) };
-        let whose = (!self.caller.may_manage()).then(|| self.caller.name().to_owned());
-        match self.statements_everywhere(Some(id.to_string()), whose).await? {
+        match self.statements_everywhere(Some(&id.to_string()), self.whose()).await? {
             (ended, Some(node)) if ended.is_empty() || handles.len() > 1 => {
                 Err(Error::new(ErrorKind::Unavailable, format!("node {node} did not respond, and may still run the statement")))
             }

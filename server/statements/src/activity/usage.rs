@@ -4,14 +4,16 @@
 //! 2. It keeps what the caller may see, and adds that up. A caller sees their own rows, or all if they may manage. The rows of tables that they
 //!    may not read are left out; for a manager they lose their table instead, so that each user's totals are whole. Only managers
 //!    see what requests on granted views have used.
+//!
+//! The cluster's sizing curve is collected in the same way. It is the sum of its nodes' curves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
-use flightcache_proto::action::{self, TableUsage, Totals, UsageReport, UsageRequest, UsageRow, WithSavings};
+use flightcache_proto::action::{self, Sizing, TableUsage, Totals, UsageReport, UsageRequest, UsageRow, WithSavings};
 use flightcache_proto::{Error, Result};
-use tokio_util::task::AbortOnDropHandle;
+use serde::de::DeserializeOwned;
 
 use super::{Activity, PATIENCE};
 
@@ -28,13 +30,42 @@ impl Activity {
         self.usage().await
     }
 
-    /// Runs outside any job, since it connects to other nodes.
     pub(crate) async fn usage(&self) -> Result<UsageReport> {
         let view = self.clone();
-        let collect = async move { Ok(view.visible(view.of_all_nodes().await?)) };
-        flightcache_guard::exempt(|| AbortOnDropHandle::new(self.io.spawn(collect)))
-            .await
-            .map_err(|e| Error::internal(e.to_string()))?
+        let collect = async move {
+            let (own, others) = tokio::join!(view.of_this_node(), view.reports_of_others(action::USAGE));
+            let (parts, missing_nodes) = others?;
+            Ok(view.visible(parts.into_iter().fold(UsageReport { missing_nodes, ..own? }, UsageReport::merged)))
+        };
+        self.outside_job(collect).await?
+    }
+
+    /// The cluster's curve; or for another node, this one's.
+    pub(crate) async fn sizing_report(&self, request: UsageRequest) -> Result<Sizing> {
+        if request.passed_on {
+            self.caller.check_server()?;
+            return Ok(self.own_sizing());
+        }
+        self.sizing().await
+    }
+
+    pub(crate) async fn sizing(&self) -> Result<Sizing> {
+        let view = self.clone();
+        let collect = async move {
+            let mut sizing = view.own_sizing();
+            let (curves, missing_nodes) = view.reports_of_others::<Sizing>(action::SIZING).await?;
+            sizing.add(curves.into_iter().flat_map(|curve| curve.points).collect());
+            sizing.missing_nodes = missing_nodes;
+            sizing.points.retain(|point| point.capacity_bytes > 0);
+            Ok(sizing)
+        };
+        self.outside_job(collect).await?
+    }
+
+    fn own_sizing(&self) -> Sizing {
+        let mut own = Sizing::default();
+        own.add(self.engine.sizing());
+        own
     }
 
     async fn of_this_node(&self) -> Result<UsageReport> {
@@ -57,18 +88,18 @@ impl Activity {
         })
     }
 
-    async fn of_all_nodes(&self) -> Result<UsageReport> {
+    /// The parts of all other nodes' responses, and the nodes that gave none that can be read.
+    async fn reports_of_others<T: DeserializeOwned>(&self, action: &str) -> Result<(Vec<T>, Vec<String>)> {
         let body = serde_json::to_vec(&UsageRequest { passed_on: true }).map_err(|e| Error::internal(e.to_string()))?;
-        let (own, others) = tokio::join!(self.of_this_node(), self.engine.peers().act_on_all(action::USAGE, &body, PATIENCE));
-        let mut usage = own?;
-        for (node, response) in others {
-            let parts = response.ok().and_then(|parts| parts.iter().map(|part| serde_json::from_slice(part).ok()).collect());
-            match parts {
-                Some::<Vec<UsageReport>>(parts) => usage = parts.into_iter().fold(usage, UsageReport::merged),
-                None => usage.missing_nodes.push(node.id),
+        let mut reports = Vec::new();
+        let mut missing_nodes = Vec::new();
+        for (node, response) in self.engine.peers().act_on_all(action, &body, PATIENCE).await {
+            match response.ok().and_then(|parts| parts.iter().map(|part| serde_json::from_slice(part).ok()).collect()) {
+                Some::<Vec<T>>(parts) => reports.extend(parts),
+                None => missing_nodes.push(node.id),
             }
         }
-        Ok(usage)
+        Ok((reports, missing_nodes))
     }
 
     fn visible(&self, usage: UsageReport) -> UsageReport {

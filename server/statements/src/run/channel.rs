@@ -1,7 +1,7 @@
 //! The way of a statement's answer from its jobs to its reader.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -10,12 +10,16 @@ use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind};
 use tokio::sync::{mpsc, oneshot};
 
+use super::retry::Failure;
+use crate::lock;
+
 /// The channels to a statement's reader, and what has passed them. They outlive the statement's jobs, so jobs use them exempt.
 pub(super) struct AnswerChannel {
     pub(super) sender: mpsc::Sender<RecordBatch>,
     /// The lock guards the fields only.
     head: Mutex<Head>,
     pub(super) has_sent: AtomicBool,
+    /// The last plan had a join that cannot spill.
     pub(super) has_hash_join: AtomicBool,
 }
 
@@ -28,14 +32,14 @@ struct Head {
 
 impl AnswerChannel {
     /// `schema_sender` gets the answer's schema and the URLs of its tables, and `sender` its batches.
-    pub(crate) fn new(schema_sender: oneshot::Sender<(SchemaRef, Vec<String>)>, sender: mpsc::Sender<RecordBatch>) -> Self {
+    pub(super) fn new(schema_sender: oneshot::Sender<(SchemaRef, Vec<String>)>, sender: mpsc::Sender<RecordBatch>) -> Self {
         let head = Mutex::new(Head { schema_sender: Some(schema_sender), schema: None, guard: None });
         Self { sender, head, has_sent: AtomicBool::new(false), has_hash_join: AtomicBool::new(false) }
     }
 
     pub(super) fn begin(&self, schema: &SchemaRef, urls: Vec<String>) -> Result<()> {
         exempt(|| {
-            let mut head = self.head();
+            let mut head = lock(&self.head);
             if head.schema.get_or_insert_with(|| Arc::clone(schema)).fields() != schema.fields() {
                 return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran").into());
             }
@@ -60,27 +64,18 @@ impl AnswerChannel {
         self.sender.capacity() == 0
     }
 
-    /// Whether the last plan had a join that cannot spill.
-    pub(super) fn has_hash_join(&self) -> bool {
-        self.has_hash_join.load(Ordering::SeqCst)
-    }
-
     /// Keeps a job's account open for as long as the reader may hold its batches.
     pub(super) fn hold(&self, guard: Arc<Guard>) {
-        self.head().guard = Some(guard);
+        lock(&self.head).guard = Some(guard);
     }
 
-    /// Returns whether a job that has been stopped has sent a row. If not, it never will, and its account is let go.
-    pub(super) fn end_job(&self) -> bool {
+    /// Adds what a stopped job has done to its failure. If it has sent no row, it never will, and its account is let go.
+    pub(super) fn end_job(&self, failure: Failure) -> Failure {
         let has_sent = self.has_sent.load(Ordering::SeqCst);
         if !has_sent {
-            self.head().guard = None;
+            lock(&self.head).guard = None;
         }
-        has_sent
-    }
-
-    fn head(&self) -> MutexGuard<'_, Head> {
-        self.head.lock().unwrap_or_else(PoisonError::into_inner)
+        Failure { has_sent, has_hash_join: self.has_hash_join.load(Ordering::SeqCst), ..failure }
     }
 }
 

@@ -1,6 +1,6 @@
 //! One attempt at a statement: its answer comes from the cache or from its operators, and goes to its reader.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Runner;
-use super::answer_collector::AnswerCollector;
+use super::answers::AnswerCollector;
 use super::channel::{AnswerChannel, reader_left};
 use super::partitions::narrow;
 use super::retry::{Attempt, Failure, Step, Suspect};
@@ -44,28 +44,18 @@ const SLICE_BYTES: usize = 16 << 20;
 
 /// A planned statement that runs in one job.
 pub(super) struct Execution<'a> {
-    runner: &'a Runner,
-    channel: &'a AnswerChannel,
-    guard: Arc<Guard>,
-    attempt: Attempt,
-    began_at: Instant,
-    /// The nodes that run it, if it is not this one alone.
-    nodes: Vec<String>,
+    pub(super) runner: &'a Runner,
+    pub(super) channel: &'a AnswerChannel,
+    pub(super) guard: Arc<Guard>,
+    pub(super) attempt: Attempt,
+    pub(super) began_at: Instant,
+    /// The nodes that run it, once it is known not to be this one alone.
+    pub(super) nodes: Vec<String>,
 }
 
-impl<'a> Execution<'a> {
-    pub(crate) fn new(
-        runner: &'a Runner,
-        channel: &'a AnswerChannel,
-        guard: Arc<Guard>,
-        attempt: Attempt,
-        began_at: Instant,
-    ) -> Self {
-        Self { runner, channel, guard, attempt, began_at, nodes: Vec::new() }
-    }
-
+impl Execution<'_> {
     /// Sends the whole answer, or finds out what a further attempt would have to know.
-    pub(crate) async fn run(mut self, planned: PlannedStatement) -> Result<(), Failure> {
+    pub(super) async fn run(mut self, planned: PlannedStatement) -> Result<(), Failure> {
         let scope = Arc::clone(&planned.scope);
         let Err(mut error) = self.answer(planned).await else { return Ok(()) };
         let suspect = match &self.runner.stages {
@@ -89,17 +79,16 @@ impl<'a> Execution<'a> {
 
     async fn answer(&mut self, planned: PlannedStatement) -> Result<()> {
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let runner = self.runner;
         let spilling = self.attempt.spilling();
         let meter = Arc::clone(planned.scope.tables.cache.meter());
-        let (key, physical) = SubquerySource::computed(runner, self).answer_key(&planned, spilling).await.map_err(failed)?;
-        let collector = match exempt_future(runner.look_up(key, &meter)).await {
-            Reuse::Hit(answer) => return self.send_cached(planned, &answer).await,
-            Reuse::Compute(publisher) => AnswerCollector::new(publisher, runner.engine.results().max_result_bytes()),
+        let (key, physical) = SubquerySource::computed(self).answer_key(&planned, spilling).await.map_err(failed)?;
+        let collector = match exempt_future(self.runner.look_up(key, &meter)).await {
+            Reuse::Hit(answer) => return self.send_cached(planned, &answer.batches).await,
+            Reuse::Compute(collector) => collector,
         };
         let physical = match physical {
             Some(physical) => physical,
-            None => planned.physical(spilling, &mut SubquerySource::computed(runner, self)).await.map_err(failed)?,
+            None => planned.physical(spilling, &mut SubquerySource::computed(self)).await.map_err(failed)?,
         };
         // It is cancelled when this ends as well, since operators have tasks of their own.
         let ended = self.guard.token();
@@ -156,11 +145,8 @@ impl<'a> Execution<'a> {
                 planned.scope.tables.cache_of(&scan.url).confirm(scan, may_skip, self.began_at).await.map_err(to_datafusion)?;
             }
         }
-        let ready = match (
-            self.runner.stages.as_ref().filter(|_| planned.partition.is_none()),
-            explained,
-            plan.downcast_ref::<ExplainExec>(),
-        ) {
+        let stages = self.runner.stages.as_ref().filter(|_| planned.partition.is_none());
+        let ready = match (stages, explained, plan.downcast_ref::<ExplainExec>()) {
             (None, ..) => ReadyPlan::here(plan, &state),
             (Some(stages), Some(explained), Some(told)) => {
                 let explained = state.query_planner().create_physical_plan(&explained, &*state).await?;
@@ -179,11 +165,11 @@ impl<'a> Execution<'a> {
         Ok(ReadyPlan { plan, ..ready })
     }
 
-    fn excluded_nodes(&self) -> HashSet<String> {
+    fn excluded_nodes(&self) -> BTreeSet<String> {
         if self.attempt.spilling() == Spilling::InFewPartitions {
             return self.runner.engine.slot_map().nodes().iter().map(|node| node.id.clone()).collect();
         }
-        self.attempt.excluded_nodes.iter().cloned().collect()
+        self.attempt.excluded_nodes.clone()
     }
 
     async fn send_cached(&self, planned: PlannedStatement, answer: &[RecordBatch]) -> Result<()> {

@@ -10,13 +10,14 @@
 //! Only times are kept. Each request resolves its names and checks its rights itself.
 
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use lru::LruCache;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::lock;
 use crate::request::Handle;
 
 /// A request continues the statement of an earlier one if it follows within this time.
@@ -71,7 +72,7 @@ impl Arrivals {
     /// Notes that a statement was planned.
     pub(super) fn note(&self, handle: &Handle, preparing: Preparing, arrived_at: Instant) {
         let prepared = Key::Prepared(xxh3_128(handle.sql.as_bytes()));
-        let mut awaited = self.lock();
+        let mut awaited = lock(&self.0);
         let (key, began_at) = match preparing {
             Preparing::Description => return,
             Preparing::Ahead => (prepared, arrived_at),
@@ -85,16 +86,12 @@ impl Arrivals {
 
     /// The arrival of a flight whose ticket is yet to be redeemed.
     pub(super) fn of_flight(&self, handle: &Handle) -> Arrival {
-        continued(self.lock().peek(&flight(handle)).copied())
+        continued(lock(&self.0).peek(&flight(handle)).copied())
     }
 
     /// The arrival of a statement that is about to run. A flight counts for one run only.
-    pub(crate) fn take(&self, handle: &Handle) -> Arrival {
-        continued(if handle.id.is_empty() { None } else { self.lock().pop(&flight(handle)) })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LruCache<Key, (Arrival, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn take(&self, handle: &Handle) -> Arrival {
+        continued(if handle.id.is_empty() { None } else { lock(&self.0).pop(&flight(handle)) })
     }
 }
 

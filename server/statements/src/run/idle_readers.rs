@@ -9,13 +9,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use flightcache_base::caller::Caller;
 use flightcache_base::fair_queue::FairPermit;
 use flightcache_base::telemetry::meter::ScanMeter;
 use tokio::sync::{Notify, watch};
 
 use super::channel::AnswerChannel;
 use super::supervisor::Supervisor;
+use crate::request::StatementRequest;
 
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
@@ -40,16 +40,16 @@ impl ReaderPace {
         mut turn: FairPermit,
         channel: &AnswerChannel,
         supervisor: &Supervisor,
-        caller: &Caller,
-        meter: &ScanMeter,
+        request: &StatementRequest,
     ) -> Infallible {
+        let share = ScanMeter::as_ref(&request.meter);
         loop {
             let idle = async {
                 tokio::time::sleep(IDLE_AFTER).await;
                 while !channel.is_full() {
                     tokio::time::sleep(IDLE_AFTER).await;
                 }
-                supervisor.pause(meter).await
+                supervisor.paused.acquire(share, None).await
             };
             let place = tokio::select! {
                 biased;
@@ -61,7 +61,8 @@ impl ReaderPace {
             self.reads.notified().await;
             // The statement that has the turn may be idle, and waiting for this place.
             drop(place);
-            turn = supervisor.resume(caller, meter).await;
+            // Only the statement's timeout limits this wait, since a refusal would lose a half-read result.
+            turn = supervisor.running.acquire(share, request.caller.limits().statements).await;
             self.is_paused.send_replace(false);
         }
     }

@@ -7,7 +7,6 @@
 //!
 //! `prepare.rs` and `partitions.rs` only plan a statement, under the same limits.
 
-mod answer_collector;
 mod answers;
 mod channel;
 mod execution;
@@ -31,13 +30,14 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_engine::engine::Engine;
 use flightcache_proto::cause::Result;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::runtime::Handle as IoHandle;
 
 pub(crate) use self::execution::slices;
 use self::freshness::Arrivals;
 pub(crate) use self::freshness::Preparing;
 pub use self::prepare::PreparedStatement;
-use self::retry::{Attempt, Failure, Reason};
+use self::retry::{Attempt, Failure, Reason, Step};
 pub(crate) use self::statement::{RunningStatement, Started};
 use self::supervisor::Supervisor;
 use crate::SqlConfig;
@@ -92,6 +92,11 @@ impl Runner {
 
     pub(crate) fn memory_used(&self) -> usize {
         self.runtime_env.memory_pool.reserved()
+    }
+
+    /// Opens a table outside a job, with the attempts of a statement that is planned.
+    pub(crate) async fn until_opened<'a, T: 'a>(&self, open: impl Fn() -> BoxFuture<'a, Result<T>>) -> Result<T> {
+        self.until_done(Attempt::default(), |_| open().map_err(|error| Failure::at(Step::Plan, error)).boxed()).await
     }
 
     /// Makes attempts until one succeeds, or none follows. The job of an attempt has been stopped when `run` returns.

@@ -12,8 +12,6 @@ use std::sync::Arc;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
-use flightcache_base::caller::Caller;
-use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::spread;
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
@@ -77,17 +75,11 @@ pub(super) fn narrow(
 impl Runner {
     /// Cuts a query that was prepared to run. Each partition comes with a slot whose owners should be asked for it. There are
     /// none if the query has to run as a whole, or reads little.
-    pub(crate) async fn partitions(
-        self: &Arc<Self>,
-        handle: &Handle,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) -> Vec<(Handle, Slot)> {
+    pub(crate) async fn partitions(self: &Arc<Self>, listed: StatementRequest) -> Vec<(Handle, Slot)> {
         let Some(min_bytes) = self.supervisor.config.one_node_bytes.filter(|_| self.engine.slot_map().nodes().len() > 1) else {
             return Vec::new();
         };
         let runner = Arc::clone(self);
-        let listed = StatementRequest::new(handle.clone(), caller, meter);
         let mut request = listed.clone();
         let planning = async move {
             let Asked::Query(query) = runner.planner.read(&mut request)? else { return Ok(Vec::new()) };

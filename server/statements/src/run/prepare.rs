@@ -14,7 +14,6 @@ use uuid::Uuid;
 use super::Runner;
 use super::freshness::Preparing;
 use super::retry::{Attempt, Failure, Step};
-use crate::activity::listed_text;
 use crate::plan::Asked;
 use crate::request::{Handle, StatementRequest};
 
@@ -51,15 +50,13 @@ impl Runner {
         }
         handle.partition = None;
         handle.id = if preparing == Preparing::Flight { Uuid::new_v4().into_bytes().to_vec() } else { Vec::new() };
-        let listed = Handle { id: handle.id.clone(), ..Handle::of(listed_text(&handle.sql)) };
-        let listed = StatementRequest::new(listed, &request.caller, &request.meter);
         let request = Arc::new(request);
         let in_job = |attempt| {
             let task = Arc::clone(self).attempt_to_prepare(Arc::clone(&request), attempt, preparing, arrived_at);
-            self.supervisor.plan_in_job(&listed.meter, task.boxed()).boxed()
+            self.supervisor.plan_in_job(&request.meter, task.boxed()).boxed()
         };
         let attempts = self.until_done(Attempt::on_older_tables(preparing.earlier_than(arrived_at)), in_job);
-        self.supervise_planning(&listed, attempts.boxed()).await
+        self.supervise_planning(&request, attempts.boxed()).await
     }
 
     async fn attempt_to_prepare(

@@ -38,8 +38,8 @@ pub(super) struct Attempt {
 /// What is known of an attempt that has failed.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
-    pub(crate) error: CausedError,
-    pub(crate) step: Step,
+    pub(super) error: CausedError,
+    pub(super) step: Step,
     pub(super) has_sent: bool,
     /// Its last plan had a join that cannot spill.
     pub(super) has_hash_join: bool,
@@ -79,7 +79,7 @@ pub(super) enum Reason {
 }
 
 impl Failure {
-    pub(crate) fn at(step: Step, error: CausedError) -> Self {
+    pub(super) fn at(step: Step, error: CausedError) -> Self {
         Self { error, step, has_sent: false, has_hash_join: false, is_concealed: false }
     }
 }
@@ -91,7 +91,7 @@ impl From<CausedError> for Failure {
 }
 
 impl Attempt {
-    pub(crate) fn first(fresh_at: Instant, has_all_files: bool) -> Self {
+    pub(super) fn first(fresh_at: Instant, has_all_files: bool) -> Self {
         Self { fresh_at: Some(fresh_at), has_all_files, ..Self::default() }
     }
 
@@ -104,7 +104,7 @@ impl Attempt {
         Opening { arrived_at: self.fresh_at.unwrap_or_else(Instant::now), has_all_files: self.has_all_files }
     }
 
-    pub(crate) fn spilling(&self) -> Spilling {
+    pub(super) fn spilling(&self) -> Spilling {
         match self.spills {
             0 => Spilling::AsEstimated,
             MAX_SPILLS => Spilling::InFewPartitions,
@@ -115,7 +115,7 @@ impl Attempt {
     /// The attempt that follows a failure. `None` ends the statement with that failure.
     ///
     /// Each arm sets a flag or raises a bounded count, so every statement ends.
-    pub(crate) fn next(&self, failure: &Failure) -> Option<(Self, Reason)> {
+    pub(super) fn next(&self, failure: &Failure) -> Option<(Self, Reason)> {
         let Failure { error, step, has_sent, has_hash_join, .. } = failure;
         let is_changed = error.kind == ErrorKind::Changed;
         let same = self.clone();

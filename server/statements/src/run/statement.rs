@@ -29,7 +29,7 @@ use super::retry::{Attempt, Failure, Step};
 use super::subqueries::SubquerySource;
 use super::supervisor::run_on;
 use crate::plan::{Asked, Query, Spilling};
-use crate::request::{Handle, StatementRequest, cancelled};
+use crate::request::{StatementRequest, cancelled};
 use crate::resolve::Snapshots;
 
 /// Batches that wait for the connection.
@@ -48,7 +48,7 @@ pub struct RunningStatement {
 pub(crate) enum Started {
     Answer(RunningStatement),
     /// Nothing has been done for it yet.
-    Write(Handle),
+    Write(Box<StatementRequest>),
 }
 
 /// What a statement's supervisor and its jobs share.
@@ -80,7 +80,7 @@ impl Runner {
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
         meter.charge_to(self.engine.ledger(), caller, None);
         meter.clear_demand();
-        let known = self.running.register(handle, caller, meter, Instant::now());
+        let known = self.running.register(&request, Instant::now());
         let run = Arc::new(Run {
             runner: Arc::clone(self),
             request,
@@ -90,7 +90,7 @@ impl Runner {
             pace: ReaderPace::default(),
             is_write: AtomicBool::new(false),
         });
-        let cancellation = known.token();
+        let cancellation = known.token.clone();
         let supervised = Arc::clone(&run);
         // It has a task of its own, since the reader may not come back. A reader that leaves aborts it.
         let supervisor = async move {
@@ -104,14 +104,14 @@ impl Runner {
         };
         let Some((schema, urls)) = begun else {
             outcome(&mut supervisor)?;
-            let write = run.is_write.load(Ordering::SeqCst).then(|| Started::Write(run.request.handle.clone()));
+            let write = run.is_write.load(Ordering::SeqCst).then(|| Started::Write(Box::new(run.request.clone())));
             return write.ok_or_else(|| Error::internal("the statement has no schema").into());
         };
         let batches = async_stream::try_stream! {
             loop {
                 let batch = tokio::select! {
                     biased;
-                    () = known.cancelled() => Err(cancelled()),
+                    () = known.token.cancelled() => Err(cancelled()),
                     batch = run.pace.before_read().then(|()| batches.recv()) => Ok(batch),
                     () = &mut supervisor => Ok(batches.try_recv().ok()),
                 };
@@ -135,21 +135,23 @@ impl Runner {
 impl Run {
     async fn answer(self: &Arc<Self>) -> Result<()> {
         let supervisor = &self.runner.supervisor;
-        let StatementRequest { caller, meter, .. } = &self.request;
-        let mut turn = Box::pin(supervisor.turn(Purpose::Statement, caller, meter));
+        let request = &self.request;
+        let mut turn = Box::pin(supervisor.turn(Purpose::Statement, request));
         let turn = match futures::poll!(&mut turn) {
             Poll::Ready(turn) => turn?,
             // A change and a cached answer need no turn. While that is found out, the statement keeps its place in the queue.
             Poll::Pending => {
-                let outcome = match supervisor.turn(Purpose::Planning, caller, meter).now_or_never() {
-                    Some(Ok(_planning)) => supervisor.plan_in_job(meter, Arc::clone(self).before_admission().boxed()).await?,
+                let outcome = match supervisor.turn(Purpose::Planning, request).now_or_never() {
+                    Some(Ok(_planning)) => {
+                        supervisor.plan_in_job(&request.meter, Arc::clone(self).before_admission().boxed()).await?
+                    }
                     _ => BeforeAdmission::HasToRun,
                 };
                 match outcome {
                     BeforeAdmission::Done => return Ok(()),
                     BeforeAdmission::Cached(answer) => {
                         drop(turn);
-                        return self.channel.send_cached(&answer).await;
+                        return self.channel.send_cached(&answer.batches).await;
                     }
                     BeforeAdmission::HasToRun => turn.await?,
                 }
@@ -158,7 +160,7 @@ impl Run {
         tokio::select! {
             biased;
             ended = self.runner.until_done(self.first.clone(), |attempt| self.attempt_in_job(attempt).boxed()) => ended,
-            never = self.pace.hold(turn, &self.channel, supervisor, caller, meter) => match never {},
+            never = self.pace.hold(turn, &self.channel, supervisor, request) => match never {},
         }
     }
 
@@ -166,15 +168,11 @@ impl Run {
     async fn attempt_in_job(self: &Arc<Self>, attempt: Attempt) -> Result<(), Failure> {
         let ended = {
             let job = Arc::new(self.runner.supervisor.job(Purpose::Statement, &self.request.meter)?);
-            let _shared = self.runner.stages.as_ref().map(|stages| stages.jobs().share(&job));
+            let _shared = self.runner.stages.as_ref().map(|stages| stages.jobs.share(&job));
             self.channel.hold(Arc::clone(job.guard()));
             run_on(&job, Arc::clone(self).attempt(attempt, Arc::clone(job.guard())).boxed()).await
         };
-        ended.map_err(|failure| Failure {
-            has_sent: self.channel.end_job(),
-            has_hash_join: self.channel.has_hash_join(),
-            ..failure
-        })
+        ended.map_err(|failure| self.channel.end_job(failure))
     }
 
     async fn attempt(self: Arc<Self>, attempt: Attempt, guard: Arc<Guard>) -> Result<(), Failure> {
@@ -185,7 +183,11 @@ impl Run {
         let planned = self.runner.planner.plan(&request, &query, attempt.opening()).boxed().await;
         let planned = planned.map_err(|error| Failure::at(Step::Plan, error))?;
         planned.analysed.check_runnable(&planned.scope)?;
-        Execution::new(&self.runner, &self.channel, guard, attempt, self.arrival.began_at).run(planned).boxed().await
+        let began_at = self.arrival.began_at;
+        Execution { runner: &self.runner, channel: &self.channel, guard, attempt, began_at, nodes: Vec::new() }
+            .run(planned)
+            .boxed()
+            .await
     }
 
     /// Reads the statement. A change is made at once, and leaves no query.

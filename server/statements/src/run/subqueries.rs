@@ -14,7 +14,6 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::Runner;
-use super::answer_collector::AnswerCollector;
 use super::execution::Execution;
 use crate::plan::{AnswerKey, PhysicalPlan, PlannedStatement, Spilling, SubqueryValues};
 
@@ -32,8 +31,8 @@ impl<'a, 'run> SubquerySource<'a, 'run> {
         Self { runner, execution: None, statement_key: None }
     }
 
-    pub(super) fn computed(runner: &'a Runner, execution: &'a mut Execution<'run>) -> Self {
-        Self { runner, execution: Some(execution), statement_key: None }
+    pub(super) fn computed(execution: &'a mut Execution<'run>) -> Self {
+        Self { runner: execution.runner, execution: Some(execution), statement_key: None }
     }
 
     /// The key of a statement's answer, unless that is never reused. Also its operators, if the key needed them.
@@ -59,9 +58,8 @@ impl<'a, 'run> SubquerySource<'a, 'run> {
         let lookup = self.runner.look_up(key, planned.scope.tables.cache.meter());
         let found = if self.execution.is_some() { Some(exempt_future(lookup).await) } else { exempt(|| lookup.now_or_never()) };
         match (found, &mut self.execution) {
-            (Some(Reuse::Hit(rows)), _) if rows.len() == 1 => Ok(rows[0].clone()),
-            (Some(Reuse::Compute(publisher)), Some(execution)) => {
-                let collector = AnswerCollector::new(publisher, self.runner.engine.results().max_result_bytes());
+            (Some(Reuse::Hit(rows)), _) if rows.batches.len() == 1 => Ok(rows.batches[0].clone()),
+            (Some(Reuse::Compute(collector)), Some(execution)) => {
                 execution.only_row(planned, query, collector).await.map_err(labelled)
             }
             _ => exec_err!("the statement's subqueries have not run"),

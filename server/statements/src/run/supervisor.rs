@@ -32,16 +32,16 @@ const LISTED_AFTER: Duration = Duration::from_millis(200);
 pub(crate) struct Supervisor {
     pub(crate) config: SqlConfig,
     metrics: Arc<Metrics>,
-    running: Arc<FairQueue>,
+    pub(super) running: Arc<FairQueue>,
     /// For statements that are only planned.
     planning: Arc<FairQueue>,
     /// For statements whose readers are idle.
-    paused: Arc<FairQueue>,
+    pub(super) paused: Arc<FairQueue>,
     _allowance: Allowance,
 }
 
 impl Supervisor {
-    pub(crate) fn new(config: &SqlConfig, engine: &Engine) -> Self {
+    pub(super) fn new(config: &SqlConfig, engine: &Engine) -> Self {
         guard::install();
         let cache = engine.store().memory();
         let cache_bytes =
@@ -57,27 +57,18 @@ impl Supervisor {
     }
 
     /// Waits until a caller's statement may run, or may be planned.
-    pub(super) async fn turn(&self, purpose: Purpose, caller: &Caller, meter: &ScanMeter) -> Result<FairPermit> {
+    pub(super) async fn turn(&self, purpose: Purpose, request: &StatementRequest) -> Result<FairPermit> {
+        let share = ScanMeter::as_ref(&request.meter);
         let (queue, what) = if purpose == Purpose::Planning { (&self.planning, "are planned") } else { (&self.running, "run") };
         let SqlConfig { statements, wait, .. } = self.config;
-        let limit = caller.limits().statements.filter(|_| purpose != Purpose::Planning);
-        tokio::time::timeout(wait, queue.acquire(meter.as_ref(), limit)).await.map_err(|_| {
-            let full = match limit.filter(|&limit| queue.held_by(&meter.as_ref().user) >= limit) {
+        let limit = request.caller.limits().statements.filter(|_| purpose != Purpose::Planning);
+        tokio::time::timeout(wait, queue.acquire(share, limit)).await.map_err(|_| {
+            let full = match limit.filter(|&limit| queue.held_by(&share.user) >= limit) {
                 Some(limit) => format!("{limit} of your statements run already, which is your role's sql_statements"),
                 None => format!("{statements} statements {what} already"),
             };
             Error::new(ErrorKind::ResourceExhausted, format!("{full}, and none ended within {wait:?}: try again later")).into()
         })
-    }
-
-    /// Waits for a place among the statements whose readers are idle.
-    pub(super) async fn pause(&self, meter: &ScanMeter) -> FairPermit {
-        self.paused.acquire(meter.as_ref(), None).await
-    }
-
-    /// Waits until a paused statement may go on. Only its timeout limits that, since a refusal would lose a half-read result.
-    pub(super) async fn resume(&self, caller: &Caller, meter: &ScanMeter) -> FairPermit {
-        self.running.acquire(meter.as_ref(), caller.limits().statements).await
     }
 
     fn timeout(&self, caller: &Caller) -> Duration {
@@ -163,22 +154,21 @@ impl Runner {
         listed: &StatementRequest,
         planning: BoxFuture<'_, Result<T>>,
     ) -> Result<T> {
-        let StatementRequest { handle: listed, caller, meter, .. } = listed;
-        meter.charge_to(self.engine.ledger(), caller, None);
+        listed.meter.charge_to(self.engine.ledger(), &listed.caller, None);
         let cancellation = CancellationToken::new();
         let began = std::time::Instant::now();
         let work = async {
-            let _turn = self.supervisor.turn(Purpose::Planning, caller, meter).await?;
+            let _turn = self.supervisor.turn(Purpose::Planning, listed).await?;
             planning.await
         };
         let list = async {
             tokio::time::sleep(LISTED_AFTER).await;
-            self.running.register(listed, caller, meter, began).cancelled().await;
+            self.running.register(listed, began).token.cancelled().await;
             cancellation.cancel();
             std::future::pending().await
         };
         tokio::select! {
-            ended = self.supervisor.supervise(caller, cancellation.clone(), work.boxed()) => ended,
+            ended = self.supervisor.supervise(&listed.caller, cancellation.clone(), work.boxed()) => ended,
             never = list => never,
         }
     }

@@ -40,10 +40,8 @@ pub(crate) fn analyze(
             Ok(text) => text?,
             Err(_) => format!("{}Some tasks have told no figures.\n", display_plan_ascii(&*plan, false)),
         };
-        let text = text + &nodes;
-        let columns: [StringArray; 2] =
-            [["Plan with Metrics"].into_iter().map(Some).collect(), [text].into_iter().map(Some).collect()];
-        Ok(RecordBatch::try_new(schema, columns.into_iter().map(|column| Arc::new(column) as _).collect())?)
+        let column = |value: &str| Arc::new(StringArray::from(vec![value])) as _;
+        Ok(RecordBatch::try_new(schema, vec![column("Plan with Metrics"), column(&(text + &nodes))])?)
     };
     Ok(Box::pin(RecordBatchStreamAdapter::new(of_answer, futures::stream::once(told))))
 }

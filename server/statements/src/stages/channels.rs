@@ -50,17 +50,13 @@ type Rows = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
 /// Reaches the nodes of the cluster, and nobody else, as one node reaches another.
 #[derive(Clone)]
 pub(super) struct NodeChannels {
-    engine: Arc<Engine>,
-    io: Handle,
+    pub(super) engine: Arc<Engine>,
+    pub(super) io: Handle,
     /// What tasks of other nodes say that they read is counted here.
-    meter: Arc<ScanMeter>,
+    pub(super) meter: Arc<ScanMeter>,
 }
 
 impl NodeChannels {
-    pub(crate) fn new(engine: Arc<Engine>, io: Handle, meter: Arc<ScanMeter>) -> Self {
-        Self { engine, io, meter }
-    }
-
     fn channel(&self, node: &str) -> Result<BoxCloneSyncChannel> {
         let gone = || Error::new(ErrorKind::Unavailable, format!("node {node} is gone"));
         let profile = self.engine.cluster().profile(node).ok_or_else(gone)?;

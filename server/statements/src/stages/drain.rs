@@ -12,7 +12,7 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
@@ -26,6 +26,8 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Exe
 use datafusion_distributed::NetworkShuffleExec;
 use futures::{Stream, StreamExt as _};
 use tokio::sync::oneshot;
+
+use crate::lock;
 
 /// Puts a [`DrainExec`] above each shuffle. `plan` is cut into stages already.
 pub(super) fn drain_shuffles(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -53,7 +55,7 @@ struct Drains {
 }
 
 impl DrainExec {
-    pub(crate) fn new(input: Arc<dyn ExecutionPlan>) -> Self {
+    pub(super) fn new(input: Arc<dyn ExecutionPlan>) -> Self {
         let drains = Drains { readers: input.output_partitioning().partition_count(), tasks: Vec::new() };
         Self { input, drains: Arc::new(Mutex::new(drains)) }
     }
@@ -101,7 +103,7 @@ impl ExecutionPlan for DrainExec {
             // Errors are discarded too. A failed task fails all of its partitions, so the remaining readers report that.
             while rows.next().await.is_some() {}
         });
-        self.drains.lock().unwrap_or_else(PoisonError::into_inner).tasks.push(task);
+        lock(&self.drains).tasks.push(task);
         let reader = Reader { unread: Some((rows, drain)), drains: Arc::clone(&self.drains) };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), reader)))
     }
@@ -129,7 +131,7 @@ impl Stream for Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        let mut drains = self.drains.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drains = lock(&self.drains);
         drains.readers = drains.readers.saturating_sub(1);
         if drains.readers == 0 {
             drains.tasks.clear();

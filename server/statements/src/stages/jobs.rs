@@ -4,7 +4,7 @@
 //! which lasts until the last call ends. A call that brings a plan stays open for as long as its statement runs.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 use flightcache_engine::guard;
@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::lock;
 use crate::request::stopped_status;
 
 /// The id of a statement's job, in the headers of calls for its tasks.
@@ -25,10 +26,10 @@ pub(super) const STATEMENT_HEADER: &str = "flightcache-statement";
 
 /// By id. The lock guards the map, and is held while a job's threads start.
 #[derive(Debug, Default)]
-pub(in super::super) struct StatementJobs(Mutex<HashMap<String, Weak<Job>>>);
+pub(crate) struct StatementJobs(Mutex<HashMap<String, Weak<Job>>>);
 
 /// Lets calls join the job of a statement of this node. Dropping it stops the job, even if calls still hold it.
-pub(in super::super) struct SharedJob(Arc<Job>);
+pub(crate) struct SharedJob(Arc<Job>);
 
 impl Drop for SharedJob {
     fn drop(&mut self) {
@@ -37,7 +38,7 @@ impl Drop for SharedJob {
 }
 
 impl StatementJobs {
-    pub(in super::super) fn share(&self, job: &Arc<Job>) -> SharedJob {
+    pub(crate) fn share(&self, job: &Arc<Job>) -> SharedJob {
         self.live().insert(job.guard().id().unwrap_or_default().to_owned(), Arc::downgrade(job));
         SharedJob(Arc::clone(job))
     }
@@ -53,13 +54,13 @@ impl StatementJobs {
     }
 
     fn live(&self) -> MutexGuard<'_, HashMap<String, Weak<Job>>> {
-        let mut jobs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut jobs = lock(&self.0);
         jobs.retain(|_, job| job.strong_count() > 0);
         jobs
     }
 
     /// Answers a call in the job of the statement that it names. Operators begin in the call, and go on in that job.
-    pub(crate) async fn answer(
+    pub(super) async fn answer(
         &self,
         statement: Option<String>,
         payer: Payer,

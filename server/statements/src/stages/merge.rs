@@ -54,20 +54,14 @@ fn comes_from_nodes(plan: &dyn ExecutionPlan) -> bool {
 
 /// Has each node merge its sorted partitions before it sends them. `plan` is cut into stages already.
 pub(super) fn merge_on_each_node(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    plan.transform_up(|plan| {
-        let merged = match plan.downcast_ref::<SortPreservingMergeExec>() {
-            Some(merge) => merged_on_each_node(merge)?,
-            None => None,
-        };
-        Ok(merged.map_or_else(|| Transformed::no(plan), Transformed::yes))
-    })
-    .data()
+    plan.transform_up(merged_on_each_node).data()
 }
 
-/// The same merge, of one partition of each node. `None` if it reads no other nodes.
-fn merged_on_each_node(merge: &SortPreservingMergeExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+/// If `plan` merges the rows of other nodes, the same merge, of one partition of each node.
+fn merged_on_each_node(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(merge) = plan.downcast_ref::<SortPreservingMergeExec>() else { return Ok(Transformed::no(plan)) };
     let boundary = merge.input().downcast_ref::<NetworkCoalesceExec>();
-    let Some(Stage::Local(stage)) = boundary.map(NetworkBoundary::input_stage) else { return Ok(None) };
+    let Some(Stage::Local(stage)) = boundary.map(NetworkBoundary::input_stage) else { return Ok(Transformed::no(plan)) };
     let merged = |input: Arc<dyn ExecutionPlan>| -> Arc<dyn ExecutionPlan> {
         Arc::new(SortPreservingMergeExec::new(merge.expr().clone(), input).with_fetch(merge.fetch()))
     };
@@ -76,5 +70,5 @@ fn merged_on_each_node(merge: &SortPreservingMergeExec) -> Result<Option<Arc<dyn
     // One task reads those of all nodes, as a merge has to see all rows.
     let boundary = NetworkCoalesceExec::try_new(Arc::clone(&stage.plan), stage.tasks, 1)?;
     // It keeps the number by which its tasks are known.
-    Ok(Some(merged(boundary.with_input_stage(Stage::Local(stage))?)))
+    Ok(Transformed::yes(merged(boundary.with_input_stage(Stage::Local(stage))?)))
 }

@@ -27,7 +27,7 @@ mod plan_version;
 mod task_plans;
 mod worker;
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,8 +44,8 @@ use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion_distributed::{
-    DistributedExec, DistributedExt as _, GetWorkerInfoRequest, MaybeEncoded, NetworkBoundaryExt as _,
-    SessionStateBuilderExt as _, Worker, display_plan_ascii,
+    DistributedExec, DistributedExt as _, MaybeEncoded, NetworkBoundaryExt as _, SessionStateBuilderExt as _, Worker,
+    display_plan_ascii,
 };
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
@@ -61,11 +61,9 @@ use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
-use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::Routes;
 use tower::Service as _;
-use url::Url;
 
 pub(crate) use self::analyze::analyze;
 use self::analyze::nodes_of_tasks;
@@ -79,14 +77,11 @@ use self::placement::Placement;
 pub use self::plan_version::PLAN_VERSION;
 use self::task_plans::{TaskPlans, share_garbage, sweep};
 use self::worker::{CALL, TaskCall, TaskSessions};
-use crate::request::from_datafusion;
 
 /// Where other nodes' calls arrive.
 pub const PATH: &str = "/worker.WorkerService/";
 /// The call that asks a task for its rows.
 const READ_PATH: &str = "/worker.WorkerService/ExecuteTask";
-/// A node that does not answer within this time is lost.
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node looks whether it is where it says, after it began to serve.
 const LOCATION_LOOKS: usize = 6;
 const LOCATION_PAUSE: Duration = Duration::from_secs(5);
@@ -104,7 +99,7 @@ pub(crate) struct Stages {
     worker: Arc<Worker>,
     _sweep: DropGuard,
     service: Routes,
-    jobs: StatementJobs,
+    pub(crate) jobs: StatementJobs,
     /// Statements that read less run on one node.
     min_bytes: u64,
     buffer_bytes: usize,
@@ -163,16 +158,12 @@ impl Stages {
         }
     }
 
-    pub(crate) fn jobs(&self) -> &StatementJobs {
-        &self.jobs
-    }
-
     /// A plan as it runs: on all nodes but the lost ones, if it reads enough for that. What they read is counted by `meter`.
     pub(crate) async fn ready(
         &self,
         plan: Arc<dyn ExecutionPlan>,
         state: &SessionState,
-        lost: &HashSet<String>,
+        lost: &BTreeSet<String>,
         meter: &Arc<ScanMeter>,
     ) -> Result<ReadyPlan, DataFusionError> {
         // A join hands its keys to scans within one process only.
@@ -182,8 +173,7 @@ impl Stages {
             return if ready.nodes.is_empty() { here(plan) } else { Ok(ReadyPlan { is_analyzed: true, ..ready }) };
         }
         let is_spread = || self.reads_much(&*plan) && !needs_one_node(&*plan, &|part| self.reads_much(part));
-        let placement = Placement::new(self.engine.cluster(), lost).filter(|_| is_spread());
-        let Some(placement) = placement.map(Arc::new) else { return here(plan) };
+        let Some(placement) = Placement::new(self.engine.cluster(), lost).filter(|_| is_spread()) else { return here(plan) };
         let of_all = self.state(state, Arc::clone(&plan), &placement, meter)?;
         let context = of_all.task_ctx();
         let untold = match MaybeEncoded::Decoded(Arc::clone(&plan)).encode(&context) {
@@ -205,7 +195,7 @@ impl Stages {
         }
         let plan = drain_shuffles(merge_on_each_node(spread)?)?;
         share_garbage();
-        Ok(ReadyPlan { plan, context, nodes: placement.nodes().to_vec(), is_analyzed: false })
+        Ok(ReadyPlan { plan, context, nodes: placement.nodes, is_analyzed: false })
     }
 
     /// What `EXPLAIN` tells of a plan: as it would run, with its stages and their nodes if there are several.
@@ -215,12 +205,12 @@ impl Stages {
         plan: Arc<dyn ExecutionPlan>,
         state: &SessionState,
     ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-        let ready = self.ready(Arc::clone(&plan), state, &HashSet::new(), &Arc::default()).await?;
+        let ready = self.ready(Arc::clone(&plan), state, &BTreeSet::new(), &Arc::default()).await?;
         let mut plans = told.stringified_plans().to_vec();
         let shown = if ready.nodes.is_empty() {
             let reason = if !self.reads_much(&*plan) {
                 format!("no scan reads as much as sql_one_node ({})", ByteSize(self.min_bytes))
-            } else if Placement::new(self.engine.cluster(), &HashSet::new()).is_none() {
+            } else if Placement::new(self.engine.cluster(), &BTreeSet::new()).is_none() {
                 "no other node has its version and its sources".to_owned()
             } else {
                 "this plan cannot be cut into stages".to_owned()
@@ -249,18 +239,17 @@ impl Stages {
         &self,
         state: &SessionState,
         plan: Arc<dyn ExecutionPlan>,
-        placement: &Arc<Placement>,
+        placement: &Placement,
         meter: &Arc<ScanMeter>,
     ) -> Result<SessionState, DataFusionError> {
         let mut config = state.config().clone();
         self.sessions.connect(&mut config, meter);
-        config.set_distributed_worker_resolver(placement::Nodes(Arc::clone(placement)));
         config.set_distributed_local_worker_context(
             self.worker.to_local_worker_context(placement::url(self.engine.cluster().node_id())?),
         );
         config.set_distributed_worker_connection_buffer_budget_bytes(
             // Of none nothing could come.
-            (self.buffer_bytes / placement.nodes().len()).clamp(1, MAX_BUFFER_BYTES),
+            (self.buffer_bytes / placement.nodes.len()).clamp(1, MAX_BUFFER_BYTES),
         )?;
         // Each child of a union on all nodes: so each reads its own row groups.
         config.set_distributed_children_isolator_unions(false)?;
@@ -272,30 +261,19 @@ impl Stages {
     /// Those of some nodes that take no tasks: gone, or begun anew.
     pub(crate) async fn lost(&self, nodes: &[String]) -> Vec<String> {
         let others = nodes.iter().filter(|id| *id != self.engine.cluster().node_id());
-        let asked = others.map(|id| async move {
-            let is_there = async { self.is_there(&placement::url(id)?).await };
-            let answer = timeout(PING_TIMEOUT, is_there).await;
-            (!matches!(answer, Ok(Ok(())))).then(|| id.clone())
-        });
+        let asked = others.map(|id| async move { self.sessions.ping(id).await.is_err().then(|| id.clone()) });
         join_all(asked).await.into_iter().flatten().collect()
-    }
-
-    async fn is_there(&self, node: &Url) -> Result<(), DataFusionError> {
-        self.sessions.worker(node).await?.get_worker_info(GetWorkerInfoRequest {}).await.map(drop)
     }
 
     /// Says so if the location that this node tells the others leads to another one, or nowhere: only this one knows its key.
     pub(crate) async fn check_location(&self) {
         let map = self.engine.slot_map();
         let me = map.nodes().iter().find(|node| node.id == self.engine.cluster().node_id());
-        let Some((location, url)) = me.and_then(|me| Some((me.uri.clone()?, placement::url(&me.id).ok()?))) else { return };
+        let Some(location) = me.filter(|me| placement::url(&me.id).is_ok()).and_then(|me| me.uri.clone()) else { return };
         let mut cause = String::new();
         for look in 0..LOCATION_LOOKS {
-            cause = match timeout(PING_TIMEOUT, self.is_there(&url)).await {
-                Ok(Ok(())) => return,
-                Ok(Err(error)) => from_datafusion(&error).error.message,
-                Err(_) => "nobody answers".to_owned(),
-            };
+            let Err(failure) = self.sessions.ping(self.engine.cluster().node_id()).await else { return };
+            cause = failure;
             if look == 0 {
                 flightcache_base::log!(warn, location, cause, "this node does not reach itself at its --advertise yet");
             }
@@ -311,7 +289,7 @@ impl Stages {
     }
 
     /// Refuses calls of others than nodes.
-    pub(crate) fn check<B>(&self, request: &Request<B>, caller: &Caller) -> Result<()> {
+    fn check<B>(&self, request: &Request<B>, caller: &Caller) -> Result<()> {
         let cluster = self.engine.cluster();
         let shown = request.headers().get(KEY_HEADER).map_or(&b""[..], |key| key.as_bytes());
         let is_node = cluster.profile(cluster.node_id()).is_some_and(|profile| profile.is_key(shown));
@@ -319,11 +297,12 @@ impl Stages {
     }
 
     /// Answers a call of another node, whose work the meter among its extensions counts.
-    pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response<tonic::body::Body>>
+    pub(crate) async fn answer<B>(&self, request: Request<B>, caller: &Caller) -> Result<Response<tonic::body::Body>>
     where
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
+        self.check(&request, caller)?;
         if request.uri().path() == READ_PATH {
             self.engine.metrics().stage_reads.inc();
         }

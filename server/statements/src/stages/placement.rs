@@ -1,6 +1,6 @@
 //! Which node runs which part of a statement.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::common::DataFusionError;
@@ -16,9 +16,10 @@ use flightcache_proto::{NodeState, Part, Slot, SlotMap};
 use url::Url;
 
 /// The nodes that run a statement, and the slot map that says what each reads. It stays the same for the whole statement.
+#[derive(Clone)]
 pub(super) struct Placement {
     map: Arc<SlotMap>,
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
     urls: Vec<Url>,
 }
 
@@ -29,7 +30,7 @@ pub(super) fn url(node: &str) -> Result<Url, DataFusionError> {
 
 impl Placement {
     /// On the nodes that are of this one's version, have its sources and own slots. `None` if there is one at most.
-    pub(crate) fn new(cluster: &Cluster, lost: &HashSet<String>) -> Option<Self> {
+    pub(super) fn new(cluster: &Cluster, lost: &BTreeSet<String>) -> Option<Self> {
         let map = cluster.slot_map();
         let version = cluster.profile(cluster.node_id())?.version.clone();
         let is_of_version = |id: &str| cluster.profile(id).is_some_and(|profile| profile.version == version);
@@ -38,10 +39,6 @@ impl Placement {
         let nodes: Vec<String> = active.map(|node| node.id.clone()).collect();
         let urls = nodes.iter().filter_map(|node| url(node).ok()).collect::<Vec<_>>();
         (nodes.len() > 1 && urls.len() == nodes.len()).then_some(Self { map, nodes, urls })
-    }
-
-    pub(crate) fn nodes(&self) -> &[String] {
-        &self.nodes
     }
 
     /// The task that reads a row group: that of its owner, if it takes part.
@@ -53,7 +50,8 @@ impl Placement {
     }
 
     /// Has the planner place tasks so. Scans of less than `min_bytes` are of one task.
-    pub(crate) fn place(self: &Arc<Self>, config: &mut SessionConfig, min_bytes: u64) {
+    pub(super) fn place(&self, config: &mut SessionConfig, min_bytes: u64) {
+        config.set_distributed_worker_resolver(self.clone());
         let count = self.nodes.len();
         config.set_distributed_desired_task_count_handler(move |event: DesiredTaskCountEvent<'_>| {
             let size = spread::size(&**event.plan)?;
@@ -66,7 +64,7 @@ impl Placement {
                 _ => DesiredTaskCountEventResponse::desired(count),
             }))
         });
-        let placement = Arc::clone(self);
+        let placement = self.clone();
         config.set_distributed_scale_up_leaf_node_handler(move |event: ScaleUpLeafNodeEvent<'_>| {
             spread::size(&**event.plan)?;
             if event.task_count == 1 {
@@ -77,18 +75,15 @@ impl Placement {
             let leaf = parts.and_then(|parts| DistributedLeafExec::try_new(Arc::clone(event.plan), parts));
             Some(leaf.map(|leaf| ScaleUpLeafNodeEventResponse::new(Arc::new(leaf))))
         });
-        let placement = Arc::clone(self);
+        let urls = self.urls.clone();
         config.set_distributed_route_tasks_handler(move |event: RouteTasksEvent<'_>| {
-            (event.task_count == placement.urls.len()).then(|| Ok(RouteTasksEventResponse::new(placement.urls.clone())))
+            (event.task_count == urls.len()).then(|| Ok(RouteTasksEventResponse::new(urls.clone())))
         });
     }
 }
 
-/// Tells the planner of a placement's nodes.
-pub(super) struct Nodes(pub(super) Arc<Placement>);
-
-impl WorkerResolver for Nodes {
+impl WorkerResolver for Placement {
     fn get_urls(&self) -> Result<Vec<Url>, DataFusionError> {
-        Ok(self.0.urls.clone())
+        Ok(self.urls.clone())
     }
 }

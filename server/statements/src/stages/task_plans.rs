@@ -41,11 +41,11 @@ pub(super) struct TaskPlans {
 pub(super) struct CountedPlan(IntGauge);
 
 impl TaskPlans {
-    pub(crate) fn new(count: IntGauge) -> Self {
+    pub(super) fn new(count: IntGauge) -> Self {
         Self { count, added: Notify::new() }
     }
 
-    pub(crate) fn add(&self) -> CountedPlan {
+    pub(super) fn add(&self) -> CountedPlan {
         self.count.inc();
         let counted = CountedPlan(self.count.clone());
         self.added.notify_one();

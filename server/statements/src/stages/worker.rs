@@ -1,6 +1,7 @@
 //! Tasks of statements that other nodes answer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use datafusion::common::DataFusionError;
 use datafusion::common::config::ExecutionOptions;
@@ -8,7 +9,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, ScalarUDF};
 use datafusion::prelude::SessionConfig;
 use datafusion_distributed::{
-    ChannelResolver as _, DistributedExt as _, DistributedTaskContext, WorkerChannel, WorkerPlanRewriteEvent,
+    ChannelResolver as _, DistributedExt as _, DistributedTaskContext, GetWorkerInfoRequest, WorkerPlanRewriteEvent,
     WorkerPlanRewriteEventResponse, WorkerQueryContext, WorkerSessionBuilder,
 };
 use flightcache_base::caller::Caller;
@@ -18,18 +19,20 @@ use flightcache_engine::plan::StepBound;
 use flightcache_macros::async_impl;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use url::Url;
 
 use super::cancellable_joins::end_joins_with;
 use super::channels::NodeChannels;
 use super::codec::PlanCodec;
 use super::task_plans::TaskPlans;
-use super::with_our_algorithms;
+use super::{placement, with_our_algorithms};
+use crate::request::from_datafusion;
 use crate::resolve::LocalCache;
 
 /// A task groups so many rows of a partition before it may find that of no use, and send rows as they are. That is ten times `DataFusion`'s own
 /// number, whose rows cross no network.
 const GROUPING_PROBE_ROWS: usize = 1_000_000;
+/// A node that does not answer within this time is lost.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     pub(super) static CALL: TaskCall;
@@ -39,8 +42,8 @@ tokio::task_local! {
 #[derive(Clone)]
 pub(super) struct TaskCall {
     /// Counts what the task reads here.
-    pub(crate) meter: Arc<ScanMeter>,
-    pub(crate) ended: CancellationToken,
+    pub(super) meter: Arc<ScanMeter>,
+    pub(super) ended: CancellationToken,
 }
 
 /// What tasks run in. Cheap to clone.
@@ -58,7 +61,7 @@ pub(super) struct TaskSessions {
 
 impl TaskSessions {
     /// As statements have them that are planned here.
-    pub(crate) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle, plans: Arc<TaskPlans>) -> Self {
+    pub(super) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle, plans: Arc<TaskPlans>) -> Self {
         let options = Arc::new(ExecutionOptions {
             skip_partial_aggregation_probe_rows_threshold: GROUPING_PROBE_ROWS,
             ..base.config_options().execution.clone()
@@ -74,13 +77,18 @@ impl TaskSessions {
         }
     }
 
-    /// What runs tasks at a node.
-    pub(super) async fn worker(&self, url: &Url) -> Result<Box<dyn WorkerChannel>, DataFusionError> {
-        self.channels(Arc::default()).get_worker_client_for_url(url).await
+    /// Fails with the cause unless a node takes tasks.
+    pub(super) async fn ping(&self, node: &str) -> Result<(), String> {
+        let asked = async {
+            let mut worker = self.channels(Arc::default()).get_worker_client_for_url(&placement::url(node)?).await?;
+            worker.get_worker_info(GetWorkerInfoRequest {}).await
+        };
+        let response = tokio::time::timeout(PING_TIMEOUT, asked).await.map_err(|_| "nobody answers")?;
+        response.map(drop).map_err(|error| from_datafusion(&error).error.message)
     }
 
     fn channels(&self, meter: Arc<ScanMeter>) -> NodeChannels {
-        NodeChannels::new(Arc::clone(&self.engine), self.io.clone(), meter)
+        NodeChannels { engine: Arc::clone(&self.engine), io: self.io.clone(), meter }
     }
 
     /// Has plans told to other nodes, and read from them. What they read is counted by `meter`.

@@ -4,19 +4,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_engine::write::{cast_exactly, may_fit};
-use flightcache_proto::Error;
 use flightcache_proto::cause::Result;
 use flightcache_proto::write::PutMode;
 use flightcache_table::column_position;
-use futures::StreamExt as _;
 
 use super::assign::{assign, decimals, is_convertible};
 use super::target::Target;
-use super::{Batches, Writer};
+use super::{Batches, Writer, converted};
 
 impl Writer {
     /// Converts the columns that an `INSERT` would convert. The writer matches or refuses the others.
@@ -36,28 +33,21 @@ impl Writer {
             // The writer finds the same, and says what it means for an append.
             Err(_) => return Ok((schema, batches)),
         };
-        let converted = |own: &FieldRef| {
+        let as_stored = |own: &FieldRef| {
             let wanted =
                 column_position(&table, own.name()).map(|at| &table[at]).filter(|wanted| is_convertible(own.data_type(), wanted));
             wanted.map_or_else(|| Arc::clone(own), |wanted| Arc::new(wanted.as_ref().clone().with_name(own.name())))
         };
-        let fields: Vec<FieldRef> = schema.fields().iter().map(converted).collect();
-        let schema = Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()));
-        let of_batches = Arc::clone(&schema);
+        let fields: Vec<FieldRef> = schema.fields().iter().map(as_stored).collect();
         let zone = caller.time_zone()?;
-        let batches = batches.map(move |batch| {
-            let convert = |(values, field): (&ArrayRef, &FieldRef)| {
-                // `INSERT` refuses some floats that fit exactly, and any other append takes them.
-                let exactly =
-                    || may_fit(values.data_type(), field.data_type()).then(|| cast_exactly(values, field.data_type()).ok())?;
-                // A float whose statement once returned a decimal is rounded to that, as it was then.
-                let is_rounded = values.data_type().is_floating() && field.data_type().is_decimal();
-                let rounded = || is_rounded.then(|| decimals(values, field.data_type()).ok())?;
-                assign(values, field, zone.as_ref()).or_else(|error| exactly().or_else(rounded).ok_or(error))
-            };
-            let columns = batch?.columns().iter().zip(of_batches.fields()).map(convert).collect::<Result<_>>()?;
-            RecordBatch::try_new(Arc::clone(&of_batches), columns).map_err(|e| Error::invalid(e.to_string()).into())
-        });
-        Ok((schema, batches.boxed()))
+        Ok(converted(batches, Schema::new_with_metadata(fields, schema.metadata().clone()), move |values, field| {
+            // `INSERT` refuses some floats that fit exactly, and any other append takes them.
+            let exactly =
+                || may_fit(values.data_type(), field.data_type()).then(|| cast_exactly(values, field.data_type()).ok())?;
+            // A float whose statement once returned a decimal is rounded to that, as it was then.
+            let is_rounded = values.data_type().is_floating() && field.data_type().is_decimal();
+            let rounded = || is_rounded.then(|| decimals(values, field.data_type()).ok())?;
+            assign(values, field, zone.as_ref()).or_else(|error| exactly().or_else(rounded).ok_or(error))
+        }))
     }
 }

@@ -15,7 +15,7 @@ use flightcache_table::column_position;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::assign::assign;
-use super::{Batches, InnerQuery};
+use super::{Batches, InnerQuery, convert_columns};
 use crate::parse::{Cell, ValueRows};
 use crate::request::{Parameters, from_datafusion};
 use crate::run::slices;
@@ -24,17 +24,25 @@ use crate::run::slices;
 const MAX_FIXED_BYTES: u64 = 16 << 20;
 
 pub(super) struct Insert {
-    schema: SchemaRef,
+    pub(super) schema: SchemaRef,
     /// The table's column for each value of a row.
     positions: Vec<usize>,
     /// `None` if the rows are those of a query.
     values: Option<ValueRows>,
+    /// It gives the rows, or else the expressions among the values.
+    pub(super) query: Option<InnerQuery>,
     /// The session's time zone.
     zone: Option<Arc<str>>,
 }
 
 impl Insert {
-    pub(crate) fn new(schema: SchemaRef, columns: &[String], values: Option<ValueRows>, zone: Option<Arc<str>>) -> Result<Self> {
+    pub(super) fn new(
+        schema: SchemaRef,
+        columns: &[String],
+        values: Option<ValueRows>,
+        query: Option<InnerQuery>,
+        zone: Option<Arc<str>>,
+    ) -> Result<Self> {
         let mut seen = HashSet::new();
         let position = |name: &String| match column_position(schema.fields(), name) {
             Some(at) if seen.insert(at) => Ok(at),
@@ -47,17 +55,13 @@ impl Insert {
         if columns.is_empty() {
             positions.extend(0..schema.fields().len());
         }
-        let insert = Self { schema, positions, values, zone };
+        let insert = Self { schema, positions, values, query, zone };
         insert.value_rows().iter().try_for_each(|row| insert.check_width(row.len()))?;
         Ok(insert)
     }
 
-    pub(crate) fn schema(&self) -> &SchemaRef {
-        &self.schema
-    }
-
     /// The parameters of its query, and those that stand alone, in the order in which drivers bind them.
-    pub(crate) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
+    pub(super) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
         let key = |name: &str| (parameter_position(name).unwrap_or(usize::MAX), name.to_owned());
         let mut fields: BTreeMap<_, _> = of_query.fields().iter().map(|field| (key(field.name()), Field::clone(field))).collect();
         let mut by_type: HashMap<&DataType, Field> = HashMap::new();
@@ -73,12 +77,7 @@ impl Insert {
     }
 
     /// The query runs once for each row of parameters. `urls` is set to what it reads.
-    pub(crate) fn batches(
-        self,
-        query: Option<InnerQuery>,
-        parameters: Option<Batches>,
-        urls: Arc<OnceLock<Vec<String>>>,
-    ) -> Batches {
+    pub(super) fn batches(self, parameters: Option<Batches>, urls: Arc<OnceLock<Vec<String>>>) -> Batches {
         let mut bindings = match parameters {
             Some(batches) => batches.map_ok(Some).boxed(),
             None => stream::iter([Ok(None)]).boxed(),
@@ -89,10 +88,10 @@ impl Insert {
                 let pieces: Vec<Option<RecordBatch>> = bound.map_or_else(|| vec![None], |batch| slices(batch).map(Some).collect());
                 for piece in pieces {
                     let rows = piece.as_ref().map_or(1, RecordBatch::num_rows);
-                    let step = if query.is_some() { 1 } else { self.max_rows() };
+                    let step = if self.query.is_some() { 1 } else { self.max_rows() };
                     for start in (0..rows).step_by(step) {
                         let bound = piece.as_ref().map(|piece| piece.slice(start, step.min(rows - start)));
-                        let mut batches = self.batches_for(query.as_ref(), bound, &urls);
+                        let mut batches = self.batches_for(bound, &urls);
                         while let Some(batch) = batches.try_next().await? {
                             yield batch;
                         }
@@ -106,13 +105,12 @@ impl Insert {
     /// The batches for some rows of parameters; for one row if there is a query.
     fn batches_for<'a>(
         &'a self,
-        query: Option<&'a InnerQuery>,
         bound: Option<RecordBatch>,
         urls: &'a OnceLock<Vec<String>>,
     ) -> stream::BoxStream<'a, Result<RecordBatch>> {
         let batches = async_stream::try_stream! {
             let mut computed = Vec::new();
-            if let Some(query) = query {
+            if let Some(query) = &self.query {
                 let parameters = bound.as_ref().map(Parameters::of_row).transpose()?;
                 let mut answer = query.run(parameters).await?;
                 urls.get_or_init(|| std::mem::take(&mut answer.urls));
@@ -165,15 +163,11 @@ impl Insert {
 
     /// Puts values into their columns. The other columns are NULL.
     fn convert(&self, values: &[ArrayRef], rows: usize) -> Result<RecordBatch> {
-        let nulls: ArrayRef = Arc::new(NullArray::new(rows));
-        let mut columns = vec![&nulls; self.schema.fields().len()];
+        let mut columns = vec![Arc::new(NullArray::new(rows)) as ArrayRef; self.schema.fields().len()];
         for (value, &at) in values.iter().zip(&self.positions) {
-            columns[at] = value;
+            columns[at] = Arc::clone(value);
         }
-        let columns =
-            columns.into_iter().zip(self.schema.fields()).map(|(values, field)| assign(values, field, self.zone.as_ref()));
-        RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Result<_>>()?)
-            .map_err(|e| Error::invalid(e.to_string()).into())
+        convert_columns(&columns, &self.schema, |values, field| assign(values, field, self.zone.as_ref()))
     }
 
     fn check_width(&self, values: usize) -> Result<()> {

@@ -11,16 +11,16 @@
 
 mod append;
 mod assign;
-mod completed_writes;
 mod insert;
 mod instants;
 mod target;
 
+use std::num::NonZeroUsize;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -32,17 +32,22 @@ use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::TableRegistry;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use lru::LruCache;
+use tokio::sync::OnceCell;
 use uuid::Uuid;
 
-use self::completed_writes::CompletedWrites;
 use self::insert::Insert;
 pub(crate) use self::target::Target;
-use crate::activity::listed_text;
+use crate::lock;
 use crate::parse::{Input, WriteStatement, fold_long_values};
 use crate::request::{Handle, Parameters, StatementRequest};
 use crate::run::{PreparedStatement, Preparing, Runner, RunningStatement};
 
-pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
+const MAX_TICKETS: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not zero");
+
+type Batches = BoxStream<'static, Result<RecordBatch>>;
+/// Set once a write has succeeded. A second request waits for the first, and runs only if that failed or was dropped.
+type Completion = Arc<OnceCell<()>>;
 
 /// A write whose destination and rights were checked. Nothing is written before [`Sql::write`](crate::Sql::write).
 pub struct PlannedWrite {
@@ -50,12 +55,11 @@ pub struct PlannedWrite {
     handle: Handle,
     target: Target,
     rows: Rows,
-    query: Option<InnerQuery>,
 }
 
 enum Rows {
     None(SchemaRef),
-    OfQuery,
+    OfQuery(InnerQuery),
     Inserted(Insert),
 }
 
@@ -89,42 +93,44 @@ pub(crate) struct Writer {
     engine: Arc<Engine>,
     tables: Arc<TableRegistry>,
     runner: Arc<Runner>,
-    completed: CompletedWrites,
+    /// The tickets of the last writes, by caller and flight. Clients and proxies take `DoGet` for a read, and may send it again.
+    /// The lock guards map operations only.
+    completed: Mutex<LruCache<(String, Vec<u8>), Completion>>,
 }
 
 impl Writer {
     pub(crate) fn new(engine: Arc<Engine>, runner: Arc<Runner>) -> Self {
-        Self { tables: Arc::clone(engine.catalog().tables().names()), engine, runner, completed: CompletedWrites::default() }
+        let tables = Arc::clone(engine.catalog().tables().names());
+        Self { engine, tables, runner, completed: Mutex::new(LruCache::new(MAX_TICKETS)) }
     }
 
-    pub(crate) async fn plan(&self, mut handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<PlannedWrite> {
+    pub(crate) async fn plan(&self, mut request: StatementRequest) -> Result<PlannedWrite> {
+        let is_ticket = !request.handle.id.is_empty();
+        let id = Uuid::from_slice(&request.handle.id).unwrap_or_else(|_| Uuid::new_v4());
+        request.handle.id = id.into_bytes().to_vec();
+        let StatementRequest { handle, caller, meter, .. } = &request;
         let zone = caller.time_zone()?;
-        let is_ticket = !handle.id.is_empty();
-        let id = Uuid::from_slice(&handle.id).unwrap_or_else(|_| Uuid::new_v4());
-        handle.id = id.into_bytes().to_vec();
         let text = handle.sql.clone();
         let parsing = async move { Ok(WriteStatement::parse(&fold_long_values(text))?) };
-        let listed = Handle { id: handle.id.clone(), ..Handle::of(listed_text(&handle.sql)) };
-        let WriteStatement { destination, input } =
-            self.runner.plan_once(&StatementRequest::new(listed, caller, meter), parsing.boxed()).await?;
+        let WriteStatement { destination, input } = self.runner.plan_once(&request, parsing.boxed()).await?;
         let mut target = self.target(destination, caller, meter).await?;
         // Other nodes do not know that a ticket was redeemed here.
         if is_ticket && target.request.mode == PutMode::Append {
             target.request.token = Some(id.to_string());
         }
-        let (rows, query) = match input {
-            Input::Columns(fields) => (Rows::None(Arc::new(Schema::new(fields))), None),
-            Input::Query(query) => (Rows::OfQuery, Some(query)),
-            Input::Insert { columns, values, query } => {
-                let schema = target.schema.clone().ok_or_else(|| Error::internal("the table of an INSERT was not opened"))?;
-                (Rows::Inserted(Insert::new(schema, &columns, values, zone)?), query)
-            }
-        };
-        let query = query.map(|text| {
+        let inner = |text: String| {
             let inner = Handle { id: handle.id.clone(), parameters: handle.parameters.clone(), ..Handle::of(text) };
             InnerQuery { runner: Arc::clone(&self.runner), request: StatementRequest::new(inner, caller, meter) }
-        });
-        Ok(PlannedWrite { handle, target, rows, query })
+        };
+        let rows = match input {
+            Input::Columns(fields) => Rows::None(Arc::new(Schema::new(fields))),
+            Input::Query(query) => Rows::OfQuery(inner(query)),
+            Input::Insert { columns, values, query } => {
+                let schema = target.schema.clone().ok_or_else(|| Error::internal("the table of an INSERT was not opened"))?;
+                Rows::Inserted(Insert::new(schema, &columns, values, query.map(inner), zone)?)
+            }
+        };
+        Ok(PlannedWrite { handle: request.handle, target, rows })
     }
 
     /// Checks a write and plans its query, to tell its parameters.
@@ -135,10 +141,12 @@ impl Writer {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
-        let PlannedWrite { rows, query, .. } = self.plan(prepared.handle.clone(), caller, meter).await?;
-        let mut parameters = match query {
-            Some(query) => self.runner.prepare(query.request, preparing).await?.parameters,
-            None => Arc::new(Schema::empty()),
+        let rows = self.plan(StatementRequest::new(prepared.handle.clone(), caller, meter)).await?.rows;
+        let mut parameters = match &rows {
+            Rows::OfQuery(query) | Rows::Inserted(Insert { query: Some(query), .. }) => {
+                self.runner.prepare(query.request.clone(), preparing).await?.parameters
+            }
+            _ => Arc::new(Schema::empty()),
         };
         if let Rows::Inserted(insert) = rows {
             parameters = insert.parameters(&parameters, caller.postgres().is_some())?;
@@ -147,11 +155,16 @@ impl Writer {
     }
 
     /// Runs a write to its end. A ticket that has succeeded here before writes nothing.
-    pub(crate) async fn run(&self, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<RunningStatement> {
-        let completion = self.completed.of(&handle, caller);
+    pub(crate) async fn run(&self, request: StatementRequest) -> Result<RunningStatement> {
+        let StatementRequest { handle, caller, meter, .. } = &request;
+        let completion = if handle.id.is_empty() {
+            Arc::default()
+        } else {
+            Arc::clone(lock(&self.completed).get_or_insert((caller.name().to_owned(), handle.id.clone()), Arc::default))
+        };
         let mut urls = Vec::new();
         let write = async {
-            let planned = self.plan(handle, caller, meter).await?;
+            let planned = self.plan(request.clone()).await?;
             self.write(planned, None, caller, meter).await.map(|(_, read)| urls = read)
         };
         let write = write.boxed();
@@ -166,21 +179,20 @@ impl Writer {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<(u64, Vec<String>)> {
-        let PlannedWrite { handle, target, rows, query } = planned;
+        let PlannedWrite { handle, target, rows } = planned;
         if target.is_skipped {
             return Ok((0, Vec::new()));
         }
+        let request = StatementRequest::new(handle, caller, meter);
         // Its queries have the same id, so they are listed with this text and cancelled with it.
-        let known = self.runner.running.register(&handle, caller, meter, Instant::now());
-        let bound = || handle.parameters.as_ref().map(|bound| stream::iter([bound.row().map_err(Into::into)]).boxed());
+        let known = self.runner.running.register(&request, Instant::now());
+        let bound = || request.handle.parameters.as_ref().map(|bound| stream::iter([bound.row().map_err(Into::into)]).boxed());
         let parameters = parameters.or_else(bound);
         let urls = Arc::new(OnceLock::new());
-        let (schema, mut batches) = match (rows, query) {
-            (Rows::None(schema), _) => (schema, stream::empty().boxed()),
-            (Rows::Inserted(insert), query) => {
-                (Arc::clone(insert.schema()), insert.batches(query, parameters, Arc::clone(&urls)))
-            }
-            (Rows::OfQuery, Some(query)) => {
+        let (schema, mut batches) = match rows {
+            Rows::None(schema) => (schema, stream::empty().boxed()),
+            Rows::Inserted(insert) => (Arc::clone(&insert.schema), insert.batches(parameters, Arc::clone(&urls))),
+            Rows::OfQuery(query) => {
                 let parameters = only_row(parameters).await?;
                 let answer = query.run(parameters.clone()).await?;
                 let types = query.stored_types(&answer.schema, parameters).await?;
@@ -188,9 +200,8 @@ impl Writer {
                 let (schema, batches) = as_table(&answer.schema, types, answer.batches);
                 self.as_appended(&target, schema, batches, caller).await?
             }
-            (Rows::OfQuery, None) => return Err(Error::internal("the write has no query").into()),
         };
-        let stopped = self.runner.supervisor.stopped(caller, known.token());
+        let stopped = self.runner.supervisor.stopped(caller, known.token.clone());
         let batches = async_stream::try_stream! {
             let mut stopped = stopped;
             loop {
@@ -218,8 +229,8 @@ impl Writer {
             error.error
         });
         let created = (target.request.mode == PutMode::Create).then(|| target.request.url.clone());
-        let error = match self.engine.put_partitioned(target.request, target.partition_by, schema, batches.boxed(), caller).await
-        {
+        let put = self.engine.put_partitioned(target.request, target.partition_by, schema, batches.boxed(), caller);
+        let error = match put.await {
             Ok(written) => {
                 caller.transaction().record_change(target.summary);
                 return Ok(written.rows);
@@ -263,14 +274,26 @@ fn as_table(answer: &Schema, types: Vec<DataType>, batches: Batches) -> (SchemaR
         field.metadata_mut().remove(HEADING);
         field
     });
-    let schema = Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), answer.metadata().clone()));
+    let schema = Schema::new_with_metadata(fields.collect::<Vec<_>>(), answer.metadata().clone());
+    converted(batches, schema, |column, field| Ok(instants::store(column, field.data_type())?))
+}
+
+/// Batches of another schema. `convert` makes each of their columns for its field.
+fn converted(
+    batches: Batches,
+    schema: Schema,
+    convert: impl Fn(&ArrayRef, &Field) -> Result<ArrayRef> + Send + 'static,
+) -> (SchemaRef, Batches) {
+    let schema = Arc::new(schema);
     let of_batches = Arc::clone(&schema);
-    let batches = batches.map(move |batch| {
-        let batch = batch?;
-        let columns =
-            batch.columns().iter().zip(of_batches.fields()).map(|(column, field)| instants::store(column, field.data_type()));
-        RecordBatch::try_new(Arc::clone(&of_batches), columns.collect::<Result<_, Error>>()?)
-            .map_err(|e| Error::invalid(e.to_string()).into())
-    });
-    (schema, batches.boxed())
+    (schema, batches.map(move |batch| convert_columns(batch?.columns(), &of_batches, &convert)).boxed())
+}
+
+fn convert_columns(
+    columns: &[ArrayRef],
+    schema: &SchemaRef,
+    convert: impl Fn(&ArrayRef, &Field) -> Result<ArrayRef>,
+) -> Result<RecordBatch> {
+    let columns = columns.iter().zip(schema.fields()).map(|(column, field)| convert(column, field)).collect::<Result<_>>()?;
+    Ok(RecordBatch::try_new(Arc::clone(schema), columns).map_err(|e| Error::invalid(e.to_string()))?)
 }

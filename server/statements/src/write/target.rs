@@ -8,14 +8,14 @@ use arrow::datatypes::SchemaRef;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::conflict;
-use flightcache_engine::plan::{announced_schema, restart_on_change};
+use flightcache_engine::plan::announced_schema;
 use flightcache_frontend::identifiers::table_spelling;
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::write::{PutMode, PutRequest, SCRATCH_ROOT};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_scratch::DatasetName;
 use flightcache_table::{NameKind, TableDefinition, is_table_name};
-use futures::FutureExt as _;
+use futures::{FutureExt as _, TryFutureExt as _};
 
 use super::Writer;
 use crate::definitions::no_schema;
@@ -23,12 +23,12 @@ use crate::parse::Destination;
 
 /// A destination that the caller may write.
 pub struct Target {
-    pub(crate) summary: String,
+    pub(super) summary: String,
     pub request: PutRequest,
     /// The table's columns, if it had to exist.
-    pub(crate) schema: Option<SchemaRef>,
-    pub(crate) if_not_exists: bool,
-    pub(crate) partition_by: Vec<String>,
+    pub(super) schema: Option<SchemaRef>,
+    pub(super) if_not_exists: bool,
+    pub(super) partition_by: Vec<String>,
     /// `IF NOT EXISTS`, and it does.
     pub(super) is_skipped: bool,
 }
@@ -57,13 +57,7 @@ impl Writer {
             self.engine.writer().check(&url, caller)?;
             meter.describe("flightcache.url", &url);
             if is_opened {
-                let mut opening = (self, table.as_str(), meter);
-                let columns = restart_on_change(
-                    &mut opening,
-                    |(writer, table, meter)| writer.columns_to_write(table, meter).boxed(),
-                    |_| true,
-                );
-                schema = Some(columns.await?);
+                schema = Some(self.runner.until_opened(|| self.columns_to_write(table, meter).err_into().boxed()).await?);
             }
         }
         let Destination { summary, mut request, if_not_exists, partition_by, .. } = destination;

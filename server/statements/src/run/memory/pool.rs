@@ -7,11 +7,13 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use datafusion::common::{Result, human_readable_size, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use flightcache_guard::{Declared, Guard, exempt};
+
+use crate::lock;
 
 /// The last part of the pool is given out in fair shares only, so that operators which start late can still work.
 const FAIR_PART: usize = 4;
@@ -96,12 +98,8 @@ impl Usage {
 }
 
 impl StatementPool {
-    pub(crate) fn new(limit_bytes: usize) -> Self {
+    pub(super) fn new(limit_bytes: usize) -> Self {
         Self { limit_bytes, usage: Mutex::default() }
-    }
-
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -122,7 +120,7 @@ impl MemoryPool for StatementPool {
             let limited = share.and_then(|share| Some((Arc::clone(&share.user), share.memory_bytes?)));
             (consumer.id(), ConsumerJob { declared: guard.declared(), limited })
         });
-        let mut usage = self.usage();
+        let mut usage = lock(&self.usage);
         exempt(|| usage.jobs.extend(job));
         usage.change(consumer, |budget| {
             budget.consumers += 1;
@@ -131,7 +129,7 @@ impl MemoryPool for StatementPool {
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        let mut usage = self.usage();
+        let mut usage = lock(&self.usage);
         usage.change(consumer, |budget| {
             budget.consumers -= 1;
             budget.spilling_consumers -= usize::from(consumer.can_spill());
@@ -141,16 +139,16 @@ impl MemoryPool for StatementPool {
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        self.usage().grow(reservation.consumer(), additional);
+        lock(&self.usage).grow(reservation.consumer(), additional);
     }
 
     fn shrink(&self, reservation: &MemoryReservation, bytes: usize) {
         let consumer = reservation.consumer();
-        self.usage().change(consumer, |budget| *budget.bytes_of(consumer) -= bytes).inspect(|job| job.shrink(bytes));
+        lock(&self.usage).change(consumer, |budget| *budget.bytes_of(consumer) -= bytes).inspect(|job| job.shrink(bytes));
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        let mut usage = self.usage();
+        let mut usage = lock(&self.usage);
         let of_all = (usage.all.available_bytes(self.limit_bytes, reservation), self.limit_bytes, "");
         let limited = usage.jobs.get(&reservation.consumer().id()).and_then(|job| job.limited.as_ref());
         let of_user = limited.and_then(|(user, limit)| {
@@ -174,7 +172,7 @@ impl MemoryPool for StatementPool {
     }
 
     fn reserved(&self) -> usize {
-        self.usage().all.total_bytes()
+        lock(&self.usage).all.total_bytes()
     }
 
     fn memory_limit(&self) -> MemoryLimit {
