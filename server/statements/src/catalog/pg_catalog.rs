@@ -3,7 +3,7 @@
 //! Names are listed once for a statement. Only the tables of columns open anything (`pg_columns.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::cast;
@@ -25,7 +25,8 @@ use super::pg_columns::ColumnsTable;
 use super::{Relations, StatementCatalog};
 use crate::activity::SIGNAL_BACKEND;
 use crate::request::from_datafusion;
-use crate::{CATALOG, SCHEMA};
+use crate::resolve::Names;
+use crate::{CATALOG, SCHEMA, lock};
 
 const CURRENT_SETTING: &str = "current_setting";
 const SET_CONFIG: &str = "set_config";
@@ -62,29 +63,27 @@ impl StatementCatalog {
             }
             Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?)
         } else {
-            Arc::new(ColumnsTable::new(table, listing, self.scope().database, relations))
+            Arc::new(ColumnsTable { table, listing, database: self.scope().database, relations, joined: Vec::new() })
         }))
     }
 
     pub(crate) fn scope(&self) -> Scope {
-        self.tables.names.caller.postgres().map_or_else(default_scope, |session| Scope {
+        let Names { registry, caller, .. } = &self.tables.names;
+        caller.postgres().map_or_else(default_scope, |session| Scope {
             database: session.database.clone(),
             search_path: session.search_path.clone(),
             is_default: session.database == CATALOG
                 && session.search_path.iter().any(|schema| schema == SCHEMA)
-                && !session
-                    .search_path
-                    .iter()
-                    .any(|schema| self.tables.names.registry.has_schema(schema, &self.tables.names.caller)),
+                && !session.search_path.iter().any(|schema| registry.has_schema(schema, caller)),
         })
     }
 
     /// Has a copy of a session plan `sql` in `PostgreSQL`'s dialect.
     pub(crate) async fn use_postgres(&self, state: &mut SessionState, scope: Scope, sql: &str) -> Result<()> {
-        let mut functions =
-            self.tables.names.caller.postgres().map_or_else(Vec::new, |session| setting_functions(session).into());
-        functions.extend(self.tables.names.caller.postgres().map(|_| self.activity.signal_function()));
-        functions.push(time_function(self.tables.names.caller.session().and_then(Session::start_times)));
+        let caller = &self.tables.names.caller;
+        let mut functions = caller.postgres().map_or_else(Vec::new, |session| setting_functions(session).into());
+        functions.extend(caller.postgres().map(|_| self.activity.signal_function()));
+        functions.push(time_function(caller.session().and_then(Session::start_times)));
         if Listing::is_asked_by(sql) {
             functions.push(self.listing().await.lookup());
         }
@@ -176,7 +175,7 @@ fn setting_functions(session: &Arc<PostgresSession>) -> [ScalarUDF; 2] {
         };
         // The request outlives the statement's job.
         flightcache_guard::exempt(|| {
-            let mut requests = written.requests.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut requests = lock(&written.requests);
             if requests.len() == MAX_REQUESTS || name.len() + value.len() > 64 << 10 {
                 return exec_err!("a statement takes {MAX_REQUESTS} calls of set_config, each of up to 64 KiB");
             }

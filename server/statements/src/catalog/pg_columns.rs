@@ -23,19 +23,15 @@ use super::{Relations, StatementCatalog, reference};
 
 #[derive(Clone, Debug)]
 pub(super) struct ColumnsTable {
-    table: &'static Table,
-    listing: Arc<Listing>,
-    database: String,
-    relations: Arc<dyn Relations>,
+    pub(super) table: &'static Table,
+    pub(super) listing: Arc<Listing>,
+    pub(super) database: String,
+    pub(super) relations: Arc<dyn Relations>,
     /// Its columns that are joined, each with a plan of the keys that it can match.
-    joined: Vec<(String, LogicalPlan)>,
+    pub(super) joined: Vec<(String, LogicalPlan)>,
 }
 
 impl ColumnsTable {
-    pub(crate) fn new(table: &'static Table, listing: Arc<Listing>, database: String, relations: Arc<dyn Relations>) -> Self {
-        Self { table, listing, database, relations, joined: Vec::new() }
-    }
-
     async fn joined_filters(&self, state: &dyn Session) -> Result<Vec<Expr>> {
         let state = state
             .as_any()
@@ -46,13 +42,11 @@ impl ColumnsTable {
             let mut values = Vec::new();
             for batch in collect(state.query_planner().create_physical_plan(keys, state).await?, state.task_ctx()).await? {
                 let keys = arrow::compute::cast(batch.column(0), self.table.schema.field_with_name(column)?.data_type())?;
-                values.extend((0..keys.len()).map(|row| ScalarValue::try_from_array(&keys, row).map(lit)));
+                for row in 0..keys.len() {
+                    values.push(lit(ScalarValue::try_from_array(&keys, row)?));
+                }
             }
-            filters.push(if values.is_empty() {
-                lit(false)
-            } else {
-                ident(column).in_list(values.into_iter().collect::<Result<_>>()?, false)
-            });
+            filters.push(if values.is_empty() { lit(false) } else { ident(column).in_list(values, false) });
         }
         Ok(filters)
     }

@@ -76,24 +76,25 @@ pub(super) fn reals<T>(rows: &[T], value: impl Fn(&T) -> Option<f64>) -> ArrayRe
     Arc::new(rows.iter().map(value).collect::<Float64Array>())
 }
 
+fn counts<T>(rows: &[T], value: fn(&T) -> u64) -> ArrayRef {
+    Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| value(row).cast_signed())))
+}
+
 fn figures(totals: &[WithSavings<Totals>]) -> Columns {
-    let count = |value: fn(&WithSavings<Totals>) -> u64| -> ArrayRef {
-        Arc::new(Int64Array::from_iter_values(totals.iter().map(|totals| value(totals).cast_signed())))
-    };
     vec![
-        ("statements", count(|totals| totals.statements)),
-        ("reads", count(|totals| totals.reads)),
+        ("statements", counts(totals, |totals| totals.statements)),
+        ("reads", counts(totals, |totals| totals.reads)),
         ("cpu_seconds", reals(totals, |totals| Some(totals.cpu_us as f64 / 1e6))),
-        ("sent_bytes", count(|totals| totals.sent_bytes)),
-        ("store_requests", count(|totals| totals.store_requests)),
-        ("store_bytes", count(|totals| totals.store_bytes)),
+        ("sent_bytes", counts(totals, |totals| totals.sent_bytes)),
+        ("store_requests", counts(totals, |totals| totals.store_requests)),
+        ("store_bytes", counts(totals, |totals| totals.store_bytes)),
         ("store_cost", reals(totals, |totals| Some(totals.store_cost))),
-        ("chunks", count(|totals| totals.chunks)),
-        ("chunks_cached", count(|totals| totals.chunks_cached)),
+        ("chunks", counts(totals, |totals| totals.chunks)),
+        ("chunks_cached", counts(totals, |totals| totals.chunks_cached)),
         ("hit_rate", reals(totals, |totals| totals.saved_share(totals.store_bytes))),
-        ("resident_bytes", count(|totals| totals.resident_bytes)),
-        ("saved_bytes", count(|totals| totals.saved_bytes.unwrap_or(0))),
-        ("saved_requests", count(|totals| totals.saved_requests.unwrap_or(0))),
+        ("resident_bytes", counts(totals, |totals| totals.resident_bytes)),
+        ("saved_bytes", counts(totals, |totals| totals.saved_bytes.unwrap_or(0))),
+        ("saved_requests", counts(totals, |totals| totals.saved_requests.unwrap_or(0))),
     ]
 }
 
@@ -114,16 +115,13 @@ fn cache(UsageReport { tables, .. }: &UsageReport) -> Columns {
 }
 
 fn sizing(points: &[SizingPoint]) -> Columns {
-    let count = |value: fn(&SizingPoint) -> u64| -> ArrayRef {
-        Arc::new(Int64Array::from_iter_values(points.iter().map(|point| value(point).cast_signed())))
-    };
     vec![
         ("tier", texts(points, |point| Some(point.tier.as_str()))),
         ("scale", reals(points, |point| Some(point.scale))),
-        ("capacity_bytes", count(|point| point.capacity_bytes)),
+        ("capacity_bytes", counts(points, |point| point.capacity_bytes)),
         ("hit_rate", reals(points, SizingPoint::hit_rate)),
-        ("store_requests", count(|point| point.store_requests)),
-        ("store_bytes", count(|point| point.store_bytes)),
+        ("store_requests", counts(points, |point| point.store_requests)),
+        ("store_bytes", counts(points, |point| point.store_bytes)),
         ("store_cost", reals(points, |point| Some(point.store_cost))),
     ]
 }

@@ -8,14 +8,14 @@ use arrow::datatypes::{Fields, SchemaRef};
 use chrono::{DateTime, Utc};
 use datafusion::catalog::TableProvider;
 use datafusion::common::config::{ConfigOptions, Dialect};
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{DataFusionError, ResolvedTableReference, TableReference, internal_err};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _};
+use datafusion::common::{DataFusionError, ResolvedTableReference, ScalarValue, internal_err};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
 use datafusion::execution::context::SQLOptions;
 use datafusion::logical_expr::builder::LogicalTableSource;
-use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan, TableScan, TableSource};
+use datafusion::logical_expr::{DdlStatement, LogicalPlan, TableScan, TableSource};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_datafusion::CachedTable;
 use flightcache_datafusion::error::{Because as _, hint};
@@ -32,7 +32,8 @@ use super::granted::GrantedView;
 use super::key::StatementKey;
 use super::scope::StatementScope;
 use super::views::NameResolver;
-use super::{file_metadata, files, granted, size};
+use super::walk::{for_each_expr, for_each_node, for_each_part, scanned};
+use super::{files, granted, size};
 use crate::parse::refused;
 use crate::request::{StatementRequest, from_datafusion};
 
@@ -42,7 +43,7 @@ const COLUMN_BYTES: usize = 192;
 
 pub(crate) struct AnalysedStatement {
     /// If it has `tables`, its scans have only their schemas.
-    plan: LogicalPlan,
+    pub(super) plan: LogicalPlan,
     /// The names that it resolved, with their schemas. `None` if the plan belongs to one request.
     tables: Option<Vec<(ResolvedTableReference, SchemaRef)>>,
     /// The columns of its answer.
@@ -78,9 +79,9 @@ impl AnalysedStatement {
             Some(predicate) => flightcache_pipeline::with_predicate(plan, predicate).map_err(failed)?,
             None => plan,
         };
-        let outer_names = files::outer_names(&plan).map_err(failed)?;
+        let outer_names = files::outer_names(&plan);
         let is_private = scope.catalog.is_private_to_session(&plan).map_err(failed)?;
-        let aliases = files::aliases(&plan).map_err(failed)?;
+        let aliases = files::aliases(&plan);
         let values = handle.values()?;
         let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
         let type_uses = files::TypeUses::of(&plan).map_err(failed)?;
@@ -122,13 +123,14 @@ impl AnalysedStatement {
     ) -> Result<Self, DataFusionError> {
         // `PostgreSQL`'s clients ask for the types of parameters before each run.
         let is_postgres = scope.caller().postgres().is_some();
-        let Some(has_table) = reads_tables(&self.plan, scope)? else { return Ok(self) };
+        let Some(has_table) = reads_tables(&self.plan, scope) else { return Ok(self) };
         // `PostgreSQL`'s statements without a table mostly ask about their session.
         if !(if is_postgres { has_table } else { self.is_bound }) || self.is_private {
             return Ok(self);
         }
         let plan = with_sources(self.plan, |scan| {
-            let is_table = provider(scan).is_some_and(|table| table.is::<CachedTable>() || table.is::<GrantedView>());
+            let is_table =
+                source_as_provider(&scan.source).is_ok_and(|table| table.is::<CachedTable>() || table.is::<GrantedView>());
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
         // An answer that reads no table is not worth caching.
@@ -158,10 +160,10 @@ impl AnalysedStatement {
         if self.tables.is_none() {
             return Ok(plan);
         }
-        with_sources(plan, |scan| match (provider(scan), scope.opened(&scan.table_name)) {
-            (Some(_), _) => Ok(None),
-            (None, Some(table)) => Ok(Some(provider_as_source(table))),
-            (None, None) => internal_err!("table {} was not opened", scan.table_name),
+        with_sources(plan, |scan| match scope.opened(&scan.table_name) {
+            _ if source_as_provider(&scan.source).is_ok() => Ok(None),
+            Some(table) => Ok(Some(provider_as_source(table))),
+            None => internal_err!("table {} was not opened", scan.table_name),
         })
     }
 
@@ -174,22 +176,16 @@ impl AnalysedStatement {
         key: &mut impl Hasher,
     ) -> Option<()> {
         (self.key.as_ref()?.at(now, options)?, self.caller_calls.values(scope.caller()).ok()?).hash(key);
-        scope.granted().iter().try_for_each(|view| view.identify(now, options, key))
+        scope.granted().iter().try_for_each(|view| {
+            (&view.definition.columns, view.definition.is_postgres()).hash(key);
+            view.analysed.identify(&view.scope, now, options, key)
+        })
     }
 
     /// The columns of outer queries that its subqueries refer to, also within granted views.
     pub(crate) fn outer_names(&self, scope: &StatementScope) -> BTreeSet<String> {
-        scope.granted().iter().flat_map(|view| view.outer_names()).chain(self.outer_names.iter().cloned()).collect()
-    }
-
-    /// See [`files::warn_of_mixed_types`].
-    pub(crate) fn warn_of_mixed_types(&self, scope: &StatementScope) {
-        files::warn_of_mixed_types(&self.plan, scope);
-    }
-
-    /// The columns of its plan, under the names that a view gives them.
-    pub(crate) fn columns(&self) -> SchemaRef {
-        answer_schema(&self.plan)
+        let within = scope.granted().into_iter().flat_map(|view| view.analysed.outer_names(&view.scope));
+        within.chain(self.outer_names.iter().cloned()).collect()
     }
 
     /// Fails unless it may run with these names.
@@ -197,11 +193,6 @@ impl AnalysedStatement {
         self.check_bound()?;
         self.caller_calls.values(scope.caller()).map_err(|error| from_datafusion(&error))?;
         if scope.granted().is_empty() { Ok(()) } else { Ok(granted::check(&self.plan)?) }
-    }
-
-    /// See [`file_metadata::table_of`].
-    pub(super) fn source_of_rows(&self) -> Option<&TableReference> {
-        file_metadata::table_of(&self.plan)
     }
 
     pub(crate) fn check_bound(&self) -> Result<()> {
@@ -216,16 +207,11 @@ impl AnalysedStatement {
     pub(super) fn shared_bytes(&self) -> Option<usize> {
         self.tables.as_ref()?;
         let mut bytes = 0;
-        let walked = self.plan.apply_with_subqueries(|node| {
-            bytes += NODE_BYTES + COLUMN_BYTES * node.schema().fields().len();
-            node.apply_expressions(|expr| {
-                expr.apply(|expr| {
-                    bytes += NODE_BYTES + if let Expr::Literal(value, _) = expr { value.size() } else { 0 };
-                    Ok(TreeNodeRecursion::Continue)
-                })
-            })
+        for_each_node(&self.plan, |node| bytes += NODE_BYTES + COLUMN_BYTES * node.schema().fields().len());
+        for_each_expr(&self.plan, |_, expr| {
+            for_each_part(expr, |part| bytes += NODE_BYTES + part.as_literal().map_or(0, ScalarValue::size));
         });
-        walked.ok().map(|_| bytes)
+        Some(bytes)
     }
 }
 
@@ -245,29 +231,22 @@ pub(crate) async fn logical_plan(
     Ok(plan)
 }
 
-fn provider(scan: &TableScan) -> Option<Arc<dyn TableProvider>> {
-    source_as_provider(&scan.source).ok()
-}
-
 /// Whether a plan reads tables of the cache. `None` if it reads anything else, such as `information_schema` or a table function,
 /// and for `EXPLAIN` and `DESCRIBE`.
-fn reads_tables(plan: &LogicalPlan, scope: &StatementScope) -> Result<Option<bool>, DataFusionError> {
+fn reads_tables(plan: &LogicalPlan, scope: &StatementScope) -> Option<bool> {
     let mut has_table = false;
     let mut has_other = false;
-    plan.apply_with_subqueries(|node| {
-        match node {
-            LogicalPlan::TableScan(scan) => match (provider(scan), scope.opened(&scan.table_name)) {
-                (Some(table), Some(named)) if Arc::ptr_eq(&table, &named) => has_table = true,
-                (table, _) => has_other |= !table.is_some_and(|table| table.is::<CteWorkTable>()),
-            },
-            LogicalPlan::Explain(_) | LogicalPlan::Analyze(_) | LogicalPlan::DescribeTable(_) | LogicalPlan::Extension(_) => {
-                has_other = true;
-            }
-            _ => {}
+    for_each_node(plan, |node| match node {
+        LogicalPlan::TableScan(scan) => match (scanned(node), scope.opened(&scan.table_name)) {
+            (Some(table), Some(named)) if Arc::ptr_eq(&table, &named) => has_table = true,
+            (table, _) => has_other |= !table.is_some_and(|table| table.is::<CteWorkTable>()),
+        },
+        LogicalPlan::Explain(_) | LogicalPlan::Analyze(_) | LogicalPlan::DescribeTable(_) | LogicalPlan::Extension(_) => {
+            has_other = true;
         }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok((!has_other).then_some(has_table))
+        _ => {}
+    });
+    (!has_other).then_some(has_table)
 }
 
 /// Replaces the sources of those scans for which `source` has another.

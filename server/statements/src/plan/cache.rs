@@ -1,6 +1,6 @@
 //! The statements that were analysed last, by their text, parameters and session. They hold no table and no rows, so all callers share them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use flightcache_base::opaque::Opaque;
 use lru::LruCache;
@@ -8,6 +8,7 @@ use prost::Message as _;
 
 use super::analysed::AnalysedStatement;
 use super::files::NeedsKey;
+use crate::lock;
 use crate::request::StatementRequest;
 use crate::resolve::{FileChoice, UsedViews};
 
@@ -46,8 +47,10 @@ impl Default for StatementCache {
 
 impl StatementCache {
     pub(crate) fn get(&self, request: &StatementRequest, context: &str) -> Option<CachedStatement> {
-        let key = key(request, context)?;
-        self.lock().statements.get(&key).map(|(statement, _)| statement.clone())
+        flightcache_guard::exempt(|| {
+            let key = key(request, context)?;
+            lock(&self.0).statements.get(&key).map(|(statement, _)| statement.clone())
+        })
     }
 
     /// Keeps a statement if other requests can use it, and it is small.
@@ -62,23 +65,15 @@ impl StatementCache {
         let Some(bytes) = bytes.filter(|&bytes| bytes <= MAX_STATEMENT_BYTES) else { return };
         // Plans are dropped after the lock.
         let mut removed = Vec::new();
-        let mut entries = self.lock();
-        entries.bytes += bytes;
-        let mut next = entries.statements.put(key, (statement, bytes));
-        loop {
-            if let Some((statement, bytes)) = next {
-                entries.bytes -= bytes;
-                removed.push(statement);
-            }
-            if entries.bytes <= MAX_BYTES {
-                break;
-            }
-            next = entries.statements.pop_lru().map(|(_, entry)| entry);
+        let mut entries = lock(&self.0);
+        removed.extend(entries.statements.put(key, (statement, bytes)));
+        entries.bytes = entries.bytes + bytes - removed.first().map_or(0, |(_, replaced)| *replaced);
+        while entries.bytes > MAX_BYTES
+            && let Some((_, oldest)) = entries.statements.pop_lru()
+        {
+            entries.bytes -= oldest.1;
+            removed.push(oldest);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

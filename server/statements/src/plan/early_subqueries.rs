@@ -11,11 +11,9 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::datasource::cte_worktable::CteWorkTable;
-use datafusion::datasource::source_as_provider;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr::FieldMetadata;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -25,6 +23,8 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use flightcache_datafusion::CachedTable;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
+use super::walk::{for_each_node, for_each_part, has_node, scanned};
+
 /// Subqueries of one query. It bounds the comparisons between them.
 const MAX_SUBQUERIES: usize = 64;
 /// The optimizer copies constants many times, and a plan has to fit a message.
@@ -33,27 +33,21 @@ const MAX_VALUE_BYTES: usize = 64 << 10;
 /// Distinct subqueries, none of which has another one that should run early.
 pub(super) struct EarlySubqueries(Vec<Subquery>);
 
-/// Whether a plan has any subquery.
-pub(super) fn has_subquery(plan: &LogicalPlan) -> Result<bool> {
-    has_node(plan, &|node| Ok(matches!(node, LogicalPlan::Subquery(_))))
-}
-
 impl EarlySubqueries {
     /// `None` if an optimised plan has none.
-    pub(crate) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
+    pub(crate) fn of(plan: &LogicalPlan) -> Option<Self> {
         let mut found: Vec<Subquery> = Vec::new();
-        plan.apply_with_subqueries_dyn(|node| {
-            for subquery in pruning_subqueries(node)? {
+        for_each_node(plan, |node| {
+            for subquery in pruning_subqueries(node) {
                 if found.len() < MAX_SUBQUERIES
                     && !found.iter().any(|other| is_same(other, &subquery))
-                    && !has_node(&subquery.subquery, &|inner| Ok(!pruning_subqueries(inner)?.is_empty()))?
+                    && !has_node(&subquery.subquery, |inner| !pruning_subqueries(inner).is_empty())
                 {
                     found.push(subquery);
                 }
             }
-            Ok(TreeNodeRecursion::Continue)
-        })?;
-        Ok((!found.is_empty()).then_some(Self(found)))
+        });
+        (!found.is_empty()).then_some(Self(found))
     }
 
     /// The query of one row, with a column for each subquery. It is optimised, as they are.
@@ -107,31 +101,30 @@ impl EarlySubqueries {
 }
 
 /// The subqueries that a node compares the rows of a scan with, and that can run by themselves.
-fn pruning_subqueries(node: &LogicalPlan) -> Result<Vec<Subquery>> {
+fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
     let mut found = Vec::new();
-    let LogicalPlan::Filter(filter) = node else { return Ok(found) };
+    let LogicalPlan::Filter(filter) = node else { return found };
     // The optimizer computes what a filter has twice in a projection below it.
     let common = if let LogicalPlan::Projection(projection) = &*filter.input { &projection.expr[..] } else { &[] };
     for expr in common.iter().chain([&filter.predicate]).filter(|_| may_reach_scan(&filter.input, false)) {
-        expr.apply_dyn(|expr| {
+        for_each_part(expr, |expr| {
             if let Expr::ScalarSubquery(subquery) = expr
                 && subquery.outer_ref_columns.is_empty()
                 && !subquery.subquery.schema().field(0).data_type().is_nested()
-                && !has_node(&subquery.subquery, &|inner| Ok(needs_its_statement(inner)))?
+                && !has_node(&subquery.subquery, needs_its_statement)
             {
                 found.push(subquery.clone());
             }
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        });
     }
-    Ok(found)
+    found
 }
 
 /// Whether a filter on a plan's rows may move into a scan once it compares with constants. Until then, a granted view's barrier
 /// stops it.
 fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
     match plan {
-        LogicalPlan::TableScan(_) => provider(plan).is_some_and(|table| table.is::<CachedTable>()),
+        LogicalPlan::TableScan(_) => scanned(plan).is_some_and(|table| table.is::<CachedTable>()),
         LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Extension(_) => {
             let is_below_barrier = is_below_barrier || matches!(plan, LogicalPlan::Extension(_));
             plan.inputs().into_iter().any(|input| may_reach_scan(input, is_below_barrier))
@@ -144,7 +137,7 @@ fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
 /// Whether a node's rows come from another part of its statement: it reads a recursive query's last iteration, or a repeated
 /// plan.
 fn needs_its_statement(node: &LogicalPlan) -> bool {
-    provider(node).is_some_and(|table| table.is::<CteWorkTable>())
+    scanned(node).is_some_and(|table| table.is::<CteWorkTable>())
         || matches!(node, LogicalPlan::Extension(extension) if extension.node.name() == "Repeated")
 }
 
@@ -156,24 +149,11 @@ fn has_only_literals(expr: &Expr) -> Result<bool> {
     Ok(is_operation && expr.apply_children_dyn(visit)? != TreeNodeRecursion::Stop)
 }
 
-fn has_node(plan: &LogicalPlan, is_it: &dyn Fn(&LogicalPlan) -> Result<bool>) -> Result<bool> {
-    let visit = |node: &LogicalPlan| Ok(if is_it(node)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(plan.apply_with_subqueries_dyn(visit)? == TreeNodeRecursion::Stop)
-}
-
-fn provider(node: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
-    if let LogicalPlan::TableScan(scan) = node { source_as_provider(&scan.source).ok() } else { None }
-}
-
 /// The equality of plans takes tables by their names, which table functions share.
 fn is_same(a: &Subquery, b: &Subquery) -> bool {
     let providers = |subquery: &Subquery| {
         let mut providers = Vec::new();
-        // The walk never fails.
-        let _ = subquery.subquery.apply_with_subqueries_dyn(|node| {
-            providers.extend(provider(node).map(|table| Arc::as_ptr(&table).cast::<()>()));
-            Ok(TreeNodeRecursion::Continue)
-        });
+        for_each_node(&subquery.subquery, |node| providers.extend(scanned(node).map(|table| Arc::as_ptr(&table).cast::<()>())));
         providers
     };
     a.subquery == b.subquery && providers(a) == providers(b)

@@ -22,13 +22,8 @@ use crate::parse::{Grammar, Statement, VALUES_FUNCTION, pieces_of_rows};
 /// A value that does not fit its column is an error, not NULL.
 const STRICT: CastOptions<'static> = CastOptions { safe: false, format_options: arrow::util::display::FormatOptions::new() };
 
-/// Adds the function that folded statements call.
-pub(super) fn register(state: &mut SessionState) {
-    state.register_udtf(VALUES_FUNCTION, Arc::new(FoldedValues));
-}
-
 #[derive(Debug)]
-struct FoldedValues;
+pub(super) struct FoldedValues;
 
 impl TableFunctionImpl for FoldedValues {
     fn call_with_args(&self, args: TableFunctionArgs) -> Result<Arc<dyn TableProvider>> {

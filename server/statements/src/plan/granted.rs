@@ -10,23 +10,20 @@
 //!
 //! Tests: `ci/tests/test_two_lakes.py`, `ci/tests/test_grants.py`.
 
-use std::collections::BTreeSet;
-use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
 use arrow::datatypes::{Schema, SchemaRef};
-use chrono::{DateTime, Utc};
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result as PlanResult, internal_err};
-use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_corrections::prefix_repeated;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::answer_schema;
 use flightcache_macros::async_impl;
+use flightcache_pipeline::barrier::{is_harmless, with_barriers, without_cast_to_day};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NamedDefinition, ViewDefinition};
 use futures::future::BoxFuture;
@@ -36,8 +33,7 @@ use super::analysed::AnalysedStatement;
 use super::concealed_errors::concealed_view_error;
 use super::scope::StatementScope;
 use super::views::{NameResolver, column_names};
-use crate::request::from_datafusion;
-use flightcache_pipeline::barrier::{is_harmless, with_barriers, without_cast_to_day};
+use super::walk::{for_each_expr, for_each_part, scanned};
 
 /// A scan replaces these functions by what it knows of its file.
 const FILE_FUNCTIONS: [&str; 2] = ["input_file_name", "file_row_index"];
@@ -45,59 +41,45 @@ const FILE_FUNCTIONS: [&str; 2] = ["input_file_name", "file_row_index"];
 /// A view as one request has opened it.
 pub(crate) struct GrantedView {
     name: String,
-    definition: ViewDefinition,
+    pub(super) definition: ViewDefinition,
     schema: SchemaRef,
-    analysed: Arc<AnalysedStatement>,
+    pub(super) analysed: Arc<AnalysedStatement>,
     /// What the names in its query stand for.
     pub(crate) scope: Arc<StatementScope>,
 }
 
 impl GrantedView {
     /// Plans a view that is granted to the caller of `outer`. `path` has the views that are being planned, with this one last.
+    /// The future is boxed, as the view may read others.
     pub(crate) fn open<'a>(
         named: &'a NamedDefinition,
+        definition: ViewDefinition,
         outer: &'a StatementScope,
         path: Vec<String>,
     ) -> BoxFuture<'a, Result<Self>> {
-        // The view may read others.
-        Box::pin(Self::analyse(named, outer, path))
-    }
-
-    async fn analyse(named: &NamedDefinition, outer: &StatementScope, path: Vec<String>) -> Result<Self> {
-        let name = &named.name;
-        let definition = ViewDefinition::parse(&named.text)?;
-        let scope = outer.within_granted(named)?;
-        let hidden = |error: &Error| concealed_view_error(name, error, scope.tables.names.has_displaced_name());
-        let analysed =
-            analyse_view(&definition, NameResolver::below(Arc::clone(&scope), path)).await.map_err(|error| hidden(&error))?;
-        // The login may be unable to tell its claims. That is for the caller to fix.
-        analysed.check_runnable(&scope)?;
-        let query = analysed.columns();
-        let columns = column_names(&query, &definition.columns, false).map_err(|error| hidden(&error))?;
-        // Whether a column can be NULL may depend on files that have only hidden rows.
-        let fields =
-            query.fields().iter().zip(columns).map(|(field, name)| field.as_ref().clone().with_name(name).with_nullable(true));
-        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        Ok(Self { name: name.clone(), definition, schema, analysed, scope })
+        Box::pin(async move {
+            let name = &named.name;
+            let scope = outer.within_granted(named)?;
+            let hidden = |error: &Error| concealed_view_error(name, error, scope.tables.names.has_displaced_name());
+            let analysed =
+                analyse_view(&definition, NameResolver::below(Arc::clone(&scope), path)).await.map_err(|error| hidden(&error))?;
+            // The login may be unable to tell its claims. That is for the caller to fix.
+            analysed.check_runnable(&scope)?;
+            let query = answer_schema(&analysed.plan);
+            let columns = column_names(&query, &definition.columns, false).map_err(|error| hidden(&error))?;
+            // Whether a column can be NULL may depend on files that have only hidden rows.
+            let fields = query
+                .fields()
+                .iter()
+                .zip(columns)
+                .map(|(field, name)| field.as_ref().clone().with_name(name).with_nullable(true));
+            let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+            Ok(Self { name: name.clone(), definition, schema, analysed, scope })
+        })
     }
 
     pub(crate) fn query(&self) -> &str {
         &self.definition.query
-    }
-
-    /// See [`AnalysedStatement::outer_names`].
-    pub(super) fn outer_names(&self) -> BTreeSet<String> {
-        self.analysed.outer_names(&self.scope)
-    }
-
-    pub(super) fn warn_of_mixed_types(&self) {
-        self.analysed.warn_of_mixed_types(&self.scope);
-    }
-
-    /// Writes what determines its rows, besides the tables that it reads. `None` if they may differ from run to run.
-    pub(crate) fn identify(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>, key: &mut impl Hasher) -> Option<()> {
-        (&self.definition.columns, self.definition.is_postgres()).hash(key);
-        self.analysed.identify(&self.scope, now, options, key)
     }
 
     /// Its plan, with the columns of its schema.
@@ -114,16 +96,15 @@ impl GrantedView {
 /// Refuses what would tell of the tables of a granted view. `plan` is that of a statement which reads one.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     let mut refused = matches!(plan, LogicalPlan::Analyze(_)).then(|| "EXPLAIN ANALYZE".to_owned());
-    let mut find = |part: &Expr| {
-        if let Expr::ScalarFunction(call) = part
-            && FILE_FUNCTIONS.contains(&call.name())
-        {
-            refused = Some(format!("{}()", call.name()));
-        }
-        Ok(TreeNodeRecursion::Continue)
-    };
-    let walked = plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply_dyn(&mut find)));
-    walked.map_err(|error| from_datafusion(&error))?;
+    for_each_expr(plan, |_, expr| {
+        for_each_part(expr, |part| {
+            if let Expr::ScalarFunction(call) = part
+                && FILE_FUNCTIONS.contains(&call.name())
+            {
+                refused = Some(format!("{}()", call.name()));
+            }
+        });
+    });
     refused.map_or(Ok(()), |what| {
         Err(Error::new(ErrorKind::Denied, format!("{what} needs the right `read` on the tables of all views in the statement")))
     })
@@ -133,7 +114,7 @@ pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
 pub(super) fn inline(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
     let inlined = plan.transform_up_with_subqueries_dyn(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
-        let table = source_as_provider(&scan.source).ok();
+        let table = scanned(&node);
         let Some(view) = table.as_ref().and_then(|table| table.downcast_ref::<GrantedView>()) else {
             return Ok(Transformed::no(node));
         };

@@ -1,27 +1,24 @@
 //! Scalar subqueries that may be joined to what they are compared with, so that a statement can run on several nodes.
 
-use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
+
+use super::walk::{for_each_expr, for_each_part};
 
 /// Whether each that refers to nothing outside is of one row at most, and stands where the optimizer joins it. For more rows a join would repeat what it
 /// is joined to, and say nothing of it.
-pub(super) fn can_be_joined(plan: &LogicalPlan) -> Result<bool> {
+pub(super) fn can_be_joined(plan: &LogicalPlan) -> bool {
     let mut can_be = true;
-    plan.apply_with_subqueries(|node| {
+    for_each_expr(plan, |node, expr| {
         let is_joined = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Projection(_));
-        node.apply_expressions(|expr| {
-            expr.apply(|expr| {
-                if let Expr::ScalarSubquery(subquery) = expr
-                    && subquery.outer_ref_columns.is_empty()
-                {
-                    can_be &= is_joined && subquery.subquery.max_rows().is_some_and(|rows| rows <= 1);
-                }
-                Ok(if can_be { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-            })
-        })
-    })?;
-    Ok(can_be)
+        for_each_part(expr, |part| {
+            if let Expr::ScalarSubquery(subquery) = part
+                && subquery.outer_ref_columns.is_empty()
+            {
+                can_be &= is_joined && subquery.subquery.max_rows().is_some_and(|rows| rows <= 1);
+            }
+        });
+    });
+    can_be
 }
 
 #[cfg(test)]
@@ -44,7 +41,7 @@ mod tests {
             ("SELECT column1 FROM t ORDER BY column1 + (SELECT max(column1) FROM t)", false),
         ] {
             let plan = context.state().create_logical_plan(sql).await.unwrap();
-            assert_eq!(can_be_joined(&plan).unwrap(), expected, "{sql}\n{plan}");
+            assert_eq!(can_be_joined(&plan), expected, "{sql}\n{plan}");
         }
     }
 }

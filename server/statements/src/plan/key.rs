@@ -105,7 +105,7 @@ impl PlannedStatement {
         identify_names(&self.scope, key);
         let mut urls: Vec<Arc<str>> = self.scope.urls().into_iter().map(Arc::from).collect();
         for tables in self.scope.all_tables() {
-            urls.extend(tables.cache.identify(key)?);
+            urls.extend(tables.cache.lookups().identify(key)?);
         }
         Some(AnswerKey { bytes, urls })
     }

@@ -14,7 +14,6 @@ mod cache;
 mod caller_functions;
 mod concealed_errors;
 mod early_subqueries;
-mod file_metadata;
 mod files;
 mod folded_values;
 mod granted;
@@ -27,14 +26,16 @@ mod sessions;
 mod setting_functions;
 mod size;
 mod views;
+mod walk;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use arrow::datatypes::{Schema, SchemaRef};
 use chrono::{DateTime, SubsecRound as _, Utc};
-use datafusion::common::ResolvedTableReference;
+use datafusion::common::{ResolvedTableReference, TableReference};
 use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::caller::{Caller, Session};
 use flightcache_dialect::Text;
@@ -124,11 +125,7 @@ impl Planner {
     pub(crate) fn read(&self, request: &mut StatementRequest) -> Result<Asked> {
         request.handle.sql = fold_long_values(std::mem::take(&mut request.handle.sql));
         // A lost session fails only the statements that need it.
-        let cached = request
-            .caller
-            .plan_context()
-            .ok()
-            .and_then(|context| flightcache_guard::exempt(|| self.cache.get(request, &context)));
+        let cached = request.caller.plan_context().ok().and_then(|context| self.cache.get(request, &context));
         let text = Text::new(&request.handle.sql);
         let query = match cached {
             Some(analysed) => Query::Analysed(analysed, text),
@@ -169,7 +166,7 @@ impl Planner {
             }
         };
         scope.urls().iter().for_each(|url| meter.reads(url));
-        analysed.warn_of_mixed_types(&scope);
+        files::warn_of_mixed_types(&analysed.plan, &scope);
         meter.stage("plan statement", started, &[]);
         Ok(PlannedStatement { analysed, scope, now, partition: handle.partition.clone() })
     }
@@ -206,7 +203,7 @@ pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) 
     let scope = &resolver.scope;
     let request = StatementRequest::new(Handle::of(&view.query), scope.caller(), scope.tables.cache.meter());
     let context = format!("view {} {}", view.is_postgres(), scope.caller().plan_context()?);
-    if let Some(cached) = flightcache_guard::exempt(|| scope.planner.cache.get(&request, &context))
+    if let Some(cached) = scope.planner.cache.get(&request, &context)
         && cached.holds_for(&resolver).await?
     {
         return Ok(cached.analysed);
@@ -253,8 +250,8 @@ async fn analyse(
         scope.catalog.use_postgres(state.make_private(), scope.catalog.scope(), &request.handle.sql).await?;
         scope.catalog.list_for_dialect(state.make_private(), &request.handle.sql).await;
     }
-    state
-        .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(scope)), ListingScope::of(&parsed))));
+    let resolver = NameResolver::new(Arc::clone(scope));
+    state.register_catalog_list(Arc::new(StatementCatalogs::new(resolver, ListingScope::of(&parsed))));
     AnalysedStatement::new(&state, parsed, text, request, scope).await
 }
 
@@ -263,8 +260,22 @@ impl PlannedStatement {
     pub(crate) fn schema(&self) -> SchemaRef {
         let fields = self.analysed.fields.clone();
         // Only a table's own rows keep their files' metadata. Their order is not that of a file.
-        let metadata = self.analysed.source_of_rows().and_then(|name| self.scope.file_metadata(name));
+        let metadata = source_of_rows(&self.analysed.plan).and_then(|name| self.scope.file_metadata(name));
         let metadata = metadata_of_part(metadata.unwrap_or_default(), Some(&fields), false);
         Arc::new(Schema::new_with_metadata(fields, metadata))
+    }
+}
+
+/// The name of the table whose rows a plan picks and sorts, if it does nothing else to them.
+fn source_of_rows(plan: &LogicalPlan) -> Option<&TableReference> {
+    match plan {
+        LogicalPlan::TableScan(scan) => Some(&scan.table_name),
+        LogicalPlan::Projection(projection) if projection.expr.iter().all(|expr| matches!(expr, Expr::Column(_))) => {
+            source_of_rows(&projection.input)
+        }
+        LogicalPlan::Filter(_) | LogicalPlan::Sort(_) | LogicalPlan::Limit(_) | LogicalPlan::SubqueryAlias(_) => {
+            source_of_rows(plan.inputs()[0])
+        }
+        _ => None,
     }
 }

@@ -10,9 +10,10 @@ use flightcache_datafusion::to_datafusion;
 use flightcache_pipeline::{optimize, optimize_joins};
 use futures::future::BoxFuture;
 
-use super::early_subqueries::{EarlySubqueries, has_subquery};
+use super::early_subqueries::EarlySubqueries;
 use super::sessions::{Spilling, StatementState};
-use super::{PlannedStatement, granted, joined_subqueries, size};
+use super::walk::has_node;
+use super::{PlannedStatement, files, granted, joined_subqueries, size};
 
 /// Subqueries that are nested deeper than this run with the rest of their statement.
 const MAX_SUBQUERY_ROUNDS: usize = 4;
@@ -60,13 +61,13 @@ impl PlannedStatement {
                 size::check(&plan)?;
             }
         }
-        if matches!(plan, LogicalPlan::Explain(_)) || !has_subquery(&plan)? {
+        if matches!(plan, LogicalPlan::Explain(_)) || !has_subquery(&plan) {
             return Box::pin(self.operators(plan, false, state)).await;
         }
         let optimise = |plan| state.optimizer().optimize(plan, &*state, |_, _| {});
         plan = optimise(plan)?;
         for round in 0..MAX_SUBQUERY_ROUNDS {
-            let Some(subqueries) = EarlySubqueries::of(&plan)? else { break };
+            let Some(subqueries) = EarlySubqueries::of(&plan) else { break };
             let query = Box::pin(self.operators(subqueries.query()?, true, state.clone())).await?;
             let row = source.row(self, PhysicalPlan { is_streamed: false, ..query }, round).await?;
             // The optimizer fails on a constant that cannot be cast, even if no row needs it. The subqueries then stay, and run
@@ -81,7 +82,7 @@ impl PlannedStatement {
     async fn operators(&self, plan: LogicalPlan, is_optimised: bool, mut state: StatementState) -> Result<PhysicalPlan> {
         // The results of scalar subqueries could not be sent to other nodes: where they can be joined instead, they are.
         let mut joined = None;
-        if self.scope.planner.is_cluster && has_subquery(&plan)? && joined_subqueries::can_be_joined(&plan)? {
+        if self.scope.planner.is_cluster && has_subquery(&plan) && joined_subqueries::can_be_joined(&plan) {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
             // That fails for one whose column has the name of another, and may leave others as they are.
             joined = match optimize(plan.clone(), &state).await {
@@ -99,7 +100,7 @@ impl PlannedStatement {
         let optimised = self.scope.catalog.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &*state).await?;
         // Some tables are described only now, for their scans.
-        self.analysed.warn_of_mixed_types(&self.scope);
+        files::warn_of_mixed_types(&self.analysed.plan, &self.scope);
         let explained = match optimised {
             LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.scope.granted().is_empty() => {
                 Some(explain.plan)
@@ -108,4 +109,8 @@ impl PlannedStatement {
         };
         Ok(PhysicalPlan { plan, state, explained, is_streamed: true })
     }
+}
+
+fn has_subquery(plan: &LogicalPlan) -> bool {
+    has_node(plan, |node| matches!(node, LogicalPlan::Subquery(_)))
 }

@@ -12,20 +12,20 @@ use super::views::NameResolver;
 use crate::CATALOG;
 use crate::catalog::{InformationSchema, ListingScope, SYSTEM_SCHEMA, reference};
 
-/// The catalogs in which the planner looks names up. They list nothing: `information_schema.rs` does.
-#[derive(Debug)]
+/// The catalogs in which the planner looks names up, and also one catalog or one schema of them. A catalog has every schema, and
+/// whether a table exists shows when it is opened. They list nothing: `information_schema.rs` does.
+#[derive(Clone, Debug)]
 pub(super) struct StatementCatalogs {
     resolver: NameResolver,
-    information_schema: Arc<InformationSchema>,
+    listed: ListingScope,
+    /// These are empty until the planner has chosen them.
+    catalog: String,
+    schema: String,
 }
 
 impl StatementCatalogs {
-    pub(crate) fn new(resolver: NameResolver, scope: ListingScope) -> Self {
-        // It does not get the resolver: that holds the plans of views, which may hold it.
-        let tables = Arc::clone(&resolver.scope.tables);
-        let relations = Arc::clone(&resolver.scope) as _;
-        let information_schema = InformationSchema { tables, relations, resolved: Arc::clone(&resolver.resolved), scope };
-        Self { information_schema: Arc::new(information_schema), resolver }
+    pub(crate) fn new(resolver: NameResolver, listed: ListingScope) -> Self {
+        Self { resolver, listed, catalog: String::new(), schema: String::new() }
     }
 }
 
@@ -42,48 +42,33 @@ impl CatalogProviderList for StatementCatalogs {
         if name != CATALOG && !self.resolver.scope.tables.catalogs.names().iter().any(|known| known.eq_ignore_ascii_case(name)) {
             return None;
         }
-        Some(Arc::new(LazyCatalog {
-            resolver: self.resolver.clone(),
-            information_schema: Arc::clone(&self.information_schema),
-            catalog: name.to_owned(),
-        }))
+        Some(Arc::new(Self { catalog: name.to_owned(), ..self.clone() }))
     }
 }
 
-/// A catalog that has every schema. Whether a table exists shows when it is opened.
-#[derive(Debug)]
-struct LazyCatalog {
-    resolver: NameResolver,
-    information_schema: Arc<InformationSchema>,
-    catalog: String,
-}
-
-impl CatalogProvider for LazyCatalog {
+impl CatalogProvider for StatementCatalogs {
     fn schema_names(&self) -> Vec<String> {
         Vec::new()
     }
 
     fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
+        let NameResolver { scope, resolved, .. } = &self.resolver;
         // These show the columns of whole tables.
         if name == INFORMATION_SCHEMA || name == PG_CATALOG {
-            self.resolver.scope.tables.cache.files().ask_for_all();
+            scope.tables.cache.files().ask_for_all();
         }
-        if name == INFORMATION_SCHEMA {
-            return Some(Arc::clone(&self.information_schema) as Arc<dyn SchemaProvider>);
+        if name != INFORMATION_SCHEMA {
+            return Some(Arc::new(Self { schema: name.to_owned(), ..self.clone() }));
         }
-        Some(Arc::new(LazySchema { resolver: self.resolver.clone(), catalog: self.catalog.clone(), schema: name.to_owned() }))
+        // It does not get the resolver: that holds the plans of views, which may hold it.
+        let tables = Arc::clone(&scope.tables);
+        let relations = Arc::clone(scope) as _;
+        Some(Arc::new(InformationSchema { tables, relations, resolved: Arc::clone(resolved), scope: self.listed }))
     }
 }
 
-#[derive(Debug)]
-struct LazySchema {
-    resolver: NameResolver,
-    catalog: String,
-    schema: String,
-}
-
 #[async_impl]
-impl SchemaProvider for LazySchema {
+impl SchemaProvider for StatementCatalogs {
     fn table_names(&self) -> Vec<String> {
         Vec::new()
     }

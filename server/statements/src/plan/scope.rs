@@ -1,7 +1,7 @@
 //! All that the planning of one statement can name: its tables, the server's catalog, and the granted views that it has opened.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arrow::datatypes::SchemaRef;
 use chrono::{DateTime, Utc};
@@ -19,7 +19,7 @@ use super::sessions::{Spilling, StatementState};
 use crate::activity::Activity;
 use crate::catalog::StatementCatalog;
 use crate::resolve::{FileChoice, Tables};
-use crate::{CATALOG, SCHEMA};
+use crate::{CATALOG, SCHEMA, lock};
 
 /// The scope of one statement, or of a granted view within it.
 pub(crate) struct StatementScope {
@@ -53,12 +53,12 @@ impl StatementScope {
 
     /// The granted views that the statement itself names.
     pub(crate) fn granted(&self) -> Vec<Arc<GrantedView>> {
-        self.lock().values().cloned().collect()
+        lock(&self.granted).values().cloned().collect()
     }
 
     /// Returns the view to use: the first that was opened by a name holds.
     pub(super) fn add_granted(&self, name: ResolvedTableReference, view: GrantedView) -> Arc<GrantedView> {
-        Arc::clone(self.lock().entry(name).or_insert_with(|| Arc::new(view)))
+        Arc::clone(lock(&self.granted).entry(name).or_insert_with(|| Arc::new(view)))
     }
 
     /// Its own tables, and then those within its granted views, at any depth.
@@ -77,13 +77,13 @@ impl StatementScope {
     pub(crate) fn opened(&self, name: &TableReference) -> Option<Arc<dyn TableProvider>> {
         let name = name.clone().resolve(CATALOG, SCHEMA);
         let table = self.tables.get(&name).map(|table| table.provider());
-        table.or_else(|| self.lock().get(&name).map(|view| Arc::clone(view) as _))
+        table.or_else(|| lock(&self.granted).get(&name).map(|view| Arc::clone(view) as _))
     }
 
     /// The names that were resolved, each with its table's schema.
     pub(crate) fn schemas(&self) -> Vec<(ResolvedTableReference, SchemaRef)> {
         let tables = self.tables.resolved().into_iter().map(|(name, table)| (name, table.provider().schema()));
-        tables.chain(self.lock().iter().map(|(name, view)| (name.clone(), view.schema()))).collect()
+        tables.chain(lock(&self.granted).iter().map(|(name, view)| (name.clone(), view.schema()))).collect()
     }
 
     /// The queries of all views that were opened, also within granted views.
@@ -97,7 +97,8 @@ impl StatementScope {
 
     /// The metadata of the files of a table that the statement has opened.
     pub(super) fn file_metadata(&self, name: &TableReference) -> Option<HashMap<String, String>> {
-        self.tables.cache.file_metadata(&self.tables.get(&name.clone().resolve(CATALOG, SCHEMA))?.text)
+        let table = self.tables.get(&name.clone().resolve(CATALOG, SCHEMA))?;
+        Some(self.tables.cache.lookups().whole(&table.text)?.table_schema().metadata().clone())
     }
 
     /// A session in the caller's time zone. See `SessionStates::of_statement`.
@@ -117,10 +118,6 @@ impl StatementScope {
             Arc::make_mut(&mut options).execution.time_zone = Some(zone.to_string());
         }
         Ok(options)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ResolvedTableReference, Arc<GrantedView>>> {
-        self.granted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,7 +2,7 @@
 //! statement gets a copy. A copy has several hundred names of functions, so it is used again by a later statement.
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use chrono::{DateTime, Utc};
 use datafusion::catalog::CatalogProviderList;
@@ -14,7 +14,9 @@ use flightcache_guard::exempt;
 use flightcache_pipeline::{OperatorMemory, Profile};
 use flightcache_proto::{Error, Result};
 
-use crate::{CATALOG, SCHEMA, SqlConfig};
+use super::folded_values::FoldedValues;
+use crate::parse::VALUES_FUNCTION;
+use crate::{CATALOG, SCHEMA, SqlConfig, lock};
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
@@ -106,7 +108,7 @@ impl Drop for StatementState {
         copy.state.register_catalog_list(Arc::clone(home.base.catalog_list()));
         exempt(|| {
             *copy.state.config_mut() = copy.config.clone();
-            let mut spares = home.spares();
+            let mut spares = lock(&home.spares);
             let oldest = (spares.len() == MAX_SPARE_STATES).then(|| spares.remove(0));
             spares.push(copy);
             drop((spares, oldest));
@@ -119,7 +121,7 @@ impl SessionStates {
         let session = |spills| {
             let profile = Profile::Server { is_cluster: config.one_node_bytes.is_some(), spills };
             let mut state = flightcache_pipeline::session(profile, options(config), Arc::clone(runtime_env))?;
-            super::folded_values::register(&mut state);
+            state.register_udtf(VALUES_FUNCTION, Arc::new(FoldedValues));
             super::setting_functions::register(&mut state)?;
             super::caller_functions::register(&mut state).map(|()| Opaque::new(state))
         };
@@ -156,7 +158,7 @@ impl SessionStates {
 
     fn copy(&self, kind: (bool, Option<Arc<str>>)) -> Result<StateCopy> {
         let spare = exempt(|| {
-            let mut spares = self.spares();
+            let mut spares = lock(&self.spares);
             spares.iter().rposition(|spare| spare.kind == kind).map(|at| spares.remove(at))
         });
         if let Some(spare) = spare {
@@ -169,10 +171,6 @@ impl SessionStates {
                 .map_err(|e| Error::internal(e.strip_backtrace()))?;
         }
         Ok(StateCopy { config: state.config().clone(), state, kind })
-    }
-
-    fn spares(&self) -> MutexGuard<'_, Vec<StateCopy>> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

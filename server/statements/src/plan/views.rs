@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
@@ -35,11 +35,11 @@ use super::providers::StatementCatalogs;
 use super::scope::StatementScope;
 use super::sessions::{Spilling, StatementState};
 use super::transaction_start;
-use crate::CATALOG;
 use crate::catalog::{ListingScope, Relations, default_scope};
 use crate::parse::{Grammar, Statement, is_query};
 use crate::request::from_datafusion;
 use crate::resolve::{FoundView, ResolvedNames, restore_locations};
+use crate::{CATALOG, lock};
 
 /// Views over views are planned by recursion, to this depth.
 const MAX_DEPTH: usize = 32;
@@ -77,7 +77,7 @@ impl NameResolver {
             let Some(table) = self.scope.tables.table(name).await? else { return Ok(None) };
             (table.provider(), 0)
         };
-        self.resolved.add(name.clone(), depth);
+        lock(&self.resolved).insert(name.clone(), depth);
         Ok(Some(table))
     }
 
@@ -111,8 +111,9 @@ impl NameResolver {
         if !definition.columns.is_empty() {
             definition.columns = view.schema.fields().iter().map(|field| field.name().clone()).collect();
         }
-        for reference in inner.resolved.names() {
-            self.scope.tables.add_source(&reference, definition)?;
+        let resolved = lock(&inner.resolved).clone();
+        for reference in resolved.keys() {
+            self.scope.tables.add_source(reference, definition)?;
         }
         if self.scope.caller().may_manage() {
             restore_locations(definition, stated);
@@ -135,12 +136,11 @@ impl NameResolver {
         let inner = self.within(&named.name);
         let view: Result<PlannedView> = match (found, ViewDefinition::parse(&named.text)) {
             (_, Err(error)) => Err(error.into()),
-            (FoundView::Plain(_), Ok(definition)) => inner.plan(&definition, false).await.map(|view| {
-                let depth = view.depth;
-                (Arc::new(view) as _, depth)
-            }),
-            (FoundView::Granted(_), Ok(_)) => {
-                let view = GrantedView::open(named, &self.scope, inner.path.clone()).await.map_err(Into::into);
+            (FoundView::Plain(_), Ok(definition)) => {
+                inner.plan(&definition, false).await.map(|view| (Arc::new(view) as _, inner.depth()))
+            }
+            (FoundView::Granted(_), Ok(definition)) => {
+                let view = GrantedView::open(named, definition, &self.scope, inner.path.clone()).await.map_err(Into::into);
                 view.map(|view| (self.scope.add_granted(reference.clone(), view) as _, 1))
             }
         };
@@ -157,6 +157,11 @@ impl NameResolver {
         let mut inner = Self { resolved: Arc::default(), ..self.clone() };
         inner.path.push(view.to_owned());
         inner
+    }
+
+    /// The depth of a view whose query has resolved its names here: 1 if it reads no other view.
+    fn depth(&self) -> usize {
+        lock(&self.resolved).values().max().map_or(1, |below| below + 1)
     }
 
     fn check_cycle(&self, name: &str) -> Result<()> {
@@ -186,8 +191,7 @@ impl NameResolver {
         let failed = |error: DataFusionError| from_datafusion(&error);
         let (state, parsed, text) = self.parse(definition).await?;
         let plan = logical_plan(&state, parsed, &text, &self.scope).await?;
-        let depth = self.resolved.depth() + 1;
-        if depth > MAX_DEPTH {
+        if self.depth() > MAX_DEPTH {
             return Err(too_deep().into());
         }
         let names = column_names(&answer_schema(&plan), &definition.columns, is_new)?;
@@ -196,7 +200,7 @@ impl NameResolver {
         let analysed = state.analyzer().execute_and_check(plan.clone(), state.config_options(), |_, _| {}).map_err(failed)?;
         let fields = analysed.schema().fields().iter().zip(names).map(|(field, name)| field.as_ref().clone().with_name(name));
         let schema = Arc::new(sql_schema(&Schema::new(fields.collect::<Vec<_>>())));
-        Ok(View { plan, schema, depth })
+        Ok(View { plan, schema })
     }
 }
 
@@ -243,18 +247,12 @@ fn too_deep() -> Error {
     Error::new(ErrorKind::ResourceExhausted, format!("views are nested more than {MAX_DEPTH} deep"))
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[derive(Debug)]
 struct View {
     /// Not analysed.
     plan: LogicalPlan,
     /// The columns as a query returns them.
     schema: SchemaRef,
-    /// 1 if it reads no other view.
-    depth: usize,
 }
 
 #[async_impl]

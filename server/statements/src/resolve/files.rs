@@ -1,7 +1,7 @@
 //! The files with which a statement opens its directories. `plan/files/` derives the choice, and this module applies it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::DataFusionError;
@@ -9,6 +9,8 @@ use flightcache_datafusion::{TableSnapshot, schema, statistics};
 use flightcache_engine::plan::{NeededFiles, OpenTable};
 use flightcache_proto::action::TableInfo;
 use flightcache_table::{FEW_FILES, column_position};
+
+use crate::lock;
 
 /// The key of the metadata that marks a stand-in, and the name of the one that only `*` finds.
 pub(crate) const STAND_IN: &str = "flightcache.other_columns";
@@ -119,7 +121,7 @@ impl OpenFiles {
             return Need::ALL;
         }
         let id = (open.table().definition().to_string(), directory.listing_id());
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let need = if self.choice.syntax.is_none() || state.needs_all { Some(&Need::ALL) } else { self.choice.needs.get(&id) };
         let opened = state.directories.entry(id).or_insert_with(|| OpenDirectory {
             open: Arc::clone(open),
@@ -133,34 +135,30 @@ impl OpenFiles {
 
     /// Notes that the statement needs all files after all. That holds at once for the directories that are not open yet.
     pub(crate) fn ask_for_all(&self) {
-        self.state().needs_all = true;
+        lock(&self.state).needs_all = true;
     }
 
     /// Whether the statement has to be planned again, with all files.
     pub(crate) fn lacks_files(&self) -> bool {
-        let needs_all = self.state().needs_all;
+        let needs_all = lock(&self.state).needs_all;
         needs_all && !self.has_all_files()
     }
 
     pub(crate) fn has_all_files(&self) -> bool {
-        self.state().directories.values().all(|directory| directory.need == Some(Need::ALL))
+        lock(&self.state).directories.values().all(|directory| directory.need == Some(Need::ALL))
     }
 
     pub(crate) fn has_undecided(&self) -> bool {
-        self.state().directories.values().any(|directory| directory.need.is_none())
+        lock(&self.state).directories.values().any(|directory| directory.need.is_none())
     }
 
     /// What each directory was opened with. An undecided one counts as opened with `undecided`.
     pub(crate) fn needs(&self, undecided: Option<&Need>) -> Needs {
         let need = |directory: &OpenDirectory| directory.need.as_ref().or(undecided).cloned().unwrap_or(Need::NONE);
-        self.state().directories.iter().map(|(id, directory)| (id.clone(), need(directory))).collect()
+        lock(&self.state).directories.iter().map(|(id, directory)| (id.clone(), need(directory))).collect()
     }
 
     pub(crate) fn directories(&self) -> BTreeMap<DirectoryId, OpenDirectory> {
-        self.state().directories.clone()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state).directories.clone()
     }
 }

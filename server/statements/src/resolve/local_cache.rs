@@ -1,10 +1,6 @@
 //! The cache as the tables of one statement see it: in this process, without a network and without an encoding.
 
-use std::collections::HashMap;
-use std::hash::Hasher;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
@@ -23,7 +19,7 @@ use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -31,6 +27,7 @@ use super::external_catalogs::ExternalCatalogs;
 use super::files::{FileChoice, Need, OpenFiles};
 use super::lookups::TableLookups;
 use super::snapshots::Snapshots;
+use crate::lock;
 
 /// Rows that operators are given at a time.
 const SLICE_ROWS: usize = 8_192;
@@ -46,7 +43,7 @@ pub(crate) struct LocalCache {
     /// What all of it takes.
     meter: Arc<ScanMeter>,
     /// The lock guards map operations and comparisons of versions only.
-    looked_up: Arc<Mutex<TableLookups>>,
+    lookups: Arc<Mutex<TableLookups>>,
     files: Arc<OpenFiles>,
     /// When the statement arrived. Its tables are as fresh as their sources ask at that time.
     arrived_at: Instant,
@@ -61,7 +58,7 @@ impl LocalCache {
             caller,
             io,
             meter,
-            looked_up: Arc::default(),
+            lookups: Arc::default(),
             files: Arc::default(),
             arrived_at: Instant::now(),
             pinned: None,
@@ -74,8 +71,8 @@ impl LocalCache {
 
     /// The same open tables, of which nothing is described yet.
     pub(crate) fn with_files(&self, choice: FileChoice) -> Self {
-        let looked_up = Arc::new(Mutex::new(self.looked_up().only_open()));
-        Self { looked_up, files: Arc::new(OpenFiles::new(choice)), ..self.clone() }
+        let lookups = Arc::new(Mutex::new(self.lookups().only_open()));
+        Self { lookups, files: Arc::new(OpenFiles::new(choice)), ..self.clone() }
     }
 
     pub(crate) fn pinned_to(self, text: Option<String>) -> Self {
@@ -106,17 +103,17 @@ impl LocalCache {
     ///
     /// It opens all files of its tables. Otherwise a granted view's types would tell of partitions whose rows it hides.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
-        Self { caller, looked_up: Arc::default(), files: Arc::default(), pinned: None, ..self.clone() }
+        Self { caller, lookups: Arc::default(), files: Arc::default(), pinned: None, ..self.clone() }
     }
 
-    pub(super) fn has_opened(&self, url: &str) -> bool {
-        self.looked_up().open(url).is_some()
+    pub(crate) fn lookups(&self) -> MutexGuard<'_, TableLookups> {
+        lock(&self.lookups)
     }
 
     /// Invalidates what was looked up, some of which turned out overwritten; the next statement asks the store.
     pub(crate) fn invalidate(&self) {
-        let looked_up = std::mem::take(&mut *self.looked_up());
-        flightcache_guard::exempt(|| self.engine.catalog().invalidate_objects(looked_up.object_urls().map(|url| &**url)));
+        let lookups = std::mem::take(&mut *self.lookups());
+        flightcache_guard::exempt(|| self.engine.catalog().invalidate_objects(lookups.object_urls().map(|url| &**url)));
     }
 
     /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
@@ -141,39 +138,14 @@ impl LocalCache {
         .await
     }
 
-    /// The metadata of the files of a table that was described.
-    pub(crate) fn file_metadata(&self, url: &str) -> Option<HashMap<String, String>> {
-        Some(self.looked_up().whole(url)?.table_schema().metadata().clone())
-    }
-
-    /// Whether a table was described with all the objects that the statement needs.
-    pub(crate) fn has_all_objects(&self, url: &str) -> bool {
-        self.looked_up().whole(url).is_some()
-    }
-
-    /// The described tables whose files disagree on the type of a column.
-    pub(crate) fn with_mixed_types(&self) -> Vec<Arc<TableDescription>> {
-        self.looked_up().with_mixed_types()
-    }
-
-    /// See [`TableLookups::identify`].
-    pub(crate) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Arc<str>>> {
-        self.looked_up().identify(key)
-    }
-
-    /// Polls work in the current task, as a hop to another thread would cost more than most of it. The loads that it starts run at `io`.
-    /// It is exempt from the statement's guard, since it changes caches that all requests share.
+    /// Polls work in the current task, as a hop to another thread would cost more than most of it. See [`poll_at`].
     pub(crate) async fn at_io<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
-        std::future::poll_fn(|cx| {
-            let _entered = self.io.enter();
-            flightcache_guard::exempt(|| work.as_mut().poll(cx))
-        })
-        .await
+        std::future::poll_fn(|cx| poll_at(&self.io, || work.as_mut().poll(cx))).await
     }
 
     pub(crate) async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
-        if let Some(open) = self.looked_up().open(url) {
+        if let Some(open) = self.lookups().open(url) {
             return Ok(open);
         }
         let text = self.pinned.as_deref().unwrap_or(url);
@@ -184,11 +156,11 @@ impl LocalCache {
             Some(snapshots) => self.at_io(snapshots.open(catalog, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
             None => self.at_io(catalog.open_table_since(text, arrived_at, &self.caller, &self.meter)).await?,
         };
-        Ok(self.looked_up().add_open(url, open))
+        Ok(self.lookups().add_open(url, open))
     }
 
     async fn describe(&self, url: &str, part: TablePart) -> Result<TableSnapshot> {
-        if let Some(table) = self.looked_up().whole(url) {
+        if let Some(table) = self.lookups().whole(url) {
             return Ok(table.snapshot().clone());
         }
         let open = self.open(url).await?;
@@ -206,7 +178,7 @@ impl LocalCache {
             (Need::Files(NeededFiles::All), part) => match Described::of(Some(part), None, &open) {
                 Described::Schema => {
                     let info = self.info(&open, Described::Schema).await?;
-                    self.looked_up().add_schema(url, &info.schema);
+                    self.lookups().add_schema(url, &info.schema);
                     return TableSnapshot::read(url, info).map_err(unreadable);
                 }
                 what => (catalog.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
@@ -214,7 +186,7 @@ impl LocalCache {
             (Need::Files(needed), _) => (catalog.describe_needed(&open, needed, &self.meter).await?, true),
             (Need::PerScan, TablePart::Scan { predicate, .. }) => {
                 let table = catalog.describe_needed(&open, &matching(predicate), &self.meter).await?;
-                if self.looked_up().has_other_columns(url, table.table_schema()) {
+                if self.lookups().has_other_columns(url, table.table_schema()) {
                     self.files.ask_for_all();
                 }
                 (table, false)
@@ -224,7 +196,7 @@ impl LocalCache {
         if let Some(table) = self.files.with_stand_ins(url, table.table_schema()).filter(|_| need != Need::ALL) {
             return table.map_err(unreadable);
         }
-        let added = self.looked_up().add_description(url, table, is_whole);
+        let added = self.lookups().add_description(url, table, is_whole);
         let table = added.map_err(|object| {
             self.invalidate();
             Error::new(ErrorKind::Changed, format!("{object}: overwritten while the statement was planned"))
@@ -243,7 +215,7 @@ impl LocalCache {
     /// Plans a share from the statement's description of its table. The tasks of another node's statement have none.
     async fn plan(&self, share: Share, typed: Option<TypedPredicate>, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
         let catalog = self.engine.catalog();
-        let Some(table) = self.looked_up().covering(&share) else {
+        let Some(table) = self.lookups().covering(&share) else {
             let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);
             return catalog.plan(&Ticket::Share(Share { scan, ..share }), &self.caller, meter).await;
         };
@@ -257,21 +229,23 @@ impl LocalCache {
         request: &ScanRequest,
         typed: Option<TypedPredicate>,
     ) -> Result<Arc<ScanPlan>> {
-        if let Some(bound) = self.looked_up().bound(table, request, typed.as_ref()) {
+        if let Some(bound) = self.lookups().bound(table, request, typed.as_ref()) {
             return Ok(bound);
         }
         let bound = Arc::new(self.engine.catalog().bind_typed(table, request.clone(), typed.map(Arc::new))?);
         // Partitions may bind at the same time. All take the first plan, so that the statement's filter is noted only once.
-        let mut looked_up = self.looked_up();
-        Ok(looked_up.bound(table, request, bound.typed_predicate()).unwrap_or_else(|| {
-            looked_up.add_bound(table, &bound);
+        let mut lookups = self.lookups();
+        Ok(lookups.bound(table, request, bound.typed_predicate()).unwrap_or_else(|| {
+            lookups.add_bound(table, &bound);
             bound
         }))
     }
+}
 
-    fn looked_up(&self) -> MutexGuard<'_, TableLookups> {
-        self.looked_up.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// The loads that a poll starts run at `io`. It is exempt from the statement's guard, since it changes caches that all requests share.
+fn poll_at<T>(io: &Handle, poll: impl FnOnce() -> T) -> T {
+    let _entered = io.enter();
+    flightcache_guard::exempt(poll)
 }
 
 fn matching(predicate: Option<Vec<u8>>) -> NeededFiles {
@@ -356,8 +330,9 @@ impl Cache for LocalCache {
             }
             counted.show(&figures);
         };
-        let batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled));
-        RuntimeStream { runtime: self.io.clone(), stream: batches.boxed() }.boxed()
+        let mut batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled)).boxed();
+        let io = self.io.clone();
+        futures::stream::poll_fn(move |cx| poll_at(&io, || batches.poll_next_unpin(cx))).boxed()
     }
 }
 
@@ -378,21 +353,5 @@ impl ReadMeter {
 impl Drop for ReadMeter {
     fn drop(&mut self) {
         self.meter.add_to_request(&mut self.added);
-    }
-}
-
-/// A stream whose tasks are started on a given runtime, whoever polls it. It is exempt from the statement's guard.
-struct RuntimeStream<T> {
-    runtime: Handle,
-    stream: BoxStream<'static, T>,
-}
-
-impl<T> Stream for RuntimeStream<T> {
-    type Item = T;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
-        let this = &mut *self;
-        let _entered = this.runtime.enter();
-        flightcache_guard::exempt(|| this.stream.poll_next_unpin(cx))
     }
 }

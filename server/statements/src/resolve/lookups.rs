@@ -16,9 +16,8 @@ const MAX_BOUND_PREDICATE_BYTES: usize = 256 << 10;
 
 /// Tables are known by the text that they were asked for with.
 #[derive(Default)]
-pub(super) struct TableLookups {
+pub(crate) struct TableLookups {
     open: HashMap<String, Arc<OpenTable>>,
-    /// The tables that were described with all the objects that the statement needs.
     whole: HashMap<String, Arc<TableDescription>>,
     /// The schema and snapshot of tables that were described without objects, as tickets have them.
     schemas: BTreeMap<String, Vec<u8>>,
@@ -34,7 +33,7 @@ impl TableLookups {
         Self { open: self.open.clone(), ..Self::default() }
     }
 
-    pub(crate) fn open(&self, text: &str) -> Option<Arc<OpenTable>> {
+    pub(super) fn open(&self, text: &str) -> Option<Arc<OpenTable>> {
         self.open.get(text).cloned()
     }
 
@@ -44,7 +43,8 @@ impl TableLookups {
         Arc::clone(self.open.entry(text.to_owned()).or_insert(open))
     }
 
-    pub(super) fn whole(&self, text: &str) -> Option<&Arc<TableDescription>> {
+    /// The description of a table with all the objects that the statement needs.
+    pub(crate) fn whole(&self, text: &str) -> Option<&Arc<TableDescription>> {
         self.whole.get(text)
     }
 
@@ -108,6 +108,7 @@ impl TableLookups {
         }
     }
 
+    /// The described tables whose files disagree on the type of a column.
     pub(crate) fn with_mixed_types(&self) -> Vec<Arc<TableDescription>> {
         self.descriptions.iter().map(|(_, table)| table).filter(|table| table.has_mixed_types()).cloned().collect()
     }

@@ -1,9 +1,9 @@
 //! What the names of the server's own catalog stand for in one statement, as far as its caller may know. URLs stand for
 //! themselves. Nothing here opens a table.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use datafusion::common::ResolvedTableReference;
 use flightcache_base::caller::{Caller, Need};
@@ -14,7 +14,7 @@ use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistr
 
 use super::locations::RecordedLocations;
 use super::snapshots::Snapshots;
-use crate::SCHEMA;
+use crate::{SCHEMA, lock};
 
 /// The views that a statement reads, at any depth, by their names as the queries spell them.
 pub(crate) type UsedViews = BTreeMap<String, NamedDefinition>;
@@ -29,26 +29,7 @@ pub(crate) enum FoundView {
 
 /// The names that one query has resolved itself, each with the depth of its view: 0 for a table. The lock guards map
 /// operations only.
-#[derive(Debug, Default)]
-pub(crate) struct ResolvedNames(Mutex<HashMap<ResolvedTableReference, usize>>);
-
-impl ResolvedNames {
-    pub(crate) fn names(&self) -> BTreeSet<ResolvedTableReference> {
-        self.lock().keys().cloned().collect()
-    }
-
-    pub(crate) fn add(&self, name: ResolvedTableReference, depth: usize) {
-        self.lock().insert(name, depth);
-    }
-
-    pub(crate) fn depth(&self) -> usize {
-        self.lock().values().copied().max().unwrap_or(0)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<ResolvedTableReference, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+pub(crate) type ResolvedNames = Mutex<BTreeMap<ResolvedTableReference, usize>>;
 
 /// The names of one statement, or of a granted view within it.
 pub(crate) struct Names {
@@ -105,12 +86,12 @@ impl Names {
 
     /// The tables and views that were named and made at run time, with their definitions.
     pub(crate) fn created(&self) -> BTreeMap<String, String> {
-        self.lock().created.clone()
+        lock(&self.used).created.clone()
     }
 
     /// The view of a name in the registry. A statement sees one definition of a plain view.
     pub(crate) fn view(&self, name: &str) -> Result<Option<FoundView>> {
-        if let Some(known) = self.lock().views.get(name) {
+        if let Some(known) = lock(&self.used).views.get(name) {
             return Ok(Some(FoundView::Plain(known.clone())));
         }
         let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
@@ -130,7 +111,7 @@ impl Names {
         let is_fixed = self.is_of_owner || has_owner(&view.text);
         let locations = if is_fixed { RecordedLocations::of(&view.text, &self.registry) } else { RecordedLocations::default() };
         view.text = ViewDefinition::query_only(&view.text)?;
-        let mut used = self.lock();
+        let mut used = lock(&self.used);
         used.locations.extend(locations);
         if view.is_created {
             used.created.insert(name.to_owned(), view.text.clone());
@@ -174,7 +155,7 @@ impl Names {
     }
 
     pub(crate) fn views(&self) -> UsedViews {
-        self.lock().views.clone()
+        lock(&self.used).views.clone()
     }
 
     /// Whether the caller may see all views of an earlier request, and they are unchanged.
@@ -204,7 +185,7 @@ impl Names {
         let table = self.named(&name)?.filter(|named| NameKind::of(&named.text) == NameKind::Table);
         let Some(NamedDefinition { text, is_created, .. }) = table else { return Ok(None) };
         if is_created {
-            self.lock().created.insert(name, text.clone());
+            lock(&self.used).created.insert(name, text.clone());
         }
         Ok(Some(text))
     }
@@ -260,7 +241,7 @@ impl Names {
     /// Refuses what has taken over a name in a view with an owner.
     fn check_location(&self, named: &NamedDefinition) -> Result<()> {
         let name = &named.name;
-        if !self.lock().locations.is_taken_by(named, &self.registry, &self.caller) {
+        if !lock(&self.used).locations.is_taken_by(named, &self.registry, &self.caller) {
             return Ok(());
         }
         self.has_displaced_name.store(true, Ordering::Relaxed);
@@ -276,10 +257,6 @@ impl Names {
     /// checked when it is planned.
     fn may_use_given(&self, text: &str) -> bool {
         ViewDefinition::is_view(text) || TableDefinition::may_read(text, &self.caller)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, UsedNames> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -22,6 +22,8 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{KeptTable, NamedDefinition, ViewDefinition};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
+
+use crate::lock;
 
 /// All transactions of a node together keep this part of the cache's capacity and reserve at most.
 const CAPACITY_SHARE: u64 = 4;
@@ -106,7 +108,7 @@ impl Snapshots {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<OpenTable> {
-        let known = self.lock().table(text, meter.number());
+        let known = lock(&self.kept).table(text, meter.number());
         if let Some(table) = known {
             return catalog.reopen_table(table, arrived_at, caller, meter).await;
         }
@@ -118,7 +120,7 @@ impl Snapshots {
 
     /// Returns the state to use: another text may stand for the same table, and then the first state holds.
     fn keep(&self, text: &str, key: &str, new: KeptTable, request: u64) -> Result<Option<Arc<KeptTable>>> {
-        let mut kept = self.lock();
+        let mut kept = lock(&self.kept);
         if !self.is_planning {
             let is_new = !kept.tables.contains_key(key);
             kept.charge(text.len() + 3 * key.len(), if is_new { new.listing_bytes() } else { 0 })?;
@@ -131,7 +133,7 @@ impl Snapshots {
     /// Drops the states that only this request has used. It has sent no row, so it may start over on newer ones.
     pub(crate) fn release(&self, request: u64) {
         exempt(|| {
-            let mut kept = self.lock();
+            let mut kept = lock(&self.kept);
             let released = kept.tables.extract_if(|_, (_, taken_by)| *taken_by == Some(request));
             let bytes: u64 = released.map(|(_, (table, _))| table.listing_bytes()).sum();
             kept.bytes -= bytes;
@@ -144,7 +146,7 @@ impl Snapshots {
         let without_grants = ViewDefinition::is_view(text).then(|| ViewDefinition::query_only(text)).transpose()?;
         let hash = xxh3_128(without_grants.as_ref().unwrap_or(text).as_bytes());
         exempt(|| {
-            let mut kept = self.lock();
+            let mut kept = lock(&self.kept);
             match kept.names.get(name) {
                 Some(first) if *first == hash => Ok(()),
                 Some(_) => {
@@ -153,9 +155,5 @@ impl Snapshots {
                 None => kept.charge(name.len(), 0).map(|()| kept.names.extend([(name.clone(), hash)])),
             }
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,7 +1,7 @@
 //! The tables that one statement has opened, in any catalog. A table may have a version ([`time_travel`]).
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::{ResolvedTableReference, Result as PlanResult};
@@ -15,7 +15,7 @@ use super::external_catalogs::ExternalCatalogs;
 use super::files::FileChoice;
 use super::local_cache::LocalCache;
 use super::names::{Names, is_url};
-use crate::CATALOG;
+use crate::{CATALOG, lock};
 
 /// The tables of one statement, or of a granted view within it.
 pub(crate) struct Tables {
@@ -74,7 +74,7 @@ impl Tables {
 
     /// The cache through which a scan of the statement reads.
     pub(crate) fn cache_of(&self, text: &str) -> LocalCache {
-        lock(&self.owners).values().find(|cache| cache.has_opened(text)).unwrap_or(&self.cache).clone()
+        lock(&self.owners).values().find(|cache| cache.lookups().open(text).is_some()).unwrap_or(&self.cache).clone()
     }
 
     /// The names that were resolved to tables so far.
@@ -123,7 +123,7 @@ impl Tables {
     /// Whether the objects of all tables are known, before any scan is planned.
     pub(crate) fn has_all_objects(&self) -> bool {
         let texts: Vec<String> = lock(&self.opened).by_text.keys().cloned().collect();
-        texts.iter().all(|text| self.cache.has_all_objects(text))
+        texts.iter().all(|text| self.cache.lookups().whole(text).is_some())
     }
 
     /// Records in a new view that its query has resolved a name.
@@ -152,10 +152,6 @@ impl Tables {
         let known = names.iter().flat_map(|(schema, tables)| tables.iter().map(|table| (schema.as_str(), table.as_str())));
         [near_tables(schema, table, known), self.cache.tables().urls_of_path(table, &self.names.caller)].concat()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl std::fmt::Debug for Tables {

@@ -5,28 +5,27 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, Result};
-use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, ident, lit};
 use flightcache_datafusion::{CachedTable, to_datafusion};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::needs::NeedCollector;
+use crate::plan::walk::{for_each_node, scanned};
 use crate::resolve::Tables;
 
 /// The plan with constants in the place of such aggregates. `collector` gets the files that they need.
 pub(super) async fn fold(plan: LogicalPlan, tables: &Tables, collector: &mut NeedCollector<'_>) -> Result<LogicalPlan> {
     let mut candidates = Vec::new();
-    plan.apply_with_subqueries_dyn(|node| {
+    for_each_node(&plan, |node| {
         if let LogicalPlan::Aggregate(aggregate) = node
             && aggregate.group_expr.is_empty()
             && aggregate.aggr_expr.iter().all(|call| extreme_of(call, &aggregate.input).is_some())
         {
             candidates.push(aggregate.clone());
         }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
     let mut known = HashMap::new();
     for aggregate in candidates {
         if let Some(values) = values_of(&aggregate, tables, collector).await? {
@@ -65,10 +64,9 @@ fn extreme_of<'a>(call: &'a Expr, input: &'a LogicalPlan) -> Option<(&'a TableSc
 /// The scan and its column that a plan passes on, with all its rows.
 fn origin(plan: &LogicalPlan, at: usize) -> Option<(&TableScan, &str)> {
     match plan {
-        LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => source_as_provider(&scan.source)
-            .ok()?
-            .is::<CachedTable>()
-            .then(|| (scan, scan.projected_schema.field(at).name().as_str())),
+        LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => {
+            scanned(plan)?.is::<CachedTable>().then(|| (scan, scan.projected_schema.field(at).name().as_str()))
+        }
         LogicalPlan::SubqueryAlias(alias) => origin(&alias.input, at),
         LogicalPlan::Projection(Projection { expr, input, .. }) => {
             origin(input, input.schema().index_of_column(expr[at].clone().unalias().try_as_col()?).ok()?)

@@ -4,52 +4,48 @@
 
 use std::collections::BTreeSet;
 
-use datafusion::common::tree_node::TreeNodeRecursion::Continue;
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::DFSchema;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use crate::plan::scope::StatementScope;
+use crate::plan::walk::{for_each_expr, for_each_node, for_each_part};
 
 /// Warns of the tables that `scope` has described so far. `plan` is analysed, and not optimised.
 pub(crate) fn warn_of_mixed_types(plan: &LogicalPlan, scope: &StatementScope) {
-    let tables = scope.tables.cache.with_mixed_types();
+    let tables = scope.tables.cache.lookups().with_mixed_types();
     if !tables.is_empty() {
-        let used = used_names(plan).ok();
-        let is_used = |name: &str| used.as_ref().is_none_or(|used| used.contains(name));
+        let used = used_names(plan);
         for table in tables {
-            table.warn_of_mixed_types(&is_used, scope.tables.cache.meter());
+            table.warn_of_mixed_types(&|name: &str| used.contains(name), scope.tables.cache.meter());
         }
     }
     for view in scope.granted() {
-        view.warn_of_mixed_types();
+        warn_of_mixed_types(&view.analysed.plan, &view.scope);
     }
 }
 
 /// The names of the columns that a plan returns or computes with. A column that a subquery only passes on, as `SELECT *` does,
 /// is not among them. Two columns of one name count as one.
-fn used_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+fn used_names(plan: &LogicalPlan) -> BTreeSet<String> {
     use LogicalPlan::{Analyze, Extension, RecursiveQuery, Subquery, Union};
     let all = |schema: &DFSchema| schema.fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>();
     let mut names = BTreeSet::from_iter(all(plan.schema()));
-    plan.apply_with_subqueries_dyn(|node| {
+    for_each_node(plan, |node| {
         // These take the columns of their inputs by position.
         if let Analyze(_) | Extension(_) | RecursiveQuery(_) | Subquery(_) | Union(_) | LogicalPlan::Distinct(Distinct::All(_)) =
             node
         {
             names.extend(node.inputs().into_iter().flat_map(|input| all(input.schema())));
         }
-        node.apply_expressions_dyn(|expr| {
-            if matches!((node, expr), (LogicalPlan::Projection(_), Expr::Column(_))) {
-                return Ok(Continue);
-            }
-            expr.apply_dyn(|expr| {
-                if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = expr {
+    });
+    for_each_expr(plan, |node, expr| {
+        if !matches!((node, expr), (LogicalPlan::Projection(_), Expr::Column(_))) {
+            for_each_part(expr, |part| {
+                if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = part {
                     names.insert(column.name.clone());
                 }
-                Ok(Continue)
-            })
-        })
-    })?;
-    Ok(names)
+            });
+        }
+    });
+    names
 }

@@ -248,12 +248,12 @@ async fn needs_of(analysed: &AnalysedStatement, scope: &StatementScope, now: Dat
     let directories: Vec<_> = directories.collect();
     let has_wildcard = files.choice.syntax.is_none_or(|syntax| syntax.has_wildcard);
     let mut collector = NeedCollector::new(&state, &analysed.type_uses, has_wildcard, &directories);
-    collector.add_type_uses(&plan)?;
+    collector.add_type_uses(&plan);
     if analysed.check_bound().is_ok() {
         let plan = extremes::fold(plan, &scope.tables, &mut collector).await?;
-        collector.add_scans(&state.optimizer().optimize(plan, &*state, |_, _| {})?)?;
+        collector.add_scans(&state.optimizer().optimize(plan, &*state, |_, _| {})?);
     } else {
-        collector.add_open_scans(&plan)?;
+        collector.add_open_scans(&plan);
     }
     Ok(collector.finish())
 }

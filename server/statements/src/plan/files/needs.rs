@@ -7,17 +7,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{DFSchema, Result, TableReference};
+use datafusion::common::{DFSchema, TableReference};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
 use flightcache_datafusion::predicate;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::ExprWalks as _;
 use flightcache_engine::plan::{FileFilter, NeededFiles};
 
 use super::types::{TypeUses, has_leaf};
+use crate::plan::walk::{for_each_expr, for_each_node};
 use crate::resolve::{DirectoryId, Need, Needs, STAND_IN};
 
 /// A directory that a statement may do with some files of.
@@ -41,9 +41,9 @@ pub(super) struct NeedCollector<'a> {
 
 /// The columns of outer queries that a plan's subqueries refer to. A file that is not opened may have such a name, which would
 /// come first.
-pub(crate) fn outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+pub(crate) fn outer_names(plan: &LogicalPlan) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    plan.apply_with_subqueries_dyn(|node| {
+    for_each_node(plan, |node| {
         if let LogicalPlan::Subquery(subquery) = node {
             for outer in &subquery.outer_ref_columns {
                 if let Expr::OuterReferenceColumn(_, column) = outer {
@@ -51,26 +51,22 @@ pub(crate) fn outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
                 }
             }
         }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(names)
+    });
+    names
 }
 
 /// The aliases that a plan gives to anything but a column of the same name. A file that is not opened may have such a name, which
 /// would come first in most clauses.
-pub(crate) fn aliases(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+pub(crate) fn aliases(plan: &LogicalPlan) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    plan.apply_with_subqueries_dyn(|node| {
-        node.apply_expressions_dyn(|expr| {
-            if let Expr::Alias(alias) = expr
-                && alias.expr.try_as_col().is_none_or(|column| !column.name.eq_ignore_ascii_case(&alias.name))
-            {
-                names.insert(alias.name.clone());
-            }
-            Ok(TreeNodeRecursion::Continue)
-        })
-    })?;
-    Ok(names)
+    for_each_expr(plan, |_, expr| {
+        if let Expr::Alias(alias) = expr
+            && alias.expr.try_as_col().is_none_or(|column| !column.name.eq_ignore_ascii_case(&alias.name))
+        {
+            names.insert(alias.name.clone());
+        }
+    });
+    names
 }
 
 impl<'a> NeedCollector<'a> {
@@ -103,13 +99,13 @@ impl<'a> NeedCollector<'a> {
 
     /// Asks for all files where a wider type could change a value, or where the result has a column that these files leave
     /// untyped.
-    pub(super) fn add_type_uses(&mut self, analysed: &LogicalPlan) -> Result<()> {
+    pub(super) fn add_type_uses(&mut self, analysed: &LogicalPlan) {
         let TypeUses { by_values, by_result } = self.types;
         let matters = |field: &FieldRef| {
             by_values.contains(field.name()) && !field.data_type().is_string()
                 || by_result.contains(field.name()) && has_leaf(field.data_type(), &DataType::is_null)
         };
-        let visited = analysed.apply_with_subqueries_dyn(|node| {
+        for_each_node(analysed, |node| {
             if let LogicalPlan::TableScan(scan) = node {
                 for directory in self.directories_of(scan) {
                     if has_file_column(scan, directory, &matters) {
@@ -117,34 +113,28 @@ impl<'a> NeedCollector<'a> {
                     }
                 }
             }
-            Ok(TreeNodeRecursion::Continue)
         });
-        visited.map(drop)
     }
 
-    pub(super) fn add_scans(&mut self, optimised: &LogicalPlan) -> Result<()> {
+    pub(super) fn add_scans(&mut self, optimised: &LogicalPlan) {
         // A scan does not take the conditions with subqueries from the filter above it. That filter is visited first.
         let mut above = Vec::new();
-        let visited = optimised.apply_with_subqueries_dyn(|node| {
-            match node {
-                LogicalPlan::Filter(filter) => {
-                    above.extend(
-                        split_conjunction(&filter.predicate).into_iter().map(|part| (Arc::as_ptr(&filter.input), part.clone())),
-                    );
-                }
-                LogicalPlan::TableScan(scan) => {
-                    let conditions: Vec<_> =
-                        above.extract_if(.., |(input, _)| std::ptr::eq(*input, node)).map(|(_, part)| part).collect();
-                    for directory in self.directories_of(scan) {
-                        let need = self.of_scan(scan, &conditions, directory);
-                        self.add(directory, need);
-                    }
-                }
-                _ => {}
+        for_each_node(optimised, |node| match node {
+            LogicalPlan::Filter(filter) => {
+                above.extend(
+                    split_conjunction(&filter.predicate).into_iter().map(|part| (Arc::as_ptr(&filter.input), part.clone())),
+                );
             }
-            Ok(TreeNodeRecursion::Continue)
+            LogicalPlan::TableScan(scan) => {
+                let conditions: Vec<_> =
+                    above.extract_if(.., |(input, _)| std::ptr::eq(*input, node)).map(|(_, part)| part).collect();
+                for directory in self.directories_of(scan) {
+                    let need = self.of_scan(scan, &conditions, directory);
+                    self.add(directory, need);
+                }
+            }
+            _ => {}
         });
-        visited.map(drop)
     }
 
     fn of_scan(&self, scan: &TableScan, above: &[Expr], directory: &Directory) -> Need {
@@ -170,11 +160,11 @@ impl<'a> NeedCollector<'a> {
     }
 
     /// Adds the scans of a statement whose parameters are open. It only tells its columns, which should be those of its runs.
-    pub(super) fn add_open_scans(&mut self, analysed: &LogicalPlan) -> Result<()> {
+    pub(super) fn add_open_scans(&mut self, analysed: &LogicalPlan) {
         let mut scans = Vec::new();
         let mut conditions = Vec::new();
         let mut takes_any_rows = matches!(analysed, LogicalPlan::Limit(_));
-        analysed.apply_with_subqueries_dyn(|node| {
+        for_each_node(analysed, |node| {
             match node {
                 LogicalPlan::TableScan(scan) => scans.extend(self.directories_of(scan)),
                 LogicalPlan::Filter(filter) => conditions.push(filter.predicate.clone()),
@@ -185,14 +175,12 @@ impl<'a> NeedCollector<'a> {
                 node,
                 LogicalPlan::Limit(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
             );
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        });
         for directory in scans {
             let is_filtered = conditions.iter().any(|condition| on_partitions(condition, directory).is_some());
             let files = if is_filtered || takes_any_rows { NeededFiles::Rows(takes_any_rows.into()) } else { NeededFiles::All };
             self.add(directory, Need::Files(files));
         }
-        Ok(())
     }
 }
 
@@ -234,7 +222,8 @@ mod tests {
         for (filter, fetch) in scans {
             let scan = table_scan_with_filter_and_fetch(Some("t"), &schema, None, Vec::from_iter(filter.clone()), *fetch);
             let scan = scan.unwrap().build().unwrap();
-            collector.add_type_uses(&scan).and_then(|()| collector.add_scans(&scan)).unwrap();
+            collector.add_type_uses(&scan);
+            collector.add_scans(&scan);
         }
         collector.finish().into_values().next().unwrap()
     }

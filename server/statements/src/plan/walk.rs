@@ -1,0 +1,45 @@
+//! Walks that only look at a plan. `DataFusion`'s walks fail only if their visitor does, so these return no error.
+
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
+use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+/// Whether a plan or one of its subqueries has such a node.
+pub(super) fn has_node(plan: &LogicalPlan, mut is_it: impl FnMut(&LogicalPlan) -> bool) -> bool {
+    matches!(plan.apply_with_subqueries_dyn(|node| Ok(if is_it(node) { Stop } else { Continue })), Ok(Stop))
+}
+
+/// Visits the nodes of a plan and of its subqueries, each before its inputs.
+pub(super) fn for_each_node(plan: &LogicalPlan, mut visit: impl FnMut(&LogicalPlan)) {
+    let _ = plan.apply_with_subqueries_dyn(|node| {
+        visit(node);
+        Ok(Continue)
+    });
+}
+
+/// Visits the expressions of a plan and of its subqueries, each with its node. It does not descend into their operands.
+pub(super) fn for_each_expr(plan: &LogicalPlan, mut visit: impl FnMut(&LogicalPlan, &Expr)) {
+    for_each_node(plan, |node| {
+        let _ = node.apply_expressions_dyn(|expr| {
+            visit(node, expr);
+            Ok(Continue)
+        });
+    });
+}
+
+/// Visits an expression, and then its operands at any depth.
+pub(super) fn for_each_part(expr: &Expr, mut visit: impl FnMut(&Expr)) {
+    let _ = expr.apply_dyn(|part| {
+        visit(part);
+        Ok(Continue)
+    });
+}
+
+/// The table that a node scans. The scans of a shared plan have none.
+pub(super) fn scanned(node: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
+    if let LogicalPlan::TableScan(scan) = node { source_as_provider(&scan.source).ok() } else { None }
+}
