@@ -16,7 +16,7 @@ use flightcache_engine::engine::Engine;
 use flightcache_proto::action::{self, NamedTable, TablesRequest};
 use flightcache_proto::{Error, ErrorKind, Node, Result, SlotMap};
 use flightcache_table::{History, TableRegistry};
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
 /// How long a node may take to respond.
@@ -54,15 +54,12 @@ impl Replication {
             let map = self.engine.slot_map();
             let others: Vec<&Node> = map.nodes().iter().filter(|node| node.id != cluster.node_id()).collect();
             known.retain(|node, _| others.iter().any(|other| node_run(other) == *node));
-            let behind = others.iter().filter_map(|&node| {
-                let since = known.get(&node_run(node)).copied();
-                (since < Some(now)).then_some((node, since))
+            let sends = others.iter().filter_map(|&node| {
+                let run = node_run(node);
+                let since = known.get(&run).copied();
+                (since < Some(now)).then(|| self.send_tables(node, &map, since).map(|sent| (run, sent)))
             });
-            let results: Vec<(NodeRun, Result<()>)> =
-                futures::stream::iter(behind.map(|(node, since)| self.send_tables(node, &map, since)).collect::<Vec<_>>())
-                    .buffer_unordered(SERVERS_AT_A_TIME)
-                    .collect()
-                    .await;
+            let results: Vec<_> = stream::iter(sends.collect::<Vec<_>>()).buffer_unordered(SERVERS_AT_A_TIME).collect().await;
             let mut is_replicated = true;
             for (node, result) in results {
                 match result {
@@ -92,17 +89,14 @@ impl Replication {
     }
 
     /// Sends the changes after a version. `since` is `None` for a node that this one meets for the first time.
-    async fn send_tables(&self, node: &Node, map: &SlotMap, since: Option<u64>) -> (NodeRun, Result<()>) {
-        let send = async {
-            if since.is_none() {
-                self.merge_history_of(node, map).await?;
-            }
-            for tables in in_messages(self.tables.since(since.unwrap_or_default())) {
-                self.engine.peers().act_on(node, map, action::TABLES, request(tables)?, PATIENCE).await?;
-            }
-            Ok(())
-        };
-        (node_run(node), send.await)
+    async fn send_tables(&self, node: &Node, map: &SlotMap, since: Option<u64>) -> Result<()> {
+        if since.is_none() {
+            self.merge_history_of(node, map).await?;
+        }
+        for tables in in_messages(self.tables.since(since.unwrap_or_default())) {
+            self.engine.peers().act_on(node, map, action::TABLES, request(tables)?, PATIENCE).await?;
+        }
+        Ok(())
     }
 
     /// Fetches and merges a node's history. Returns false for a node of the first release, which has none to fetch.

@@ -26,7 +26,7 @@ use flightcache_proto::{Error, ErrorKind};
 use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::DropGuard;
 
 use super::Runner;
 use super::answers::AnswerCollector;
@@ -90,10 +90,7 @@ impl Execution<'_> {
             Some(physical) => physical,
             None => planned.physical(spilling, &mut SubquerySource::computed(self)).await.map_err(failed)?,
         };
-        // It is cancelled when this ends as well, since operators have tasks of their own.
-        let ended = self.guard.token();
-        let _running = ended.clone().drop_guard();
-        let ReadyPlan { plan, context, is_analyzed, .. } = self.ready(&planned, physical, &ended).await.map_err(failed)?;
+        let (_running, ReadyPlan { plan, context, is_analyzed, .. }) = self.ready(&planned, physical).await.map_err(failed)?;
         let schema = planned.schema();
         self.channel.begin(&schema, planned.scope.urls())?;
         let batches =
@@ -109,9 +106,7 @@ impl Execution<'_> {
         collector: Option<AnswerCollector>,
     ) -> Result<RecordBatch> {
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let ended = self.guard.token();
-        let _running = ended.clone().drop_guard();
-        let ReadyPlan { plan, context, nodes, .. } = self.ready(planned, physical, &ended).await.map_err(failed)?;
+        let (_running, ReadyPlan { plan, context, nodes, .. }) = self.ready(planned, physical).await.map_err(failed)?;
         let batches = tokio::select! {
             batches = collect(plan, context) => batches,
             node = self.runner.engine.cluster().lost_node(&nodes) => return Err(node_lost(&node).into()),
@@ -128,16 +123,19 @@ impl Execution<'_> {
     }
 
     /// Decides what is executed and where. It notes what the next attempt would depend on.
+    ///
+    /// Operators have tasks of their own, so their joins end when the job is stopped, or the returned guard is dropped.
     async fn ready(
         &mut self,
         planned: &PlannedStatement,
         physical: PhysicalPlan,
-        ended: &CancellationToken,
-    ) -> Result<ReadyPlan, DataFusionError> {
+    ) -> Result<(DropGuard, ReadyPlan), DataFusionError> {
+        let ended = self.guard.token();
+        let running = ended.clone().drop_guard();
         let PhysicalPlan { plan, state, explained, is_streamed } = physical;
         let plan = match &planned.partition {
             Some(partition) => narrow(partition, planned, plan).map_err(to_datafusion)?,
-            None => end_joins_with(ended, plan)?,
+            None => end_joins_with(&ended, plan)?,
         };
         // A statement whose rows all come at its end can still start over when it meets an overwrite.
         if is_streamed && plan.properties().emission_type != EmissionType::Final {
@@ -162,7 +160,7 @@ impl Execution<'_> {
         }
         self.nodes.clone_from(&ready.nodes);
         self.channel.has_hash_join.store(plan.exists(|plan| Ok(plan.is::<HashJoinExec>()))?, Ordering::SeqCst);
-        Ok(ReadyPlan { plan, ..ready })
+        Ok((running, ReadyPlan { plan, ..ready }))
     }
 
     fn excluded_nodes(&self) -> BTreeSet<String> {

@@ -184,10 +184,8 @@ impl Run {
         let planned = planned.map_err(|error| Failure::at(Step::Plan, error))?;
         planned.analysed.check_runnable(&planned.scope)?;
         let began_at = self.arrival.began_at;
-        Execution { runner: &self.runner, channel: &self.channel, guard, attempt, began_at, nodes: Vec::new() }
-            .run(planned)
-            .boxed()
-            .await
+        let execution = Execution { runner: &self.runner, channel: &self.channel, guard, attempt, began_at, nodes: Vec::new() };
+        execution.run(planned).boxed().await
     }
 
     /// Reads the statement. A change is made at once, and leaves no query.
