@@ -78,7 +78,8 @@ impl ShellCommand {
     }
 }
 
-/// The statement that lists tables. A pattern has the wildcards `*` and `?`, and matches a name with or without its schema and catalog.
+/// The statement that lists tables. A pattern has the wildcards `*` and `?`, and matches a name with or without its schema and
+/// catalog.
 fn tables(pattern: &str) -> String {
     let mut like = String::new();
     for character in pattern.chars() {

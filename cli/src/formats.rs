@@ -115,7 +115,8 @@ fn without_headings(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(schema.fields().iter().map(plain).collect::<Vec<_>>(), schema.metadata().clone()))
 }
 
-/// Readers of JSON and Parquet find a column by its name, and would lose the second of two. So it gets a number, as in `DuckDB`: `id_1`.
+/// Readers of JSON and Parquet find a column by its name, and would lose the second of two. So it gets a number, as in `DuckDB`:
+/// `id_1`.
 fn with_distinct_names(schema: &Schema) -> SchemaRef {
     let mut taken: HashSet<String> = schema.fields().iter().map(|field| field.name().clone()).collect();
     let mut seen = HashSet::new();

@@ -29,8 +29,8 @@ const COMMAND_WORDS: [(&str, &str); 3] = [("help", "\\?"), ("exit", "\\q"), ("qu
 /// The server may find new tables, so Tab's names are listed again after this time.
 const NAMES_TTL: Duration = Duration::from_mins(1);
 
-/// Whether someone sits at a terminal. The line editor reads standard input, asks on standard output where the cursor is, and draws on
-/// standard error.
+/// Whether someone sits at a terminal. The line editor reads standard input, asks on standard output where the cursor is, and
+/// draws on standard error.
 pub(crate) fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
 }
@@ -49,8 +49,8 @@ pub(crate) async fn run(client: &Client, file: Option<&Path>, target: Target) ->
     script(client, &text.map_err(Error::invalid)?, target).await
 }
 
-/// Runs the statements and commands of a text one by one, up to the first error unless the text is a dump. The last statement needs
-/// no semicolon.
+/// Runs the statements and commands of a text one by one, up to the first error unless the text is a dump. The last statement
+/// needs no semicolon.
 pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> Result<()> {
     let dump = as_dump(text)?;
     let (mut steps, rest) = split(dump.as_deref().unwrap_or(text));

@@ -13,7 +13,8 @@ pub(crate) enum Step {
     Command(String),
 }
 
-/// The steps of a text, and the statement that has no semicolon yet. Semicolons and backslashes within quotes and comments mean nothing.
+/// The steps of a text, and the statement that has no semicolon yet. Semicolons and backslashes within quotes and comments mean
+/// nothing.
 ///
 /// As in `psql`, a command within a statement is no part of it: the command runs, and the statement goes on in the next line.
 pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
@@ -46,10 +47,11 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
     }
 }
 
-/// Returns the text with plain blanks between its tokens, and the offsets of the semicolons and backslashes outside quotes and comments.
+/// Returns the text with plain blanks between its tokens, and the offsets of the semicolons and backslashes outside quotes and
+/// comments.
 ///
-/// A lone CR becomes LF, so that it ends a `--` comment for any server. Byte order marks, which files keep when they are joined, and
-/// the Ctrl-Z of DOS become spaces. No offset changes, and nothing within quotes.
+/// A lone CR becomes LF, so that it ends a `--` comment for any server. Byte order marks, which files keep when they are joined,
+/// and the Ctrl-Z of DOS become spaces. No offset changes, and nothing within quotes.
 fn scan(text: &str) -> (String, Vec<usize>) {
     let blanked = text.split("\r\n").map(|part| part.replace('\r', "\n")).collect::<Vec<_>>().join("\r\n");
     let blanked = blanked.replace('\u{feff}', "   ").replace('\x1a', " ");

@@ -31,7 +31,8 @@ pub(crate) struct InputArgs {
     /// The input's format. By default, it is detected from the first bytes and the extension.
     #[arg(long, value_enum)]
     pub(super) format: Option<InputFormat>,
-    /// A column's type: text, int, float, decimal(P,S), bool, date, time, timestamp, timestamptz, or Arrow's, such as Int16. May be repeated.
+    /// A column's type: text, int, float, decimal(P,S), bool, date, time, timestamp, timestamptz, or Arrow's, such as Int16. May
+    /// be repeated.
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type)]
     types: Vec<(String, DataType)>,
     /// Read every column without a --type as text.

@@ -1,4 +1,5 @@
-//! Text as an array of a given type. Arrow's casts round, truncate and overflow silently, so each value is checked and respelled first.
+//! Text as an array of a given type. Arrow's casts round, truncate and overflow silently, so each value is checked and respelled
+//! first.
 
 use std::borrow::Cow;
 use std::net::Ipv4Addr;

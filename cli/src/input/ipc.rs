@@ -1,5 +1,5 @@
-//! Arrow IPC files and streams. The library's readers allocate whatever a damaged length says, and take a stream whose producer died between
-//! two batches for a whole one. So messages are framed here, and the library only decodes them.
+//! Arrow IPC files and streams. The library's readers allocate whatever a damaged length says, and take a stream whose producer
+//! died between two batches for a whole one. So messages are framed here, and the library only decodes them.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek as _, SeekFrom};

@@ -5,8 +5,8 @@
 //!                                +--> lines.rs: encodings --> csv/, json/ --> 1. infer.rs --> 2. convert.rs ----+
 //! ```
 //!
-//! Text is read twice: all values decide the types, and then they are converted. Each pass holds one batch at most. A value that would
-//! lose something is an error with its line, and a guess that may be wrong is a warning. All but [`download`] blocks.
+//! Text is read twice: all values decide the types, and then they are converted. Each pass holds one batch at most. A value that
+//! would lose something is an error with its line, and a guess that may be wrong is a warning. All but [`download`] blocks.
 
 mod args;
 mod convert;

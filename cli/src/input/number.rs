@@ -1,5 +1,5 @@
-//! Numbers as programs and spreadsheets write them: `-1234.5`, `1,234.5`, `1.234,5`, `1 234,5`, `1.2E+03`, `NaN`. They stay text, so that
-//! no digit is lost before a type is chosen.
+//! Numbers as programs and spreadsheets write them: `-1234.5`, `1,234.5`, `1.234,5`, `1 234,5`, `1.2E+03`, `NaN`. They stay text,
+//! so that no digit is lost before a type is chosen.
 
 use std::borrow::Cow;
 use std::fmt;

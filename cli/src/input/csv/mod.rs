@@ -1,4 +1,5 @@
-//! CSV as people save it: `delimiter.rs` and `records.rs` split it, `rows.rs` finds header and rows, and `columns.rs` decides the types.
+//! CSV as people save it: `delimiter.rs` and `records.rs` split it, `rows.rs` finds header and rows, and `columns.rs` decides the
+//! types.
 
 mod columns;
 mod delimiter;

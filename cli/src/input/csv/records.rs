@@ -1,4 +1,5 @@
-//! The records of CSV (RFC 4180). The `csv` crate would accept an open quote and text after a closing one, and does not tell `""` from nothing.
+//! The records of CSV (RFC 4180). The `csv` crate would accept an open quote and text after a closing one, and does not tell `""`
+//! from nothing.
 
 use flightcache::Result;
 

@@ -16,7 +16,8 @@ pub(super) struct Rows {
     pub(super) names: Vec<String>,
     /// That of the header, or else of the first row.
     pub(super) first_line: u64,
-    /// The cells of each row, which the first one shows. Either the rows or the header may end in a delimiter that the other lacks.
+    /// The cells of each row, which the first one shows. Either the rows or the header may end in a delimiter that the other
+    /// lacks.
     width: Option<usize>,
     allows_short: bool,
     nulls: Vec<String>,

@@ -1,4 +1,5 @@
-//! A line of JSON as a tree. Unlike `serde_json::Value`, it keeps the order of keys and the digits of numbers, and refuses a repeated key.
+//! A line of JSON as a tree. Unlike `serde_json::Value`, it keeps the order of keys and the digits of numbers, and refuses a
+//! repeated key.
 
 use std::collections::HashSet;
 use std::fmt;

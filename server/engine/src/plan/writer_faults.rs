@@ -1,10 +1,12 @@
 //! The statistics that known writers get wrong, although their footers look valid.
 //!
-//! | writer | fault | source |
-//! |---|---|---|
-//! | polars before 2.1 | It leaves a page with a NaN out of the bounds, and merges the pages' bounds of unsigned integers, wide decimals and nested text in a wrong order. It takes a NULL for `false`, and counts each NULL once for every page | files of 1.10, 1.43, 1.44 and 2.0 |
-//! | parquet-mr before 1.10, parquet-cpp before 1.3 | They compare all values as signed (PARQUET-686). Before 1.8, parquet-mr also reused the buffers of its bounds (PARQUET-251) | parquet-java's `CorruptStatistics`, Arrow's `HasCorrectStatistics` |
-//! | parquet-cpp before Arrow 4 | It compares decimals as unsigned bytes | PARQUET-1655 |
+//! - **polars before 2.1** leaves a page with a NaN out of the bounds, and merges the pages' bounds of unsigned integers, wide
+//!   decimals and nested text in a wrong order. It takes a NULL for `false`, and counts each NULL once for every page. Source:
+//!   files of 1.10, 1.43, 1.44 and 2.0.
+//! - **parquet-mr before 1.10 and parquet-cpp before 1.3** compare all values as signed (PARQUET-686). Before 1.8, parquet-mr
+//!   also reused the buffers of its bounds (PARQUET-251). Sources: parquet-java's `CorruptStatistics`, Arrow's
+//!   `HasCorrectStatistics`.
+//! - **parquet-cpp before Arrow 4** compares decimals as unsigned bytes (PARQUET-1655).
 //!
 //! `DuckDB` distrusts no writer by name.
 
