@@ -112,6 +112,8 @@ def test_printed_views_are_read_again(site):
 
 
 @pytest.mark.parametrize(("views", "cause"), [
+    # A lone CR ends the comment, so the name after it is read.
+    ('[views]\nv = "SELECT 1 -- one\\rFROM ordres"', '"ordres" is not in [tables] or [views]'),
     ('[views]\nv = "FROM ordres"', 'line 6: views.v: "ordres" is not in [tables] or [views]'),
     ('[views]\nv = "FROM w"\nw = "FROM v"', "refers to itself"),
     ('[views]\nv = "SELECT FROM WHERE ("', "line 6: views.v: "),

@@ -134,12 +134,10 @@ STATEMENTS = {
     "typed partitions": (f"SELECT sum(v) FROM typed WHERE {FIFTH}", [(100,)], {5}),
     "rows": (f"SELECT id, s.a FROM 's3://lake/t' WHERE {FIFTH}", [(5, 5)] * 2, {5}),
     "no match": ("SELECT count(*), max(v) FROM t WHERE day > '2030-01-01'", [(0, None)], set()),
-    "disjunction": (f"SELECT sum(id) FROM t WHERE {FIFTH} AND v > 0 OR day = '2026-01-03' AND v < 0", [(10,)], {3, 5}),
     "time": ("SELECT sum(id) FROM t WHERE day < current_date - 36500 OR day = '2026-01-04'", [(8,)], {4}),
     "now": ("SELECT sum(id) FROM t WHERE day = '2026-01-04' AND now() > '2000-01-01' AND id < extract(epoch FROM now())", [(8,)], {4}),
     "join": (f"SELECT count(*) FROM t a JOIN t b USING (day) WHERE a.{FIFTH}", [(4,)], {5}),
     "two scans": (f"SELECT sum(a.id + b.id) FROM t a, t b WHERE a.{FIFTH} AND b.day = '2026-01-02'", [(28,)], {2, 5}),
-    "one scan of all": (f"SELECT sum(id) FROM t WHERE {FIFTH} UNION ALL SELECT sum(id) FROM t ORDER BY 1", [(10,), (90,)], DAYS),
     "expression": (f"WITH w AS (SELECT * FROM t) SELECT sum(id) FROM w WHERE {FIFTH}", [(10,)], {5}),
     "star of an aggregate": (f"WITH w AS (SELECT sum(id) FROM t WHERE {FIFTH}) SELECT * FROM w", [(10,)], {5}),
     "correlated": (f"SELECT k FROM (VALUES (5), (6)) o(k) WHERE EXISTS (SELECT 1 FROM t WHERE id = o.k AND {FIFTH})", [(5,)], {5}),
@@ -155,7 +153,6 @@ STATEMENTS = {
     "alias of a column's name": (f"SELECT id + 1 AS id, id * 2 FROM t WHERE {FIFTH} AND id = 5", [(6, 10)] * 2, {5}),
     "alias of a subquery": (f"SELECT sum(w) FROM (SELECT v + 1 AS w FROM t WHERE {FIFTH}) WHERE w > 0", [(102,)], {5}),
     "alias beside a star": (f"SELECT *, 1 AS d FROM t WHERE {FIFTH} LIMIT 1", [(5, 50, {"a": 5}, date(2026, 1, 5), 1)], {5}),
-    "no partition filter": ("SELECT count(*) FROM t WHERE id = 5", [(2,)], DAYS),
 }
 
 

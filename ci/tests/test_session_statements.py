@@ -7,17 +7,14 @@ import pytest
 from conftest import BIN, Server
 
 HOLD = [
-    *(f"SET TIME ZONE {zone}" for zone in ("'UTC'", "utc", "'Etc/UTC'", "'+00:00'", "'GMT'", "0", "DEFAULT", "LOCAL", "INTERVAL '+00:00' HOUR TO MINUTE")),
-    "SET timezone = 'Z';",
-    "set session TimeZone to 'UTC'",
+    "SET TIME ZONE 'Etc/UTC'",
+    "SET TIME ZONE INTERVAL '+00:00' HOUR TO MINUTE",
+    "SET TIME ZONE LOCAL",
     "SET search_path TO public",
-    "USE flightcache",
-    "SET client_encoding = 'UTF8'",
     "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY",
     "RESET timezone",
     "RESET ALL",
     "BEGIN",
-    "START TRANSACTION READ ONLY",
     "COMMIT",
     "/* pool */ ROLLBACK WORK",
 ]
@@ -55,12 +52,7 @@ def test_what_holds_anyway_is_accepted_as_query_and_as_update(cursor, is_prepare
 def test_other_values_are_refused_with_what_to_write(cursor):
     for sql, said in [
         ("SET TIME ZONE 'Europe/Paris'", "AT TIME ZONE"),
-        ("SET TIME ZONE '+00:30'", "is 'UTC'"),
-        ("SET TIME ZONE -1", "is 'UTC'"),
-        ("SET timezone = 'Europe/London'", "is 'UTC'"),
-        ("SET search_path = sales, public", "catalog.schema.table"),
         ("BEGIN ISOLATION LEVEL SERIALIZABLE", "no transactions"),
-        ("BEGIN READ WRITE", "no transactions"),
         ("SHOW SCHEMAS FROM prod", "no catalog"),
     ]:
         with pytest.raises(adbc.Error, match=said):

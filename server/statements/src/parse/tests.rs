@@ -1,4 +1,5 @@
 use super::*;
+use crate::request::settings::check_setting;
 
 fn kind(sql: &str) -> Option<ErrorKind> {
     Statement::parse(sql).err().map(|error| error.kind)
@@ -74,6 +75,7 @@ fn refusal(sql: &str) -> String {
 
 #[test]
 fn each_limit_is_named() {
+    let doubling: Vec<_> = (1..=10).map(|n| format!("t{n} AS (FROM t{0} UNION ALL FROM t{0})", n - 1)).collect();
     for (sql, limit) in [
         (format!("SELECT 1{}", " ".repeat(MAX_SQL_BYTES)), "15728640"),
         (format!("SELECT 1{}", "+1".repeat(60_000)), "50000 operators"),
@@ -85,6 +87,10 @@ fn each_limit_is_named() {
         (format!("SELECT 1, 1{}", " UNION ALL SELECT 1, 1".repeat(1_001)), "1000 of UNION"),
         (format!("SELECT 1{}", ", (SELECT 1)".repeat(3_000)), "3000 of SELECT"),
         (format!("SELECT 1 FROM t{}", ", t".repeat(3_000)), "3000 tables"),
+        (format!("WITH t0 AS (SELECT 1), {} FROM t10", doubling.join(", ")), "at most 1000"),
+        (format!("SELECT * FROM t{}", " PIVOT (sum(a) FOR b IN (1))".repeat(101)), "100 of PIVOT"),
+        (format!("SELECT arrow_cast(NULL, '{}')", "List(".repeat(201)), "200 parentheses"),
+        ("SELECT arrow_cast(NULL, repeat('List(', 500000))".to_owned(), "string literal"),
     ] {
         assert!(refusal(&sql).contains(limit), "{sql:.80}: {}", refusal(&sql));
     }
@@ -111,6 +117,8 @@ fn settings_that_already_have_their_value_are_taken() {
         "SET search_path = 'flightcache.public'",
         "SET SCHEMA 'public'",
         "USE public",
+        "USE flightcache",
+        "SET client_encoding = 'UTF8'",
         "USE \"flightcache\".\"public\"",
         "USE CATALOG flightcache",
         "SET NAMES utf8mb4",
@@ -121,6 +129,22 @@ fn settings_that_already_have_their_value_are_taken() {
         "/* pool */ ROLLBACK WORK",
     ] {
         assert!(matches!(Statement::parse(sql), Ok(Statement::Session(_))), "{sql}: {:?}", Statement::parse(sql));
+    }
+}
+
+#[test]
+fn a_zone_is_utc_in_any_spelling() {
+    let is_utc = |zone: &str| {
+        let Ok(Statement::Session(SessionStatement::Set(set))) = Statement::parse(&format!("SET TIME ZONE {zone}")) else {
+            panic!("{zone}");
+        };
+        set[0].value.as_ref().is_none_or(|value| check_setting(&set[0].name, value).is_ok())
+    };
+    for zone in ["'UTC'", "utc", "'Etc/UTC'", "'+00:00'", "'GMT'", "'Z'", "0", "DEFAULT"] {
+        assert!(is_utc(zone), "{zone}");
+    }
+    for zone in ["'+00:30'", "-1", "'Europe/London'"] {
+        assert!(!is_utc(zone), "{zone}");
     }
 }
 
@@ -138,6 +162,7 @@ fn other_settings_are_refused_with_what_to_write() {
         ("SHOW datafusion.runtime.temp_directory", "no setting"),
         ("BEGIN ISOLATION LEVEL REPEATABLE READ", "no transactions"),
         ("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ", "no transactions"),
+        ("BEGIN READ WRITE", "no transactions"),
         ("COMMIT AND CHAIN", "no transactions"),
         ("ROLLBACK TO SAVEPOINT a", "no transactions"),
         ("BEGIN; CREATE VIEW v AS SELECT 1; ROLLBACK", "one at a time"),
@@ -178,6 +203,11 @@ fn the_query_of_a_write_is_as_it_was_written() {
         ("COPY (FROM t) TO 'scratch://u'", Some("FROM t")),
         ("INSERT INTO t (a) SELECT 1", Some("SELECT 1")),
         ("INSERT INTO t VALUES (1, 'a'), (?, DEFAULT)", None),
+        ("INSERT INTO t VALUES ( 1 /* a */, [f(2, 3), 4] )", Some("SELECT ([f(2, 3), 4] ) AS c0")),
+        ("INSERT INTO t VALUES (1) LIMIT 1", Some("VALUES (1) LIMIT 1")),
+        ("INSERT INTO t VALUES (1),", Some("VALUES (1),")),
+        ("INSERT INTO t VALUES (1, )", Some("VALUES (1, )")),
+        ("INSERT INTO t (VALUES (1))", Some("(VALUES (1))")),
         ("INSERT INTO \"ü\"\nVALUES (?, upper('é''s')), (?+1, 2)", Some("SELECT (upper('é''s')) AS c0, ( $2 +1) AS c1")),
     ] {
         let query = match WriteStatement::parse(sql).expect(sql).input {
@@ -186,5 +216,28 @@ fn the_query_of_a_write_is_as_it_was_written() {
             Input::Columns(_) => panic!("{sql}"),
         };
         assert_eq!(query.as_deref(), expected);
+    }
+}
+
+#[test]
+fn only_long_lists_of_whole_constant_rows_are_folded() {
+    // Two of these rows make a piece.
+    let row = format!("(f(1), '{}')", ")".repeat(20_000));
+    let rows = [row.as_str(); 4].join(", ");
+    let table = format!("SELECT * FROM {VALUES_FUNCTION}($rows${rows}$rows$)");
+    for (form, folded) in [
+        ("VALUES # LIMIT 1", "# LIMIT 1"),
+        ("FROM VALUES #", "FROM (#)"),
+        ("VALUES (1) UNION VALUES # UNION VALUES #", "VALUES (1) UNION # UNION #"),
+        ("VALUES ((VALUES #))", "VALUES ((#))"),
+    ] {
+        assert!(fold_long_values(form.replace('#', &rows)) == folded.replace('#', &table), "{form}");
+    }
+    for form in ["VALUES #,", "VALUES #, (?)", "VALUES #, ((SELECT 1))", "CREATE VIEW v AS VALUES #"] {
+        assert!(fold_long_values(form.replace('#', &rows)) == form.replace('#', &rows), "{form}");
+    }
+    assert!(pieces_of_rows(&rows).is_some_and(|pieces| pieces == [format!("{row}, {row}").as_str(); 2]));
+    for text in ["", "(1),", "(1) UNION SELECT 2", "(1) -- a", "(?)"] {
+        assert_eq!(pieces_of_rows(text), None, "{text}");
     }
 }
