@@ -8,6 +8,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind, Warning};
+use flightcache_statements::Preparing;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
@@ -52,12 +53,8 @@ impl Response {
     /// Plans the statement without running it: `to_describe` its rows, or else to learn its parameters.
     pub(crate) async fn plan(mut self, handle: Handle, to_describe: bool) -> Result<PreparedStatement> {
         let Request { requests, caller, meter, .. } = self.request.clone();
-        let planning = if to_describe {
-            requests.sql.prepare_caused(handle, false, &caller, &meter).boxed()
-        } else {
-            requests.sql.prepare_ahead(handle, &caller, &meter).boxed()
-        };
-        let planned = self.planned(planning).await?;
+        let preparing = if to_describe { Preparing::Description } else { Preparing::Ahead };
+        let planned = self.planned(requests.sql.prepare_caused(handle, preparing, &caller, &meter).boxed()).await?;
         self.ended(None);
         Ok(planned)
     }

@@ -51,6 +51,8 @@ pub use self::request::{Handle, Parameters, Partition};
 pub use self::resolve::Snapshots;
 pub use self::resolve::TableNames;
 pub use self::run::PreparedStatement;
+#[doc(hidden)]
+pub use self::run::Preparing;
 pub use self::sql::{Sql, StatementStream};
 pub use self::stages::{PATH as TASKS_PATH, PLAN_VERSION};
 

@@ -125,33 +125,12 @@ impl Sql {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
-        Ok(self.prepare_caused(handle, to_run, caller, meter).await?)
+        let preparing = if to_run { Preparing::Flight } else { Preparing::Description };
+        Ok(self.prepare_caused(handle, preparing, caller, meter).await?)
     }
 
     #[doc(hidden)]
     pub async fn prepare_caused(
-        &self,
-        handle: Handle,
-        to_run: bool,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<PreparedStatement, CausedError> {
-        self.prepare_for(handle, if to_run { Preparing::Flight } else { Preparing::Description }, caller, meter).await
-    }
-
-    /// Prepares a statement whose runs check their tables themselves. Its types may be some seconds older than its sources'
-    /// freshness allows.
-    #[doc(hidden)]
-    pub async fn prepare_ahead(
-        &self,
-        handle: Handle,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<PreparedStatement, CausedError> {
-        self.prepare_for(handle, Preparing::Ahead, caller, meter).await
-    }
-
-    async fn prepare_for(
         &self,
         handle: Handle,
         preparing: Preparing,

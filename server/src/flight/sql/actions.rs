@@ -10,6 +10,7 @@ use arrow_flight::sql::{
 use arrow_flight::{CancelFlightInfoRequest, CancelFlightInfoResult, CancelStatus, FlightInfo, Result as ActionResult};
 use bytes::Bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_statements::Preparing;
 use prost::Message as _;
 
 use super::super::encode::encapsulated_schema;
@@ -68,7 +69,7 @@ pub(in super::super) async fn run(
 async fn create(sql: &Arc<Sql>, body: &[u8], caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Vec<u8>> {
     let request: ActionCreatePreparedStatementRequest = unpack("CreatePreparedStatement", body)?;
     caller.asks(&request.query, "");
-    let prepared = sql.prepare_ahead(Handle::of(request.query), caller, meter).await?;
+    let prepared = sql.prepare_caused(Handle::of(request.query), Preparing::Ahead, caller, meter).await?;
     // Empty for statements that answer nothing.
     let is_empty = prepared.schema.fields().is_empty();
     let dataset_schema = if is_empty { Bytes::new() } else { encapsulated_schema(&Types::OfDrivers.schema(&prepared.schema))? };

@@ -28,12 +28,13 @@ const MAX_STATEMENTS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 
 /// Why a statement is planned without being run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Preparing {
+#[doc(hidden)]
+pub enum Preparing {
     /// Its ticket is redeemed next.
     Flight,
     /// The client relies on its types.
     Description,
-    /// Each of its runs tells its own types.
+    /// Each of its runs checks its tables and tells its own types. So its prepared types may be some seconds out of date.
     Ahead,
 }
 

@@ -35,7 +35,7 @@ use tokio::runtime::Handle as IoHandle;
 
 pub(crate) use self::execution::slices;
 use self::freshness::Arrivals;
-pub(crate) use self::freshness::Preparing;
+pub use self::freshness::Preparing;
 pub use self::prepare::PreparedStatement;
 use self::retry::{Attempt, Failure, Reason, Step};
 pub(crate) use self::statement::{RunningStatement, Started};
