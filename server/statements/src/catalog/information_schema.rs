@@ -230,18 +230,12 @@ pub(super) fn passing(state: &dyn Session, filters: &[Expr], batch: &RecordBatch
 }
 
 /// Catalogs, schemas or tables by name.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Listing<T>(BTreeMap<String, T>);
 
 type ListedCatalog = Listing<Arc<ListedSchema>>;
 /// A table is `None` if it was not opened, or cannot be read. A view is `None` only if its columns are wanted and cannot be read.
 type ListedSchema = Listing<Option<Arc<dyn TableProvider>>>;
-
-impl<T> Default for Listing<T> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
-}
 
 impl CatalogProviderList for Listing<ListedCatalog> {
     fn register_catalog(&self, _: String, _: Arc<dyn CatalogProvider>) -> Option<Arc<dyn CatalogProvider>> {

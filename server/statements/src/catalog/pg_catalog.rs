@@ -10,10 +10,9 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use chrono::{DateTime, SecondsFormat, Utc};
 use datafusion::catalog::{MemTable, TableProvider};
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result as PlanResult, exec_err};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF, Volatility};
+use datafusion::logical_expr::{ScalarUDF, Volatility};
 use flightcache_base::caller::{PostgresSession, Session, StartTimes};
 use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_postgres::catalog::{self, LOOKUP, Listing};
@@ -99,27 +98,18 @@ impl StatementCatalog {
         }
     }
 
-    /// Whether a plan has a function that holds what only this caller may see.
-    pub(crate) fn is_private_to_session(&self, plan: &LogicalPlan) -> PlanResult<bool> {
-        if self.tables.names.caller.postgres().is_none() && !self.listing.initialized() {
-            return Ok(false);
-        }
-        let private = [LOOKUP, CURRENT_SETTING, SET_CONFIG, SIGNAL_BACKEND, TIME];
-        let is_private = |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if private.contains(&call.name())));
-        let found = plan.apply_with_subqueries(|node| {
-            node.apply_expressions(|expr| {
-                Ok(if expr.exists(is_private)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-            })
-        });
-        Ok(found? == TreeNodeRecursion::Stop)
+    /// The functions that hold what only this caller may see, if the statement's session can have any.
+    pub(crate) fn private_functions(&self) -> Option<&'static [&'static str]> {
+        let has_any = self.tables.names.caller.postgres().is_some() || self.listing.initialized();
+        has_any.then_some(&[LOOKUP, CURRENT_SETTING, SET_CONFIG, SIGNAL_BACKEND, TIME])
     }
 
     async fn listing(&self) -> Arc<Listing> {
         let list = async || {
             let scope = self.scope();
             let names = &self.tables.names;
-            let names = if scope.database == CATALOG {
-                self.tables.names.registry.discover().await;
+            let tables = if scope.database == CATALOG {
+                names.registry.discover().await;
                 let query = |schema: &str, name: &str| {
                     let named = names.named(&names.registered_name(schema, name)?).ok()??;
                     let view = ViewDefinition::parse(&named.text).ok()?;
@@ -137,9 +127,9 @@ impl StatementCatalog {
                     .map(|(schema, tables)| (schema, tables.into_iter().map(|name| (name, None)).collect()))
                     .collect()
             };
-            let mut listing = Listing::new(&scope, &names);
+            let mut listing = Listing::new(&scope, &tables);
             listing.databases = std::iter::once(CATALOG.to_owned()).chain(self.tables.catalogs.names()).collect();
-            listing.settings = self.tables.names.caller.postgres().map(|session| session.settings.clone()).unwrap_or_default();
+            listing.settings = names.caller.postgres().map(|session| session.settings.clone()).unwrap_or_default();
             Arc::new(listing)
         };
         Arc::clone(self.listing.get_or_init(list).await)

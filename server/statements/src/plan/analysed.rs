@@ -32,7 +32,7 @@ use super::granted::GrantedView;
 use super::key::StatementKey;
 use super::scope::StatementScope;
 use super::views::NameResolver;
-use super::walk::{for_each_expr, for_each_node, for_each_part, scanned};
+use super::walk::{for_each_expr, for_each_node, for_each_part, last_call, scanned};
 use super::{files, granted, size};
 use crate::parse::refused;
 use crate::request::{StatementRequest, from_datafusion};
@@ -80,7 +80,7 @@ impl AnalysedStatement {
             None => plan,
         };
         let outer_names = files::outer_names(&plan);
-        let is_private = scope.catalog.is_private_to_session(&plan).map_err(failed)?;
+        let is_private = scope.catalog.private_functions().is_some_and(|private| last_call(&plan, private).is_some());
         let aliases = files::aliases(&plan);
         let values = handle.values()?;
         let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
@@ -98,7 +98,7 @@ impl AnalysedStatement {
             plan => analyse(plan.clone()).unwrap_or(plan),
         };
         let fields = headings.apply(sql_schema(&answer_schema(&plan)).fields());
-        let caller_calls = CallerCalls::of(&plan).map_err(failed)?;
+        let caller_calls = CallerCalls::of(&plan);
         Ok(Self {
             plan,
             tables: None,
@@ -134,7 +134,7 @@ impl AnalysedStatement {
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
         // An answer that reads no table is not worth caching.
-        let key = if self.is_bound && has_table { StatementKey::new(request, text, &plan)? } else { None };
+        let key = if self.is_bound && has_table { StatementKey::new(request, text, &plan) } else { None };
         Ok(Self { plan, tables: Some(scope.schemas()), key, ..self })
     }
 

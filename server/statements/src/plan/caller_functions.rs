@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue, plan_datafusion_err, plan_err};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlan, Volatility, create_udf, lit};
@@ -14,6 +14,8 @@ use flightcache_base::caller::Caller;
 use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_frontend::stand_in::stand_in;
+
+use super::walk::{descend_while, for_each_expr};
 
 /// Names, with the number of their arguments and their types. `PostgreSQL`'s dialect calls `_current_user`.
 const FUNCTIONS: [(&str, usize, DataType); 6] = [
@@ -35,23 +37,20 @@ pub(super) fn register(state: &mut SessionState) -> Result<()> {
 }
 
 /// The calls of these functions in one plan.
-#[derive(Default)]
 pub(crate) struct CallerCalls(Vec<Expr>);
 
 impl CallerCalls {
-    pub(crate) fn of(plan: &LogicalPlan) -> Result<Self> {
+    pub(crate) fn of(plan: &LogicalPlan) -> Self {
         let mut calls = Vec::new();
-        let mut collect = |part: &Expr| {
-            if matches!(part, Expr::ScalarFunction(call) if FUNCTIONS.iter().any(|(name, ..)| *name == call.name())) {
-                calls.push(part.clone());
-                return Ok(TreeNodeRecursion::Jump);
-            }
-            Ok(TreeNodeRecursion::Continue)
-        };
-        plan.apply_with_subqueries_dyn(|node| {
-            node.apply_expressions_dyn(|expr| expr.apply_dyn(&mut collect).map(|_| TreeNodeRecursion::Continue))
-        })?;
-        Ok(Self(calls))
+        for_each_expr(plan, |_, expr| {
+            descend_while(expr, |part| {
+                let is_call =
+                    matches!(part, Expr::ScalarFunction(call) if FUNCTIONS.iter().any(|(name, ..)| *name == call.name()));
+                calls.extend(is_call.then(|| part.clone()));
+                !is_call
+            });
+        });
+        Self(calls)
     }
 
     /// What each call comes to for a caller.

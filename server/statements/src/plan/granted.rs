@@ -33,7 +33,7 @@ use super::analysed::AnalysedStatement;
 use super::concealed_errors::concealed_view_error;
 use super::scope::StatementScope;
 use super::views::{NameResolver, column_names};
-use super::walk::{for_each_expr, for_each_part, scanned};
+use super::walk::{last_call, scanned};
 
 /// A scan replaces these functions by what it knows of its file.
 const FILE_FUNCTIONS: [&str; 2] = ["input_file_name", "file_row_index"];
@@ -95,16 +95,8 @@ impl GrantedView {
 
 /// Refuses what would tell of the tables of a granted view. `plan` is that of a statement which reads one.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
-    let mut refused = matches!(plan, LogicalPlan::Analyze(_)).then(|| "EXPLAIN ANALYZE".to_owned());
-    for_each_expr(plan, |_, expr| {
-        for_each_part(expr, |part| {
-            if let Expr::ScalarFunction(call) = part
-                && FILE_FUNCTIONS.contains(&call.name())
-            {
-                refused = Some(format!("{}()", call.name()));
-            }
-        });
-    });
+    let analyze = matches!(plan, LogicalPlan::Analyze(_)).then(|| "EXPLAIN ANALYZE".to_owned());
+    let refused = last_call(plan, &FILE_FUNCTIONS).map(|name| format!("{name}()")).or(analyze);
     refused.map_or(Ok(()), |what| {
         Err(Error::new(ErrorKind::Denied, format!("{what} needs the right `read` on the tables of all views in the statement")))
     })

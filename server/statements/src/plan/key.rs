@@ -14,9 +14,8 @@ use std::sync::Arc;
 
 use arrow::array::Array as _;
 use chrono::{DateTime, TimeDelta, Utc};
+use datafusion::common::ScalarValue;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, WindowFunctionDefinition};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
@@ -25,6 +24,7 @@ use flightcache_dialect::Text;
 
 use super::PlannedStatement;
 use super::scope::StatementScope;
+use super::walk::{descend_while, for_each_expr, has_part};
 use crate::request::StatementRequest;
 
 /// A constant that has another value after this time, as `now()` has, would never be asked for again.
@@ -51,16 +51,16 @@ pub(crate) struct StatementKey {
 
 impl StatementKey {
     /// `None` if two runs at the same time may differ.
-    pub(crate) fn new(request: &StatementRequest, text: &Text, plan: &LogicalPlan) -> Result<Option<Self>> {
-        let Some(time_constants) = time_constants(plan)? else { return Ok(None) };
-        let Ok(tokens) = text.tokens() else { return Ok(None) };
+    pub(crate) fn new(request: &StatementRequest, text: &Text, plan: &LogicalPlan) -> Option<Self> {
+        let time_constants = time_constants(plan)?;
+        let tokens = text.tokens().ok()?;
         let tokens: Vec<&Token> = tokens.iter().map(|token| &token.token).collect();
         // Whether two tokens are apart can matter to the parser, so they stay in groups. Comments count as whitespace.
         let tokens: Vec<_> =
             tokens.split(|token| matches!(token, Token::Whitespace(_))).filter(|group| !group.is_empty()).collect();
         let mut text_and_parameters = Vec::new();
         (tokens, request.encoded_values()).hash(&mut KeyWriter(&mut text_and_parameters));
-        Ok(Some(Self { text_and_parameters, time_constants }))
+        Some(Self { text_and_parameters, time_constants })
     }
 
     /// The key of a run in which `now()` means `now`. `None` if no other run can have it.
@@ -136,25 +136,23 @@ fn volatility(expr: &Expr) -> Volatility {
 }
 
 /// The constants through which a plan depends on the time. `None` if it calls a function that is neither immutable nor part of one.
-fn time_constants(plan: &LogicalPlan) -> Result<Option<Vec<Expr>>> {
+fn time_constants(plan: &LogicalPlan) -> Option<Vec<Expr>> {
     let mut constants = Vec::new();
     let mut may_vary = false;
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
-            expr.apply(|expr| {
-                if !expr.exists(|expr| Ok(volatility(expr) != Volatility::Immutable))? {
-                    return Ok(TreeNodeRecursion::Jump);
-                }
-                if !expr.exists(|expr| Ok(!may_be_in_constant(expr)))? {
-                    constants.push(expr.clone());
-                    return Ok(TreeNodeRecursion::Jump);
-                }
-                may_vary |= volatility(expr) != Volatility::Immutable;
-                Ok(TreeNodeRecursion::Continue)
-            })
-        })
-    })?;
-    Ok((!may_vary).then_some(constants))
+    for_each_expr(plan, |_, expr| {
+        descend_while(expr, |expr| {
+            if !has_part(expr, |part| volatility(part) != Volatility::Immutable) {
+                return false;
+            }
+            if !has_part(expr, |part| !may_be_in_constant(part)) {
+                constants.push(expr.clone());
+                return false;
+            }
+            may_vary |= volatility(expr) != Volatility::Immutable;
+            true
+        });
+    });
+    (!may_vary).then_some(constants)
 }
 
 fn may_be_in_constant(expr: &Expr) -> bool {
@@ -196,7 +194,7 @@ mod tests {
         let plan = state.create_logical_plan(sql).await.unwrap();
         let plan = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {}).unwrap();
         let request = StatementRequest::new(Handle::of(sql), &Caller::everybody(), &Arc::default());
-        StatementKey::new(&request, &Text::new(sql), &plan).unwrap()?.at(now.parse().unwrap(), state.config_options())
+        StatementKey::new(&request, &Text::new(sql), &plan)?.at(now.parse().unwrap(), state.config_options())
     }
 
     #[tokio::test]

@@ -187,7 +187,7 @@ impl Planner {
     pub(crate) fn scope(self: &Arc<Self>, request: &StatementRequest, arrived_at: tokio::time::Instant) -> Arc<StatementScope> {
         let StatementRequest { handle, caller, meter, .. } = request;
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
-        let cache = cache.since(arrived_at).pinned_to(handle.partition.as_ref().and_then(|partition| partition.pinned.clone()));
+        let cache = cache.opening_at(arrived_at, handle.partition.as_ref().and_then(|partition| partition.pinned.as_deref()));
         StatementScope::new(self, Tables::new(cache, handle.tables.clone()), self.activity.for_caller(caller))
     }
 }

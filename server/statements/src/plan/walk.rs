@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
-use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
+use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Jump, Stop};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
@@ -33,10 +33,33 @@ pub(super) fn for_each_expr(plan: &LogicalPlan, mut visit: impl FnMut(&LogicalPl
 
 /// Visits an expression, and then its operands at any depth.
 pub(super) fn for_each_part(expr: &Expr, mut visit: impl FnMut(&Expr)) {
-    let _ = expr.apply_dyn(|part| {
+    descend_while(expr, |part| {
         visit(part);
-        Ok(Continue)
+        true
     });
+}
+
+/// Like [`for_each_part`], but it skips the operands of each part for which `visit` returns `false`.
+pub(super) fn descend_while(expr: &Expr, mut visit: impl FnMut(&Expr) -> bool) {
+    let _ = expr.apply_dyn(|part| Ok(if visit(part) { Continue } else { Jump }));
+}
+
+/// Whether an expression is such, or has such an operand at any depth.
+pub(super) fn has_part(expr: &Expr, is_it: impl Fn(&Expr) -> bool) -> bool {
+    matches!(expr.exists_dyn(|part| Ok(is_it(part))), Ok(true))
+}
+
+/// The name of the last call in a plan of one of these scalar functions.
+pub(super) fn last_call<'a>(plan: &LogicalPlan, functions: &[&'a str]) -> Option<&'a str> {
+    let mut found = None;
+    for_each_expr(plan, |_, expr| {
+        for_each_part(expr, |part| {
+            if let Expr::ScalarFunction(call) = part {
+                found = functions.iter().copied().find(|name| *name == call.name()).or(found);
+            }
+        });
+    });
+    found
 }
 
 /// The table that a node scans. The scans of a shared plan have none.

@@ -65,18 +65,14 @@ impl LocalCache {
         }
     }
 
-    pub(crate) fn since(self, arrived_at: Instant) -> Self {
-        Self { arrived_at, ..self }
+    pub(crate) fn opening_at(self, arrived_at: Instant, pinned: Option<&str>) -> Self {
+        Self { arrived_at, pinned: pinned.map(Arc::from), ..self }
     }
 
     /// The same open tables, of which nothing is described yet.
     pub(crate) fn with_files(&self, choice: FileChoice) -> Self {
         let lookups = Arc::new(Mutex::new(self.lookups().only_open()));
         Self { lookups, files: Arc::new(OpenFiles::new(choice)), ..self.clone() }
-    }
-
-    pub(crate) fn pinned_to(self, text: Option<String>) -> Self {
-        Self { pinned: text.map(Arc::from), ..self }
     }
 
     pub(crate) fn files(&self) -> &OpenFiles {

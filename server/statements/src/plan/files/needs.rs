@@ -13,11 +13,10 @@ use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
 use flightcache_datafusion::predicate;
-use flightcache_dialect::walk::ExprWalks as _;
 use flightcache_engine::plan::{FileFilter, NeededFiles};
 
 use super::types::{TypeUses, has_leaf};
-use crate::plan::walk::{for_each_expr, for_each_node};
+use crate::plan::walk::{for_each_expr, for_each_node, has_part};
 use crate::resolve::{DirectoryId, Need, Needs, STAND_IN};
 
 /// A directory that a statement may do with some files of.
@@ -147,7 +146,7 @@ impl<'a> NeedCollector<'a> {
         if let Some(rows) = scan.fetch.filter(|&rows| rows > 0 && scan.filters.is_empty()) {
             return Need::Files(NeededFiles::Rows(rows as u64));
         }
-        let has_subquery = |part: Expr| part.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarSubquery(_)))).unwrap_or(false);
+        let has_subquery = |part: Expr| has_part(&part, |expr| matches!(expr, Expr::ScalarSubquery(_)));
         let awaits_subquery = above.iter().filter_map(|part| on_partitions(part, directory)).any(has_subquery);
         // The result's columns are announced before the subquery runs.
         if awaits_subquery

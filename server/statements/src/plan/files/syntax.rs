@@ -92,13 +92,10 @@ fn query_of(parsed: &Parsed) -> Option<&Query> {
         Parsed::Explain(explain) => query_of(&explain.statement),
         Parsed::Statement(statement) => match &**statement {
             Statement::Query(query) => Some(query),
-            Statement::Explain { statement, .. } => {
-                if let Statement::Query(query) = &**statement {
-                    Some(query)
-                } else {
-                    None
-                }
-            }
+            Statement::Explain { statement, .. } => match &**statement {
+                Statement::Query(query) => Some(query),
+                _ => None,
+            },
             _ => None,
         },
         _ => None,

@@ -7,11 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Jump};
+use datafusion::common::tree_node::TreeNodeRecursion::Continue;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+use crate::plan::walk::{descend_while, for_each_part};
 
 /// Functions whose text is the same for any type of number or time.
 const SAME_TEXT: [&str; 6] = ["get_field", "array_element", "to_char", "strftime", "dayname", "monthname"];
@@ -47,7 +49,7 @@ impl TypeUses {
                 _ => Vec::new(),
             };
             for expr in computed {
-                add_origins(expr, &schema, origins.entry(expr.qualified_name().1).or_default())?;
+                add_origins(expr, &schema, origins.entry(expr.qualified_name().1).or_default());
             }
             let mut follows = |to: &str, from: &str| origins.entry(to.to_owned()).or_default().push(from.to_owned());
             match node {
@@ -62,17 +64,8 @@ impl TypeUses {
                 _ => {}
             }
             node.apply_expressions_dyn(|expr| {
-                expr.apply_dyn(|expr| {
-                    if shows_types(expr, &schema) {
-                        expr.apply_children_dyn(|operand| {
-                            if !operand.get_type(&schema).is_ok_and(|data_type| data_type.is_string()) {
-                                add_origins(operand, &schema, &mut operands)?;
-                            }
-                            Ok(Continue)
-                        })?;
-                    }
-                    Ok(Continue)
-                })
+                for_each_part(expr, |part| add_shown(part, &schema, &mut operands));
+                Ok(Continue)
             })
         })?;
         let with_origins = |mut names: Vec<String>| {
@@ -92,11 +85,23 @@ impl TypeUses {
     }
 }
 
+/// Adds the columns whose types an operation shows through its own operands.
+fn add_shown(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
+    if shows_types(expr, schema) {
+        let _ = expr.apply_children_dyn(|operand| {
+            if !operand.get_type(schema).is_ok_and(|data_type| data_type.is_string()) {
+                add_origins(operand, schema, names);
+            }
+            Ok(Continue)
+        });
+    }
+}
+
 /// Adds the columns that an expression's type follows from.
-fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) -> Result<()> {
-    let visited = expr.apply_dyn(|expr| {
+fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
+    descend_while(expr, |expr| {
         match expr {
-            Expr::Alias(_) => return Ok(Continue),
+            Expr::Alias(_) => return true,
             Expr::Cast(_) | Expr::TryCast(_) => {}
             Expr::AggregateFunction(call) if call.func.name() == "count" => {}
             _ if expr.get_type(schema).is_ok_and(|data_type| is_widest(&data_type)) => {}
@@ -104,14 +109,11 @@ fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) -> Resul
             Expr::ScalarSubquery(query) => {
                 names.extend(query.subquery.schema().fields().iter().map(|field| field.name().clone()));
             }
-            Expr::WindowFunction(call) => {
-                call.params.args.iter().try_for_each(|argument| add_origins(argument, schema, names))?;
-            }
-            _ => return Ok(Continue),
+            Expr::WindowFunction(call) => call.params.args.iter().for_each(|argument| add_origins(argument, schema, names)),
+            _ => return true,
         }
-        Ok(Jump)
+        false
     });
-    visited.map(drop)
 }
 
 /// Whether no other file can widen a type.
