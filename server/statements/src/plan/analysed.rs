@@ -60,7 +60,7 @@ pub(crate) struct AnalysedStatement {
     outer_names: BTreeSet<String>,
     /// The aliases of its select lists, and of those of its plain views.
     pub(super) aliases: BTreeSet<String>,
-    pub(crate) type_uses: files::TypeUses,
+    pub(super) type_uses: files::TypeUses,
 }
 
 impl AnalysedStatement {
@@ -183,7 +183,7 @@ impl AnalysedStatement {
     }
 
     /// The columns of outer queries that its subqueries refer to, also within granted views.
-    pub(crate) fn outer_names(&self, scope: &StatementScope) -> BTreeSet<String> {
+    pub(super) fn outer_names(&self, scope: &StatementScope) -> BTreeSet<String> {
         let within = scope.granted().into_iter().flat_map(|view| view.analysed.outer_names(&view.scope));
         within.chain(self.outer_names.iter().cloned()).collect()
     }

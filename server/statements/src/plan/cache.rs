@@ -24,15 +24,15 @@ type Key = (String, [Option<Vec<u8>>; 2], String);
 /// A statement, and the views that are inlined in it.
 #[derive(Clone)]
 pub(crate) struct CachedStatement {
-    pub(crate) analysed: Arc<AnalysedStatement>,
-    pub(crate) views: Arc<UsedViews>,
-    pub(crate) files: FileChoice,
+    pub(super) analysed: Arc<AnalysedStatement>,
+    pub(super) views: Arc<UsedViews>,
+    pub(super) files: FileChoice,
     /// What the needs of `files` were derived from.
     pub(super) needs_key: Option<NeedsKey>,
 }
 
 /// The lock guards map operations only.
-pub(crate) struct StatementCache(Opaque<Mutex<Entries>>);
+pub(super) struct StatementCache(Opaque<Mutex<Entries>>);
 
 struct Entries {
     statements: LruCache<Key, (CachedStatement, usize)>,
@@ -46,7 +46,7 @@ impl Default for StatementCache {
 }
 
 impl StatementCache {
-    pub(crate) fn get(&self, request: &StatementRequest, context: &str) -> Option<CachedStatement> {
+    pub(super) fn get(&self, request: &StatementRequest, context: &str) -> Option<CachedStatement> {
         flightcache_guard::exempt(|| {
             let key = key(request, context)?;
             lock(&self.0).statements.get(&key).map(|(statement, _)| statement.clone())
@@ -54,7 +54,7 @@ impl StatementCache {
     }
 
     /// Keeps a statement if other requests can use it, and it is small.
-    pub(crate) fn keep(&self, request: &StatementRequest, context: &str, statement: CachedStatement) {
+    pub(super) fn keep(&self, request: &StatementRequest, context: &str, statement: CachedStatement) {
         let Some(key) = key(request, context) else { return };
         // The key of its answer has the text and the parameters too, less densely.
         let value_bytes: usize = key.1.iter().flatten().map(Vec::len).sum();

@@ -37,10 +37,10 @@ pub(super) fn register(state: &mut SessionState) -> Result<()> {
 }
 
 /// The calls of these functions in one plan.
-pub(crate) struct CallerCalls(Vec<Expr>);
+pub(super) struct CallerCalls(Vec<Expr>);
 
 impl CallerCalls {
-    pub(crate) fn of(plan: &LogicalPlan) -> Self {
+    pub(super) fn of(plan: &LogicalPlan) -> Self {
         let mut calls = Vec::new();
         for_each_expr(plan, |_, expr| {
             descend_while(expr, |part| {
@@ -54,12 +54,12 @@ impl CallerCalls {
     }
 
     /// What each call comes to for a caller.
-    pub(crate) fn values(&self, caller: &Caller) -> Result<Vec<Expr>> {
+    pub(super) fn values(&self, caller: &Caller) -> Result<Vec<Expr>> {
         self.0.iter().map(|call| Ok(bound(call.clone(), caller)?.data)).collect()
     }
 
     /// The plan without the calls.
-    pub(crate) fn bind(&self, plan: LogicalPlan, caller: &Caller) -> Result<LogicalPlan> {
+    pub(super) fn bind(&self, plan: LogicalPlan, caller: &Caller) -> Result<LogicalPlan> {
         if self.0.is_empty() {
             return Ok(plan);
         }

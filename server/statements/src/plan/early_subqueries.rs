@@ -35,7 +35,7 @@ pub(super) struct EarlySubqueries(Vec<Subquery>);
 
 impl EarlySubqueries {
     /// `None` if an optimised plan has none.
-    pub(crate) fn of(plan: &LogicalPlan) -> Option<Self> {
+    pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
         let mut found: Vec<Subquery> = Vec::new();
         for_each_node(plan, |node| {
             for subquery in pruning_subqueries(node) {
@@ -51,14 +51,14 @@ impl EarlySubqueries {
     }
 
     /// The query of one row, with a column for each subquery. It is optimised, as they are.
-    pub(crate) fn query(&self) -> Result<LogicalPlan> {
+    pub(super) fn query(&self) -> Result<LogicalPlan> {
         let columns =
             self.0.iter().enumerate().map(|(at, subquery)| Expr::ScalarSubquery(subquery.clone()).alias(format!("value{at}")));
         Projection::try_new(columns.collect(), Arc::new(LogicalPlanBuilder::empty(true).build()?)).map(LogicalPlan::Projection)
     }
 
     /// The plan with the values of `row`, which [`Self::query`] has returned, wherever it has these subqueries.
-    pub(crate) fn replace(&self, plan: LogicalPlan, row: &RecordBatch, state: &SessionState) -> Result<LogicalPlan> {
+    pub(super) fn replace(&self, plan: LogicalPlan, row: &RecordBatch, state: &SessionState) -> Result<LogicalPlan> {
         let values = self.0.iter().zip(row.columns()).map(|(subquery, values)| {
             let field = subquery.subquery.schema().field(0);
             let value = ScalarValue::try_from_array(values, 0)?.compacted().cast_to(field.data_type())?;

@@ -45,13 +45,13 @@ pub(crate) struct GrantedView {
     schema: SchemaRef,
     pub(super) analysed: Arc<AnalysedStatement>,
     /// What the names in its query stand for.
-    pub(crate) scope: Arc<StatementScope>,
+    pub(super) scope: Arc<StatementScope>,
 }
 
 impl GrantedView {
     /// Plans a view that is granted to the caller of `outer`. `path` has the views that are being planned, with this one last.
     /// The future is boxed, as the view may read others.
-    pub(crate) fn open<'a>(
+    pub(super) fn open<'a>(
         named: &'a NamedDefinition,
         definition: ViewDefinition,
         outer: &'a StatementScope,
@@ -78,7 +78,7 @@ impl GrantedView {
         })
     }
 
-    pub(crate) fn query(&self) -> &str {
+    pub(super) fn query(&self) -> &str {
         &self.definition.query
     }
 

@@ -43,7 +43,7 @@ impl Hasher for KeyWriter<'_> {
     }
 }
 
-pub(crate) struct StatementKey {
+pub(super) struct StatementKey {
     text_and_parameters: Vec<u8>,
     /// The largest constants that call `now()` or the like.
     time_constants: Vec<Expr>,
@@ -51,7 +51,7 @@ pub(crate) struct StatementKey {
 
 impl StatementKey {
     /// `None` if two runs at the same time may differ.
-    pub(crate) fn new(request: &StatementRequest, text: &Text, plan: &LogicalPlan) -> Option<Self> {
+    pub(super) fn new(request: &StatementRequest, text: &Text, plan: &LogicalPlan) -> Option<Self> {
         let time_constants = time_constants(plan)?;
         let tokens = text.tokens().ok()?;
         let tokens: Vec<&Token> = tokens.iter().map(|token| &token.token).collect();
@@ -64,7 +64,7 @@ impl StatementKey {
     }
 
     /// The key of a run in which `now()` means `now`. `None` if no other run can have it.
-    pub(crate) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
+    pub(super) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
         let mut bytes = self.text_and_parameters.clone();
         options.execution.time_zone.hash(&mut KeyWriter(&mut bytes));
         for constant in &self.time_constants {

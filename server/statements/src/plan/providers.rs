@@ -24,7 +24,7 @@ pub(super) struct StatementCatalogs {
 }
 
 impl StatementCatalogs {
-    pub(crate) fn new(resolver: NameResolver, listed: ListingScope) -> Self {
+    pub(super) fn new(resolver: NameResolver, listed: ListingScope) -> Self {
         Self { resolver, listed, catalog: String::new(), schema: String::new() }
     }
 }

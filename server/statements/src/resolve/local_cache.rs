@@ -238,7 +238,8 @@ impl LocalCache {
     }
 }
 
-/// The loads that a poll starts run at `io`. It is exempt from the statement's guard, since it changes caches that all requests share.
+/// Runs a poll so that the loads which it starts run at `io`. It is exempt from the statement's guard, since it changes caches
+/// that all requests share.
 fn poll_at<T>(io: &Handle, poll: impl FnOnce() -> T) -> T {
     let _entered = io.enter();
     flightcache_guard::exempt(poll)

@@ -36,7 +36,7 @@ impl RecordedLocations {
     }
 
     /// Whether a name now stands for what a writer has put in the place of what a view recorded.
-    pub(crate) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry, caller: &Caller) -> bool {
+    pub(super) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry, caller: &Caller) -> bool {
         let NamedDefinition { name, text, is_created } = named;
         let is_writers_view = || caller.split_schema(name).is_some() && ViewDefinition::is_view(text) && !has_owner(text);
         !self.0.is_empty()

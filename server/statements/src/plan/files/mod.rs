@@ -61,13 +61,13 @@ pub(super) struct NeedsKey {
 }
 
 pub(super) struct FileSearch<'a> {
-    pub(crate) request: &'a StatementRequest,
-    pub(crate) query: &'a Query,
+    pub(super) request: &'a StatementRequest,
+    pub(super) query: &'a Query,
     pub(super) text: &'a Text,
-    pub(crate) context: String,
-    pub(crate) now: DateTime<Utc>,
+    pub(super) context: String,
+    pub(super) now: DateTime<Utc>,
     /// The scope with the files that were opened last.
-    pub(crate) scope: Arc<StatementScope>,
+    pub(super) scope: Arc<StatementScope>,
 }
 
 /// Whether a statement might not fail so with other files, or with newer ones.
@@ -78,7 +78,7 @@ pub(crate) fn may_depend_on_files(error: &Error) -> bool {
 
 impl FileSearch<'_> {
     /// The analysed statement, and the scope that holds its tables.
-    pub(crate) async fn run(mut self, has_all_files: bool) -> Result<(Arc<AnalysedStatement>, Arc<StatementScope>)> {
+    pub(super) async fn run(mut self, has_all_files: bool) -> Result<(Arc<AnalysedStatement>, Arc<StatementScope>)> {
         if !has_all_files {
             match self.with_needed_files().await {
                 Ok(Some(analysed)) => return Ok((analysed, self.scope)),

@@ -21,11 +21,11 @@ use crate::resolve::{DirectoryId, Need, Needs, STAND_IN};
 
 /// A directory that a statement may do with some files of.
 pub(super) struct Directory {
-    pub(crate) id: DirectoryId,
+    pub(super) id: DirectoryId,
     /// The names by which the statement has opened it.
-    pub(crate) names: Vec<TableReference>,
+    pub(super) names: Vec<TableReference>,
     /// Its partition columns, in lower case.
-    pub(crate) partitions: BTreeSet<String>,
+    pub(super) partitions: BTreeSet<String>,
 }
 
 /// Collects what the scans of one statement need.
@@ -69,12 +69,12 @@ pub(crate) fn aliases(plan: &LogicalPlan) -> BTreeSet<String> {
 }
 
 impl<'a> NeedCollector<'a> {
-    pub(crate) fn new(state: &'a SessionState, types: &'a TypeUses, has_wildcard: bool, directories: &'a [Directory]) -> Self {
+    pub(super) fn new(state: &'a SessionState, types: &'a TypeUses, has_wildcard: bool, directories: &'a [Directory]) -> Self {
         Self { state, types, has_wildcard, directories, needs: Needs::new() }
     }
 
     /// A directory without a scan tells only its columns, and so needs all files.
-    pub(crate) fn finish(mut self) -> Needs {
+    pub(super) fn finish(mut self) -> Needs {
         self.directories.iter().map(|Directory { id, .. }| (id.clone(), self.needs.remove(id).unwrap_or(Need::ALL))).collect()
     }
 
@@ -83,7 +83,7 @@ impl<'a> NeedCollector<'a> {
         self.directories.iter().filter(|directory| directory.names.iter().any(|name| scan.table_name.resolved_eq(name))).collect()
     }
 
-    pub(crate) fn add(&mut self, directory: &Directory, need: Need) {
+    pub(super) fn add(&mut self, directory: &Directory, need: Need) {
         let need = self.needs.remove(&directory.id).unwrap_or(Need::NONE).union(need);
         self.needs.insert(directory.id.clone(), need);
     }

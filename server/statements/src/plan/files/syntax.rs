@@ -13,7 +13,7 @@ use crate::resolve::Syntax;
 
 impl Syntax {
     /// `None` unless the statement is a query, or explains one.
-    pub(crate) fn of(parsed: &Parsed) -> Option<Self> {
+    pub(super) fn of(parsed: &Parsed) -> Option<Self> {
         let query = query_of(parsed)?;
         let has_limit = query.fetch.is_some()
             || matches!(
@@ -37,7 +37,7 @@ impl Syntax {
 
 /// Whether a query needs all files for a reason that its plan does not show. A natural join compares whichever columns its tables
 /// have in common, a pivot keeps all that it does not name, and the name of a type becomes a constant.
-pub(crate) fn has_telling_word(text: &Text) -> bool {
+pub(super) fn has_telling_word(text: &Text) -> bool {
     const WORDS: [&str; 6] = ["natural", "pivot", "unpivot", "typeof", "pg_typeof", "arrow_typeof"];
     let is_telling = |token: &Token| matches!(token, Token::Word(word) if WORDS.iter().any(|telling| word.value.eq_ignore_ascii_case(telling)));
     let lower = text.sql().to_lowercase();
@@ -46,7 +46,7 @@ pub(crate) fn has_telling_word(text: &Text) -> bool {
 }
 
 /// Those of `names` that the texts have more than once, in any letter case. An alias that is written once is never referred to.
-pub(crate) fn repeated_words(names: &BTreeSet<String>, texts: &[Text]) -> Vec<String> {
+pub(super) fn repeated_words(names: &BTreeSet<String>, texts: &[Text]) -> Vec<String> {
     let mut counts: HashMap<String, usize> = HashMap::new();
     for text in texts.iter().filter(|_| !names.is_empty()) {
         let Ok(tokens) = text.tokens() else { return names.iter().cloned().collect() };
@@ -61,7 +61,7 @@ pub(crate) fn repeated_words(names: &BTreeSet<String>, texts: &[Text]) -> Vec<St
 
 /// The conjunction of all `WHERE` clauses, without the tables in its names. It is a guess at the files of a statement that cannot
 /// be planned yet.
-pub(crate) fn where_clauses(parsed: &Parsed) -> Option<String> {
+pub(super) fn where_clauses(parsed: &Parsed) -> Option<String> {
     struct Clauses(Vec<String>);
 
     impl Visitor for Clauses {
