@@ -200,6 +200,20 @@ impl Client {
         self.act_once(action::EVICT, &UrlRequest::new(url)).await
     }
 
+    /// Has all servers of the cluster see what was written to a table, a partition or an object, whatever their `freshness`. What
+    /// is cached of unchanged files stays. It needs the right to write the table, or to manage the server.
+    ///
+    /// ```no_run
+    /// # async fn example(client: flightcache::Client) -> flightcache::Result<()> {
+    /// client.refresh("s3://lake/events/day=2026-12-01/").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Fails as `Unavailable`, and names the servers, if some could not be told. It can be repeated.
+    pub async fn refresh(&self, table: &str) -> Result<()> {
+        self.act_once::<serde::de::IgnoredAny>(action::REFRESH, &UrlRequest::new(table)).await.map(drop)
+    }
+
     /// Changes the capacity of the chunk cache.
     pub async fn set_capacity(&self, capacity_bytes: u64) -> Result<Stats> {
         self.act_once(action::SET_CAPACITY, &SetCapacityRequest { capacity_bytes }).await

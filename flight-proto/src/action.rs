@@ -56,6 +56,8 @@ pub const LIST: &str = "flightcache.list";
 pub const BOUNDS: &str = "flightcache.bounds";
 /// [`UrlRequest`] → [`Evicted`].
 pub const EVICT: &str = "flightcache.evict";
+/// [`UrlRequest`] → `null`, once every node will see what has changed there.
+pub const REFRESH: &str = "flightcache.refresh";
 /// [`SetCapacityRequest`] → [`Stats`].
 pub const SET_CAPACITY: &str = "flightcache.set_capacity";
 /// [`DrainRequest`] → the [`crate::Node`] that drains.
@@ -88,6 +90,12 @@ pub const SCRATCH: &str = "flightcache.scratch";
 /// From one server to another: lists, cancels or ends connections of its `PostgreSQL` port.
 #[doc(hidden)]
 pub const CONNECTIONS: &str = "flightcache.connections";
+/// From one server to the others, about what a [`REFRESH`] has named.
+#[doc(hidden)]
+pub const REFRESHED: &str = "flightcache.refreshed";
+/// From one server to the owner of a listing → that listing's bytes, in as many results as they need.
+#[doc(hidden)]
+pub const LISTING: &str = "flightcache.listing";
 
 /// The actions that are not in [`ALL`], whose length is part of its released type.
 #[doc(hidden)]
@@ -98,6 +106,9 @@ pub const MORE: &[(&str, &str)] = &[
         "The hit rate and the store's cost with a quarter to eight times the capacity, of all nodes. In: nothing. Out: JSON.",
     ),
     (DUMP, "The created tables, views, grants and warm rules as SQL. In: nothing. Out: JSON, one result per statement."),
+    (REFRESH, "Have all nodes see what was written to a table, a partition or an object. In: {\"url\"}. Out: null."),
+    (REFRESHED, "Between servers: a table, a partition or an object that was refreshed."),
+    (LISTING, "Between servers: a listing of a table's files, from the node that owns it."),
 ];
 
 /// Actions with one line for `ListActions`.
