@@ -15,13 +15,12 @@ use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{ListResult, ObjectMeta, ObjectStore as _, ObjectStoreExt as _};
+use object_store::{ListResult, ObjectMeta, ObjectStoreExt as _};
 
 use super::backend::Backend;
 use super::fetch::store_error;
-use super::listing::metas_beginning;
+use super::listing::{level_pages, metas_beginning};
 use super::odd_keys::unreadable_key;
 use super::pattern::Pattern;
 use super::registry::{SourceRegistry, UrlTarget};
@@ -164,40 +163,17 @@ fn matches(pattern: Pattern) -> EntryPages {
 /// among the entries too.
 fn level(source: Arc<Source>, directory: String) -> EntryPages {
     let pages = async_stream::try_stream! {
-        let mut page_token = None;
-        loop {
-            let page = level_page(&source, &directory, page_token).await;
-            let (entries, next) = page.map_err(|error| store_error(&directory, "listing", &error))?;
-            yield entries;
-            page_token = next.filter(|token| !token.is_empty());
-            if page_token.is_none() {
-                break;
-            }
+        let key = &directory[source.base.len()..];
+        let failed = |error| store_error(&directory, "listing", &error);
+        if let Backend::Files(files) = &source.backend {
+            yield files.level(&Path::parse(key).map_err(|error| failed(error.into()))?).await.map_err(failed)?;
+            return;
+        }
+        for await page in level_pages(&source, key) {
+            yield entries_of(&source, &directory, &page.map_err(failed)?);
         }
     };
     pages.boxed()
-}
-
-/// One page of [`level`], and the token of the next.
-async fn level_page(
-    source: &Source,
-    directory: &str,
-    page_token: Option<String>,
-) -> object_store::Result<(Vec<ListEntry>, Option<String>)> {
-    let key = &directory[source.base.len()..];
-    match &source.backend {
-        Backend::Remote(remote) => {
-            let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..PaginatedListOptions::default() };
-            let page = remote.pages.list_paginated((!key.is_empty()).then_some(key), options).await?;
-            Ok((entries_of(source, directory, &page.result), page.page_token))
-        }
-        Backend::Files(files) => Ok((files.level(&Path::parse(key)?).await?, None)),
-        Backend::Other => {
-            let path = Path::parse(key)?;
-            let listed = source.store.list_with_delimiter(Some(&path)).await?;
-            Ok((entries_of(source, directory, &listed), None))
-        }
-    }
 }
 
 fn entries_of(source: &Source, directory: &str, listed: &ListResult) -> Vec<ListEntry> {

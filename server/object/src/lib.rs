@@ -42,7 +42,7 @@ pub use freshness::Freshness;
 pub use hive::HiveColumns;
 pub use hive::{directories as hive_directories, directory as hive_directory};
 pub use listing::Listing;
-pub use listing::{ListedBatch, ListedObject, MAX_OBJECTS, list, list_in_parallel};
+pub use listing::{ListedBatch, ListedObject, MAX_OBJECTS, PAGE_KEYS, list, list_in_parallel, list_level};
 pub use odd_keys::unreadable_key;
 pub use options::{FULL_SCHEMA_OPTION, INT96_OPTION, STALE_IF_ERROR_OPTION, SourceConfig};
 pub use pattern::Pattern;

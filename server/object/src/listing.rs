@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore as _};
+use object_store::{ListResult, ObjectMeta, ObjectStore as _};
 use tokio::time::Instant;
 
 use super::backend::{Backend, Remote};
@@ -21,12 +21,12 @@ use super::pattern::Pattern;
 use super::source::{ObjectRef, Source};
 use super::url::Cloud;
 
-/// Objects one prefix or glob may stand for.
+/// Objects of one table that a request may open.
 pub const MAX_OBJECTS: usize = 100_000;
 /// Bytes that a text takes beside its own, about.
 const TEXT_OVERHEAD_BYTES: usize = 24;
 /// Keys in a full page of S3 or GCS.
-const PAGE_KEYS: usize = 1_000;
+pub const PAGE_KEYS: usize = 1_000;
 
 /// The objects of a prefix or a glob, and when the store was asked for them.
 #[derive(Debug)]
@@ -60,6 +60,15 @@ impl ListedObject {
             None => 0,
         };
         (size_of::<Self>() + self.path.as_ref().len() + TEXT_OVERHEAD_BYTES + version) as u64
+    }
+}
+
+impl Pattern {
+    /// An object as another server has listed it. `None` unless a listing of this pattern could have that key.
+    #[doc(hidden)]
+    pub fn listed_object(&self, key: &str, version: Option<Version>, size: u64, modified_ms: i64) -> Option<ListedObject> {
+        let path = Path::parse(key).ok().filter(|path| path.as_ref().starts_with(key_beginning(self)))?;
+        Some(ListedObject { path, version, size, modified_ms })
     }
 }
 
@@ -109,8 +118,11 @@ pub fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObjec
 }
 
 /// Some objects of a listing, each with its URL.
+#[derive(Default)]
 pub struct ListedBatch {
     pub objects: Vec<(String, ListedObject)>,
+    /// The paths of the directories in their source, if one level is listed.
+    pub folders: Vec<String>,
     /// All URLs up to this one have come. Empty if the store lists in no order.
     pub passed: String,
     /// No other batch follows. The last one need not know that.
@@ -123,17 +135,49 @@ pub fn list_in_parallel<'a>(pattern: &'a Pattern, earlier: Option<&Listing>) -> 
     let source = &pattern.source;
     // Directory buckets cannot start after a key, and not all of Azure's services can.
     let Backend::Remote(Remote { cloud: Cloud::S3 | Cloud::Gcs, is_directory_bucket: false, pages, .. }) = &source.backend else {
-        let batch = |objects: Vec<_>| ListedBatch { is_last: objects.len() < PAGE_KEYS, objects, passed: String::new() };
+        let batch = |objects: Vec<_>| ListedBatch { is_last: objects.len() < PAGE_KEYS, objects, ..ListedBatch::default() };
         return list(pattern).try_chunks(PAGE_KEYS).map_ok(batch).map_err(|error| error.1).boxed();
     };
     let earlier = earlier.map(Listing::listed).unwrap_or_default();
     let rounds = ranges::rounds(&**pages, key_beginning(pattern), even_starts(earlier.len(), |at| earlier[at].key()));
     let batches = rounds.map_ok(move |ranges::Round { objects, passed }| ListedBatch {
         objects: objects.into_iter().filter_map(|meta| listed(pattern, meta)).collect(),
+        folders: Vec::new(),
         is_last: passed.is_none(),
         passed: source.base.clone() + &passed.unwrap_or_default(),
     });
     batches.map_err(|error| store_error(&pattern.url, "listing", &error)).boxed()
+}
+
+/// The objects and the directories that lie directly in a prefix.
+pub fn list_level(prefix: &Pattern) -> BoxStream<'_, Result<ListedBatch>> {
+    let root = &prefix.source.root()[prefix.source.base.len()..];
+    let batches = level_pages(&prefix.source, key_beginning(prefix)).map_ok(move |page| ListedBatch {
+        objects: page.objects.into_iter().filter_map(|meta| listed(prefix, meta)).collect(),
+        folders: page.common_prefixes.iter().filter_map(|path| Some(format!("{}/", path.as_ref().strip_prefix(root)?))).collect(),
+        ..ListedBatch::default()
+    });
+    batches.map_err(|error| store_error(&prefix.url, "listing", &error)).boxed()
+}
+
+/// What lies directly in the directory of this key, in the store's pages.
+pub(super) fn level_pages<'a>(source: &'a Source, key: &'a str) -> impl Stream<Item = object_store::Result<ListResult>> + Send {
+    async_stream::try_stream! {
+        let Backend::Remote(remote) = &source.backend else {
+            yield source.store.list_with_delimiter(Some(&Path::parse(key)?)).await?;
+            return;
+        };
+        let mut page_token = None;
+        loop {
+            let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..PaginatedListOptions::default() };
+            let page = remote.pages.list_paginated((!key.is_empty()).then_some(key), options).await?;
+            yield page.result;
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                break;
+            }
+        }
+    }
 }
 
 /// The keys that cut `count` ascending keys into ranges of whole pages.

@@ -14,7 +14,7 @@ use std::time::UNIX_EPOCH;
 use async_trait::async_trait;
 use flightcache_proto::listing::{EntryKind, ListEntry};
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
@@ -27,7 +27,7 @@ pub(super) use self::write::{STAGED_PREFIX, StagedFile};
 
 /// Files of a listing that are looked at together.
 const FILES_AT_A_TIME: usize = 16;
-/// The entries of one directory that [`LocalFiles::level`] takes. A file system has no pages, so all are in memory at once.
+/// The entries of one directory that a listing of one level takes. A file system has no pages, so all are in memory at once.
 const MAX_LEVEL_ENTRIES: usize = 200_000;
 
 /// A file system of which only what lies within a directory is there.
@@ -56,7 +56,7 @@ impl LocalFiles {
 
     /// The files in and below those entries of a directory whose names begin with `name`.
     pub(super) fn list_beginning(&self, directory: &Path, name: &str) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (root, files) = (Arc::clone(&self.root), self.files.clone());
+        let root = Arc::clone(&self.root);
         let directories = vec![(file_path(directory), name.to_owned())];
         let locations = futures::stream::try_unfold(directories, move |mut directories| {
             let root = Arc::clone(&root);
@@ -67,7 +67,12 @@ impl LocalFiles {
                 Ok(Some((futures::stream::iter(files.into_iter().map(location_of)), directories)))
             }
         });
-        let metas = locations.try_flatten().map_ok(move |location| {
+        self.metas(locations.try_flatten())
+    }
+
+    fn metas(&self, locations: impl Stream<Item = Result<Path>> + Send + 'static) -> BoxStream<'static, Result<ObjectMeta>> {
+        let files = self.files.clone();
+        let metas = locations.map_ok(move |location| {
             let files = files.clone();
             async move {
                 match files.head(&location).await {
@@ -173,7 +178,7 @@ fn file_path(location: &Path) -> PathBuf {
     PathBuf::from(format!("/{location}"))
 }
 
-/// Sources are listed as a whole, and written by `write.rs`.
+/// Sources are written by `write.rs`.
 fn unused<T>(operation: &str) -> Result<T> {
     Err(Error::NotImplemented { operation: operation.to_owned(), implementer: "LocalFiles".to_owned() })
 }
@@ -198,8 +203,13 @@ impl ObjectStore for LocalFiles {
         self.list_beginning(prefix.unwrap_or(&Path::default()), "")
     }
 
-    async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
-        unused("list_with_delimiter")
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        let (root, directory) = (Arc::clone(&self.root), file_path(prefix.unwrap_or(&Path::default())));
+        let (files, directories) = spawn_blocking(move || root.entries(&directory, "", MAX_LEVEL_ENTRIES)).await??;
+        Ok(ListResult {
+            objects: self.metas(futures::stream::iter(files.into_iter().map(location_of))).try_collect().await?,
+            common_prefixes: directories.into_iter().map(location_of).collect::<Result<_>>()?,
+        })
     }
 
     async fn put_opts(&self, _: &Path, _: PutPayload, _: PutOptions) -> Result<PutResult> {

@@ -6,6 +6,7 @@ use flightcache_proto::{Error, Result};
 use globset::{GlobBuilder, GlobMatcher};
 use object_store::path::Path;
 
+use super::backend::Backend;
 use super::freshness::Freshness;
 use super::revalidation::Revalidation;
 use super::source::{ObjectRef, Source};
@@ -80,7 +81,32 @@ impl Pattern {
 
     /// What the URLs of all its objects begin with: its text up to the first wildcard.
     pub fn fixed_beginning(&self) -> &str {
-        fixed_beginning(&self.url)
+        if self.glob.is_some() { fixed_beginning(&self.url) } else { &self.url }
+    }
+
+    /// Whether it is a directory, and no glob.
+    #[doc(hidden)]
+    pub fn is_prefix(&self) -> bool {
+        self.glob.is_none()
+    }
+
+    /// Whether a service in the network lists it.
+    #[doc(hidden)]
+    pub fn is_remote(&self) -> bool {
+        matches!(self.source.backend, Backend::Remote(_))
+    }
+
+    /// Its URL below its source's root.
+    #[doc(hidden)]
+    pub fn path_in_source(&self) -> &str {
+        &self.url[self.source.root().len()..]
+    }
+
+    /// The directory at a path in its source. The path is taken literally, and no rights are checked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn folder(&self, path: &str) -> Self {
+        Self { source: Arc::clone(&self.source), url: [self.source.root(), path].concat(), glob: None }
     }
 
     /// The directory that all its objects lie in.

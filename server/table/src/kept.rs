@@ -46,7 +46,10 @@ impl Table {
                 let head = footers.head(&DataFile::new(object.clone()), false).await?;
                 KeptFiles::Directory(directory.clone(), head.id.as_ref().map(|id| id.version.clone()))
             }
-            TableFiles::Directory(directory) => KeptFiles::Directory(directory.clone(), None),
+            TableFiles::Directory(directory @ Directory::Listed(listed)) => {
+                listed.list_all(footers.meter()).await?;
+                KeptFiles::Directory(directory.clone(), None)
+            }
             TableFiles::Versioned(table) => KeptFiles::Versioned(table.state.header().pinned.clone()),
         };
         Ok(KeptTable { definition: self.definition.clone(), files })

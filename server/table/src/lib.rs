@@ -39,7 +39,6 @@ mod view;
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
@@ -48,7 +47,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
-use flightcache_object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget, fixed_beginning};
+use flightcache_object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
 use flightcache_proto::{Error, ErrorKind, Result, Share};
 use flightcache_tiers::memory::Memory;
 use futures::future::BoxFuture;
@@ -64,10 +63,10 @@ pub use self::definition::TableDefinition;
 pub use self::definition::column as declared_column;
 pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
 pub(crate) use self::directory::ListedVersions;
-#[doc(hidden)]
-pub use self::directory::MixedTypes;
 use self::directory::{Directory, Ends, ListingCache};
 pub use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME, PartialDirectory};
+#[doc(hidden)]
+pub use self::directory::{ListingPeers, MixedTypes};
 pub use self::field_names::{by_name as places_by_name, position as column_position};
 pub use self::file_metadata::of_part as metadata_of_part;
 #[doc(hidden)]
@@ -310,11 +309,23 @@ impl Tables {
 
     /// The versions of a directory's objects, as a listing has them that was requested no earlier than `since`.
     pub async fn versions_since(&self, url: &str, since: Instant, meter: &Arc<ScanMeter>) -> Result<Option<ListedVersions>> {
+        self.listed_versions(url, None, since, meter).await
+    }
+
+    /// The same, but a large directory is listed only around these objects.
+    #[doc(hidden)]
+    pub async fn listed_versions(
+        &self,
+        url: &str,
+        objects: Option<&[&ObjectRef]>,
+        since: Instant,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Option<ListedVersions>> {
         // The URL is that of a plan, whose caller's rights were checked.
         let UrlTarget::Many(pattern) = self.sources.resolve(url, &Caller::everybody())? else { return Ok(None) };
-        match self.listings.list(pattern.url().into(), pattern, since, Duration::ZERO, meter).await {
+        match Box::pin(directory::versions_since(pattern, objects, since, &self.listings, meter)).await {
             Err(error) if error.kind == ErrorKind::NotFound => Err(Error::new(ErrorKind::Changed, error.message)),
-            listing => Ok(Some(ListedVersions(listing?))),
+            versions => versions.map(Some),
         }
     }
 
@@ -332,17 +343,14 @@ impl Tables {
         self.invalidate_heads(|location| urls.iter().any(|url| url.starts_with(location)));
     }
 
-    /// Invalidates at least the listings and states that may have an object whose URL begins with one of these. If any source has a
-    /// stale-if-error window, all others stay: an outage may need them.
+    /// Invalidates the listings and states that may have an object whose URL begins with one of these.
     pub fn invalidate_overlapping<'a>(&self, beginnings: impl Iterator<Item = &'a str>) {
-        if !self.sources.iter().any(|source| source.revalidation().is_on()) {
-            self.listings.clear();
-            return self.invalidate_heads(|_| true);
-        }
         let beginnings: Vec<&str> = beginnings.collect();
         let overlaps = |url: &str| beginnings.iter().any(|beginning| beginning.starts_with(url) || url.starts_with(beginning));
-        self.listings.invalidate_if(|key| overlaps(fixed_beginning(key)));
-        self.invalidate_heads(overlaps);
+        self.listings.invalidate_if(overlaps);
+        // A table's files may lie outside its location. During an outage, the other tables' states are needed.
+        let may_be_needed = self.sources.iter().any(|source| source.revalidation().is_on());
+        self.invalidate_heads(|location| !may_be_needed || overlaps(location));
     }
 
     fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {
@@ -374,12 +382,10 @@ impl Table {
         (if matches!(pinned.at, PinnedAt::Delta { .. }) { "DELTA" } else { "ICEBERG" }, &pinned.location)
     }
 
-    /// Identifies the listing of a directory, if that states the version of every file. No file needs revalidation while it is fresh.
+    /// Identifies the listings of a directory, if they state the version of every file. No file needs revalidation while they are
+    /// fresh. Those of a large directory are the ones that the request has made so far.
     pub fn versioned_listing(&self) -> Option<(u64, Instant)> {
-        match &self.files {
-            TableFiles::Directory(directory) => directory.versioned_listing(),
-            TableFiles::Versioned(_) => None,
-        }
+        self.directory()?.listed()?.versioned_listing()
     }
 
     /// Its state, with the files that a scan may need.
@@ -396,9 +402,12 @@ impl Table {
             TableFiles::Directory(directory) => directory.declared(&self.definition)?,
             TableFiles::Versioned(table) => Some(table.with_files(&self.definition, Vec::new())),
         };
-        let snapshot = match stated {
-            Some(stated) => stated,
-            None => self.snapshot(Wanted::default(), footers).await?,
+        let snapshot = match (stated, self.partial_directory()) {
+            (Some(stated), _) => stated,
+            (None, Some(directory)) if directory.has_sampled_schema(footers).await? => {
+                directory.snapshot(Wanted { names_columns: true, rows: Some(0), filter: None }, footers).await?
+            }
+            (None, _) => self.snapshot(Wanted::default(), footers).await?,
         };
         Ok((snapshot.header(), Arc::clone(snapshot.schema())))
     }

@@ -159,14 +159,16 @@ pub(super) fn partition_value(field: &Field, value: &ScalarValue) -> Result<Scal
     if value.is_null() {
         return null_of(field);
     }
-    value.cast_to(field.data_type()).map_err(|_| {
-        Error::invalid(format!(
-            "its partition value {:?} is no {}, which column {:?} is",
-            value.to_string(),
-            field.data_type(),
-            field.name()
-        ))
-    })
+    value.cast_to(field.data_type()).map_err(|_| misfit(field, value))
+}
+
+pub(super) fn misfit(field: &Field, value: &ScalarValue) -> Error {
+    Error::invalid(format!(
+        "its partition value {:?} is no {}, which column {:?} is; declare a type that fits with PARTITIONED BY",
+        value.to_string(),
+        field.data_type(),
+        field.name()
+    ))
 }
 
 #[cfg(test)]

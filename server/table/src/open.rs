@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::catalogs::{CatalogTable, Scope};
 use super::definition::{TableDefinition, TimeTravel};
-use super::directory::{Directory, Found};
+use super::directory::{Directory, Found, ListedDirectory};
 use super::versioned::{Format, MetadataReader, PinnedAt, PinnedState, ReadContext, VersionedTable};
 use super::{FooterReader, Table, TableFiles, Tables, delta, iceberg};
 
@@ -24,14 +24,18 @@ enum Metadata<'a> {
 }
 
 impl Table {
-    /// The URLs of all files of a directory. Other formats have no listing.
+    pub(crate) fn directory(&self) -> Option<&Directory> {
+        if let TableFiles::Directory(directory) = &self.files { Some(directory) } else { None }
+    }
+
+    /// The URLs of a directory's files; of a large one, those that its snapshots have listed. Other formats have no listing.
     pub fn listed_urls(&self) -> Vec<Arc<str>> {
-        if let TableFiles::Directory(directory) = &self.files { directory.listed_urls() } else { Vec::new() }
+        self.directory().and_then(Directory::listed).map(ListedDirectory::listed_urls).unwrap_or_default()
     }
 
     /// When a file of a directory was written, in milliseconds since 1970.
     pub fn modified_ms(&self, object: &ObjectRef) -> Option<i64> {
-        if let TableFiles::Directory(directory) = &self.files { directory.modified_ms(object) } else { None }
+        self.directory()?.listed()?.modified_ms(object)
     }
 }
 

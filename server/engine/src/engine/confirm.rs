@@ -83,7 +83,8 @@ impl Engine {
                             planned = Some(plan);
                         }
                     }
-                    engine.catalog.describe_for(planned.as_deref(), &open, Described::of(part.clone(), None, &open), meter).await
+                    let what = Described::of_part(part.clone(), &open).await?;
+                    engine.catalog.describe_for(planned.as_deref(), &open, what, meter).await
                 }
                 .boxed()
             },

@@ -53,6 +53,13 @@ impl Described {
             _ => Self::Objects(limit),
         }
     }
+
+    /// The same without a limit. A directory whose objects are too many to describe is opened by its schema.
+    #[doc(hidden)]
+    pub async fn of_part(part: Option<TablePart>, open: &OpenTable) -> Result<Self> {
+        let is_by_schema = part == Some(TablePart::Open) && open.has_sampled_schema().await?;
+        Ok(if is_by_schema { Self::Schema } else { Self::of(part, None, open) })
+    }
 }
 
 pub(crate) type TableParts = BoxStream<'static, Result<TableInfoPart>>;
@@ -132,6 +139,9 @@ impl Catalog {
         let request = match what {
             Described::Schema => all,
             Described::Objects(limit) => ScanRequest { limit, ..all },
+            Described::Matching(predicate) if open.has_sampled_schema().await? => {
+                return self.plan_sampled(open, ScanRequest { predicate: Some(predicate), ..all }).await;
+            }
             Described::Matching(predicate) => {
                 // All objects are described once for all filters, unless that would open files in vain, or fail.
                 if !open.table().definition().is_declared()

@@ -171,7 +171,7 @@ impl LocalCache {
         let whole = if is_like_url { catalog.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
         let (table, is_whole) = match (&need, part) {
             _ if let Some(whole) = whole => (whole, true),
-            (Need::Files(NeededFiles::All), part) => match Described::of(Some(part), None, &open) {
+            (Need::Files(NeededFiles::All), part) => match Described::of_part(Some(part), &open).await? {
                 Described::Schema => {
                     let info = self.info(&open, Described::Schema).await?;
                     self.lookups().add_schema(url, &info.schema);

@@ -15,7 +15,7 @@ mod tables;
 
 pub(crate) use self::external_catalogs::ExternalCatalogs;
 pub use self::external_catalogs::TableNames;
-pub(crate) use self::files::{DirectoryId, FileChoice, Need, Needs, OpenFiles, STAND_IN, Syntax};
+pub(crate) use self::files::{DirectoryId, FileChoice, Need, Needs, OpenDirectory, OpenFiles, STAND_IN, Syntax};
 pub(crate) use self::local_cache::LocalCache;
 pub(crate) use self::locations::restore_locations;
 pub(crate) use self::names::{FoundView, Names, ResolvedNames, UsedViews, has_owner};

@@ -1,6 +1,7 @@
 //! Data files that are not Parquet. A table lacks their rows, so its readers are told of them.
 
 use flightcache_proto::{Error, ErrorKind};
+use serde::{Deserialize, Serialize};
 
 use super::keys::{file_extension, has_parquet_extension};
 use crate::{DataFile, FooterReader};
@@ -15,7 +16,7 @@ const SIDECARS: [&str; 10] =
 /// A message names so many files, and counts the rest.
 const MAX_NAMED: usize = 3;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ForeignFiles {
     /// The first URLs in ascending order, so that all nodes name the same.
     named: Vec<String>,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use flightcache_object::{KeyMatch, ListedObject, MAX_OBJECTS, Pattern, unreadable_key};
 use flightcache_proto::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
 
 use super::foreign::ForeignFiles;
 use crate::LeftOut;
@@ -25,7 +26,11 @@ pub(super) const NOT_PARQUET: &str = "not Parquet";
 /// Sorts the keys of a listing as they arrive.
 pub(super) struct KeySorter<'a> {
     pattern: &'a Pattern,
+    /// The keys of a glob are refused above [`MAX_OBJECTS`]. A prefix of more is listed in parts instead.
+    is_limited: bool,
     by_match: BTreeMap<KeyMatch, SortedKeys>,
+    /// A file lies in a `key=value` directory below the pattern.
+    pub(super) has_partitions: bool,
     /// Set once the directory that the pattern names has turned out an Iceberg or Delta table.
     pub(super) format: Option<Format>,
     /// Set once it has turned out a Hudi or `DuckLake` table, or to hold tables.
@@ -34,17 +39,27 @@ pub(super) struct KeySorter<'a> {
 
 /// The keys that belong to a pattern in one way.
 #[derive(Default)]
-pub(super) struct SortedKeys {
-    pub(super) objects: Vec<ListedObject>,
-    pub(super) left_out: LeftOut,
-    pub(super) foreign: ForeignFiles,
+struct SortedKeys {
+    objects: Vec<ListedObject>,
+    facts: KeyFacts,
     /// The objects with another extension. They are tried as Parquet, unless another kind of match is read instead.
     doubtful: ForeignFiles,
+    refusal: Option<Error>,
+}
+
+/// What the keys of a listing show beside its files.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct KeyFacts {
+    pub(super) left_out: LeftOut,
+    pub(super) foreign: ForeignFiles,
     /// The pattern names the files or their extension, so each has to be Parquet.
     pub(super) are_named: bool,
     /// The directory is a table of this format. Then there are no objects: its metadata names them.
     pub(super) format: Option<Format>,
-    refusal: Option<Error>,
+    /// The directories of one level that are not hidden, by their paths in the source, in ascending order.
+    pub(super) folders: Vec<String>,
+    /// The listing was given up, as it has too many files. Then there are no objects.
+    pub(super) is_cut_off: bool,
 }
 
 #[derive(PartialEq, Eq)]
@@ -55,23 +70,40 @@ enum Extension {
 }
 
 impl<'a> KeySorter<'a> {
-    pub(super) fn new(pattern: &'a Pattern) -> Self {
-        Self { pattern, by_match: BTreeMap::new(), format: None, other_format: None }
+    pub(super) fn new(pattern: &'a Pattern, is_limited: bool) -> Self {
+        Self { pattern, is_limited, by_match: BTreeMap::new(), has_partitions: false, format: None, other_format: None }
     }
 
-    /// Takes one key. Returns the bytes of memory that it adds.
-    pub(super) fn add(&mut self, url: &str, object: ListedObject) -> Result<u64> {
-        let pattern = self.pattern;
-        let Some((kind, below)) = pattern.key_match(url) else { return Ok(0) };
-        match (kind == KeyMatch::InDirectory).then(|| table_of(url, below)).flatten() {
+    /// Notes whether a key belongs to the metadata of a table format.
+    pub(super) fn note_format(&mut self, url: &str, below: &str) -> Result<()> {
+        match table_of(url, below) {
             Some(Ok(format)) => self.format = self.format.max(Some(format)),
             // The other formats' metadata in a Hudi table is a copy, which may lag.
             Some(Err(refusal)) if below.starts_with(".hoodie/") => return Err(refusal),
             Some(Err(refusal)) => self.other_format = self.other_format.take().or(Some(refusal)),
             None => {}
         }
+        Ok(())
+    }
+
+    /// Whether a prefix has shown more than so many files. Keys may have come twice.
+    pub(super) fn has_more_than(&mut self, files: usize) -> bool {
+        self.by_match.get_mut(&KeyMatch::InDirectory).filter(|keys| keys.objects.len() > files).is_some_and(|keys| {
+            keys.objects.sort_by(|a, b| a.key().cmp(b.key()));
+            keys.objects.dedup_by(|a, b| a.key() == b.key());
+            keys.objects.len() > files
+        })
+    }
+
+    /// Takes one key. Returns the bytes of memory that it adds.
+    pub(super) fn add(&mut self, url: &str, object: ListedObject) -> Result<u64> {
+        let pattern = self.pattern;
+        let Some((kind, below)) = pattern.key_match(url) else { return Ok(0) };
+        if kind == KeyMatch::InDirectory {
+            self.note_format(url, below)?;
+        }
         let keys = self.by_match.entry(kind).or_default();
-        keys.are_named = kind == KeyMatch::Exact || kind == KeyMatch::Glob && pattern.names_its_extension();
+        keys.facts.are_named = kind == KeyMatch::Exact || kind == KeyMatch::Glob && pattern.names_its_extension();
         let is_of_wildcards = matches!(kind, KeyMatch::Glob | KeyMatch::InMatchedDirectory);
         let mut matched = url[pattern.scope().len()..url.len() - below.len()].split('/');
         let odd_key = unreadable_key(url);
@@ -82,15 +114,15 @@ impl<'a> KeySorter<'a> {
         } else if object.size == 0 {
             EMPTY
         } else if !below.is_empty() && extension(url) == Extension::Other {
-            keys.foreign.add(url);
+            keys.facts.foreign.add(url);
             OTHER_EXTENSION
         } else if let Some(key) = odd_key {
-            if keys.are_named || has_parquet_extension(url) {
+            if keys.facts.are_named || has_parquet_extension(url) {
                 let message = format!("{key:?} cannot be read: {ODD_KEY}; rename it, or name the other files by a glob");
                 keys.refusal = Some(Error::new(ErrorKind::Unsupported, message));
             }
             ODD_KEY
-        } else if keys.objects.len() == MAX_OBJECTS {
+        } else if self.is_limited && keys.objects.len() == MAX_OBJECTS {
             let message = format!("{}: more than {MAX_OBJECTS} objects; use a narrower prefix", pattern.url());
             let error = Error::new(ErrorKind::ResourceExhausted, message);
             // Files that the glob matches may still come, and then its directories do not count.
@@ -103,18 +135,19 @@ impl<'a> KeySorter<'a> {
             if below.is_empty() && extension(url) == Extension::Other {
                 keys.doubtful.add(url);
             }
+            self.has_partitions |= below.rsplit_once('/').is_some_and(|(directories, _)| directories.contains('='));
             let bytes = object.weight_bytes();
             keys.objects.push(object);
             return Ok(bytes);
         };
-        *keys.left_out.entry(reason.to_owned()).or_default() += 1;
+        *keys.facts.left_out.entry(reason.to_owned()).or_default() += 1;
         Ok(0)
     }
 
-    /// The keys of the first kind of match that has files.
-    pub(super) fn finish(self) -> Result<SortedKeys> {
+    /// The keys of the first kind of match that has files. Only a part of a table may have none.
+    pub(super) fn finish(self, is_part: bool) -> Result<(Vec<ListedObject>, KeyFacts)> {
         if self.format.is_some() {
-            return Ok(SortedKeys { format: self.format, ..SortedKeys::default() });
+            return Ok((Vec::new(), KeyFacts { format: self.format, ..KeyFacts::default() }));
         }
         if let Some(error) = self.other_format {
             return Err(error);
@@ -122,23 +155,26 @@ impl<'a> KeySorter<'a> {
         // A `README.md` that `*` matches does not hide the directories beside it.
         let has_files = |keys: &SortedKeys| {
             keys.refusal.is_some()
-                || keys.objects.iter().any(|object| keys.are_named || extension(object.key()) != Extension::Other)
+                || keys.objects.iter().any(|object| keys.facts.are_named || extension(object.key()) != Extension::Other)
         };
         let mut kinds: Vec<SortedKeys> = self.by_match.into_values().collect();
         if let Some(at) = kinds.iter().position(has_files).or_else(|| kinds.iter().position(|keys| !keys.objects.is_empty())) {
             let mut keys = kinds.remove(at);
             let others: usize = kinds.iter().map(|keys| keys.objects.len()).sum();
-            keys.left_out.extend((others > 0).then(|| (OTHER_MATCH.to_owned(), others as u64)));
+            keys.facts.left_out.extend((others > 0).then(|| (OTHER_MATCH.to_owned(), others as u64)));
             for other in kinds {
-                keys.foreign.merge(other.doubtful);
+                keys.facts.foreign.merge(other.doubtful);
             }
-            return keys.refusal.take().map_or(Ok(keys), Err);
+            return keys.refusal.take().map_or(Ok((keys.objects, keys.facts)), Err);
         }
         let mut foreign = ForeignFiles::default();
         let mut left_out = LeftOut::new();
         for keys in kinds {
-            foreign.merge(keys.foreign);
-            left_out.extend(keys.left_out);
+            foreign.merge(keys.facts.foreign);
+            left_out.extend(keys.facts.left_out);
+        }
+        if is_part {
+            return Ok((Vec::new(), KeyFacts { left_out, foreign, ..KeyFacts::default() }));
         }
         Err(self.pattern.glob_error().cloned().unwrap_or_else(|| no_files(self.pattern.url(), &left_out, &foreign)))
     }

@@ -9,11 +9,14 @@ use std::time::Duration;
 use flightcache_base::caller::Caller;
 use flightcache_object::{Freshness, ObjectRef, Pattern, Revalidation, Subject, UrlTarget};
 use flightcache_proto::{ErrorKind, Result};
+use flightcache_tiers::memory::Pinned;
 
 use super::Directory;
 use super::foreign::{ForeignFiles, explained};
 use super::keys::{has_parquet_extension, no_files};
-use super::listings::ListingCache;
+use super::listed::{Listable, ListedFiles};
+use super::listings::{Bound, ListingCache, ListingKey};
+use super::prefix::ListedDirectory;
 use crate::versioned::Format;
 use crate::{DataFile, FooterReader, LeftOut, Tables};
 
@@ -21,6 +24,13 @@ use crate::{DataFile, FooterReader, LeftOut, Tables};
 pub(crate) enum Found {
     Directory(Directory),
     /// The store is down, and the directory had a table of this format. Its head bounds how stale that table may be.
+    StaleFormat(Format),
+}
+
+/// What the store or the cache says of a URL.
+enum Answer {
+    Object(ObjectRef),
+    Listing(Pinned<ListedFiles>),
     StaleFormat(Format),
 }
 
@@ -47,41 +57,45 @@ impl Directory {
             UrlTarget::Many(pattern) if pattern.url().ends_with('/') || pattern.url().contains('*') => Lookup::Listing(pattern),
             UrlTarget::Many(pattern) => Lookup::Object(tables.sources.object(pattern.url(), caller)?, Some(pattern)),
         };
-        let key = lookup.key();
-        let (revalidation, freshness) = lookup.source();
-        let ttl = freshness.listing_ttl();
-        let arrived_at = footers.arrived_at();
-        if tables.listings.claim_refresh(&key, ttl) {
-            // Nobody cancels it: it ends with the store's response or timeout. Its result matters only as it is cached.
-            tokio::spawn(lookup.clone().revalidate(Duration::ZERO, location, tables, footers));
-        }
-        if !revalidation.is_on() || tables.listings.is_fresh(&key, arrived_at, ttl) {
-            return lookup.find(key, ttl, &tables.listings, footers).await.map(Found::Directory);
-        }
-        let revalidation = Arc::clone(revalidation);
-        let cached = || {
-            tables.metadata.last_format_at(location).map(Found::StaleFormat).or_else(|| {
-                let files = tables.listings.cached(&key, footers.meter())?;
-                let is_covered = revalidation.covers(ttl, arrived_at.duration_since(files.listing.asked_at));
-                is_covered.then_some(Found::Directory(Self::Listed(files)))
-            })
-        };
-        if cached().is_none() {
-            return lookup.find(key, ttl, &tables.listings, footers).await.map(Found::Directory);
-        }
-        let revalidate = lookup.revalidate(ttl, location, tables, footers);
-        let subject = Subject::Listing(Arc::clone(&key));
-        Box::pin(revalidation.serve(revalidation.store(), subject, revalidate, cached, footers.meter())).await
+        let bound = Bound { arrived_at: footers.arrived_at(), ttl: lookup.source().1.listing_ttl() };
+        Ok(match lookup.answer(bound, location, tables, footers).await? {
+            Answer::Object(object) => Found::Directory(Self::Object(object)),
+            Answer::Listing(whole) => {
+                let directory = Box::pin(ListedDirectory::open(whole, &tables.listings, bound, footers.meter())).await?;
+                Found::Directory(Self::Listed(Arc::new(directory)))
+            }
+            Answer::StaleFormat(format) => Found::StaleFormat(format),
+        })
     }
 }
 
 impl Lookup {
+    async fn answer(self, bound: Bound, location: &str, tables: &Tables, footers: &dyn FooterReader) -> Result<Answer> {
+        let key = self.key();
+        let revalidation = Arc::clone(self.source().0);
+        let listings = &tables.listings;
+        if listings.claim_refresh(&key, bound.ttl) {
+            // Nobody cancels it: it ends with the store's response or timeout. Its result matters only as it is cached.
+            tokio::spawn(self.clone().revalidate(bound.ttl / 2, location, tables, footers));
+        }
+        let cached = || {
+            let listing = || listings.stale(&key, &revalidation, bound, footers.meter()).map(Answer::Listing);
+            tables.metadata.last_format_at(location).map(Answer::StaleFormat).or_else(listing)
+        };
+        if !revalidation.is_on() || listings.is_fresh(&key, bound) || cached().is_none() {
+            return self.find(bound.ttl, listings, footers).await;
+        }
+        let revalidate = self.revalidate(bound.ttl, location, tables, footers);
+        let subject = Subject::Listing(Arc::clone(&key.url));
+        Box::pin(revalidation.serve(revalidation.store(), subject, revalidate, cached, footers.meter())).await
+    }
+
     /// The key of its listing. A listing is cached under an object's URL only after the object was not found.
-    fn key(&self) -> Arc<str> {
-        match self {
+    fn key(&self) -> ListingKey {
+        ListingKey::table(match self {
             Self::Listing(pattern) => pattern.url().into(),
             Self::Object(object, _) => object.shared_url(),
-        }
+        })
     }
 
     fn source(&self) -> (&Arc<Revalidation>, Freshness) {
@@ -98,41 +112,43 @@ impl Lookup {
         location: &str,
         tables: &Tables,
         footers: &dyn FooterReader,
-    ) -> impl Future<Output = Result<Found>> + Send + use<> {
+    ) -> impl Future<Output = Result<Answer>> + Send + use<> {
         let key = self.key();
         let location = location.to_owned();
         let listings = tables.listings.clone();
         let metadata = Arc::clone(&tables.metadata);
         let footers = footers.detached();
         async move {
-            let found = self.find(Arc::clone(&key), ttl, &listings, &*footers).await;
+            let found = self.find(ttl, &listings, &*footers).await;
             if !matches!(&found, Err(error) if error.kind == ErrorKind::Unavailable) {
-                metadata.invalidate_format_unless(&location, found.as_ref().ok().and_then(Directory::format));
-                if !matches!(found, Ok(Directory::Listed(_))) {
+                let listed = if let Ok(Answer::Listing(listed)) = &found { Some(listed) } else { None };
+                metadata.invalidate_format_unless(&location, listed.and_then(|listed| listed.facts.format));
+                if listed.is_none() {
                     listings.invalidate(&key);
                 }
             }
-            found.map(Found::Directory)
+            found
         }
     }
 
     /// Asks the store, unless a listing was requested less than `ttl` before the request arrived.
-    async fn find(self, key: Arc<str>, ttl: Duration, listings: &ListingCache, footers: &dyn FooterReader) -> Result<Directory> {
-        let arrived_at = footers.arrived_at();
+    async fn find(self, ttl: Duration, listings: &ListingCache, footers: &dyn FooterReader) -> Result<Answer> {
+        let key = self.key();
+        let bound = Bound { arrived_at: footers.arrived_at(), ttl };
         let (object, glob) = match self {
             Self::Listing(pattern) => {
-                return listings.list(key, pattern, arrived_at, ttl, footers.meter()).await.map(Directory::Listed);
+                return listings.list(key, Listable::table(pattern), bound, footers.meter()).await.map(Answer::Listing);
             }
             Self::Object(object, glob) => (object, glob),
         };
         let mut not_found = None;
-        if !listings.is_fresh(&key, arrived_at, ttl) {
+        if !listings.is_fresh(&key, bound) {
             let Err(error) = footers.head(&DataFile::new(object.clone()), false).await else {
-                return Ok(Directory::Object(object));
+                return Ok(Answer::Object(object));
             };
             // Some stores refuse the key of a directory, or answer with an empty marker.
             let may_be_directory = error.kind == ErrorKind::NotFound
-                || error.kind == ErrorKind::Denied && (glob.is_some() || !has_parquet_extension(&key))
+                || error.kind == ErrorKind::Denied && (glob.is_some() || !has_parquet_extension(&key.url))
                 || error.kind == ErrorKind::Corrupt && footers.is_empty(&object).await;
             if !may_be_directory {
                 return Err(explained(error, &DataFile::new(object), footers).await);
@@ -141,13 +157,13 @@ impl Lookup {
         }
         let pattern = glob.unwrap_or_else(|| object.as_directory());
         let nothing = no_files(pattern.url(), &LeftOut::new(), &ForeignFiles::default());
-        match (listings.list(key, pattern, arrived_at, ttl, footers.meter()).await, not_found) {
+        match (listings.list(key, Listable::table(pattern), bound, footers.meter()).await, not_found) {
             // A directory with other files is more telling than the lack of an object.
             (Err(error), Some(not_found)) if error.kind == not_found.kind && error.kind == nothing.kind && error != nothing => {
                 Err(error)
             }
             (Err(error), Some(not_found)) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => Err(not_found),
-            (listed, _) => listed.map(Directory::Listed),
+            (listed, _) => listed.map(Answer::Listing),
         }
     }
 }

@@ -8,19 +8,22 @@ use arrow::compute::{SortOptions, sort_to_indices};
 use arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use flightcache_proto::Result;
+use futures::TryStreamExt as _;
 
-use super::listings::ListedFiles;
-use super::partitions::{directories, values_of};
-use super::{Directory, Ends, FEW_FILES, ReadFile, read_file};
+use super::footers::{ReadFile, read_ends, read_file};
+use super::partitions::{directories, text_of, values_of};
+use super::prefix::ListedDirectory;
+use super::tree::{Branch, Walk};
+use super::{Directory, Ends, FEW_FILES};
 use crate::field_names::position;
-use crate::{FooterReader, Snapshot, Table, TableFiles, Wanted};
+use crate::{FooterReader, PartitionFilter, Snapshot, Table, TableFiles, Wanted};
 
 /// A listed directory that takes its schema from the files that a statement needs.
 #[derive(Clone, Copy)]
 pub struct PartialDirectory<'a> {
     table: &'a Table,
     directory: &'a Directory,
-    listed: &'a ListedFiles,
+    listed: &'a ListedDirectory,
 }
 
 impl Table {
@@ -28,23 +31,43 @@ impl Table {
     #[doc(hidden)]
     pub fn partial_directory(&self) -> Option<PartialDirectory<'_>> {
         let TableFiles::Directory(directory @ Directory::Listed(listed)) = &self.files else { return None };
-        let is_fixed = self.definition.full_schema || listed.has_full_schema || self.definition.declaration().ok()?.is_complete;
+        let is_fixed = self.definition.full_schema || listed.has_full_schema() || self.definition.declaration().ok()?.is_complete;
         (!is_fixed).then_some(PartialDirectory { table: self, directory, listed })
     }
 }
 
 impl PartialDirectory<'_> {
-    /// Differs between two states of the directory.
-    pub fn listing_id(&self) -> u64 {
-        self.listed.id
+    /// Whether it has more files than a request may open. Then its sample stands for all files wherever those would give columns.
+    #[doc(hidden)]
+    pub async fn has_sampled_schema(&self, footers: &dyn FooterReader) -> Result<bool> {
+        self.listed.has_sampled_schema(&self.table.definition, footers).await
     }
 
+    /// The files that a filter may match, with the columns of the sample alone.
+    #[doc(hidden)]
+    pub async fn sampled_snapshot(&self, filter: &dyn PartitionFilter, footers: &dyn FooterReader) -> Result<Snapshot> {
+        let wanted = Wanted { names_columns: true, rows: None, filter: Some(filter) };
+        self.directory.snapshot(&self.table.definition, wanted, Ends::Alone, footers).await
+    }
+
+    /// It differs between two states of the directory, unless that [is large](Self::is_large).
+    pub fn listing_id(&self) -> u64 {
+        self.listed.id()
+    }
+
+    /// Whether it is listed folder by folder. Then its id tells only of its sample.
+    #[doc(hidden)]
+    pub fn is_large(&self) -> bool {
+        self.listed.sample().is_some()
+    }
+
+    /// The files of a large directory are not counted.
     pub fn file_count(&self) -> usize {
-        self.listed.listing.object_count()
+        if self.is_large() { usize::MAX } else { self.listed.whole.listing.object_count() }
     }
 
     pub fn partitions(&self) -> &[Field] {
-        &self.listed.partitions
+        self.listed.partitions()
     }
 
     /// The files that are wanted. There are none if 0 rows are.
@@ -52,49 +75,61 @@ impl PartialDirectory<'_> {
         self.directory.snapshot(&self.table.definition, wanted, Ends::Read, footers).await
     }
 
+    /// Lists the folders that a filter keeps. [`Table::versioned_listing`] then tells of these.
+    #[doc(hidden)]
+    pub async fn list(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<()> {
+        self.listed.list_for(&self.table.definition, filter, footers).await
+    }
+
     /// The greatest or least value that a row has in a partition column. `None` if the directories and a few footers do not prove
     /// one.
     pub async fn extreme(&self, column: &Field, is_greatest: bool, footers: &dyn FooterReader) -> Result<Option<ScalarValue>> {
-        let listed = self.listed;
-        let directories = directories(&listed.listing);
-        let known = values_of(&listed.listing, &directories, column).filter(|(_, unknown)| unknown.count_set_bits() == 0);
-        let Some((values, _)) = known else { return Ok(None) };
-        let options = SortOptions { descending: is_greatest, nulls_first: false };
-        let Ok(order) = sort_to_indices(&values, Some(options), None) else { return Ok(None) };
-        let has_column = |(_, _, head): &ReadFile| {
-            head.as_ref().ok().is_none_or(|head| position(head.schema.fields(), column.name()).is_some())
-        };
-        // A file's own column wins over its directory.
-        if read_ends(listed, footers).await?.iter().any(has_column) {
+        let ListedDirectory { tree, .. } = self.listed;
+        if self.listed.is_repeated(column) {
             return Ok(None);
         }
-        let order = order.values().iter().map(|&directory| directory as usize);
-        let files = order.flat_map(|directory| directories[directory].clone().rev().map(move |at| (directory, at)));
-        for (directory, at) in files.take(FEW_FILES).collect::<Vec<_>>() {
-            match read_file(listed, at, true, footers).await? {
-                Some(file) if has_column(&file) => break,
-                Some((_, _, Ok(head))) if head.rows > 0 => {
-                    return Ok(ScalarValue::try_from_array(&values, directory).ok().filter(|value| !value.is_null()));
+        let has_key = |path: &str| text_of(path, column.name()).is_some();
+        let walk = Walk { stop_at: Some(&has_key), ..Walk::default() };
+        let mut parts = Vec::new();
+        for branch in tree.walk(tree.root(), walk, footers.meter()).try_collect::<Vec<_>>().await? {
+            match branch {
+                Branch::Folder(path) => parts.push((path.clone(), Branch::Folder(path))),
+                Branch::Files(run) => {
+                    for files in directories(&run.listed.listing, run.range()) {
+                        parts.push((run.listed.listing.path_in_source(files.start).to_owned(), Branch::Files(run.within(files))));
+                    }
                 }
-                _ => {}
+            }
+        }
+        let paths: Vec<&str> = parts.iter().map(|(path, _)| path.as_str()).collect();
+        let Some((values, unknown)) = values_of(&paths, column) else { return Ok(None) };
+        let options = SortOptions { descending: is_greatest, nulls_first: false };
+        let Ok(order) = sort_to_indices(&values, Some(options), None) else { return Ok(None) };
+        let has_column =
+            |read: &ReadFile| read.head.as_ref().ok().is_none_or(|head| position(head.schema.fields(), column.name()).is_some());
+        // A file's own column wins over its directory.
+        if read_ends(self.listed, footers).await?.iter().any(has_column) {
+            return Ok(None);
+        }
+        let backward = Walk { is_backward: true, files: Some(1), ..Walk::default() };
+        let mut tried = 0;
+        // Any file whose value is unknown may have the extreme.
+        for part in unknown.set_indices().chain(order.values().iter().map(|&part| part as usize)) {
+            let mut files = tree.files(parts[part].1.clone(), backward, footers.meter());
+            while let Some(file) = files.try_next().await? {
+                tried += 1;
+                if unknown.value(part) || tried > FEW_FILES {
+                    return Ok(None);
+                }
+                match read_file(file, true, footers).await? {
+                    Some(read) if has_column(&read) => return Ok(None),
+                    Some(ReadFile { head: Ok(head), .. }) if head.rows > 0 => {
+                        return Ok(ScalarValue::try_from_array(&values, part).ok().filter(|value| !value.is_null()));
+                    }
+                    _ => {}
+                }
             }
         }
         Ok(None)
     }
-}
-
-/// Reads the footers of the first and the last file that is Parquet.
-pub(super) async fn read_ends(listed: &ListedFiles, footers: &dyn FooterReader) -> Result<Vec<ReadFile>> {
-    let count = listed.listing.object_count();
-    let end = async |is_last: bool| -> Result<Option<ReadFile>> {
-        for step in 0..count {
-            let at = if is_last { count - 1 - step } else { step };
-            if let Some(file) = read_file(listed, at, false, footers).await? {
-                return Ok(Some(file));
-            }
-        }
-        Ok(None)
-    };
-    let (first, last) = futures::try_join!(end(false), end(true))?;
-    Ok(first.into_iter().chain(last).collect())
 }

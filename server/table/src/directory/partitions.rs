@@ -8,17 +8,21 @@ use arrow::array::{Array as _, ArrayRef, RecordBatch, StringArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema};
-use flightcache_object::{ListedObject, Listing, hive_directories};
+use datafusion::common::ScalarValue;
+use flightcache_object::{HiveColumns, ListedObject, Listing, hive_directories};
+use flightcache_proto::{Error, Result};
 use lru::LruCache;
 
 use super::super::field_names::position;
-use super::super::{FileMatches, PartitionFilter};
+use super::super::mapping::{misfit, partition_value};
+use super::super::{DataFile, FileHead, FileMatches, PartitionFilter};
+use super::listed::ListedFiles;
 use super::schema::OpenedFile;
 
 /// Selections that are remembered of one listing.
 pub(super) const REMEMBERED: NonZeroUsize = NonZeroUsize::new(32).unwrap();
 
-/// The files of a listing that recent filters may match. The lock guards map operations only.
+/// The files and folders of a listing that recent filters may match. The lock guards map operations only.
 #[derive(Debug)]
 pub(super) struct Selections(Mutex<LruCache<(u64, Vec<Field>), BooleanBuffer>>);
 
@@ -27,14 +31,14 @@ impl Selections {
         Self(Mutex::new(LruCache::new(REMEMBERED)))
     }
 
-    /// The files of the listing that may match a filter, judged by these partition columns.
-    pub(super) fn may_match(&self, listing: &Listing, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
+    /// The files of a listing, and then its folders, that may match a filter, judged by these partition columns.
+    pub(super) fn may_match(&self, listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
         let remembered = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (filter.hash(), columns.to_vec());
         if let Some(files) = remembered().get(&key) {
             return files.clone();
         }
-        let FileMatches { files, depends_on_time } = may_match(listing, columns, filter);
+        let FileMatches { files, depends_on_time } = may_match(listed, columns, filter);
         if !depends_on_time {
             remembered().put(key, files.clone());
         }
@@ -42,38 +46,63 @@ impl Selections {
     }
 }
 
-fn may_match(listing: &Listing, columns: &[Field], filter: &dyn PartitionFilter) -> FileMatches {
-    let directories = directories(listing);
-    let typed = columns.iter().filter_map(|field| Some((field.clone(), values_of(listing, &directories, field)?)));
+fn may_match(listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilter) -> FileMatches {
+    let listing = &listed.listing;
+    let files = directories(listing, 0..listing.object_count()).map(|files| (listing.path_in_source(files.start), files.len()));
+    let (paths, counts): (Vec<_>, Vec<_>) = files.chain(listed.facts.folders.iter().map(|path| (path.as_str(), 1))).unzip();
+    let typed = columns.iter().filter_map(|field| Some((field.clone(), values_of(&paths, field)?)));
     let (fields, (values, unknown)): (Vec<_>, (Vec<_>, Vec<_>)) = typed.unzip();
     let Ok(values) = RecordBatch::try_new(Arc::new(Schema::new(fields)), values) else {
-        return FileMatches { files: BooleanBuffer::new_set(listing.object_count()), depends_on_time: false };
+        return FileMatches { files: BooleanBuffer::new_set(counts.iter().sum()), depends_on_time: false };
     };
     let matches = filter.may_match(&values, &unknown);
-    let files = directories.iter().zip(&matches.files).flat_map(|(files, may_match)| std::iter::repeat_n(may_match, files.len()));
+    let files = counts.iter().zip(&matches.files).flat_map(|(&count, may_match)| std::iter::repeat_n(may_match, count));
     FileMatches { files: files.collect(), ..matches }
 }
 
-/// The runs of a listing's files that lie in one directory, and so have the same partition values.
-pub(super) fn directories(listing: &Listing) -> Vec<Range<usize>> {
+/// The runs among some files of a listing that lie in one directory, and so have the same partition values.
+pub(super) fn directories(listing: &Listing, files: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let directory = |object: &ListedObject| object.key().rfind('/').unwrap_or(0);
-    let runs = listing.listed().chunk_by(|a, b| a.key()[..directory(a)] == b.key()[..directory(b)]);
-    runs.scan(0, |start, run| Some(std::mem::replace(start, *start + run.len())..*start)).collect()
+    let runs = listing.listed()[files.clone()].chunk_by(move |a, b| a.key()[..directory(a)] == b.key()[..directory(b)]);
+    runs.scan(files.start, |start, run| Some(std::mem::replace(start, *start + run.len())..*start))
 }
 
-/// A partition column's value in each of the directories, and the directories in which it is not known without opening their
-/// files.
-pub(super) fn values_of(listing: &Listing, directories: &[Range<usize>], column: &Field) -> Option<(ArrayRef, BooleanBuffer)> {
-    let name = column.name().to_lowercase();
-    let value = |at: usize| hive_directories(listing.path_in_source(at)).filter(|(other, _)| other.to_lowercase() == name).last();
-    // The outer `None` is a file without that directory, which may have the column itself.
-    let texts: Vec<Option<Option<String>>> = directories.iter().map(|files| value(files.start).map(|(_, text)| text)).collect();
+/// A partition column's text in the path of a file or folder. The outer `None` is a path without that key, whose files may have the
+/// column themselves.
+#[expect(clippy::option_option, reason = "the inner `None` is NULL")]
+pub(super) fn text_of(path: &str, name: &str) -> Option<Option<String>> {
+    hive_directories(path).filter(|(other, _)| other.to_lowercase() == name.to_lowercase()).last().map(|(_, text)| text)
+}
+
+/// A partition column's value in each of the paths, and the paths in which it is not known without opening their files.
+pub(super) fn values_of(paths: &[&str], column: &Field) -> Option<(ArrayRef, BooleanBuffer)> {
+    let texts: Vec<_> = paths.iter().map(|path| text_of(path, column.name())).collect();
     let array: ArrayRef = Arc::new(texts.iter().map(|text| text.as_ref()?.as_deref()).collect::<StringArray>());
     let values = cast(&array, column.data_type()).ok()?;
     // A value that is not of the column's type fails the scan when its file is planned.
     let is_unknown = |at: usize| texts[at].as_ref().is_none_or(|text| text.is_some() && values.is_null(at));
     let unknown = BooleanBuffer::collect_bool(texts.len(), is_unknown);
     Some((values, unknown))
+}
+
+/// Fails if a directory's value can be read as its sampled column's type, but only so that it could merge with another: `007` among
+/// numbers. A value that cannot be read so fails the scans that use its column.
+pub(super) fn check_fit(sampled: &HiveColumns, inferred: &[Field], file: &DataFile, head: Option<&FileHead>) -> Result<()> {
+    let path = file.object.path_in_source();
+    let mut with_it = sampled.clone();
+    with_it.add(path);
+    let is_retyped = |column: &Field, other: &Field| {
+        other.name().to_lowercase() == column.name().to_lowercase() && other.data_type() != column.data_type()
+    };
+    let with_it = with_it.fields();
+    let is_of_path = |column: &Field| head.is_some_and(|head| position(head.schema.fields(), column.name()).is_none());
+    for column in inferred.iter().filter(|column| !column.data_type().is_string() && is_of_path(column)) {
+        let text = ScalarValue::Utf8(text_of(path, column.name()).flatten());
+        if with_it.iter().any(|other| is_retyped(column, other)) && partition_value(column, &text).is_ok() {
+            return Err(Error::invalid(format!("{}: {}", file.object.url(), misfit(column, &text).message)));
+        }
+    }
+    Ok(())
 }
 
 /// The partition columns that can still be pruned by, once it is known what some files have.

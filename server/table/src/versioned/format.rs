@@ -4,9 +4,10 @@ use std::fmt;
 
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind};
+use serde::{Deserialize, Serialize};
 
 /// Of two formats in one directory, the greater is read. Delta's `UniForm` writes Iceberg metadata too, which may lag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Format {
     Iceberg,
     Delta,

@@ -134,7 +134,10 @@ impl Catalog {
         let objects: Vec<&FooterSummary> =
             plan.objects.iter().filter(|object| !object.row_groups.is_empty()).map(|object| &*object.footer).collect();
         let listing = match &plan.snapshot.definition {
-            Some(table) if objects.len() > 1 => self.tables.versions_since(table.url(), since, meter).await?,
+            Some(table) if objects.len() > 1 => {
+                let objects: Vec<&ObjectRef> = objects.iter().map(|planned| &planned.object).collect();
+                self.tables.listed_versions(table.url(), Some(&objects), since, meter).await?
+            }
             _ => None,
         };
         let listing = listing.as_ref();

@@ -144,7 +144,10 @@ impl Catalog {
             DescriptionKey { table: open.table().definition().to_string().into(), part: needed.map(NeededFiles::keyed_hash) };
         // A description may have newer footers than its listing names, which a transaction has to notice.
         let trusts_listing = matches!(what, Described::Objects(None)) && open.footers.kept.is_none();
-        let listing = open.table().versioned_listing().filter(|_| trusts_listing);
+        let listing = || open.table().versioned_listing().filter(|_| trusts_listing);
+        if trusts_listing {
+            self.list_needed(open, needed).await?;
+        }
         let cached = self.descriptions.0.get(&key, meter.number());
         let cached = cached.filter(|cached| {
             cached.description.plan.snapshot.is_for_older_nodes == open.footers.has_older_nodes
@@ -158,8 +161,7 @@ impl Catalog {
         };
         let has_footers = |own: &TableDescription| own.plan.objects.iter().all(|object| object.footer.is_cached());
         if let Some(cached) = &cached
-            && listing.is_some()
-            && *cached.listing() == listing
+            && listing().is_some_and(|listing| *cached.listing() == Some(listing))
             && has_footers(&cached.description)
         {
             count_plan(&cached.description.plan);
@@ -174,6 +176,8 @@ impl Catalog {
             None => self.plan_to_describe(open, what).await?,
         };
         count_plan(&plan);
+        // Planning may have listed more folders.
+        let listing = listing();
         // The plans of needed files are not cached.
         let holds = |own: &TableDescription| {
             Arc::ptr_eq(&own.plan, &plan) || needed.is_some() && has_footers(own) && own.fingerprint() == fingerprint(&plan)

@@ -103,6 +103,13 @@ impl PartitionFilter for AnyFilter<'_> {
 }
 
 impl OpenTable {
+    /// See [`PartialDirectory::has_sampled_schema`](flightcache_table::PartialDirectory::has_sampled_schema).
+    #[doc(hidden)]
+    pub async fn has_sampled_schema(&self) -> Result<bool> {
+        let Some(directory) = self.table.partial_directory() else { return Ok(false) };
+        directory.has_sampled_schema(&self.footers).await
+    }
+
     /// See [`PartialDirectory::extreme`](flightcache_table::PartialDirectory::extreme).
     #[doc(hidden)]
     pub async fn extreme(&self, column: &Field, is_greatest: bool) -> Result<Option<ScalarValue>> {
@@ -112,6 +119,36 @@ impl OpenTable {
 }
 
 impl Catalog {
+    fn filter_of<'a>(&'a self, needed: &'a NeededFiles, asked_at_us: i64) -> Option<AnyFilter<'a>> {
+        let NeededFiles::Matching(filters) = needed else { return None };
+        Some(AnyFilter { catalog: self, filters, hash: needed.keyed_hash(), asked_at_us })
+    }
+
+    /// Lists the folders of a large directory that hold the needed files, or else all.
+    pub(super) async fn list_needed(&self, open: &OpenTable, needed: Option<&NeededFiles>) -> Result<()> {
+        let Some(directory) = open.table.partial_directory().filter(|_| needed.and_then(NeededFiles::rows).is_none()) else {
+            return Ok(());
+        };
+        let filter = needed.and_then(|needed| self.filter_of(needed, chrono::Utc::now().timestamp_micros()));
+        directory.list(filter.as_ref().map(|filter| filter as _), &open.footers).await
+    }
+
+    /// Plans a scan of a table that [has a sampled schema](OpenTable::has_sampled_schema), with the columns of its sample.
+    pub(in super::super) async fn plan_sampled(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        request: ScanRequest,
+    ) -> Result<Arc<ScanPlan>> {
+        let OpenTable { table, footers } = open;
+        let ticket = &Ticket::Scan(request);
+        let Some(directory) = table.partial_directory() else { return self.plan_table(open, ticket, Purpose::Describe).await };
+        let asked_at_us = chrono::Utc::now().timestamp_micros();
+        let filter = RequestFilter { planner: &self.planner, request: ticket.request(), asked_at_us };
+        let definition = Some(table.definition());
+        let planning = Planning { ticket, purpose: Purpose::Describe, definition, footers, asked_at_us, is_cached: true };
+        self.plan_snapshot(directory.sampled_snapshot(&filter, footers).await?, planning).await
+    }
+
     /// Plans a scan of the needed files of a table, for [`Purpose::Describe`].
     #[doc(hidden)]
     pub async fn plan_needed(self: &Arc<Self>, open: &OpenTable, needed: &NeededFiles, ticket: &Ticket) -> Result<Arc<ScanPlan>> {
@@ -120,10 +157,7 @@ impl Catalog {
             return self.plan_table(open, ticket, Purpose::Describe).await;
         };
         let asked_at_us = chrono::Utc::now().timestamp_micros();
-        let filter = match needed {
-            NeededFiles::Matching(filters) => Some(AnyFilter { catalog: self, filters, hash: needed.keyed_hash(), asked_at_us }),
-            _ => None,
-        };
+        let filter = self.filter_of(needed, asked_at_us);
         let wanted = Wanted { names_columns: true, rows: needed.rows(), filter: filter.as_ref().map(|filter| filter as _) };
         // Without columns, the ticket is that of all descriptions of the table. Its place in the cache is for the one of all
         // files.

@@ -92,6 +92,7 @@ async fn values_of(aggregate: &Aggregate, tables: &Tables, collector: &mut NeedC
         let Some(value) = value.map(lit) else { return Ok(None) };
         let Some(need) = collector.matching(scan, [ident(name).eq(value.clone())].into_iter()) else { return Ok(None) };
         collector.add(directory, need);
+        collector.is_for_one_request |= opened.open.table().partial_directory().is_some_and(|directory| directory.is_large());
         values.push(value);
     }
     Ok(Some(values))

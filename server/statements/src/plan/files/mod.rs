@@ -12,6 +12,9 @@
 //! A statement that fails on the way, as for a name that these files lack, is analysed with all files. So is one with a name that
 //! finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]).
 //!
+//! A directory of more files than a statement may open is never needed whole for its columns. Where "all files" remains, its first
+//! and last file give the schema, and each scan describes its own files.
+//!
 //! Tests: `ci/tests/test_few_requests.py`.
 
 mod extremes;
@@ -48,7 +51,7 @@ use super::views::NameResolver;
 use super::{Query, analyse};
 use crate::parse::{Grammar, Statement};
 use crate::request::{StatementRequest, from_datafusion};
-use crate::resolve::{FileChoice, Need, Needs, OpenFiles, STAND_IN, Syntax};
+use crate::resolve::{FileChoice, Need, Needs, OpenDirectory, OpenFiles, STAND_IN, Syntax};
 
 /// Hashes of what the needs of an analysed statement depend on, besides its listings.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -177,7 +180,7 @@ impl FileSearch<'_> {
                 statement => needs_of(&statement?.analysed, &scope, self.now).await,
             }
         };
-        let mut needs = match needs.map_err(|error| from_datafusion(&error)) {
+        let (mut needs, is_for_one_request) = match needs.map_err(|error| from_datafusion(&error)) {
             Err(error) if matches!(error.kind, ErrorKind::Changed | ErrorKind::Unavailable) => return Err(error),
             // What is wrong with the plan is for its run to report.
             Err(_) => return Ok(None),
@@ -187,7 +190,7 @@ impl FileSearch<'_> {
         // A stand-in may be why a directory has all its files.
         needs.extend(open.clone().into_iter().filter(|(_, need)| *need == Need::ALL));
         statement.files.needs = needs;
-        statement.needs_key = Some(self.needs_key(statement)?);
+        statement.needs_key = Some(self.needs_key(statement)?).filter(|_| !is_for_one_request);
         Ok(Some(statement.files.needs == open))
     }
 
@@ -232,8 +235,12 @@ impl FileSearch<'_> {
     }
 }
 
-/// What a statement needs of each directory that its scope has opened. Only the extremes of partition columns read anything.
-async fn needs_of(analysed: &AnalysedStatement, scope: &StatementScope, now: DateTime<Utc>) -> Result<Needs, DataFusionError> {
+/// What a statement needs of each directory that its scope has opened, and whether that holds for this request alone.
+async fn needs_of(
+    analysed: &AnalysedStatement,
+    scope: &StatementScope,
+    now: DateTime<Utc>,
+) -> Result<(Needs, bool), DataFusionError> {
     let state = scope.state(Spilling::AsEstimated, now, 1).map_err(to_datafusion)?;
     let mut plan = analysed.bind(scope)?;
     if let LogicalPlan::Explain(explain) = plan {
@@ -255,5 +262,13 @@ async fn needs_of(analysed: &AnalysedStatement, scope: &StatementScope, now: Dat
     } else {
         collector.add_open_scans(&plan);
     }
-    Ok(collector.finish())
+    for (id, OpenDirectory { open, .. }) in files.directories() {
+        if collector.wanted_whole.contains(&id)
+            && scope.tables.cache.at_io(open.has_sampled_schema()).await.map_err(to_datafusion)?
+        {
+            collector.wanted_whole.remove(&id);
+        }
+    }
+    let is_for_one_request = collector.is_for_one_request;
+    Ok((collector.finish(), is_for_one_request))
 }

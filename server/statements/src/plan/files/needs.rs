@@ -36,6 +36,10 @@ pub(super) struct NeedCollector<'a> {
     has_wildcard: bool,
     directories: &'a [Directory],
     needs: Needs,
+    /// The directories whose other files matter for their columns and types, though not for their rows.
+    pub(super) wanted_whole: BTreeSet<DirectoryId>,
+    /// The needs follow from folders that no directory's id tells of, so they hold for this request alone.
+    pub(super) is_for_one_request: bool,
 }
 
 /// The columns of outer queries that a plan's subqueries refer to. A file that is not opened may have such a name, which would
@@ -70,11 +74,20 @@ pub(crate) fn aliases(plan: &LogicalPlan) -> BTreeSet<String> {
 
 impl<'a> NeedCollector<'a> {
     pub(super) fn new(state: &'a SessionState, types: &'a TypeUses, has_wildcard: bool, directories: &'a [Directory]) -> Self {
-        Self { state, types, has_wildcard, directories, needs: Needs::new() }
+        Self {
+            state,
+            types,
+            has_wildcard,
+            directories,
+            needs: Needs::new(),
+            wanted_whole: BTreeSet::new(),
+            is_for_one_request: false,
+        }
     }
 
     /// A directory without a scan tells only its columns, and so needs all files.
     pub(super) fn finish(mut self) -> Needs {
+        self.needs.retain(|id, _| !self.wanted_whole.contains(id));
         self.directories.iter().map(|Directory { id, .. }| (id.clone(), self.needs.remove(id).unwrap_or(Need::ALL))).collect()
     }
 
@@ -108,7 +121,7 @@ impl<'a> NeedCollector<'a> {
             if let LogicalPlan::TableScan(scan) = node {
                 for directory in self.directories_of(scan) {
                     if has_file_column(scan, directory, &matters) {
-                        self.add(directory, Need::ALL);
+                        self.wanted_whole.insert(directory.id.clone());
                     }
                 }
             }
@@ -136,12 +149,12 @@ impl<'a> NeedCollector<'a> {
         });
     }
 
-    fn of_scan(&self, scan: &TableScan, above: &[Expr], directory: &Directory) -> Need {
+    fn of_scan(&mut self, scan: &TableScan, above: &[Expr], directory: &Directory) -> Need {
         // The projection lacks the columns that only the scan's own filters read.
         let filtered: BTreeSet<&String> = scan.filters.iter().flat_map(Expr::column_refs).map(|column| &column.name).collect();
         let is_read = |name: &String| filtered.contains(name) || scan.projected_schema.has_column_with_unqualified_name(name);
         if has_file_column(scan, directory, &|field| field.metadata().contains_key(STAND_IN) && is_read(field.name())) {
-            return Need::ALL;
+            self.wanted_whole.insert(directory.id.clone());
         }
         if let Some(rows) = scan.fetch.filter(|&rows| rows > 0 && scan.filters.is_empty()) {
             return Need::Files(NeededFiles::Rows(rows as u64));

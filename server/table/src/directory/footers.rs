@@ -1,0 +1,117 @@
+//! Reads the footers of a directory's files.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use flightcache_object::MAX_OBJECTS;
+use flightcache_proto::{ErrorKind, Result};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use super::FOOTERS_AT_A_TIME;
+use super::keys::has_parquet_extension;
+use super::prefix::{ListedDirectory, too_many_files};
+use super::schema::OpenedFile;
+use super::tree::{ListedFile, Walk};
+use crate::{DataFile, FileHead, FooterReader};
+
+/// A file of a listing, and what its footer says.
+pub(super) struct ReadFile {
+    pub(super) file: DataFile,
+    pub(super) head: Result<Arc<FileHead>>,
+    pub(super) listing_id: u64,
+}
+
+/// The files whose footers could be read, each once and in the order of their keys.
+pub(super) fn opened<'a>(read: impl IntoIterator<Item = &'a ReadFile>) -> Vec<OpenedFile> {
+    let opened = read.into_iter().filter_map(|read| Some((read.file.clone(), Arc::clone(read.head.as_ref().ok()?))));
+    let mut opened: Vec<OpenedFile> = opened.collect();
+    opened.sort_by(|(a, _), (b, _)| a.object.url().cmp(b.object.url()));
+    opened.dedup_by(|(a, _), (b, _)| a.object.url() == b.object.url());
+    opened
+}
+
+/// Reads the footers of files. If any `rows` will do, stops once at `least` so many files have as many.
+pub(super) async fn read_files(
+    files: BoxStream<'_, Result<ListedFile>>,
+    is_of_many: bool,
+    (rows, least): (Option<u64>, usize),
+    footers: &dyn FooterReader,
+) -> Result<Vec<ReadFile>> {
+    let found_rows = &AtomicU64::new(0);
+    // The next file is not asked for unless it is needed, as that may list a folder.
+    let needed = futures::stream::unfold((files, 0), move |(mut files, count)| async move {
+        let is_needed = count < least || rows.is_none_or(|rows| found_rows.load(Ordering::Relaxed) < rows);
+        let file = if is_needed { files.next().await? } else { None? };
+        let file =
+            file.and_then(|file| if count < MAX_OBJECTS { Ok(file) } else { Err(too_many_files(file.0.target.table.url())) });
+        Some((file, (files, count + 1)))
+    });
+    let mut reads = needed.map_ok(|file| read_file(file, is_of_many, footers)).try_buffered(FOOTERS_AT_A_TIME).boxed();
+    let mut read = Vec::new();
+    while let Some(file) = reads.try_next().await? {
+        if let Some(ReadFile { head: Ok(head), .. }) = &file {
+            found_rows.fetch_add(head.rows, Ordering::Relaxed);
+        }
+        read.extend(file);
+    }
+    Ok(read)
+}
+
+/// Reads the footers of the first and the last file that is Parquet.
+pub(super) async fn read_ends(listed: &ListedDirectory, footers: &dyn FooterReader) -> Result<Vec<ReadFile>> {
+    let (first, last) =
+        futures::try_join!(read_end(listed, false, |_| true, footers), read_end(listed, true, |_| true, footers))?;
+    Ok(first.into_iter().chain(last).collect())
+}
+
+/// Reads footers from one end of a directory on, until a file is Parquet and `will_do`.
+pub(super) async fn read_end(
+    listed: &ListedDirectory,
+    is_backward: bool,
+    will_do: fn(&ReadFile) -> bool,
+    footers: &dyn FooterReader,
+) -> Result<Option<ReadFile>> {
+    let tree = listed.sampled_tree();
+    let mut files =
+        tree.files(tree.root(), Walk { is_backward, files: Some(1), ..Walk::default() }, footers.meter()).take(MAX_OBJECTS);
+    while let Some(file) = files.try_next().await? {
+        if let Some(read) = read_file(file, false, footers).await?.filter(will_do) {
+            return Ok(Some(read));
+        }
+    }
+    Ok(None)
+}
+
+/// Reads one footer; `None` if the file turns out not to be Parquet. Fails only for what is not the fault of this one file.
+pub(super) async fn read_file(
+    (listed, at): ListedFile,
+    is_of_many: bool,
+    footers: &dyn FooterReader,
+) -> Result<Option<ReadFile>> {
+    if listed.not_parquet().contains(&at) {
+        return Ok(None);
+    }
+    let (object, version) = listed.listing.object(at);
+    let file = DataFile {
+        listed: version.map(|version| (version, listed.listing.asked_at)),
+        size: Some(listed.listing.listed()[at].size),
+        ..DataFile::new(object)
+    };
+    let head = footers.head(&file, is_of_many).await;
+    match head.as_ref().err().map(|error| error.kind) {
+        // Parquet that was cut off is damaged, not foreign.
+        Some(ErrorKind::Corrupt)
+            if !listed.facts.are_named
+                && !has_parquet_extension(file.object.url())
+                && !footers.begins_as_parquet(&file).await? =>
+        {
+            listed.not_parquet().insert(at);
+            Ok(None)
+        }
+        None | Some(ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {
+            Ok(Some(ReadFile { file, head, listing_id: listed.id }))
+        }
+        Some(_) => head.map(|_| None),
+    }
+}

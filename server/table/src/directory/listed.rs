@@ -1,0 +1,268 @@
+//! One listing: what it covers, how it is read from the store, and what it has found.
+//!
+//! The size of a listing is unknown until it ends. So listings in flight may take a small part of the memory, all together, and one
+//! that finds no room there fails.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arrow::datatypes::Field;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{HiveColumns, ListedObject, Listing, MAX_OBJECTS, NameRange, Pattern, list_in_parallel, list_level};
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_tiers::memory::{Charge, Memory, Pinned};
+use futures::TryStreamExt as _;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::foreign::ForeignFiles;
+use super::keys::{KeyFacts, KeySorter, is_hidden};
+use super::partitions::{REMEMBERED, Selections};
+use super::sample::LastSample;
+use crate::versioned::Format;
+
+/// A partitioned table of more files is *large*, and listed folder by folder.
+pub(super) const SMALL_TABLE_FILES: usize = 5_000;
+/// The part of capacity and reserve that listings in flight may take.
+const IN_FLIGHT_SHARE: u64 = 8;
+/// A listing that goes on after so many new keys is interrupted to look for a table's metadata, which may come after millions of
+/// data files.
+const PROBE_AFTER_KEYS: usize = 2_000;
+/// The folders that hold the metadata of table formats, and how many of their keys are looked at.
+const METADATA_FOLDERS: [(&str, usize); 3] = [(".hoodie", 1), ("_delta_log", 1), ("metadata", 1_000)];
+
+/// How far a listing reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum Extent {
+    /// It has all files of a prefix or a glob. It is cut off if they are a large table.
+    Table,
+    /// It has all files below a folder of a large table. It is cut off above [`MAX_OBJECTS`].
+    Folder,
+    /// It has the files and folders that lie directly in such a folder.
+    Level,
+}
+
+/// What is to be listed.
+#[derive(Clone)]
+pub(super) struct Listable {
+    pub(super) table: Pattern,
+    /// The table itself, or one of its folders.
+    pub(super) part: Pattern,
+    pub(super) extent: Extent,
+}
+
+/// The files of a listing.
+#[derive(Debug)]
+pub(crate) struct ListedFiles {
+    pub(super) target: Listable,
+    pub(super) listing: Listing,
+    pub(super) facts: KeyFacts,
+    /// A hash of the folders, and of the files' keys, versions and sizes.
+    pub(super) id: u64,
+    /// The partition columns, if it has a whole table.
+    pub(super) partitions: Vec<Field>,
+    /// It states the version of every file.
+    pub(super) has_versions: bool,
+    /// The places of the files that have turned out not to be Parquet. The lock guards set operations only.
+    not_parquet: Mutex<BTreeSet<usize>>,
+    pub(super) selections: Selections,
+    /// A large table's listing is cut off, and holds this instead of files.
+    pub(super) sample: LastSample,
+    /// It is not fresh, whatever its age. It can still be served during an outage.
+    pub(super) is_expired: AtomicBool,
+    /// A request has begun to refresh it. If that fails, nobody tries again before the listing is stale.
+    pub(super) is_refreshed: AtomicBool,
+}
+
+impl std::fmt::Debug for Listable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}({})", self.extent, self.part.url())
+    }
+}
+
+impl ListedFiles {
+    pub(super) fn new(target: Listable, objects: Vec<ListedObject>, facts: KeyFacts, asked_at: Instant) -> Self {
+        let listing = Listing::new(&target.table, objects, asked_at);
+        let mut id = Xxh3Default::new();
+        for (at, object) in listing.listed().iter().enumerate() {
+            id.update(format!("{} {:?} {};", listing.path_in_source(at), object.version, object.size).as_bytes());
+        }
+        facts.folders.iter().for_each(|folder| id.update(folder.as_bytes()));
+        let typed = if target.extent == Extent::Table { listing.object_count() } else { 0 };
+        Self {
+            id: id.digest(),
+            partitions: HiveColumns::infer((0..typed).map(|at| listing.path_in_source(at))).fields(),
+            has_versions: listing.listed().iter().all(|object| object.version.is_some()),
+            not_parquet: Mutex::default(),
+            selections: Selections::new(),
+            sample: LastSample::default(),
+            is_expired: AtomicBool::new(false),
+            is_refreshed: AtomicBool::new(false),
+            target,
+            listing,
+            facts,
+        }
+    }
+
+    /// Reads a listing from the store. An `earlier` one tells how to divide the work.
+    pub(super) async fn read(
+        target: Listable,
+        earlier: Option<Pinned<Self>>,
+        mut growing: GrowingListing,
+        meter: &ScanMeter,
+    ) -> Result<Self> {
+        let asked_at = Instant::now();
+        let found = target.read(earlier.as_ref().map(|earlier| &earlier.listing), &mut growing, meter).await;
+        meter.store_request("list objects", asked_at.into_std(), target.part.url(), "all", &[]);
+        let (objects, facts) = found?;
+        Ok(Self::new(target, objects, facts, asked_at))
+    }
+
+    /// Its weight in the cache. Each file and folder has a bit in each selection.
+    pub(super) fn bytes(&self) -> u64 {
+        let folders = self.facts.folders.iter().map(|folder| size_of::<String>() + folder.len()).sum::<usize>();
+        let selections = (self.listing.object_count() + self.facts.folders.len()) * REMEMBERED.get() / 8;
+        self.listing.weight_bytes() + (size_of::<Self>() + self.target.part.url().len() + folders + selections) as u64
+    }
+
+    pub(super) fn not_parquet(&self) -> MutexGuard<'_, BTreeSet<usize>> {
+        self.not_parquet.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The files that their names or their contents have shown not to be Parquet.
+    pub(super) fn foreign_files(&self) -> ForeignFiles {
+        let mut files = self.facts.foreign.clone();
+        self.not_parquet().iter().for_each(|&at| files.add(self.listing.object(at).0.url()));
+        files
+    }
+}
+
+impl Listable {
+    pub(super) fn table(pattern: Pattern) -> Self {
+        Self { table: pattern.clone(), part: pattern, extent: Extent::Table }
+    }
+
+    async fn read(
+        &self,
+        earlier: Option<&Listing>,
+        growing: &mut GrowingListing,
+        meter: &ScanMeter,
+    ) -> Result<(Vec<ListedObject>, KeyFacts)> {
+        let Self { table, part, extent } = self;
+        // A dataset changes all at once, so it needs one listing.
+        let has_parts = table.is_prefix() && !table.url().starts_with(SCRATCH_ROOT);
+        let mut sorter = KeySorter::new(table, !has_parts);
+        let mut batches = if *extent == Extent::Level { list_level(part) } else { list_in_parallel(part, earlier) };
+        let mut probe_after = (*extent == Extent::Table).then(|| PROBE_AFTER_KEYS + earlier.map_or(0, Listing::object_count));
+        let mut count = 0;
+        let mut folders = Vec::new();
+        while sorter.format != Some(Format::Delta)
+            && let Some(batch) = batches.try_next().await?
+        {
+            count += batch.objects.len();
+            if probe_after.take_if(|keys| count >= *keys && !batch.is_last).is_some() {
+                // `0` is the character after the slash. If the store refuses to say, the whole listing will.
+                let is_ahead = |name: &str| name != ".hoodie" && batch.passed < format!("{}{name}0", table.url());
+                let _refused = self.probe(&is_ahead, &mut sorter, meter).await;
+            }
+            for (url, object) in batch.objects {
+                if sorter.format == Some(Format::Delta) {
+                    break;
+                }
+                growing.grow(sorter.add(&url, object)?, table.url())?;
+                let max_files = match extent {
+                    Extent::Level => usize::MAX,
+                    Extent::Table if sorter.has_partitions => SMALL_TABLE_FILES,
+                    _ => MAX_OBJECTS,
+                };
+                if has_parts && sorter.has_more_than(max_files) {
+                    let format = sorter.finish(true)?.1.format;
+                    return Ok((Vec::new(), KeyFacts { is_cut_off: format.is_none(), format, ..KeyFacts::default() }));
+                }
+            }
+            growing.grow(batch.folders.iter().map(|folder| folder.len() as u64).sum(), table.url())?;
+            folders.extend(batch.folders);
+            if *extent == Extent::Table && probe_after.is_none() && sorter.format.is_some() {
+                break;
+            }
+        }
+        let own = part.path_in_source();
+        self.probe(&|name| folders.contains(&format!("{own}{name}/")), &mut sorter, meter).await?;
+        let (objects, facts) = sorter.finish(*extent != Extent::Table)?;
+        folders.retain(|folder| folder.strip_prefix(own).is_some_and(|name| !name.is_empty() && !is_hidden(name)));
+        folders.sort_unstable();
+        folders.dedup();
+        Ok((objects, KeyFacts { folders, ..facts }))
+    }
+
+    /// Shows the sorter the first keys of those folders of metadata that may be there.
+    async fn probe(
+        &self,
+        may_exist: &(dyn Fn(&str) -> bool + Sync),
+        sorter: &mut KeySorter<'_>,
+        meter: &ScanMeter,
+    ) -> Result<()> {
+        for (name, limit) in METADATA_FOLDERS {
+            if let Some(folder) = self.part.below(name).filter(|_| sorter.format.is_none() && may_exist(name)) {
+                for key in folder.list_names(NameRange { limit, ..NameRange::default() }, meter).await? {
+                    let url = format!("{}/{}", folder.url(), key.name);
+                    sorter.note_format(&url, &url[self.table.url().len()..])?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The bytes that the listings in flight may take together, and so may those that one request holds of a table.
+pub(super) fn room_bytes(memory: &Memory) -> u64 {
+    memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / IN_FLIGHT_SHARE
+}
+
+pub(super) fn no_room(url: &str, room_bytes: u64) -> Error {
+    let message = format!(
+        "{url}: there is no room for its listing in the {room_bytes} bytes that listings may take; use a narrower prefix, or ask later"
+    );
+    Error::new(ErrorKind::ResourceExhausted, message)
+}
+
+/// Accounts for a listing while it is read.
+pub(super) struct GrowingListing {
+    memory: Arc<Memory>,
+    in_flight_bytes: Arc<AtomicU64>,
+    used_bytes: u64,
+    charged_bytes: u64,
+    charges: Vec<Charge>,
+}
+
+impl GrowingListing {
+    pub(super) fn new(memory: Arc<Memory>, in_flight_bytes: Arc<AtomicU64>) -> Self {
+        Self { memory, in_flight_bytes, used_bytes: 0, charged_bytes: 0, charges: Vec::new() }
+    }
+
+    /// Makes room for so many more bytes, or refuses the listing.
+    fn grow(&mut self, bytes: u64, url: &str) -> Result<()> {
+        self.used_bytes += bytes;
+        if self.used_bytes <= self.charged_bytes {
+            return Ok(());
+        }
+        // Somewhat more, so that this is seldom.
+        let more_bytes = self.used_bytes + self.used_bytes / 4 - self.charged_bytes;
+        self.charged_bytes += more_bytes;
+        let room_bytes = room_bytes(&self.memory);
+        if self.in_flight_bytes.fetch_add(more_bytes, Ordering::Relaxed) + more_bytes > room_bytes {
+            return Err(no_room(url, room_bytes));
+        }
+        self.charges.push(self.memory.charge(more_bytes));
+        Ok(())
+    }
+}
+
+impl Drop for GrowingListing {
+    fn drop(&mut self) {
+        self.in_flight_bytes.fetch_sub(self.charged_bytes, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,123 @@
+//! Listings that nodes take from each other. Each listing has one owner, which alone asks the store.
+//!
+//! An age counts from when the request to the store was sent. The owner states it as of the peer's request's arrival, and the peer
+//! counts it back from when it sent that request. So no listing seems newer than it is, and no two clocks are compared.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{ListedObject, UrlTarget};
+use flightcache_proto::{Error, Result};
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::keys::KeyFacts;
+use super::listed::{Extent, Listable, ListedFiles};
+use super::listings::{Bound, ListingKey};
+use crate::Tables;
+
+/// The version of the messages. It has to change whenever other keys become a table's files.
+const VERSION: u32 = 1;
+
+/// The other nodes of a cluster.
+pub trait ListingPeers: Send + Sync {
+    /// What [`Tables::listing_for_peer`] returns at the node that owns this URL. `None` if that is this node, or if it fails.
+    fn listing(self: Arc<Self>, url: String, request: Vec<u8>, meter: Arc<ScanMeter>) -> BoxFuture<'static, Option<Bytes>>;
+}
+
+#[derive(Serialize, Deserialize)]
+struct ListingRequest {
+    version: u32,
+    table: String,
+    /// The folder's path below the table.
+    folder: String,
+    extent: Extent,
+    /// The listing has to be younger than this.
+    max_age: Duration,
+    /// So long ago the asking node last invalidated a listing.
+    invalidated: Option<Duration>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ListingAnswer {
+    age: Duration,
+    facts: KeyFacts,
+    /// Each file's key, version, size and time of writing.
+    files: Vec<(String, Option<String>, u64, i64)>,
+}
+
+/// The owner's listing, if it keeps the bound and was requested after `invalidated_at`.
+pub(super) async fn of_owner(
+    peers: Arc<dyn ListingPeers>,
+    target: &Listable,
+    bound: Bound,
+    invalidated_at: Option<Instant>,
+    meter: &Arc<ScanMeter>,
+) -> Option<ListedFiles> {
+    // The owner would have to list for each request. Local files and datasets are listed for free.
+    if bound.ttl.is_zero() || !target.table.is_remote() {
+        return None;
+    }
+    let sent_at = Instant::now();
+    let invalidated = invalidated_at.map(|at| sent_at - at);
+    let request = ListingRequest {
+        version: VERSION,
+        table: target.table.url().to_owned(),
+        folder: target.part.url().strip_prefix(target.table.url())?.to_owned(),
+        extent: target.extent,
+        max_age: bound.ttl.saturating_add(sent_at - bound.arrived_at).min(invalidated.unwrap_or(Duration::MAX)),
+        invalidated,
+    };
+    let answer = peers.listing(target.part.url().to_owned(), serde_json::to_vec(&request).ok()?, Arc::clone(meter)).await?;
+    let ListingAnswer { age, facts, files } = serde_json::from_slice(&answer).ok()?;
+    let own = target.part.path_in_source();
+    let is_below = |folder: &String| folder.len() > own.len() && folder.starts_with(own) && folder.ends_with('/');
+    let object = |(key, version, size, modified_ms): (String, Option<String>, u64, i64)| {
+        target.part.listed_object(&key, version.map(|version| version.parse()).transpose().ok()?, size, modified_ms)
+    };
+    let objects = files.into_iter().map(object).collect::<Option<_>>().filter(|_| facts.folders.iter().all(is_below))?;
+    Some(ListedFiles::new(target.clone(), objects, facts, sent_at.checked_sub(age)?))
+}
+
+impl Tables {
+    /// Has listings taken from their owners. Only the first call counts.
+    #[doc(hidden)]
+    pub fn share_listings(&self, peers: Arc<dyn ListingPeers>) {
+        let _ = self.listings.shared.peers.set(peers);
+    }
+
+    /// Answers another node's request for a listing, from the cache or else from the store. That node has checked its caller's
+    /// rights.
+    #[doc(hidden)]
+    pub async fn listing_for_peer(&self, request: &[u8], meter: &Arc<ScanMeter>) -> Result<Vec<u8>> {
+        let arrived_at = Instant::now();
+        let invalid = |why: &dyn std::fmt::Display| Error::invalid(format!("a request for a listing: {why}"));
+        let ListingRequest { version, table, folder, extent, max_age, invalidated } =
+            serde_json::from_slice(request).map_err(|error| invalid(&error))?;
+        let UrlTarget::Many(table) = self.sources.resolve(&table, &Caller::everybody())? else {
+            return Err(invalid(&"it names no directory"));
+        };
+        let is_folder = folder.ends_with('/') && !folder.split_terminator('/').any(|name| matches!(name, "" | "." | ".."));
+        let target = match extent {
+            _ if version != VERSION => return Err(invalid(&format!("its version is {version}, not {VERSION}"))),
+            Extent::Table => Listable::table(table),
+            _ if table.is_prefix() && table.is_remote() && (is_folder || folder.is_empty()) => {
+                Listable { part: table.folder(&format!("{}{folder}", table.path_in_source())), table, extent }
+            }
+            _ => return Err(invalid(&"it names no folder of its table")),
+        };
+        let key = ListingKey::of(&target);
+        self.listings.forget_if_older(&key, invalidated.and_then(|ago| arrived_at.checked_sub(ago)));
+        let listed = self.listings.list_from(None, key, target, Bound { arrived_at, ttl: max_age }, meter).await?;
+        let file = |object: &ListedObject| {
+            (object.key().to_owned(), object.version.as_ref().map(ToString::to_string), object.size, object.modified_ms)
+        };
+        let files = listed.listing.listed().iter().map(file).collect();
+        let answer = ListingAnswer { age: arrived_at - listed.listing.asked_at, facts: listed.facts.clone(), files };
+        serde_json::to_vec(&answer).map_err(|error| Error::internal(error.to_string()))
+    }
+}

@@ -1,0 +1,214 @@
+//! The files of a prefix or a glob, as one request sees them.
+
+use std::hash::{Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::Field;
+use flightcache_base::telemetry::meter::{LEFT_OUT, ScanMeter};
+use flightcache_object::{MAX_OBJECTS, ObjectRef};
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use flightcache_tiers::memory::Pinned;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::foreign::ForeignFiles;
+use super::keys::{NOT_PARQUET, no_files};
+use super::listed::{ListedFiles, SMALL_TABLE_FILES};
+use super::listings::{Bound, ListingCache, ListingKey};
+use super::sample::Sample;
+use super::tree::{FileRun, Keep, Tree};
+use crate::{LeftOut, PartitionFilter};
+
+pub(crate) struct ListedDirectory {
+    /// The listing of the whole table. That of a large one is cut off.
+    pub(super) whole: Pinned<ListedFiles>,
+    /// What the request lists for its scans.
+    pub(super) tree: Tree,
+    /// A large table has a sample, and a tree with its listings.
+    large: Option<(Arc<Sample>, Tree)>,
+}
+
+/// The versions that a directory's listings state.
+pub struct ListedVersions(Vec<Pinned<ListedFiles>>);
+
+impl ListedVersions {
+    /// What the listings say of an object; an error of the kind `Changed` if they lack the object.
+    pub fn of(&self, object: &ObjectRef) -> Result<Option<(&Version, Instant)>> {
+        // The listings are in the order of their folders, so the nearest one before the object mostly has it.
+        let before = self.0.partition_point(|listed| listed.target.part.fixed_beginning() <= object.url());
+        let (listed, asked_at) = (self.0[..before].iter().rev())
+            .find_map(|listed| Some((listed.listing.find(object)?, listed.listing.asked_at)))
+            .ok_or_else(|| Error::new(ErrorKind::Changed, format!("{}: deleted since it was listed", object.url())))?;
+        Ok(listed.version.as_ref().map(|version| (version, asked_at)))
+    }
+}
+
+impl ListedDirectory {
+    /// The directory of a table's listing. A large one is listed again if its sample shows that it may no longer be large.
+    pub(super) async fn open(
+        mut whole: Pinned<ListedFiles>,
+        listings: &ListingCache,
+        bound: Bound,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Self> {
+        let table = whole.target.table.clone();
+        let mut is_confirmed = false;
+        loop {
+            let levels = Tree::new(listings.clone(), table.clone(), bound, Arc::default());
+            if !whole.facts.is_cut_off {
+                return Ok(Self { tree: levels.with_root(Arc::clone(&whole)), whole, large: None });
+            }
+            let error = match whole.sample.renew(&levels, meter).await {
+                Ok(Some((sample, is_new))) if is_confirmed || !is_new || sample.sizes[0].files > SMALL_TABLE_FILES => {
+                    return Ok(Self { whole, tree: levels.with_sizes(Arc::clone(&sample.sizes)), large: Some((sample, levels)) });
+                }
+                Err(error) if error.kind != ErrorKind::Changed => return Err(error),
+                Err(changed) => changed,
+                Ok(_) => no_files(table.url(), &LeftOut::new(), &ForeignFiles::default()),
+            };
+            if std::mem::replace(&mut is_confirmed, true) {
+                return Err(error);
+            }
+            listings.invalidate_table(table.url());
+            whole = listings.list(ListingKey::of(&whole.target), whole.target.clone(), bound, meter).await?;
+        }
+    }
+
+    /// The canonical URL.
+    pub(super) fn url(&self) -> &str {
+        self.whole.target.table.url()
+    }
+
+    pub(super) fn sample(&self) -> Option<&Sample> {
+        self.large.as_ref().map(|(sample, _)| &**sample)
+    }
+
+    /// It differs between two states of a small table, and between two samples of a large one.
+    pub(super) fn id(&self) -> u64 {
+        self.sample().map_or(self.whole.id, |sample| sample.id)
+    }
+
+    pub(super) fn partitions(&self) -> &[Field] {
+        self.sample().map_or(&self.whole.partitions, |sample| &sample.partitions)
+    }
+
+    /// See [`Sample::repeated_keys`].
+    pub(super) fn is_repeated(&self, column: &Field) -> bool {
+        self.sample().is_some_and(|sample| sample.repeated_keys.contains(&column.name().to_lowercase()))
+    }
+
+    /// Whether its source asks for the schema of all files.
+    pub(super) fn has_full_schema(&self) -> bool {
+        self.tree.table.has_full_schema()
+    }
+
+    /// The tree in which the first and the last file are found. A walk there does not decide how a scan lists a folder.
+    pub(super) fn sampled_tree(&self) -> &Tree {
+        self.large.as_ref().map_or(&self.tree, |(_, levels)| levels)
+    }
+
+    /// Whether the table has more files than a request may open. They are counted unless its sample says so.
+    pub(super) async fn is_above_limit(&self, meter: &Arc<ScanMeter>) -> Result<bool> {
+        let Some(sample) = self.sample() else { return Ok(false) };
+        let counted = &self.whole.sample.is_above_limit;
+        if sample.least_files <= MAX_OBJECTS && counted.get().is_none() && self.tree.runs(None, meter).await?.is_some() {
+            return Ok(false);
+        }
+        counted.get_or_init(|| ());
+        Ok(true)
+    }
+
+    /// The files that may match a filter, judged by these partition columns.
+    pub(super) async fn select(
+        &self,
+        filter: Option<&dyn PartitionFilter>,
+        columns: &[Field],
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Vec<FileRun>> {
+        let columns: Vec<Field> = columns.iter().filter(|field| !self.is_repeated(field)).cloned().collect();
+        let keep = filter.map(|filter| move |listed: &ListedFiles| listed.selections.may_match(listed, &columns, filter));
+        self.runs(keep.as_ref().map(|keep| keep as _), meter).await
+    }
+
+    async fn runs(&self, keep: Option<Keep<'_>>, meter: &Arc<ScanMeter>) -> Result<Vec<FileRun>> {
+        self.tree.runs(keep, meter).await?.ok_or_else(|| too_many_files(self.url()))
+    }
+
+    /// Lists the folders that these objects lie in, or else all.
+    pub(super) async fn versions(&self, objects: Option<&[&ObjectRef]>, meter: &Arc<ScanMeter>) -> Result<ListedVersions> {
+        let mut paths: Vec<&str> = objects.unwrap_or_default().iter().map(|object| object.path_in_source()).collect();
+        paths.sort_unstable();
+        let has_object = |folder: &String| {
+            paths.get(paths.partition_point(|path| *path < folder.as_str())).is_some_and(|path| path.starts_with(folder))
+        };
+        let keep = |listed: &ListedFiles| -> BooleanBuffer {
+            std::iter::repeat_n(false, listed.listing.object_count()).chain(listed.facts.folders.iter().map(has_object)).collect()
+        };
+        self.runs(objects.map(|_| &keep as _), meter).await?;
+        Ok(ListedVersions(self.tree.listings()))
+    }
+
+    /// A hash of the listings so far, and when the oldest was requested. `None` unless they state the version of every file.
+    pub(crate) fn versioned_listing(&self) -> Option<(u64, Instant)> {
+        let mut listings = self.tree.listings();
+        listings.extend(self.large.iter().flat_map(|(_, levels)| levels.listings()));
+        let mut id = Xxh3Default::new();
+        (self.id(), listings.iter().map(|listed| (listed.id, listed.listing.asked_at)).collect::<Vec<_>>()).hash(&mut id);
+        let asked_at = listings.iter().map(|listed| listed.listing.asked_at).min()?;
+        listings.iter().all(|listed| listed.has_versions).then_some((id.finish(), asked_at))
+    }
+
+    /// Lists all files, so that later requests find the same.
+    pub(crate) async fn list_all(&self, meter: &Arc<ScanMeter>) -> Result<()> {
+        self.runs(None, meter).await.map(drop)
+    }
+
+    /// The bytes of the listings so far.
+    pub(crate) fn weight_bytes(&self) -> u64 {
+        self.tree.listings().iter().map(|listed| listed.weight_bytes()).sum()
+    }
+
+    /// The URLs of the files that were listed so far.
+    pub(crate) fn listed_urls(&self) -> Vec<Arc<str>> {
+        let urls = |listed: Pinned<ListedFiles>| {
+            (0..listed.listing.object_count()).map(move |at| listed.listing.object(at).0.shared_url())
+        };
+        self.tree.listings().into_iter().flat_map(urls).collect()
+    }
+
+    pub(crate) fn modified_ms(&self, object: &ObjectRef) -> Option<i64> {
+        let listed = self.tree.listing_around(object.path_in_source())?;
+        listed.listing.find(object).map(|object| object.modified_ms)
+    }
+
+    /// The files of the listings so far that are no part of the table, and those of them that are data of another format.
+    pub(super) fn left_out(&self) -> (LeftOut, ForeignFiles) {
+        let mut left_out = LeftOut::new();
+        let mut foreign = ForeignFiles::default();
+        for listed in self.tree.listings() {
+            let not_parquet = listed.not_parquet().len() as u64;
+            let counts = listed.facts.left_out.iter().map(|(reason, count)| (reason.as_str(), *count));
+            for (reason, count) in counts.chain([(NOT_PARQUET, not_parquet)]).filter(|(_, count)| *count > 0) {
+                *left_out.entry(reason.to_owned()).or_default() += count;
+            }
+            foreign.merge(listed.foreign_files());
+        }
+        (left_out, foreign)
+    }
+
+    /// Warns the request of the data files that are known not to be Parquet.
+    pub(super) fn warn(&self, meter: &ScanMeter) {
+        if let Some(files) = self.left_out().1.describe(self.url()) {
+            meter.warn(LEFT_OUT, self.url(), &format!("rows of {} are left out: {files}", self.url()));
+        }
+    }
+}
+
+pub(super) fn too_many_files(url: &str) -> Error {
+    let message = format!(
+        "{url}: more than {MAX_OBJECTS} objects would be opened; filter by partition columns, or use a narrower prefix. \
+         `full_schema` and REPEATABLE READ need all files of a table"
+    );
+    Error::new(ErrorKind::ResourceExhausted, message)
+}

@@ -1,0 +1,146 @@
+//! The sample of a large table, which gives its partition columns and tells how large its folders are.
+//!
+//! The sample is the first and the last file in the order of keys. Each folder beside the way to these adds its own first file, if
+//! its name would add a column or rule out a type. So the sample depends on the store alone: on no filter, and not on the cache.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use arrow::datatypes::Field;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{HiveColumns, hive_directories};
+use flightcache_proto::Result;
+use futures::TryStreamExt as _;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::listed::ListedFiles;
+use super::tree::{Branch, FolderSize, Tree, Walk};
+
+/// So many folders beside the way are looked into at most.
+const MAX_OTHER_FOLDERS: usize = 16;
+
+#[derive(Debug)]
+pub(super) struct Sample {
+    /// A hash of its listings.
+    pub(super) id: u64,
+    /// The path of each folder that was listed, and the id of its listing.
+    folders: Vec<(String, u64)>,
+    pub(super) columns: HiveColumns,
+    pub(super) partitions: Vec<Field>,
+    /// The keys, in lower case, that occur twice in a path. The inner value holds, so the outer one rules out no folder.
+    pub(super) repeated_keys: BTreeSet<String>,
+    /// The largest that its folders have at each depth.
+    pub(super) sizes: Arc<[FolderSize]>,
+    /// The table's files, if all its folders are as small as the smallest of the sample at their depth.
+    pub(super) least_files: usize,
+}
+
+/// What is remembered of a large table.
+#[derive(Debug, Default)]
+pub(super) struct LastSample {
+    /// The lock guards this field only.
+    last: Mutex<Option<Arc<Sample>>>,
+    /// A count has shown that the table has more files than a request may open.
+    pub(super) is_above_limit: OnceLock<()>,
+}
+
+impl LastSample {
+    /// The table's sample, and whether it has replaced another. `None` if the table has no files. `tree` gets its listings.
+    pub(super) async fn renew(&self, tree: &Tree, meter: &Arc<ScanMeter>) -> Result<Option<(Arc<Sample>, bool)>> {
+        let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = last().clone();
+        if let Some(earlier) = &earlier {
+            let listed = earlier.folders.iter().map(|(path, _)| tree.listing(path, Walk::default(), meter));
+            let listed = futures::future::try_join_all(listed).await?;
+            if listed.iter().zip(&earlier.folders).all(|(listed, (_, id))| listed.id == *id) {
+                return Ok(Some((Arc::clone(earlier), false)));
+            }
+        }
+        // A tree of its own has none of the earlier sample's folders.
+        let sample = Box::pin(Sample::draw(&tree.with_sizes(Arc::default()), meter)).await?.map(Arc::new);
+        last().clone_from(&sample);
+        Ok(sample.map(|sample| (sample, earlier.is_some())))
+    }
+}
+
+impl Sample {
+    async fn draw(tree: &Tree, meter: &Arc<ScanMeter>) -> Result<Option<Self>> {
+        let end = async |from: Branch, is_backward: bool| -> Result<Option<String>> {
+            let file = tree.files(from, Walk { is_backward, files: Some(1), ..Walk::default() }, meter).try_next().await?;
+            Ok(file.map(|(listed, at)| listed.listing.path_in_source(at).to_owned()))
+        };
+        tree.listing(tree.table.path_in_source(), Walk::default(), meter).await?;
+        let (Some(first), Some(last)) = futures::try_join!(end(tree.root(), false), end(tree.root(), true))? else {
+            return Ok(None);
+        };
+        let mut paths = vec![first, last];
+        let mut columns = HiveColumns::infer(paths.iter().map(String::as_str));
+        let mut others = BTreeSet::new();
+        while others.len() < MAX_OTHER_FOLDERS {
+            let tells_more = |folder: &&String| {
+                let mut with_it = columns.clone();
+                with_it.add(folder);
+                with_it != columns && !others.contains(*folder)
+            };
+            let listings = tree.listings();
+            let Some(folder) = listings.iter().flat_map(|listed| &listed.facts.folders).find(tells_more) else { break };
+            others.insert(folder.clone());
+            if let Some(path) = end(Branch::Folder(folder.clone()), false).await? {
+                columns.add(&path);
+                paths.push(path);
+            }
+        }
+        let listings = tree.listings();
+        let path = |listed: &ListedFiles| listed.target.part.path_in_source().to_owned();
+        let mut id = Xxh3Default::new();
+        for listed in &listings {
+            id.update(&listed.id.to_le_bytes());
+        }
+        let on_the_way = listings.iter().filter(|listed| paths[..2].iter().any(|file| file.starts_with(&path(listed))));
+        let levels: Vec<_> = on_the_way
+            .map(|listed| (tree.depth(&path(listed)), listed.listing.object_count(), listed.facts.folders.len()))
+            .collect();
+        Ok(Some(Self {
+            id: id.digest(),
+            folders: listings.iter().map(|listed| (path(listed), listed.id)).collect(),
+            partitions: columns.fields(),
+            columns,
+            repeated_keys: paths.iter().flat_map(|path| repeated_keys(path)).collect(),
+            sizes: sizes(&levels, usize::max).into(),
+            least_files: sizes(&levels, usize::min).first().map_or(0, |size| size.files),
+        }))
+    }
+}
+
+fn repeated_keys(path: &str) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    hive_directories(path).map(|(name, _)| name.to_lowercase()).filter(|name| !seen.insert(name.clone())).collect()
+}
+
+/// The size of a folder at each depth. `levels` has the depth, the files and the folders of some, and `pick` chooses among those of
+/// one depth.
+fn sizes(levels: &[(usize, usize, usize)], pick: fn(usize, usize) -> usize) -> Vec<FolderSize> {
+    let mut sizes = vec![FolderSize::default(); levels.iter().map(|(depth, ..)| depth + 1).max().unwrap_or_default()];
+    let mut files_below = 0_usize;
+    for (depth, size) in sizes.iter_mut().enumerate().rev() {
+        let counts = levels.iter().filter(|level| level.0 == depth).map(|&(_, files, folders)| (files, folders));
+        let (files, folders) = counts.reduce(|a, b| (pick(a.0, b.0), pick(a.1, b.1))).unwrap_or_default();
+        files_below = files_below.saturating_mul(folders).saturating_add(files);
+        *size = FolderSize { files: files_below, folders };
+    }
+    sizes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_multiply_along_the_depths() {
+        // Three years, of which the first has two months and the last twelve.
+        let levels = [(0, 1, 3), (1, 0, 2), (2, 10, 0), (1, 0, 12), (2, 4, 0)];
+        let files = |pick| sizes(&levels, pick).iter().map(|size| size.files).collect::<Vec<_>>();
+        assert_eq!(files(usize::max), [361, 120, 10]);
+        assert_eq!(files(usize::min), [25, 8, 4]);
+    }
+}

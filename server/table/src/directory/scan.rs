@@ -1,0 +1,177 @@
+//! The snapshot of a listed directory for one scan: which footers are read, and which of those files the scan gets.
+
+use arrow::datatypes::Field;
+use flightcache_base::telemetry::meter::LEFT_OUT;
+use flightcache_proto::Result;
+use futures::StreamExt as _;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::footers::{ReadFile, opened, read_end, read_ends, read_files};
+use super::foreign::explained;
+use super::keys::{NOT_PARQUET, no_files};
+use super::partitions::{as_in_files, check_fit};
+use super::prefix::ListedDirectory;
+use super::schema::{OpenedFile, declared_fields};
+use super::tree::{FileRun, Walk};
+use super::{FEW_FILES, assemble};
+use crate::definition::{Declaration, TableDefinition};
+use crate::field_names::position;
+use crate::{FooterReader, PartitionFilter, Snapshot, Wanted};
+
+/// What a table's first and last file are to a snapshot's schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ends {
+    /// They count only if the scan needs them.
+    Skipped,
+    /// It has their columns, even if the scan needs neither.
+    Read,
+    /// It has their columns and no others, as a planner has been told so before it knew its filters.
+    Alone,
+}
+
+impl ListedDirectory {
+    /// Whether its columns come from its sample where those of a smaller table come from all files.
+    pub(crate) async fn has_sampled_schema(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<bool> {
+        let is_inferred = !definition.full_schema && !self.has_full_schema() && !definition.declaration()?.is_complete;
+        Ok(is_inferred && self.is_above_limit(footers.meter()).await?)
+    }
+
+    /// Lists the folders that a filter keeps, as a snapshot would.
+    pub(super) async fn list_for(
+        &self,
+        definition: &TableDefinition,
+        filter: Option<&dyn PartitionFilter>,
+        footers: &dyn FooterReader,
+    ) -> Result<()> {
+        if self.sample().is_some() {
+            self.select(filter, &pruning_columns(self.partitions(), &definition.declaration()?), footers.meter()).await?;
+            self.warn(footers.meter());
+        }
+        Ok(())
+    }
+
+    pub(super) async fn snapshot(
+        &self,
+        definition: &TableDefinition,
+        mut wanted: Wanted<'_>,
+        mut ends: Ends,
+        footers: &dyn FooterReader,
+    ) -> Result<Snapshot> {
+        let declaration = definition.declaration()?;
+        let filter = wanted.filter.filter(|_| !self.partitions().is_empty());
+        if (definition.full_schema || self.has_full_schema()) && !declaration.is_complete {
+            wanted = Wanted { names_columns: false, rows: None, ..wanted };
+        } else if !wanted.names_columns && filter.is_some() && self.has_sampled_schema(definition, footers).await? {
+            (wanted.names_columns, ends) = (true, Ends::Read);
+        }
+        let first_filter = filter.filter(|_| declaration.is_complete || wanted.names_columns);
+        let assumed = pruning_columns(self.partitions(), &declaration);
+        // These files only tell columns. They may be of other listings than the scan's.
+        let mut others = if ends == Ends::Skipped { Vec::new() } else { read_ends(self, footers).await? };
+        // The last file counts among the few.
+        let limit = (wanted.rows, FEW_FILES - usize::from(ends != Ends::Skipped));
+        let mut scanned = match wanted.rows {
+            Some(0) if ends != Ends::Skipped => Vec::new(),
+            _ => self.read(first_filter, &assumed, limit, footers).await?,
+        };
+        // Without any file, nothing would tell the types of the scan's columns.
+        if !declaration.is_complete && others.iter().chain(&scanned).all(|read| read.head.is_err()) {
+            others.extend(read_end(self, false, |read| read.head.is_ok(), footers).await?);
+        }
+        let told_by_ends = opened(&others);
+        if filter.is_some() && (first_filter.is_some() || others.iter().chain(&scanned).any(|read| read.head.is_err())) {
+            let columns = as_in_files(&assumed, &opened(scanned.iter().chain(&others)), declaration.is_complete);
+            if first_filter.is_none() || columns != assumed {
+                others.append(&mut scanned);
+                scanned = self.read(filter, &columns, limit, footers).await?;
+            }
+        }
+        let mut opened = opened(scanned.iter().chain(&others));
+        let (left_out, foreign) = self.left_out();
+        self.warn(footers.meter());
+        if opened.is_empty() && !declaration.is_complete {
+            return Err(match others.into_iter().chain(scanned).find_map(|read| Some((read.head.err()?, read.file))) {
+                Some((error, file)) => explained(error, &file, footers).await,
+                None => no_files(self.url(), &left_out, &foreign),
+            });
+        }
+        let mut id = self.id();
+        let is_partial = if let Some(sample) = self.sample() {
+            let is_typed = |column: &Field, declared: &Field| {
+                declared.name().to_lowercase() == column.name().to_lowercase() && !declared.data_type().is_null()
+            };
+            let mut inferred = assumed.clone();
+            inferred.retain(|column| !declaration.fields.iter().any(|declared| is_typed(column, declared)));
+            for same in scanned.chunk_by(|a, b| folder_of(a) == folder_of(b)) {
+                check_fit(&sample.columns, &inferred, &same[0].file, same[0].head.as_deref().ok())?;
+                id = xxh3_64_with_seed(&same[0].listing_id.to_le_bytes(), id);
+            }
+            first_filter.is_some() || wanted.rows.is_some()
+        } else {
+            let mut read: Vec<&str> = scanned.iter().chain(&others).map(|read| read.file.object.url()).collect();
+            read.sort_unstable();
+            read.dedup();
+            read.len() + left_out.get(NOT_PARQUET).map_or(0, |&files| files as usize) < self.whole.listing.object_count()
+        };
+        if ends == Ends::Alone {
+            self.warn_of_lost_columns(&told_by_ends, &opened, &declaration, footers);
+            opened = told_by_ends;
+        }
+        let is_partial = is_partial && !declaration.is_complete;
+        let files = scanned.into_iter().map(|read| read.file).collect();
+        let mut snapshot = assemble(id, files, opened, self.partitions().to_vec(), definition, declaration);
+        snapshot.left_out = left_out;
+        snapshot.is_partial = is_partial;
+        Ok(snapshot)
+    }
+
+    /// Reads the footers of the files that may match a filter, up to a limit of [`read_files`].
+    async fn read(
+        &self,
+        filter: Option<&dyn PartitionFilter>,
+        columns: &[Field],
+        limit: (Option<u64>, usize),
+        footers: &dyn FooterReader,
+    ) -> Result<Vec<ReadFile>> {
+        if filter.is_none() && limit.0.is_some() && self.sample().is_some() {
+            let files = self.tree.files(self.tree.root(), Walk { files: Some(limit.1), ..Walk::default() }, footers.meter());
+            return read_files(files, true, limit, footers).await;
+        }
+        let runs = self.select(filter, columns, footers.meter()).await?;
+        let is_of_many = runs.iter().map(FileRun::count).sum::<usize>() > FEW_FILES;
+        let files: Vec<_> = runs.into_iter().flat_map(|run| run.files(false)).map(Ok).collect();
+        read_files(futures::stream::iter(files).boxed(), is_of_many, limit, footers).await
+    }
+
+    fn warn_of_lost_columns(&self, told: &[OpenedFile], read: &[OpenedFile], declared: &Declaration, footers: &dyn FooterReader) {
+        let is_known = |name: &String| {
+            told.iter().any(|(_, head)| position(head.schema.fields(), name).is_some())
+                || self.partitions().iter().chain(&declared.fields).any(|field| field.name().eq_ignore_ascii_case(name))
+        };
+        let schemas = read.chunk_by(|(_, a), (_, b)| a.schema.fields().as_ptr() == b.schema.fields().as_ptr());
+        let lost = schemas.map(|same| &same[0]).find_map(|(file, head)| {
+            head.schema.fields().iter().find(|field| !is_known(field.name())).map(|field| (file.object.url(), field.name()))
+        });
+        if let Some((file, column)) = lost {
+            let message = format!(
+                "column {column:?} of {file} is left out, as the first and the last file of {} lack it; declare the table's columns",
+                self.url()
+            );
+            footers.meter().warn(LEFT_OUT, file, &message);
+        }
+    }
+}
+
+fn folder_of(read: &ReadFile) -> &str {
+    read.file.object.url().rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+/// The partition columns, with the declared names and types.
+fn pruning_columns(partitions: &[Field], declaration: &Declaration) -> Vec<Field> {
+    let declared = declared_fields(declaration, partitions);
+    let column = |partition: &Field| {
+        let declared = declared.iter().find(|field| field.name().to_lowercase() == partition.name().to_lowercase());
+        declared.or((!declaration.is_complete).then_some(partition)).cloned()
+    };
+    partitions.iter().filter_map(column).collect()
+}

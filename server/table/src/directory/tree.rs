@@ -1,0 +1,323 @@
+//! The folders of a table, as one request walks them.
+//!
+//! A small table has one listing, which all walks use. A large one is listed level by level, and a walk enters only the folders that
+//! its filter keeps. Where those are more than the pages of all that lies below their parent, the parent is listed flat instead.
+//!
+//! A request lists each folder once, in one way, so all its walks find the same files.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arrow::buffer::BooleanBuffer;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{MAX_OBJECTS, PAGE_KEYS, Pattern, unreadable_key};
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_tiers::memory::Pinned;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+
+use super::listed::{Extent, Listable, ListedFiles, no_room};
+use super::listings::{Bound, ListingCache};
+
+/// Folders that a walk lists at a time.
+const FOLDERS_AT_A_TIME: usize = 32;
+
+/// What a folder at one depth is expected to hold.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FolderSize {
+    /// The files in it and below it.
+    pub(super) files: usize,
+    pub(super) folders: usize,
+}
+
+pub(super) struct Tree {
+    listings: ListingCache,
+    pub(super) table: Pattern,
+    bound: Bound,
+    /// By depth. Without them, all is listed level by level.
+    sizes: Arc<[FolderSize]>,
+    /// The lock guards map operations only.
+    listed: Mutex<ListedFolders>,
+}
+
+#[derive(Default)]
+struct ListedFolders {
+    /// By their paths in the source.
+    by_path: BTreeMap<String, Pinned<ListedFiles>>,
+    bytes: u64,
+}
+
+/// Marks the files of a listing, and then its folders, that a walk takes.
+pub(super) type Keep<'a> = &'a (dyn Fn(&ListedFiles) -> BooleanBuffer + Sync);
+
+/// Which files a walk finds, and in which order.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Walk<'a> {
+    pub(super) keep: Option<Keep<'a>>,
+    /// The walk yields the folders for whose paths this holds, and does not enter them.
+    pub(super) stop_at: Option<&'a (dyn Fn(&str) -> bool + Sync)>,
+    pub(super) is_backward: bool,
+    /// Only about so many files will be taken.
+    pub(super) files: Option<usize>,
+}
+
+/// A part of a table.
+#[derive(Clone)]
+pub(super) enum Branch {
+    /// A folder, by its path in the source.
+    Folder(String),
+    Files(FileRun),
+}
+
+/// The marked files among some that follow each other in a listing.
+#[derive(Clone)]
+pub(super) struct FileRun {
+    pub(super) listed: Pinned<ListedFiles>,
+    start: usize,
+    marked: BooleanBuffer,
+}
+
+/// A listing, and the place of a file in it.
+pub(super) type ListedFile = (Pinned<ListedFiles>, usize);
+
+impl FileRun {
+    pub(super) fn count(&self) -> usize {
+        self.marked.count_set_bits()
+    }
+
+    pub(super) fn range(&self) -> Range<usize> {
+        self.start..self.start + self.marked.len()
+    }
+
+    pub(super) fn within(&self, range: Range<usize>) -> Self {
+        Self {
+            listed: Arc::clone(&self.listed),
+            start: range.start,
+            marked: self.marked.slice(range.start - self.start, range.len()),
+        }
+    }
+
+    pub(super) fn files(self, is_backward: bool) -> impl Iterator<Item = ListedFile> + Send {
+        let Self { listed, start, marked } = self;
+        let count = marked.len();
+        let places = (0..count).map(move |step| if is_backward { count - 1 - step } else { step });
+        places.filter(move |&at| marked.value(at)).map(move |at| (Arc::clone(&listed), start + at))
+    }
+}
+
+impl Tree {
+    pub(super) fn new(listings: ListingCache, table: Pattern, bound: Bound, sizes: Arc<[FolderSize]>) -> Self {
+        Self { listings, table, bound, sizes, listed: Mutex::default() }
+    }
+
+    /// A tree of the same table and request, of which nothing is listed yet.
+    pub(super) fn with_sizes(&self, sizes: Arc<[FolderSize]>) -> Self {
+        Self::new(self.listings.clone(), self.table.clone(), self.bound, sizes)
+    }
+
+    /// Makes a listing of the whole table that of its root.
+    pub(super) fn with_root(self, whole: Pinned<ListedFiles>) -> Self {
+        let listed =
+            ListedFolders { bytes: whole.weight_bytes(), by_path: [(self.table.path_in_source().to_owned(), whole)].into() };
+        Self { listed: Mutex::new(listed), ..self }
+    }
+
+    pub(super) fn root(&self) -> Branch {
+        Branch::Folder(self.table.path_in_source().to_owned())
+    }
+
+    /// The listings so far, in the order of their folders.
+    pub(super) fn listings(&self) -> Vec<Pinned<ListedFiles>> {
+        self.listed().by_path.values().cloned().collect()
+    }
+
+    /// The innermost listing so far that a path lies in.
+    pub(super) fn listing_around(&self, path: &str) -> Option<Pinned<ListedFiles>> {
+        let listed = self.listed();
+        let mut folders = path.rmatch_indices('/').map(|(at, _)| &path[..=at]).chain([self.table.path_in_source()]);
+        folders.find_map(|folder| listed.by_path.get(folder)).cloned()
+    }
+
+    /// How many folders lie between the table and the end of a path.
+    pub(super) fn depth(&self, path: &str) -> usize {
+        path[self.table.path_in_source().len()..].matches('/').count()
+    }
+
+    /// All files of a walk. `None` if they are more than a request may open.
+    pub(super) async fn runs(&self, keep: Option<Keep<'_>>, meter: &Arc<ScanMeter>) -> Result<Option<Vec<FileRun>>> {
+        let mut branches = self.walk(self.root(), Walk { keep, ..Walk::default() }, meter);
+        let mut runs = Vec::new();
+        let mut files = 0;
+        while let Some(Branch::Files(run)) = branches.try_next().await? {
+            files += run.count();
+            if files > MAX_OBJECTS {
+                return Ok(None);
+            }
+            runs.push(run);
+        }
+        Ok(Some(runs))
+    }
+
+    /// The files of a branch. No folder is listed long before its files are taken.
+    pub(super) fn files<'a>(
+        &'a self,
+        from: Branch,
+        walk: Walk<'a>,
+        meter: &'a Arc<ScanMeter>,
+    ) -> BoxStream<'a, Result<ListedFile>> {
+        let files = self.walk(from, walk, meter).map_ok(move |branch| {
+            let run = if let Branch::Files(run) = branch { Some(run) } else { None };
+            futures::stream::iter(run.into_iter().flat_map(move |run| run.files(walk.is_backward)).map(Ok))
+        });
+        files.try_flatten().boxed()
+    }
+
+    /// The runs of files below a branch and the folders at which the walk stops, in the order of their keys.
+    pub(super) fn walk<'a>(&'a self, from: Branch, walk: Walk<'a>, meter: &'a Arc<ScanMeter>) -> BoxStream<'a, Result<Branch>> {
+        let is_entered = move |branch: &Branch| matches!(branch, Branch::Folder(path) if !walk.stops_at(path));
+        let branches = async_stream::try_stream! {
+            let mut ahead = VecDeque::from([from]);
+            let mut width = if walk.files.is_some() { 1 } else { FOLDERS_AT_A_TIME };
+            while let Some(first) = ahead.pop_front() {
+                if !is_entered(&first) {
+                    yield first;
+                    continue;
+                }
+                let mut next = vec![first];
+                let mut folders = 1;
+                while folders < width && let Some(branch) = ahead.pop_front() {
+                    folders += usize::from(is_entered(&branch));
+                    next.push(branch);
+                }
+                let entered = next.into_iter().map(|branch| self.enter(branch, walk, meter));
+                let found: Vec<Branch> = futures::future::try_join_all(entered).await?.into_iter().flatten().collect();
+                // A walk that has reached the files of these folders and goes on needs more than was thought.
+                if !found.iter().any(is_entered) {
+                    width = FOLDERS_AT_A_TIME.min(2 * width);
+                }
+                for branch in found.into_iter().rev() {
+                    ahead.push_front(branch);
+                }
+            }
+        };
+        branches.boxed()
+    }
+
+    /// What a walk takes of a folder. Any other branch stays as it is.
+    async fn enter(&self, branch: Branch, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Vec<Branch>> {
+        let listed = match &branch {
+            Branch::Folder(path) if !walk.stops_at(path) => self.listing(path, walk, meter).await?,
+            _ => return Ok(vec![branch]),
+        };
+        let files = listed.listing.object_count();
+        let marked = walk.marked(&listed);
+        let all = FileRun { listed: Arc::clone(&listed), start: 0, marked: marked.slice(0, files) };
+        let mut branches = Vec::new();
+        let mut start = 0;
+        let folders = listed.facts.folders.iter().enumerate().filter(|(at, _)| marked.value(files + at));
+        for folder in folders.map(|(_, path)| Some(path)).chain([None]) {
+            let is_later = |at: &usize| folder.is_some_and(|folder| listed.listing.path_in_source(*at) > folder.as_str());
+            let end = if folder.is_some() { (start..files).find(is_later).unwrap_or(files) } else { files };
+            branches.extend((start < end).then(|| all.within(start..end)).filter(|run| run.count() > 0).map(Branch::Files));
+            branches.extend(folder.cloned().map(Branch::Folder));
+            start = end;
+        }
+        if walk.is_backward {
+            branches.reverse();
+        }
+        Ok(branches)
+    }
+
+    /// The listing of a folder that this request uses.
+    pub(super) async fn listing(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
+        if let Some(listed) = self.listed().by_path.get(path) {
+            return Ok(Arc::clone(listed));
+        }
+        let found = Box::pin(self.list_cheapest(path, walk, meter)).await?;
+        let room_bytes = self.listings.room_bytes();
+        let mut listed = self.listed();
+        listed.bytes += found.weight_bytes();
+        if listed.bytes > room_bytes {
+            return Err(no_room(self.table.url(), room_bytes));
+        }
+        Ok(Arc::clone(listed.by_path.entry(path.to_owned()).or_insert(found)))
+    }
+
+    async fn list_cheapest(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
+        let size = self.sizes.get(self.depth(path)).copied().unwrap_or_default();
+        let flat = || self.list(path, Extent::Folder, meter).map_ok(|flat| Some(flat).filter(|flat| !flat.facts.is_cut_off));
+        if size.is_one_page()
+            && let Some(flat) = flat().await?
+        {
+            return Ok(flat);
+        }
+        let level = self.list(path, Extent::Level, meter).await?;
+        // No request can name such a folder. The flat listing tells whether it holds files of the table.
+        if let Some(odd) = level.facts.folders.iter().find_map(|folder| unreadable_key(folder)) {
+            let message = format!("{}: the folder {odd:?} cannot be listed; rename it", self.table.url());
+            return flat().await?.ok_or_else(|| Error::new(ErrorKind::Unsupported, message));
+        }
+        let kept = walk.marked(&level).slice(level.listing.object_count(), level.facts.folders.len());
+        let entered = kept.set_indices().filter(|&at| !walk.stops_at(&level.facts.folders[at])).count();
+        if size.is_cheaper_flat(entered, walk.files) { Ok(flat().await?.unwrap_or(level)) } else { Ok(level) }
+    }
+
+    async fn list(&self, path: &str, extent: Extent, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
+        let target = Listable { table: self.table.clone(), part: self.table.folder(path), extent };
+        let listed = self.listings.list_part(target, self.bound, meter).await?;
+        let Some(format) = listed.facts.format else { return Ok(listed) };
+        self.listings.invalidate_table(self.table.url());
+        Err(Error::new(ErrorKind::Changed, format!("{}: it has become a table of {format}", self.table.url())))
+    }
+
+    fn listed(&self) -> MutexGuard<'_, ListedFolders> {
+        self.listed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Walk<'_> {
+    fn marked(&self, listed: &ListedFiles) -> BooleanBuffer {
+        self.keep.map_or_else(
+            || BooleanBuffer::new_set(listed.listing.object_count() + listed.facts.folders.len()),
+            |keep| keep(listed),
+        )
+    }
+
+    fn stops_at(&self, path: &str) -> bool {
+        self.stop_at.is_some_and(|stop_at| stop_at(path))
+    }
+}
+
+impl FolderSize {
+    /// Whether one request lists all that is below it. A folder without folders needs no other listing than that of its level.
+    fn is_one_page(self) -> bool {
+        self.folders > 0 && self.files <= PAGE_KEYS
+    }
+
+    /// Whether its flat listing takes fewer requests than entering so many of its folders, of which only some `files` are taken.
+    fn is_cheaper_flat(self, entered: usize, files: Option<usize>) -> bool {
+        let needed = files.map_or(entered, |files| entered.min((files * self.folders).div_ceil(self.files.max(1))));
+        self.folders > 0 && self.files <= MAX_OBJECTS && needed > self.files.div_ceil(PAGE_KEYS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_is_listed_flat_where_that_takes_fewer_requests() {
+        for (folders, files, entered, taken, is_flat) in [
+            (1_000, 100_000, 100, None, false),
+            (1_000, 100_000, 101, None, true),
+            (1_000, 1_000_000, 1_000, None, false),
+            (10, 50_000, 10, None, false),
+            (1_000, 100_000, 1_000, Some(64), false),
+            (10_000, 10_000, 10_000, Some(64), true),
+            (0, 0, 500, None, false),
+        ] {
+            assert_eq!(FolderSize { files, folders }.is_cheaper_flat(entered, taken), is_flat, "{folders}, {files}, {entered}");
+        }
+    }
+}
