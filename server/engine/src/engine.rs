@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flightcache::ConnectOptions;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::ledger::Ledger;
@@ -41,7 +42,7 @@ pub use self::statistics::TierCounts;
 use crate::plan::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, ScanPlan, task_panicked};
 use crate::reuse::ResultCache;
 use crate::scan::Scanner;
-use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, resident_footer};
+use crate::store::peers::{FooterAnswer, MESSAGE_BYTES, PeerAnswer, PeerPool, resident_footer};
 use crate::store::{RowGroupRef, Store};
 use crate::warm::Warmer;
 use crate::write::Writer;
@@ -143,6 +144,7 @@ impl Engine {
         let disk = DiskCache::open(&config.disk, &memory, &metrics)?;
         let catalog = CatalogConfig { sources, peers: Arc::clone(&peers) as Arc<_>, disk: Arc::clone(&disk) };
         let catalog = Catalog::new(catalog, &memory, &limits, Arc::clone(&metrics));
+        catalog.tables().share_listings(Arc::clone(&peers) as Arc<_>);
         let store = Store::new(&memory, config.partitions, &catalog, disk, limits, Arc::clone(&peers), Arc::clone(&metrics));
         let results = ResultCache::new(&memory, config.reuse, &metrics);
         let scanner = Scanner::new(&catalog, &store, &results, Arc::clone(&metrics), config.read_ahead_bytes, recorder);
@@ -263,6 +265,18 @@ impl Engine {
                 format!("{}: no such footer is resident, of a version that is fresh enough", request.url),
             )
         })
+    }
+
+    /// Responds to another server's request for a listing, in bounded messages.
+    #[doc(hidden)]
+    pub async fn peer_listing(&self, request: Bytes, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Vec<Bytes>> {
+        caller.check_server()?;
+        let catalog = Arc::clone(&self.catalog);
+        let meter = Arc::clone(meter);
+        // A slow listing goes on when the peer stops waiting, so the next peer finds it cached.
+        let listing = tokio::spawn(async move { catalog.tables().listing_for_peer(&request, &meter).await });
+        let listing = Bytes::from(listing.await.map_err(|e| Error::internal(format!("listing for a peer: {e}")))??);
+        Ok(listing.chunks(MESSAGE_BYTES).map(|message| listing.slice_ref(message)).collect())
     }
 
     /// Has the owners of the slots that were this server's own `before` it drains load what is resident of them. Once; whoever asks waits

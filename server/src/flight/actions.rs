@@ -124,6 +124,7 @@ pub(super) async fn run(
             let bytes = bytes.into_iter().map(|body| Ok(ActionResult { body }));
             [to_result(&head)].into_iter().chain(bytes).collect()
         }
+        action::LISTING => raw_results(engine.peer_listing(body.clone(), caller, meter).await?),
         action::WARM_RULES => {
             let request: Option<WarmRulesRequest> = if body.is_empty() { None } else { parse(name, body)? };
             vec![to_result(&Box::pin(engine.warmer().act(request.unwrap_or_default(), caller, meter)).await?)]

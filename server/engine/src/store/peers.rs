@@ -10,6 +10,7 @@
 //!
 //! ```text
 //!  catalog, nothing known of an object --footers.rs, DoAction--> footers.rs of another server --> its footers
+//!  table/, a listing that is not fresh --listings.rs, DoAction--> table/ of its owner --> its listings, or the store
 //!  load.rs --a row group's columns--> pull.rs --rate.rs, DoGet--> answer.rs of another server --> its memory, or its load
 //!  scan/, a row group of other owners --owners.rs, DoGet--> its scan there --> rows, or an aggregate's states
 //!  drain, SIGTERM --> hand_over.rs --DoGet, warm--> answer.rs of the next owner --> its load --> pull.rs, from here
@@ -20,6 +21,7 @@
 mod answer;
 mod footers;
 mod hand_over;
+mod listings;
 mod owners;
 mod pull;
 mod rate;
@@ -50,6 +52,8 @@ pub(crate) use self::rate::Rate;
 const PULLS: usize = 16;
 /// How long nothing may come of an answer that has begun, or of one for which nothing has to be loaded.
 pub(crate) const STALL: Duration = Duration::from_secs(10);
+/// Bytes of a footer or a listing in one message.
+pub(crate) const MESSAGE_BYTES: usize = 1 << 20;
 /// Servers an action is sent to at a time.
 const ACTIONS_AT_A_TIME: usize = 16;
 

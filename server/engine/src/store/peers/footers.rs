@@ -13,15 +13,13 @@ use flightcache_proto::{Error, Node, Part, Result, Slot, SlotMap, SpanContext};
 use futures::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
-use super::{PeerConnection, PeerPool};
+use super::{MESSAGE_BYTES, PeerConnection, PeerPool};
 use crate::plan::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery, PeerFooterSource};
 
 /// How long servers may be asked for a footer, one after the other: a few are as a rule, none of which reads anything for it.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// What a footer is expected to be, before it is known.
 const EXPECTED_BYTES: u64 = 64 << 10;
-/// Bytes of one message.
-const MESSAGE_BYTES: usize = 1 << 20;
 
 /// What another server is sent: the head, and the bytes that follow it.
 pub struct FooterAnswer {

@@ -1,0 +1,55 @@
+//! Listings that other servers own. The preferred owner of a URL's footer slot lists it for all, and never asks another server.
+//!
+//! Tests: `ci/tests/test_refresh.py`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_proto::{Error, ErrorKind, Node, Part, Result, Slot, SlotMap, action};
+use flightcache_table::ListingPeers;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::time::timeout;
+
+use super::PeerPool;
+
+/// How long the owner may take, with its own requests to the store.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// What a listing is expected to take, before it is known.
+const EXPECTED_BYTES: u64 = 64 << 10;
+
+impl ListingPeers for PeerPool {
+    fn listing(self: Arc<Self>, url: String, request: Vec<u8>, meter: Arc<ScanMeter>) -> BoxFuture<'static, Option<Bytes>> {
+        async move {
+            let map = self.cluster.slot_map();
+            let owner = map.owner(Slot::of(&url, Part::Footer));
+            if map.nodes().len() < 2 || owner.id == self.cluster.node_id() {
+                return None;
+            }
+            let late = |_| Error::new(ErrorKind::Unavailable, format!("no response within {PATIENCE:?}"));
+            let pull = self.unless_lost(owner, self.pull_listing(owner, &map, request, &meter));
+            let listing = timeout(PATIENCE, pull).await.map_err(late).flatten();
+            let outcome = listing.as_ref().err().map_or("ok", |error| error.kind.as_str());
+            self.metrics.peer_pulls.with_label_values(&["listing", outcome]).inc();
+            if let Err(error) = &listing {
+                flightcache_base::log!(debug, url, node = owner.id, cause = %error, "no listing from its owner");
+            }
+            listing.ok()
+        }
+        .boxed()
+    }
+}
+
+impl PeerPool {
+    async fn pull_listing(&self, owner: &Node, map: &SlotMap, request: Vec<u8>, meter: &ScanMeter) -> Result<Bytes> {
+        let peer = self.connection(owner, map)?.peer.within(meter.span()).on_behalf_of(meter.user_header().as_deref());
+        let withdrawal = self.rate.withdraw(EXPECTED_BYTES, PATIENCE).await;
+        let (mut withdrawal, _) = withdrawal.inspect_err(|_| self.metrics.peer_refusals.inc())?;
+        let listing = peer.act(action::LISTING, request).await?.concat();
+        withdrawal.received(listing.len() as u64);
+        self.metrics.peer_bytes.inc_by(listing.len() as u64);
+        Ok(listing.into())
+    }
+}
