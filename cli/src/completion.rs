@@ -19,8 +19,8 @@ use crate::table::terminal_width;
 
 const KEYWORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COPY|COUNT|CREATE EXTERNAL TABLE|CREATE TABLE|DESC|DESCRIBE|DISTINCT|\
                         DROP TABLE|EXPLAIN|FROM|GROUP BY|HAVING|IN|INNER JOIN|INSERT INTO|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|\
-                        LOCATION|NOT|OR|ORDER BY|SELECT|SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|UNION ALL|\
-                        VERSION AS OF|WHERE|WITH";
+                        LOCATION|NOT|OR|ORDER BY|REFRESH TABLE|SELECT|SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|\
+                        UNION ALL|VERSION AS OF|WHERE|WITH";
 /// Without quotes, these words are values or begin an expression, even if a column has their name.
 const EXPRESSION_WORDS: &str = "all|case|current_catalog|current_date|current_role|current_schema|current_time|\
                                 current_timestamp|current_user|distinct|false|interval|localtime|localtimestamp|not|null|\

@@ -180,6 +180,11 @@ enum Command {
     },
     /// Load a table into the cache. With --follow, keep it cached as it changes.
     Warm(Box<warm::WarmArgs>),
+    /// Have all nodes see what was written to a table, a partition or an object. Unchanged files stay cached.
+    Refresh {
+        /// A table's name, or the URL of a table, a partition or an object.
+        url: String,
+    },
     /// Remove a table, an object, a prefix or a glob from the cache. Iceberg and Delta tables are removed in all versions.
     Evict {
         #[command(flatten)]
@@ -459,6 +464,10 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             if json { print_json(&stats) } else { usage::print_after(show::stats(&stats), client).await }
         }
         Command::Warm(args) => warm::run(client, *args).await,
+        Command::Refresh { url } => {
+            client.refresh(&url).await?;
+            print_line(&format!("{url} is refreshed"))
+        }
         Command::Evict { table, json } => {
             let url = table.url.clone();
             let evicted = client.evict(&table.text()).await?;

@@ -1,4 +1,4 @@
-//! The client of Flightcache: connect, scan, put, delete, warm, evict.
+//! The client of Flightcache: connect, scan, put, delete, warm, refresh, evict.
 //!
 //! ```text
 //!  Client --scan(url)--> ScanBuilder --send--> plan at the footer's owner (GetFlightInfo)

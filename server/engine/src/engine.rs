@@ -6,6 +6,7 @@ mod info;
 mod invalidate;
 #[cfg(test)]
 mod outage_tests;
+mod refresh;
 mod removed_parts;
 mod residency;
 mod sizing;

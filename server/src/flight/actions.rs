@@ -83,6 +83,8 @@ pub(super) async fn run(
             );
             vec![to_result(&evicted)]
         }
+        action::REFRESH => vec![to_result(&Box::pin(engine.refresh(&[parse::<UrlRequest>(name, body)?.url], caller)).await?)],
+        action::REFRESHED => vec![to_result(&engine.apply_refresh(&parse(name, body)?, caller)?)],
         action::SET_CAPACITY => {
             let request: SetCapacityRequest = parse(name, body)?;
             engine.set_capacity(request.capacity_bytes, caller)?;

@@ -14,6 +14,8 @@ pub(super) enum Command {
     Query(String),
     /// It writes rows, or creates or drops a name. With the tag of its completion, in which `{}` stands for the rows.
     Change(String, &'static str),
+    /// Unlike a change, it leaves nothing that a transaction would have to undo.
+    Refresh(String),
     Copy(String, CopyFormat),
     Session(SessionStatement),
     /// No name stands for all, here and below.
@@ -49,6 +51,7 @@ impl Command {
             "GRANT" => return Ok(Self::Change(sql.to_owned(), "GRANT")),
             "REVOKE" => return Ok(Self::Change(sql.to_owned(), "REVOKE")),
             "ALTER" if words.accept("VIEW") => return Ok(Self::Change(sql.to_owned(), "ALTER VIEW")),
+            "REFRESH" => return Ok(Self::Refresh(sql.to_owned())),
             "COPY" => return copy(sql, words),
             "DECLARE" => return declare(words),
             "SET" | "RESET" | "BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "ABORT" | "SAVEPOINT" | "RELEASE" => {

@@ -206,6 +206,12 @@ impl Connection {
                 rows::warn(&response, &mut 0, &mut self.writer)?;
                 tag.replace("{}", &response.rows().to_string())
             }
+            Command::Refresh(sql) => {
+                let caller = self.session.caller(&self.registration.port.access)?;
+                let mut response = self.response(caller, &portal.text).start(Handle::of(sql)).await?;
+                while response.next().await?.is_some() {}
+                "REFRESH TABLE".to_owned()
+            }
             Command::Copy(sql, format) => {
                 format!("COPY {}", self.start_query(&sql, &portal.text).await?.copy(&format, &mut self.writer).await?)
             }

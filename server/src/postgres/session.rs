@@ -85,7 +85,7 @@ impl Session {
     }
 
     /// The caller with the rights of now. The engine refuses it any change.
-    fn caller(&mut self, access: &Access) -> Result<Caller> {
+    pub(super) fn caller(&mut self, access: &Access) -> Result<Caller> {
         let caller = access.renew(&self.caller).map_err(|error| Failure::from(error).fatal())?;
         let unchanged = self.shown.take().filter(|(_, settings)| *settings == self.settings);
         let session = unchanged.map_or_else(|| self.for_statements(), |(session, _)| Ok(session))?;

@@ -30,6 +30,7 @@ mod mapping;
 mod names;
 mod nested_partitions;
 mod open;
+mod refresh;
 mod rules;
 mod snapshot;
 mod sql_types;
@@ -74,6 +75,8 @@ pub use self::kept::KeptTable;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
 pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_in_own_schema, is_table_name, name_in_schema};
+#[doc(hidden)]
+pub use self::refresh::Refresh;
 pub use self::rules::{FieldNames, MappingRules};
 pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TableIdentity, TimestampNeed};
 use self::versioned::{MetadataCache, PinnedAt, VersionedTable};

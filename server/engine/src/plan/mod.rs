@@ -218,6 +218,19 @@ impl Catalog {
         self.indexes.invalidate_if(matches);
     }
 
+    /// An object's footer, or else the current one if the store has not confirmed it since the object was refreshed.
+    async fn since_refresh(
+        &self,
+        object: &ObjectRef,
+        footer: Arc<PackedFooter>,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<PackedFooter>> {
+        match self.tables.refreshed_at(object.url()).filter(|_| footer.id.is_some()) {
+            Some(refreshed_at) => Box::pin(self.footers.confirmed_since(object, None, refreshed_at, meter)).await,
+            None => Ok(footer),
+        }
+    }
+
     /// Asks other servers for an object's footer. Of a share, it is asked for the version and the owners that the share names.
     fn footer_of_peers<'a>(
         &'a self,

@@ -151,6 +151,14 @@ impl Definitions {
         .await
     }
 
+    /// Runs `REFRESH TABLE`, outside the statement's job. It changes no definition, so a transaction allows it.
+    pub(crate) async fn refresh(&self, candidates: Vec<String>, caller: &Caller) -> Result<()> {
+        let engine = Arc::clone(&self.engine);
+        let caller = caller.clone();
+        let refresh = self.io.spawn(async move { engine.refresh(&candidates, &caller).await });
+        refresh.await.map_err(|e| Error::internal(format!("refreshing a table: {e}")))?
+    }
+
     /// Opens a new table, or plans a new view: what it reads has to be there. `None` if there is nothing to do.
     async fn resolved(
         &self,

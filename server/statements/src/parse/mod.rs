@@ -7,6 +7,7 @@ mod insert_values;
 mod limits;
 mod long_values;
 mod names;
+mod refresh;
 mod session;
 mod show;
 mod table_functions;
@@ -18,6 +19,7 @@ mod write;
 
 use std::borrow::Cow;
 
+use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
@@ -50,6 +52,7 @@ pub(crate) enum Statement {
     Query(Box<Parsed>),
     Show(Show),
     Name(NameChange),
+    Refresh(TableReference),
     Session(SessionStatement),
     /// It begins like a [`WriteStatement`], and is read only where writing is on.
     Write,
@@ -93,6 +96,9 @@ impl Statement {
             names::parse(words, text.sql(), grammar).or_else(|| grants::parse(words)).or_else(|| warm::parse(words))
         {
             return Ok(Self::Name(change?));
+        }
+        if let Some(table) = refresh::parse(words) {
+            return Ok(Self::Refresh(table?));
         }
         if write::is_write(words) {
             return Ok(Self::Write);
@@ -176,7 +182,8 @@ fn question(statement: &Parsed) -> Option<&Sql> {
 pub(crate) fn refused(what: &str) -> Error {
     let message = format!(
         "{what} is refused. This server takes SELECT, EXPLAIN of a query, SHOW, DESCRIBE, CREATE EXTERNAL TABLE, CREATE VIEW, DROP TABLE, \
-         DROP VIEW, GRANT, REVOKE and ALTER VIEW. Unless it is read only, it also takes CREATE TABLE, INSERT INTO and COPY"
+         DROP VIEW, GRANT, REVOKE, ALTER VIEW and REFRESH TABLE. Unless it is read only, it also takes CREATE TABLE, INSERT INTO \
+         and COPY"
     );
     Error::new(ErrorKind::Unsupported, message)
 }

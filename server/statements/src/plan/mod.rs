@@ -62,7 +62,7 @@ use crate::activity::Activity;
 use crate::catalog::{ListingScope, show_query};
 use crate::parse::{Grammar, NameChange, SessionStatement, Show, Statement, fold_long_values};
 use crate::request::{Handle, Partition, StatementRequest, from_datafusion};
-use crate::resolve::{FileChoice, LocalCache, Tables};
+use crate::resolve::{FileChoice, LocalCache, Tables, candidates};
 
 /// Plans the statements of a server.
 pub(crate) struct Planner {
@@ -79,6 +79,8 @@ pub(crate) struct Planner {
 pub(crate) enum Asked {
     Query(Query),
     Name(NameChange),
+    /// The names that the table may have.
+    Refresh(Vec<String>),
     Session(SessionStatement),
     Write,
 }
@@ -133,6 +135,7 @@ impl Planner {
                 Statement::Query(parsed) => Query::Parsed(parsed, text),
                 Statement::Show(show) => Query::Show(show),
                 Statement::Name(change) => return Ok(Asked::Name(change)),
+                Statement::Refresh(table) => return Ok(Asked::Refresh(candidates(&table, &request.caller))),
                 Statement::Session(statement) => return Ok(Asked::Session(statement)),
                 Statement::Write => return Ok(Asked::Write),
             },

@@ -76,7 +76,7 @@ impl ExternalCatalogs {
 }
 
 /// The namespaces that a schema may stand for. A dot separates levels, or else is a part of the one level's name.
-fn namespaces(schema: &str) -> Vec<Vec<String>> {
+pub(super) fn namespaces(schema: &str) -> Vec<Vec<String>> {
     let mut namespaces = vec![schema.split('.').map(str::to_owned).collect(), vec![schema.to_owned()]];
     namespaces.dedup();
     namespaces

@@ -4,6 +4,7 @@
 //!  name --names.rs--> a view's definition, or a table's text --tables.rs--> ResolvedTable, which reads through local_cache.rs
 //! ```
 
+mod candidates;
 mod external_catalogs;
 mod files;
 mod local_cache;
@@ -13,6 +14,7 @@ mod names;
 mod snapshots;
 mod tables;
 
+pub(crate) use self::candidates::candidates;
 pub(crate) use self::external_catalogs::ExternalCatalogs;
 pub use self::external_catalogs::TableNames;
 pub(crate) use self::files::{DirectoryId, FileChoice, Need, Needs, OpenDirectory, OpenFiles, STAND_IN, Syntax};

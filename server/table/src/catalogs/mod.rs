@@ -205,6 +205,15 @@ impl Catalogs {
         }
     }
 
+    /// Has the next requests ask the catalog for a table in any letter case, and for its list of tables.
+    pub(crate) fn refresh(&self, name: &CatalogTableName) {
+        let Some(catalog) = self.named(&name.catalog) else { return };
+        let folded = |name: &CatalogTableName| name.parts().map(|part| part.to_lowercase()).collect::<Vec<_>>();
+        let name = folded(name);
+        catalog.tables().iter().filter(|(known, _)| folded(known) == name).for_each(|(_, latest)| latest.expire());
+        catalog.contents.expire();
+    }
+
     /// Invalidates the tables at outdated locations, and the listings that have one. The catalog is asked for them again.
     pub fn invalidate(&self, is_outdated: impl Fn(&str) -> bool) {
         for catalog in self.all() {

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::listed::{Extent, GrowingListing, Listable, ListedFiles, SMALL_TABLE_FILES, room_bytes};
 use super::peers::{ListingPeers, of_owner};
+use crate::refresh::is_within;
 
 const PARTITIONS: usize = 4;
 /// For so long, a listing that was cut off is not tried again. It names no file, so no bound on staleness applies to it.
@@ -253,6 +254,18 @@ impl ListingCache {
     pub(crate) fn invalidate_if(&self, matches: impl Fn(&str) -> bool) {
         self.note_invalidation();
         self.resident.remove_if(|key| matches(key.beginning()));
+    }
+
+    /// Invalidates the listings at, above and below a URL. Above it, one that was cut off stays: it names no file.
+    pub(crate) fn refresh(&self, url: &str) {
+        self.note_invalidation();
+        let is_above = |key: &ListingKey| url.starts_with(key.beginning());
+        let mut cut_off = Vec::new();
+        self.resident.for_each_resident(|key, files| {
+            let stays = files.facts.is_cut_off && files.listing.asked_at.elapsed() < CUT_OFF_LIFETIME;
+            cut_off.extend((stays && is_above(key)).then(|| key.clone()));
+        });
+        self.resident.remove_if(|key| is_within(key.beginning(), url) || is_above(key) && !cut_off.contains(key));
     }
 
     /// Invalidates the listings that these URLs may be in, or be of.

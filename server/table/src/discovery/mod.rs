@@ -26,8 +26,9 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use self::walk::{Found, Walk};
+use crate::refresh::{is_within, overlaps};
 
-/// Requests wait for a source's first search until it has run for so long, …
+/// Requests wait for a source's first search, and for one after a refresh, until it has run for so long, …
 const FIRST_WAIT: Duration = Duration::from_secs(10);
 /// … and for a later one until it has run for so long. Then they go on with the tables that are known.
 const LATER_WAIT: Duration = Duration::from_secs(2);
@@ -58,6 +59,10 @@ struct Search {
     /// When the last search began.
     began: Instant,
     has_changed: bool,
+    /// A refresh may have named a new table. The next search keeps no pause, and replaces one that is in flight.
+    is_demanded: bool,
+    /// When the search began that `found` is of.
+    found_at: Option<Instant>,
     /// The search in flight: its end, and until when requests wait for that.
     running: Option<(CancellationToken, Instant)>,
 }
@@ -89,6 +94,8 @@ impl Discovery {
             found: None,
             began: Instant::now(),
             has_changed: false,
+            is_demanded: false,
+            found_at: None,
             running: None,
         };
         if !roots.is_empty() && self.runtime.set(Handle::current()).is_ok() {
@@ -119,6 +126,15 @@ impl Discovery {
         self.searches().iter_mut().for_each(|search| search.has_changed |= url.starts_with(search.walk.root()));
     }
 
+    /// Has the next request that needs a search see a new table at a refreshed URL, or else anywhere.
+    pub(crate) fn demand_search(&self, url: Option<&str>) {
+        for search in self.searches().iter_mut().filter(|search| url.is_none_or(|url| overlaps(url, search.walk.root()))) {
+            let mut tables = search.found.iter().flat_map(|found| &found.tables);
+            search.is_demanded |= !url.is_some_and(|url| tables.any(|table| is_within(url, table)));
+            search.has_changed = true;
+        }
+    }
+
     /// Begins the searches that are due, and waits a little for all that are in flight.
     pub(crate) async fn refresh(self: &Arc<Self>, misses_name: bool) {
         let Some(runtime) = self.runtime.get() else { return };
@@ -134,18 +150,21 @@ impl Discovery {
         let now = Instant::now();
         let mut searches = self.searches();
         for (at, search) in searches.iter_mut().enumerate() {
-            if now - search.began >= search.pause(misses_name)
-                && search.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
+            let is_demanded = std::mem::take(&mut search.is_demanded);
+            if is_demanded
+                || now - search.began >= search.pause(misses_name)
+                    && search.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
             {
                 search.has_changed = false;
                 search.began = now;
                 let ended = CancellationToken::new();
-                search.running = Some((ended.clone(), now + if search.found.is_some() { LATER_WAIT } else { FIRST_WAIT }));
+                search.running =
+                    Some((ended.clone(), now + if search.found.is_some() && !is_demanded { LATER_WAIT } else { FIRST_WAIT }));
                 let (discovery, walk, ends) = (Arc::downgrade(self), Arc::clone(&search.walk), ended.drop_guard());
                 runtime.spawn(async move {
                     let found = walk.run().await;
                     if let Some(discovery) = discovery.upgrade() {
-                        discovery.publish(at, found);
+                        discovery.publish(at, found, now);
                     }
                     drop(ends);
                 });
@@ -155,9 +174,13 @@ impl Discovery {
         running.filter(|(ended, deadline)| !ended.is_cancelled() && now < *deadline).collect()
     }
 
-    fn publish(&self, at: usize, mut found: Found) {
+    fn publish(&self, at: usize, mut found: Found, began: Instant) {
         let mut searches = self.searches();
         let search = &mut searches[at];
+        if search.found_at > Some(began) {
+            return;
+        }
+        search.found_at = Some(began);
         let earlier = search.found.take().unwrap_or_default();
         // An outage or an expired credential drops no table.
         let was_missed = |url: &&String| found.failed.iter().any(|folder| url.starts_with(folder));

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::TableState;
 use super::format::Format;
+use crate::refresh::Refreshes;
 
 const PARTITIONS: usize = 8;
 /// Locations whose format is remembered.
@@ -34,6 +35,7 @@ type AnyValue = Arc<dyn Any + Send + Sync>;
 pub(crate) struct MetadataCache {
     resident: Arc<Cache<Arc<str>, AnyValue, Error>>,
     known: Mutex<LruCache<String, KnownTable>>,
+    pub(crate) refreshes: Refreshes,
 }
 
 /// What was last seen at a location. It outlasts the table's metadata.
@@ -88,7 +90,11 @@ impl<T: TableState + 'static> Cached<T> {
 
 impl MetadataCache {
     pub(crate) fn new(memory: &Arc<Memory>) -> Self {
-        Self { resident: Cache::of_metadata(memory, PARTITIONS), known: Mutex::new(LruCache::new(MAX_KNOWN)) }
+        Self {
+            resident: Cache::of_metadata(memory, PARTITIONS),
+            known: Mutex::new(LruCache::new(MAX_KNOWN)),
+            refreshes: Refreshes::default(),
+        }
     }
 
     pub(super) fn memory(&self) -> &Arc<Memory> {
@@ -208,7 +214,7 @@ impl MetadataCache {
     }
 
     pub(super) fn expired_at(&self, location: &str) -> Option<Instant> {
-        self.known().peek(location)?.expired_at
+        self.refreshes.last(location).max(self.known().peek(location).and_then(|table| table.expired_at))
     }
 
     /// Notes that a location no longer has a table.

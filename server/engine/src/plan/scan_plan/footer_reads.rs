@@ -82,7 +82,11 @@ impl FooterReads {
             }
             _ => {
                 let listed = file.listed.as_ref().map(|(version, at)| (version, *at));
-                catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await
+                match catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await {
+                    // A version that a listing or a ticket names is as fresh as that is.
+                    Ok(footer) if listed.is_none() && named.is_none() => catalog.since_refresh(object, footer, meter).await,
+                    footer => footer,
+                }
             }
         };
         let footer = match (footer, named) {

@@ -280,7 +280,8 @@ impl Catalog {
 
     /// The footer of an object, as fresh as its source asks.
     pub(crate) async fn footer(&self, object: &ObjectRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
-        self.footers.get(object, None, self.footer_of_peers(object, None, meter), meter).await?.open().await
+        let footer = self.footers.get(object, None, self.footer_of_peers(object, None, meter), meter).await?;
+        self.since_refresh(object, footer, meter).await?.open().await
     }
 }
 

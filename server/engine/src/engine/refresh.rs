@@ -1,0 +1,61 @@
+//! Refreshing a table on all nodes. `table/src/refresh.rs` says what that means on one.
+//!
+//! The nodes may be told in any order: one that has been told takes nothing older from one that has not.
+//!
+//! Tests: `ci/tests/test_refresh.py`.
+
+use flightcache_base::caller::Caller;
+use flightcache_proto::action::{self, UrlRequest};
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::Refresh;
+use futures::future::join_all;
+
+use super::Engine;
+use crate::store::peers::STALL;
+
+impl Engine {
+    /// Has all nodes see what was written to a table, which the first of these names or URLs stands for. An error names the nodes that
+    /// could not be told; the others see the change.
+    #[doc(hidden)]
+    pub async fn refresh(&self, candidates: &[String], caller: &Caller) -> Result<()> {
+        let refresh = self.catalog.tables().find_refresh(candidates, caller).await?;
+        self.catalog.tables().refresh(&refresh);
+        let table = refresh.catalog_table.as_deref().or(refresh.url.as_deref()).unwrap_or_default();
+        let failed = self.tell_of_refresh(&refresh, table).await?;
+        let result = if !failed.is_empty() {
+            Err(Error::new(ErrorKind::Unavailable, format!("{table}: refreshed, but not on {}", failed.join("; "))))
+        } else if refresh.url.is_none() {
+            Err(Error::new(ErrorKind::NotFound, format!("{table}: no such table")))
+        } else {
+            Ok(())
+        };
+        caller.audit("refresh", table, 0, 0, result.as_ref().err().map_or("ok", |error| error.kind.as_str()));
+        result
+    }
+
+    /// Returns the nodes that could not be told, each with the cause.
+    async fn tell_of_refresh(&self, refresh: &Refresh, table: &str) -> Result<Vec<String>> {
+        let internal = |error: serde_json::Error| Error::internal(error.to_string());
+        let notice = serde_json::to_vec(refresh).map_err(internal)?;
+        let eviction = &serde_json::to_vec(&UrlRequest { passed_on: true, ..UrlRequest::new(table) }).map_err(internal)?;
+        let map = &self.slot_map();
+        let responses = self.peers.act_on_all(action::REFRESHED, &notice, STALL).await;
+        let failures = responses.into_iter().map(|(node, response)| async move {
+            let response = match response {
+                // A node of an earlier release lacks the action. It sees the change by evicting the table.
+                Err(error) if error.kind == ErrorKind::InvalidRequest => {
+                    self.peers.act_on(&node, map, action::EVICT, eviction.clone(), STALL).await
+                }
+                response => response,
+            };
+            response.err().map(|error| format!("{}: {error}", node.id))
+        });
+        Ok(join_all(failures.collect::<Vec<_>>()).await.into_iter().flatten().collect())
+    }
+
+    /// Applies a refresh of which another node has checked the caller's rights.
+    #[doc(hidden)]
+    pub fn apply_refresh(&self, refresh: &Refresh, caller: &Caller) -> Result<()> {
+        caller.check_server().map(|()| self.catalog.tables().refresh(refresh))
+    }
+}
