@@ -52,18 +52,28 @@ impl ObjectRef {
 
     /// The objects in the directory of the same name, sorted by name. The directory's key is taken literally.
     pub async fn list_names(&self, range: NameRange<'_>, meter: &ScanMeter) -> Result<Vec<ListedName>> {
+        let mut names = Vec::new();
+        self.visit_names(range, meter, |name| names.push(name)).await?;
+        names.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Ok(names)
+    }
+
+    /// Visits the objects of [`ObjectRef::list_names`] as they arrive, in any order.
+    #[doc(hidden)]
+    pub async fn visit_names(&self, range: NameRange<'_>, meter: &ScanMeter, mut visit: impl FnMut(ListedName)) -> Result<()> {
         let started = Instant::now();
         let directory = format!("{}/", self.key());
         let beginning = format!("{directory}{}", range.beginning);
         let after = (!range.after.is_empty()).then(|| format!("{directory}{}", range.after));
         let mut metas = metas_beginning(&self.source, &beginning, after);
-        let mut names = Vec::new();
-        while names.len() < range.limit {
+        let mut count = 0;
+        while count < range.limit {
             let meta = metas.try_next().await.map_err(|error| store_error(&self.url, "listing", &error))?;
             let Some(meta) = meta else { break };
             let name = meta.location.as_ref().strip_prefix(&directory);
             if let Some(name) = name.filter(|name| name.starts_with(range.beginning) && *name > range.after) {
-                names.push(ListedName {
+                count += 1;
+                visit(ListedName {
                     name: name.to_owned(),
                     version: Version::new(meta.e_tag.as_deref(), meta.version.as_deref()),
                     size: meta.size,
@@ -72,7 +82,6 @@ impl ObjectRef {
             }
         }
         meter.store_request("list objects", started, &self.url, "all", &[]);
-        names.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        Ok(names)
+        Ok(())
     }
 }

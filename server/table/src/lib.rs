@@ -278,6 +278,18 @@ impl Tables {
 
     /// The part of a snapshot that a ticket names. The ticket is untrusted: each key is checked for its segments, source and rights.
     pub async fn of_share(&self, share: &Share, caller: &Caller, footers: &dyn FooterReader) -> Result<Snapshot> {
+        self.of_filtered_share(share, None, caller, footers).await
+    }
+
+    /// The same with the filter of the ticket's scan, which tells where in a table's metadata its files are.
+    #[doc(hidden)]
+    pub async fn of_filtered_share(
+        &self,
+        share: &Share,
+        filter: Option<&dyn PartitionFilter>,
+        caller: &Caller,
+        footers: &dyn FooterReader,
+    ) -> Result<Snapshot> {
         if share.objects.is_empty() {
             return Err(Error::invalid("ticket: a share of no objects"));
         }
@@ -291,7 +303,7 @@ impl Tables {
                 return Err(Error::invalid(format!("ticket: it is of {}, not of {}", definition.url(), share.scan.url)));
             }
             let table = self.open_pinned(&definition, pinned, caller, footers).await?;
-            return table.of_urls(&definition, share.objects.iter().map(|object| object.url.as_str()).collect()).await;
+            return table.of_urls(&definition, share.objects.iter().map(|object| object.url.as_str()).collect(), filter).await;
         }
         let objects = share.objects.iter().map(|object| self.sources.object(&object.url, caller)).collect::<Result<Vec<_>>>()?;
         if objects.iter().any(|object| object.url() != share.scan.url) {

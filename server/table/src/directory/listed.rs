@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::foreign::ForeignFiles;
-use super::keys::{KeyFacts, KeySorter, is_hidden};
+use super::keys::{KeyFacts, KeySorter, file_extension, has_parquet_extension, is_hidden};
 use super::partitions::{REMEMBERED, Selections};
 use super::sample::LastSample;
 use crate::versioned::Format;
@@ -207,7 +207,12 @@ impl Listable {
     ) -> Result<()> {
         for (name, limit) in METADATA_FOLDERS {
             if let Some(folder) = self.part.below(name).filter(|_| sorter.format.is_none() && may_exist(name)) {
-                for key in folder.list_names(NameRange { limit, ..NameRange::default() }, meter).await? {
+                let keys = folder.list_names(NameRange { limit, ..NameRange::default() }, meter).await?;
+                // The manifests of a long history may all sort before its metadata files.
+                if name == "metadata" && keys.len() == limit && keys.iter().all(|key| !has_parquet_extension(&key.name)) {
+                    sorter.format = keys.iter().any(|key| file_extension(&key.name) == Some("avro")).then_some(Format::Iceberg);
+                }
+                for key in keys {
                     let url = format!("{}/{}", folder.url(), key.name);
                     sorter.note_format(&url, &url[self.table.url().len()..])?;
                 }

@@ -47,9 +47,8 @@ pub(super) struct DeleteFile {
 /// A spec's id, and the values of a partition of it.
 type Partition = (i32, Vec<Option<Box<[u8]>>>);
 
-/// The delete files of a snapshot, by what they apply to.
+/// The delete files of a snapshot, by what they apply to. Snapshots with the same delete manifests share it.
 pub(super) struct DeleteIndex {
-    metadata: Arc<TableMetadata>,
     by_data_file: HashMap<String, Vec<Arc<DeleteFile>>>,
     positions: HashMap<Partition, Vec<Arc<DeleteFile>>>,
     /// By partition, if they have one, and then by their key fields.
@@ -83,11 +82,11 @@ impl DeleteIndex {
     pub(super) async fn get(
         reader: &MetadataReader,
         metadata: &Arc<TableMetadata>,
-        state: u64,
+        manifests_hash: u64,
         manifests: &Arc<[ListedManifest]>,
     ) -> Result<Cached<Self>> {
         let load = |reader| Self::load(reader, Arc::clone(metadata), Arc::clone(manifests));
-        let index = reader.cached(&metadata.url, &format!("deletes {state}"), load).await?;
+        let index = reader.cached(reader.location(), &format!("deletes {manifests_hash}"), load).await?;
         reader.check_all(&index.outside)?;
         Ok(index)
     }
@@ -136,18 +135,19 @@ impl DeleteIndex {
         for groups in equality.values_mut() {
             groups.sort_by(|a, b| a.ids.cmp(&b.ids));
         }
-        Ok((Self { metadata, by_data_file, positions, equality, outside }, bytes))
+        Ok((Self { by_data_file, positions, equality, outside }, bytes))
     }
 
     /// `None` if no delete applies.
     pub(super) fn of_file(
         &self,
+        metadata: &Arc<TableMetadata>,
         manifest: &Manifest,
         entry: &ManifestEntry,
         file: &DataFile,
         reader: &MetadataReader,
     ) -> Option<FileDeletes> {
-        let partition = partition(&self.metadata, manifest, entry);
+        let partition = partition(metadata, manifest, entry);
         let named = self.by_data_file.get(&*entry.url).into_iter().chain(self.positions.get(&partition)).flatten();
         let mut positions: Vec<_> = named.filter(|delete| delete.sequence >= entry.sequence).cloned().collect();
         let is_vector = |delete: &Arc<DeleteFile>| matches!(delete.kind, DeleteKind::Vector { .. });
@@ -158,7 +158,7 @@ impl DeleteIndex {
         let equality: Vec<_> = groups.filter(|group| group.after(entry.sequence).next().is_some()).cloned().collect();
         (!positions.is_empty() || !equality.is_empty()).then(|| FileDeletes {
             reader: reader.clone(),
-            metadata: Arc::clone(&self.metadata),
+            metadata: Arc::clone(metadata),
             file: file.clone(),
             sequence: entry.sequence,
             positions,

@@ -32,6 +32,8 @@ pub(super) struct Manifest {
     /// The distinct partition tuples of its files. Each value is both bounds.
     pub(super) partitions: Vec<Vec<PartitionBounds>>,
     pub(super) files: Vec<ManifestEntry>,
+    /// The places of its files, sorted by URL. Tickets name files by URL.
+    by_url: Vec<u32>,
 }
 
 pub(super) struct ManifestEntry {
@@ -86,7 +88,6 @@ impl Manifest {
         listed: &ListedManifest,
     ) -> Result<Cached<Self>> {
         let object = reader.object(&listed.url)?;
-        let what = format!("manifest {} {} {} {:?}", table.identity, listed.length, listed.sequence, listed.files);
         let load = |reader: MetadataReader| {
             let listed = listed.clone();
             let table = Arc::clone(table);
@@ -96,7 +97,12 @@ impl Manifest {
                 reader.parse(object.url(), move || Self::parse(&file.bytes, &listed, &table.paths, &limits)).await
             }
         };
-        reader.cached(&listed.url, &what, load).await
+        reader.cached(&listed.url, &listed.cached_as(table), load).await
+    }
+
+    pub(super) fn find(&self, url: &str) -> Option<&ManifestEntry> {
+        let at = self.by_url.binary_search_by(|&at| (*self.files[at as usize].url).cmp(url)).ok()?;
+        Some(&self.files[self.by_url[at] as usize])
     }
 
     fn parse(bytes: &[u8], listed: &ListedManifest, paths: &Paths, limits: &MetadataReader) -> Result<(Self, u64)> {
@@ -136,7 +142,10 @@ impl Manifest {
         }
         let own_spec = || std::str::from_utf8(metadata.get("partition-spec-id")?).ok()?.parse().ok();
         files.shrink_to_fit();
-        Ok((Self { spec: listed.spec.or_else(own_spec).unwrap_or_default(), partitions, files }, weight_bytes as u64))
+        let mut by_url: Vec<u32> = (0..files.len() as u32).collect();
+        by_url.sort_unstable_by_key(|&at| &files[at as usize].url);
+        weight_bytes += size_of_val(&by_url[..]);
+        Ok((Self { spec: listed.spec.or_else(own_spec).unwrap_or_default(), partitions, files, by_url }, weight_bytes as u64))
     }
 }
 
@@ -272,7 +281,7 @@ impl Containers for FileRanges<'_> {
     fn lacks(&self, path: &[&Field], values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
         let Manifest { partitions, files, .. } = self.manifest;
         let (id, column) = last_field(path)?;
-        let hashes = bucket_hashes(column, values)?;
+        let hashes = bucket_hashes(self.spec.iter(), (id, column), values)?;
         let lacks: Vec<bool> = partitions.iter().map(|bounds| lacks_buckets(self.spec, bounds, id, &hashes)).collect();
         Some(files.iter().map(|file| lacks[file.partition]).collect())
     }

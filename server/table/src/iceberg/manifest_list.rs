@@ -118,6 +118,11 @@ impl ListedManifest {
         })
     }
 
+    /// The words for its content in the keys of the cache.
+    pub(super) fn cached_as(&self, table: &TableMetadata) -> String {
+        format!("manifest {} {} {} {:?}", table.identity, self.length, self.sequence, self.files)
+    }
+
     pub(super) fn weight_bytes(&self) -> u64 {
         (size_of::<Self>() + self.url.len() + self.partitions.iter().map(PartitionBounds::weight_bytes).sum::<usize>()) as u64
     }
@@ -145,8 +150,13 @@ pub(super) fn partition_range(spec: &[PartitionField], bounds: &[PartitionBounds
     })
 }
 
-/// The hashes of values that a filter asks for; `None` if one has none.
-pub(super) fn bucket_hashes(column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<u32>> {
+/// The hashes of values that a filter asks for; `None` if one has none, or if no partition field has buckets of the column.
+pub(super) fn bucket_hashes<'a>(
+    mut fields: impl Iterator<Item = &'a PartitionField>,
+    (id, column): (i32, &Field),
+    values: &HashSet<ScalarValue>,
+) -> Option<Vec<u32>> {
+    fields.find(|field| field.source_id == Some(id) && matches!(field.transform, Transform::Bucket(_)))?;
     values.iter().map(|value| bucket_hash(value, column.data_type())).collect()
 }
 
@@ -185,7 +195,7 @@ impl Containers for ManifestRanges<'_> {
 
     fn lacks(&self, path: &[&Field], values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
         let (id, column) = last_field(path)?;
-        let hashes = bucket_hashes(column, values)?;
+        let hashes = bucket_hashes(self.specs.values().flatten(), (id, column), values)?;
         Some(self.each().map(|(spec, bounds)| lacks_buckets(spec, bounds, id, &hashes)).collect())
     }
 }

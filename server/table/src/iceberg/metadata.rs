@@ -112,6 +112,7 @@ struct FormatVersion {
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Json {
+    format_version: i64,
     table_uuid: Option<String>,
     location: String,
     last_updated_ms: Option<i64>,
@@ -189,11 +190,16 @@ fn parse(url: String, bytes: &[u8], max_bytes: u64, is_moved: bool) -> Result<(T
         return Err(FORMAT.too_large(&url, format_args!("it has more than {max_bytes} bytes of JSON")));
     }
     let text = text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text);
-    let FormatVersion { format_version } = serde_json::from_slice(text).map_err(|e| FORMAT.damaged(&url, e))?;
+    let json = serde_json::from_slice::<Json>(text);
+    // A later version may have another layout.
+    let format_version = match &json {
+        Ok(json) => json.format_version,
+        Err(_) => serde_json::from_slice::<FormatVersion>(text).map_err(|e| FORMAT.damaged(&url, e))?.format_version,
+    };
     if !(1..=3).contains(&format_version) {
         return Err(FORMAT.unsupported(&url, format_args!("format version {format_version}; format-version 1 to 3 are read")));
     }
-    let json: Json = serde_json::from_slice(text).map_err(|e| FORMAT.damaged(&url, e))?;
+    let json = json.map_err(|e| FORMAT.damaged(&url, e))?;
     let properties = json.properties.unwrap_or_default();
     if properties.contains_key("encryption.key-id") {
         return Err(FORMAT.unsupported(&url, "it uses encryption"));

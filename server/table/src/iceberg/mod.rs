@@ -1,21 +1,23 @@
 //! Apache Iceberg, format versions 1 to 3.
 //!
 //! ```text
-//!  directory --newest.rs--> metadata file --metadata.rs--> a snapshot and its schema
+//!  directory --head.rs, newest.rs--> metadata file --metadata.rs--> a snapshot and its schema
 //!                                             --manifest_list.rs--> manifests --manifest.rs--> data files --state.rs--> DataFiles
 //!                                                                                 delete files --deletes.rs--> bitmaps
 //! ```
 //!
 //! `values.rs` reads bounds and defaults, and `transform.rs` makes ranges of partition values. `paths.rs` finds the files of a table that
-//! was moved. Manifests are cached one by one, so a commit costs only its new ones.
+//! was moved. Manifests are cached one by one, and so are their ranges (`ranges.rs`), so a commit costs only its new ones.
 
 mod avro;
 mod deletes;
+mod head;
 mod manifest;
 mod manifest_list;
 mod metadata;
 mod newest;
 mod paths;
+mod ranges;
 mod state;
 mod transform;
 mod values;
@@ -44,10 +46,10 @@ pub(super) async fn open_directory(
     context: &Arc<ReadContext>,
     travel: &TimeTravel,
 ) -> Result<Option<VersionedTable>> {
-    let head = newest::head(&reader).await?;
-    let Some((object, hash)) = &head.file else { return Ok(None) };
-    let file = MetadataFile::get(&reader, object, |file| file.metadata.hash == *hash).await?;
-    open(context, &file, head.asked_at, travel).await.map(Some)
+    let head = head::get(&reader).await?;
+    let Some(newest) = &head.newest else { return Ok(None) };
+    let file = MetadataFile::get(&reader, &newest.object, |file| file.metadata.hash == newest.hash).await?;
+    open(context, &file, Some(head.asked_at), travel).await.map(Some)
 }
 
 /// Opens the table of a metadata file that a user named, or a catalog at the time `named_at`.
@@ -59,13 +61,14 @@ pub(super) async fn open_file(
 ) -> Result<VersionedTable> {
     let reader = MetadataReader::of_file(context, FORMAT, object);
     let file = MetadataFile::fresh(&reader, object, named_at).await?;
-    open(context, &file, named_at.unwrap_or(context.arrived_at), travel).await
+    open(context, &file, named_at, travel).await
 }
 
+/// `newest_at` is when the file was the table's newest. A file that a user named need not be.
 async fn open(
     context: &Arc<ReadContext>,
     file: &MetadataFile,
-    confirmed_at: Instant,
+    newest_at: Option<Instant>,
     travel: &TimeTravel,
 ) -> Result<VersionedTable> {
     let metadata = &file.metadata;
@@ -79,9 +82,10 @@ async fn open(
     let reader = MetadataReader::new(context, FORMAT, location, false).map_err(|error| {
         of_copy(Error::new(ErrorKind::Denied, format!("{}: the Iceberg table's location cannot be read: {error}", metadata.url)))
     })?;
-    let reader = reader.confirmed_at(confirmed_at);
+    let reader = reader.confirmed_at(newest_at.unwrap_or(context.arrived_at));
     let (snapshot, schema) = metadata.resolve(travel)?;
-    let state = IcebergState::get(&reader, metadata, snapshot, schema).await.map_err(of_copy)?;
+    let is_newest = newest_at.is_some() && *travel == TimeTravel::Latest;
+    let state = IcebergState::get(&reader, metadata, snapshot, schema, is_newest).await.map_err(of_copy)?;
     Ok(VersionedTable { state: state.into_state(), reader })
 }
 
@@ -94,5 +98,5 @@ pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -
     if file.metadata.hash != *metadata_hash || file.metadata.paths.location != pinned.location {
         return Err(Error::new(ErrorKind::NotFound, format!("{metadata_url}: overwritten since the scan was planned")));
     }
-    Ok(IcebergState::get(reader, &file.metadata, *snapshot, *schema).await?.into_state())
+    Ok(IcebergState::get(reader, &file.metadata, *snapshot, *schema, false).await?.into_state())
 }

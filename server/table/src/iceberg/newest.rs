@@ -6,63 +6,36 @@
 //!
 //! A writer that creates a table writes a file of number 0 before its catalog finds that the table exists. Such a file has
 //! another UUID and no snapshot, and casts no doubt.
-//!
-//! A revalidation has to see all that a first open sees: any writer may commit next, in either naming, or convert the table to Delta.
-//!
-//! Tests: `ci/tests/test_warm_equals_fresh.py`.
+
+use std::collections::HashMap;
 
 use flightcache_object::{ListedName, ObjectRef};
 use flightcache_proto::{Error, Result};
-use futures::future::try_join;
-use tokio::time::Instant;
 
+use super::FORMAT;
 use super::metadata::{MetadataFile, TableMetadata};
-use super::{FORMAT, is_metadata_file};
-use crate::delta;
 use crate::versioned::{Cached, MetadataReader};
 
-const HINT: &str = "version-hint.text";
 /// Files outside the newest one's history that are read to see whether they are of another table or of a later commit.
 const MAX_DOUBTS: usize = 8;
+/// Each of the orders of [`shorten`] keeps so many files.
+const KEPT_FILES: usize = 256;
 
-pub(super) struct Head {
-    pub(super) asked_at: Instant,
-    /// The newest metadata file and the hash of its bytes; `None` if the directory has none, or is read as Delta.
-    pub(super) file: Option<(ObjectRef, u64)>,
-    /// The metadata files and the hint. While a listing has the same, the newest file is the same.
-    listed: Vec<ListedName>,
+#[derive(Clone)]
+pub(super) struct Newest {
+    pub(super) listed: ListedName,
+    pub(super) object: ObjectRef,
+    /// The hash of its bytes.
+    pub(super) hash: u64,
+    /// A hint leads to it, so other files cast no doubt.
+    pub(super) is_hinted: bool,
 }
 
-pub(super) async fn head(reader: &MetadataReader) -> Result<Cached<Head>> {
-    reader.head(|head: &Head| head.asked_at, load).await
-}
-
-async fn load(reader: MetadataReader, before: Option<Cached<Head>>) -> Result<(Head, u64)> {
-    let asked_at = Instant::now();
-    let (mut listed, is_delta) = try_join(list(&reader), reader.has_files(delta::LOG)).await?;
-    if is_delta {
-        listed.clear();
-    }
-    let file = match before.filter(|before| before.listed == listed && listed.iter().all(|file| file.version.is_some())) {
-        Some(before) => before.file.clone(),
-        None => newest(&reader, &listed).await?,
-    };
-    let bytes = listed.iter().map(|file| 160 + file.name.len() as u64).sum();
-    Ok((Head { asked_at, file, listed }, bytes))
-}
-
-async fn list(reader: &MetadataReader) -> Result<Vec<ListedName>> {
-    let mut listed = reader.list("metadata", "", "").await?;
-    listed.retain(|file| {
-        file.name == HINT || is_metadata_file(&file.name) && !file.name.contains('/') && !file.name.starts_with('.')
-    });
-    Ok(listed)
-}
-
-async fn newest(reader: &MetadataReader, listed: &[ListedName]) -> Result<Option<(ObjectRef, u64)>> {
-    let files: Vec<&ListedName> = listed.iter().filter(|file| file.name != HINT).collect();
+/// The newest of these metadata files; `None` if there are none.
+pub(super) async fn choose(reader: &MetadataReader, files: &[ListedName], hint: Option<&str>) -> Result<Option<Newest>> {
+    let hinted = hint.and_then(|hint| hinted(hint, files));
+    let files: Vec<&ListedName> = files.iter().collect();
     let Some(highest) = files.iter().copied().max_by_key(|file| number(&file.name)) else { return Ok(None) };
-    let hinted = if files.len() < listed.len() { hinted(reader, &files).await? } else { None };
     let chosen = match hinted {
         Some(hinted) => hinted,
         None if is_of_creation(highest) && files.len() > 1 => first_created(reader, &files).await?.unwrap_or(highest),
@@ -72,7 +45,24 @@ async fn newest(reader: &MetadataReader, listed: &[ListedName]) -> Result<Option
     if hinted.is_none() {
         check_unambiguous(reader, &files, chosen, &file.metadata).await?;
     }
-    Ok(Some((object, file.metadata.hash)))
+    Ok(Some(Newest { listed: chosen.clone(), object, hash: file.metadata.hash, is_hinted: hinted.is_some() }))
+}
+
+/// Keeps the files that [`choose`] looks at without a hint: those without a number or with the highest, the commits that were
+/// written last, and the attempts to create the table that were written last and first.
+pub(super) fn shorten(files: &mut Vec<ListedName>) {
+    type Order = fn(&ListedName) -> (bool, i128);
+    let orders: [Order; 4] = [
+        |file| number(&file.name).map_or((false, 0), |number| (true, -i128::from(number))),
+        |file| (is_of_creation(file), -i128::from(file.modified_ms)),
+        |file| (!is_of_creation(file), -i128::from(file.modified_ms)),
+        |file| (!is_of_creation(file), file.modified_ms.into()),
+    ];
+    let mut rest = std::mem::take(files);
+    for order in orders {
+        rest.sort_by_cached_key(|file| (order(file), file.name.clone()));
+        files.extend(rest.drain(..KEPT_FILES.min(rest.len())));
+    }
 }
 
 /// The file of a table without commits, among those of later attempts to create it. A table may be created with rows.
@@ -94,30 +84,24 @@ async fn read(reader: &MetadataReader, listed: &ListedName, may_be_cached: bool)
     Ok((object, file))
 }
 
-/// The file that the hint leads to; `None` if it names no one file of the listing, or if two files follow that one.
-async fn hinted<'a>(reader: &MetadataReader, files: &[&'a ListedName]) -> Result<Option<&'a ListedName>> {
-    let object = reader.object(&format!("{}metadata/{HINT}", reader.location()))?;
-    let hint = match reader.read(&object).await {
-        // Hadoop's writer deletes the hint before it writes the next.
-        Err(error) if error.kind == flightcache_proto::ErrorKind::NotFound => return Ok(None),
-        hint => hint?,
-    };
-    let hint = String::from_utf8_lossy(&hint.bytes);
-    let hint = hint.trim_start_matches('\u{FEFF}').trim();
-    let matching = |is_it: &dyn Fn(&str) -> bool| files.iter().copied().filter(|file| is_it(&file.name)).collect::<Vec<_>>();
-    let name = hint.rsplit('/').next().unwrap_or_default();
+/// The file that a hint leads to; `None` if it names no one file of the listing, or if two files follow that one.
+pub(super) fn hinted<'a>(hint: &str, files: &'a [ListedName]) -> Option<&'a ListedName> {
+    let matching = |is_it: &dyn Fn(&str) -> bool| files.iter().filter(|file| is_it(&file.name)).collect::<Vec<_>>();
     let mut found = match hint.parse::<u64>() {
         Ok(version) => matching(&|file| number(file) == Some(version)),
-        Err(_) => matching(&|file| file == name || file.split('.').next() == Some(name)),
+        Err(_) => matching(&|file| file == hint || file.split('.').next() == Some(hint)),
     };
-    while let [last] = found[..] {
-        let next = number(&last.name).and_then(|version| version.checked_add(1));
-        found = matching(&|file| next.is_some() && number(file) == next);
-        if found.is_empty() {
-            return Ok(Some(last));
-        }
+    let mut by_number: HashMap<u64, Vec<&ListedName>> = HashMap::new();
+    for (number, file) in files.iter().filter_map(|file| Some((number(&file.name)?, file))) {
+        by_number.entry(number).or_default().push(file);
     }
-    Ok(None)
+    while let [last] = found[..] {
+        let Some(next) = number(&last.name).and_then(|number| by_number.remove(&number.checked_add(1)?)) else {
+            return Some(last);
+        };
+        found = next;
+    }
+    None
 }
 
 /// Fails if another file has the same number, is of another table, or was committed later.
@@ -168,6 +152,34 @@ fn is_of_creation(file: &ListedName) -> bool {
 }
 
 /// The number of `v7.metadata.json` or `00007-….metadata.json`.
-fn number(name: &str) -> Option<u64> {
+pub(super) fn number(name: &str) -> Option<u64> {
     name.strip_prefix('v').unwrap_or(name).split(['.', '-']).next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(name: &str, modified_ms: i64) -> ListedName {
+        ListedName { name: format!("{name}.metadata.json"), version: None, size: 1, modified_ms }
+    }
+
+    #[test]
+    fn a_hint_leads_across_namings_up_to_a_gap() {
+        let files = ["v99998", "99999-a", "100000-a", "v100002", "v7", "00008-a", "00008-b"].map(|name| file(name, 0));
+        for hint in ["99998", "99999-a", "100000-a.metadata.json"] {
+            assert_eq!(hinted(hint, &files), Some(&files[2]), "{hint}");
+        }
+        assert_eq!(["7", "8", "100001", ""].map(|hint| hinted(hint, &files)), [None; 4]);
+    }
+
+    #[test]
+    fn a_shortened_history_keeps_the_highest_file_and_those_that_cast_doubt() {
+        let needed =
+            [file("v10000", 10_000), file("other", 5), file("00001-b", 20_000), file("00000-b", 9_000), file("00000-c", 0)];
+        let others = (1..3_000).flat_map(|at| [file(&format!("v{at}"), at), file(&format!("00000-a{at}"), at)]);
+        let mut files: Vec<_> = others.chain(needed.clone()).collect();
+        shorten(&mut files);
+        assert!(files.len() == 4 * KEPT_FILES && needed.iter().all(|file| files.contains(file)));
+    }
 }

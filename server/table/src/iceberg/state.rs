@@ -1,9 +1,9 @@
 //! One snapshot of an Iceberg table with one of its schemas.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::ScalarValue;
 use flightcache_datafusion::schema::conflict;
 use flightcache_proto::Result;
@@ -11,26 +11,21 @@ use flightcache_proto::table::TableSummary;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::deletes::DeleteIndex;
 use super::manifest::{FileRanges, MANIFESTS_AT_A_TIME, Manifest, ManifestEntry};
 use super::manifest_list::{self, ListedManifest, ManifestRanges, last_field};
 use super::metadata::TableMetadata;
+use super::ranges::CachingPruner;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, values};
 use crate::nested_partitions;
-use crate::rules::field_id;
-use crate::versioned::{
-    Cached, Containers, MetadataReader, Nulls, PinnedAt, PinnedState, Pruner, Selection, StateHeader, StatedRows, TableState,
-    ValueRange, path_hash,
-};
-use crate::{DataFile, FieldNames, MappingRules, PartitionValues};
+use crate::versioned::{Cached, MetadataReader, PinnedAt, PinnedState, Pruner, Selection, StateHeader, StatedRows, TableState};
+use crate::{DataFile, PartitionValues};
 
-/// Estimated bytes of a field of the schema, and of a file in the index.
+/// Estimated bytes of a field of the schema.
 const FIELD_BYTES: u64 = 512;
-const INDEXED_FILE_BYTES: u64 = 40;
-const MAX_INDEXED_FILES: u64 = 1 << 20;
 
 pub(super) struct IcebergState {
     header: StateHeader,
@@ -39,47 +34,28 @@ pub(super) struct IcebergState {
     identities: HashMap<i32, (String, FieldRef)>,
     data: Vec<ListedManifest>,
     deletes: Arc<[ListedManifest]>,
+    deletes_hash: u64,
     /// The manifests that lie outside the table's location.
     outside: Vec<String>,
-    /// The lock guards map operations only.
-    index: Mutex<FileIndex>,
+    /// The lock guards operations on the list only.
+    read: Mutex<ReadManifests>,
 }
 
-/// Where the files of the manifests that were read so far are. Tickets name files by URL.
-struct FileIndex {
-    /// The place of a file's manifest, and its place there.
-    places: HashMap<[u8; 16], (u32, u32)>,
-    is_indexed: Vec<bool>,
+/// The data manifests that were read for this state, by their places. The cache may evict them.
+#[derive(Default)]
+struct ReadManifests {
+    manifests: BTreeMap<usize, Weak<Manifest>>,
+    /// The place of the one in which a file was last found. Tickets mostly name their files in order.
+    last_found: usize,
 }
 
-/// Ranges of a table with a name mapping. A file that has no column of a mapped name yields the default or NULL, whatever its manifest states.
-struct MaybeUnmapped<'a> {
-    stated: &'a dyn Containers,
-    rules: &'a MappingRules,
-}
-
-impl MaybeUnmapped<'_> {
-    fn has_default(&self, path: &[&Field]) -> bool {
-        path.iter().filter_map(|field| field_id(field)).any(|id| self.rules.defaults.contains_key(id))
-    }
-}
-
-impl Containers for MaybeUnmapped<'_> {
-    fn count(&self) -> usize {
-        self.stated.count()
-    }
-
-    fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
-        if self.has_default(path) {
-            return vec![ValueRange::default(); self.count()];
-        }
-        let mut ranges = self.stated.ranges(path);
-        ranges.iter_mut().filter(|range| range.nulls == Nulls::None).for_each(|range| range.nulls = Nulls::Unknown);
-        ranges
-    }
-
-    fn lacks(&self, path: &[&Field], values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
-        self.stated.lacks(path, values).filter(|_| !self.has_default(path))
+impl ReadManifests {
+    /// The place of a manifest that is still in memory and has this file.
+    fn find(&mut self, url: &str) -> Option<usize> {
+        let mut manifests = self.manifests.range(self.last_found..).chain(self.manifests.range(..self.last_found));
+        let (&at, _) = manifests.find(|(_, manifest)| manifest.upgrade().is_some_and(|manifest| manifest.find(url).is_some()))?;
+        self.last_found = at;
+        Some(at)
     }
 }
 
@@ -89,6 +65,7 @@ impl IcebergState {
         metadata: &Arc<TableMetadata>,
         snapshot: Option<i64>,
         schema: i32,
+        is_newest: bool,
     ) -> Result<Cached<Self>> {
         let what = format!("state {} {snapshot:?} {schema}{}", metadata.hash, if reader.is_moved() { " moved" } else { "" });
         let id = xxh3_64(format!("{} {what}", metadata.url).as_bytes()).max(1);
@@ -96,8 +73,13 @@ impl IcebergState {
         if let Some(list) = entry.and_then(|entry| entry.manifest_list.as_ref()) {
             reader.object(&metadata.paths.url(list))?;
         }
-        let state =
-            reader.cached(&metadata.url, &what, |reader| Self::load(reader, Arc::clone(metadata), id, snapshot, schema)).await?;
+        let load = |reader: MetadataReader| {
+            if is_newest {
+                reader.supersede(&metadata.url, &what);
+            }
+            Self::load(reader, Arc::clone(metadata), id, snapshot, schema)
+        };
+        let state = reader.cached(&metadata.url, &what, load).await?;
         reader.check_all(&state.outside)?;
         Ok(state)
     }
@@ -133,40 +115,64 @@ impl IcebergState {
             partitioning: partitioning.map(|field| field.transform.of_column(source(field).unwrap_or(&field.name))).collect(),
             ..TableSummary::default()
         };
-        let files = manifests.iter().filter_map(|manifest| manifest.files).fold(0, u64::saturating_add).min(MAX_INDEXED_FILES);
         let bytes = manifests.iter().map(ListedManifest::weight_bytes).sum::<u64>()
-            + schema.flattened_fields().len() as u64 * FIELD_BYTES
-            + files * INDEXED_FILE_BYTES;
+            + schema.flattened_fields().len() as u64 * FIELD_BYTES;
         let at =
             PinnedAt::Iceberg { metadata_url: metadata.url.clone(), metadata_hash: metadata.hash, snapshot, schema: schema_id };
         let pinned = PinnedState { id, location: metadata.paths.location.clone(), at };
         let header = StateHeader { pinned, identity: metadata.identity, schema: Arc::new(schema), rules, partitions, summary };
         let outside = reader.outside(manifests.iter().map(|manifest| manifest.url.as_str()));
         let (deletes, data): (Vec<_>, Vec<_>) = manifests.into_iter().partition(|manifest| manifest.is_of_deletes);
-        let index = Mutex::new(FileIndex { places: HashMap::new(), is_indexed: vec![false; data.len()] });
-        Ok((Self { header, metadata, identities, data, deletes: deletes.into(), outside, index }, bytes))
+        let mut deletes_hash = Xxh3Default::new();
+        for manifest in &deletes {
+            deletes_hash.update(format!("{} {};", manifest.url, manifest.cached_as(&metadata)).as_bytes());
+        }
+        let deletes_hash = deletes_hash.digest();
+        Ok((
+            Self { header, metadata, identities, data, deletes: deletes.into(), deletes_hash, outside, read: Mutex::default() },
+            bytes,
+        ))
     }
 
-    /// The data manifests at these places, in that order. Their files are indexed.
+    /// The data manifests at these places, in that order.
     fn manifests<'a>(&'a self, places: Vec<usize>, reader: &'a MetadataReader) -> BoxStream<'a, Result<Cached<Manifest>>> {
         let read = move |at: usize| async move {
             let manifest = Manifest::get(reader, &self.metadata, &self.data[at]).await?;
-            let mut index = self.index();
-            if !std::mem::replace(&mut index.is_indexed[at], true) {
-                let places = manifest.files.iter().enumerate().map(|(row, file)| (path_hash(&file.url), (at as u32, row as u32)));
-                index.places.extend(places);
-            }
-            drop(index);
+            self.read().manifests.insert(at, Arc::downgrade(&manifest.shared()));
             Ok(manifest)
         };
         futures::stream::iter(places).map(read).buffered(MANIFESTS_AT_A_TIME).boxed()
+    }
+
+    /// The places of the data manifests that may have matching rows.
+    fn kept_manifests(&self, pruner: CachingPruner<'_>) -> Vec<usize> {
+        let listed = ManifestRanges { manifests: &self.data, specs: &self.metadata.specs };
+        let kept = pruner.kept((&self.metadata.url, &format!("state {}", self.header.pinned.id)), &listed);
+        if pruner.pruner.is_none() {
+            return kept;
+        }
+        let contents: Vec<String> = kept.iter().map(|&at| self.data[at].cached_as(&self.metadata)).collect();
+        let origins: Vec<_> = kept.iter().zip(&contents).map(|(&at, content)| (&*self.data[at].url, &**content)).collect();
+        pruner.kept_manifests(&origins).into_iter().map(|at| kept[at]).collect()
+    }
+
+    /// The data file at a URL, if it is in one of the manifests at these places.
+    async fn find_in(&self, places: Vec<usize>, url: &str, reader: &MetadataReader) -> Result<Option<DataFile>> {
+        let mut manifests = self.manifests(places, reader);
+        while let Some(manifest) = manifests.try_next().await? {
+            if let Some(entry) = manifest.find(url) {
+                let deletes = self.delete_index(reader).await?;
+                return Ok(Some(self.data_file(&manifest, self.spec(&manifest)?, entry, deletes.as_ref(), reader)?.0));
+            }
+        }
+        Ok(None)
     }
 
     async fn delete_index(&self, reader: &MetadataReader) -> Result<Option<Cached<DeleteIndex>>> {
         if self.deletes.is_empty() {
             return Ok(None);
         }
-        DeleteIndex::get(reader, &self.metadata, self.header.pinned.id, &self.deletes).await.map(Some)
+        DeleteIndex::get(reader, &self.metadata, self.deletes_hash, &self.deletes).await.map(Some)
     }
 
     fn spec(&self, manifest: &Manifest) -> Result<&[PartitionField]> {
@@ -184,12 +190,13 @@ impl IcebergState {
     fn data_file(
         &self,
         manifest: &Manifest,
+        spec: &[PartitionField],
         entry: &ManifestEntry,
         deletes: Option<&Cached<DeleteIndex>>,
         reader: &MetadataReader,
     ) -> Result<(DataFile, StatedRows)> {
         let mut stated = Vec::new();
-        for (field, value) in self.spec(manifest)?.iter().zip(&manifest.partitions[entry.partition]) {
+        for (field, value) in spec.iter().zip(&manifest.partitions[entry.partition]) {
             let source = field.source_id.filter(|_| field.transform == Transform::Identity);
             let Some((name, column)) = source.and_then(|id| self.identities.get(&id)) else { continue };
             let value = match &value.lower {
@@ -203,7 +210,7 @@ impl IcebergState {
         }
         let mut file = reader.data_file(self.header.identity, &entry.url, entry.size, PartitionValues::Stated(stated.into()))?;
         let stored = Some(entry.rows);
-        let Some(deletes) = deletes.and_then(|index| index.of_file(manifest, entry, &file, reader)) else {
+        let Some(deletes) = deletes.and_then(|index| index.of_file(&self.metadata, manifest, entry, &file, reader)) else {
             return Ok((file, StatedRows { stored, max_deleted: 0, is_exact: true }));
         };
         let rows = StatedRows { stored, max_deleted: deletes.max_rows(), is_exact: deletes.is_one_vector() };
@@ -211,16 +218,8 @@ impl IcebergState {
         Ok((file, rows))
     }
 
-    /// The places of the manifests or files that may have matching rows.
-    fn kept(&self, pruner: Option<&Pruner>, stated: &dyn Containers) -> Vec<usize> {
-        match &self.header.rules.by_name {
-            FieldNames::Mapped(_) => Pruner::kept(pruner, &MaybeUnmapped { stated, rules: &self.header.rules }),
-            _ => Pruner::kept(pruner, stated),
-        }
-    }
-
-    fn index(&self) -> MutexGuard<'_, FileIndex> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> MutexGuard<'_, ReadManifests> {
+        self.read.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -255,17 +254,21 @@ impl TableState for IcebergState {
         reader: &'a MetadataReader,
     ) -> BoxFuture<'a, Result<()>> {
         async move {
-            let kept = self.kept(pruner, &ManifestRanges { manifests: &self.data, specs: &self.metadata.specs });
+            let pruner = CachingPruner { pruner, rules: &self.header.rules, reader };
+            let kept = self.kept_manifests(pruner);
             let deletes = if kept.is_empty() { None } else { self.delete_index(reader).await? };
-            let mut manifests = self.manifests(kept, reader);
+            let mut manifests = self.manifests(kept.clone(), reader);
+            let mut listed = kept.iter().map(|&at| &self.data[at]);
             while !selection.is_full()
-                && let Some(manifest) = manifests.try_next().await?
+                && let Some((manifest, listed)) = manifests.try_next().await?.zip(listed.next())
             {
-                for at in self.kept(pruner, &FileRanges { manifest: &manifest, spec: self.spec(&manifest)? }) {
+                let spec = self.spec(&manifest)?;
+                let files = FileRanges { manifest: &manifest, spec };
+                for at in pruner.kept((&listed.url, &listed.cached_as(&self.metadata)), &files) {
                     if selection.is_full() {
                         break;
                     }
-                    let (file, rows) = self.data_file(&manifest, &manifest.files[at], deletes.as_ref(), reader)?;
+                    let (file, rows) = self.data_file(&manifest, spec, &manifest.files[at], deletes.as_ref(), reader)?;
                     selection.push(file, rows)?;
                 }
                 tokio::task::coop::consume_budget().await;
@@ -276,20 +279,25 @@ impl TableState for IcebergState {
     }
 
     fn find<'a>(&'a self, url: &'a str, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Option<DataFile>>> {
+        self.find_in((0..self.data.len()).collect(), url, reader).boxed()
+    }
+
+    fn find_selected<'a>(
+        &'a self,
+        url: &'a str,
+        pruner: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
+        reader: &'a MetadataReader,
+    ) -> BoxFuture<'a, Result<Option<DataFile>>> {
         async move {
-            let hash = path_hash(url);
-            let place = || self.index().places.get(&hash).copied();
-            if place().is_none() {
-                let unread: Vec<usize> =
-                    self.index().is_indexed.iter().enumerate().filter(|(_, is)| !**is).map(|(at, _)| at).collect();
-                let mut manifests = self.manifests(unread, reader);
-                while place().is_none() && manifests.try_next().await?.is_some() {}
+            let read = self.read().find(url);
+            let likely = read.map_or_else(
+                || self.kept_manifests(CachingPruner { pruner: pruner().as_deref(), rules: &self.header.rules, reader }),
+                |at| vec![at],
+            );
+            match self.find_in(likely, url, reader).await? {
+                None => self.find(url, reader).await,
+                found => Ok(found),
             }
-            let Some((at, row)) = place() else { return Ok(None) };
-            let manifest = Manifest::get(reader, &self.metadata, &self.data[at as usize]).await?;
-            let Some(entry) = manifest.files.get(row as usize).filter(|entry| *entry.url == *url) else { return Ok(None) };
-            let deletes = self.delete_index(reader).await?;
-            Ok(Some(self.data_file(&manifest, entry, deletes.as_ref(), reader)?.0))
         }
         .boxed()
     }

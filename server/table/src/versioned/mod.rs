@@ -18,7 +18,7 @@ mod reader;
 mod row_counts;
 mod selection;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::buffer::BooleanBuffer;
@@ -31,7 +31,7 @@ use futures::future::BoxFuture;
 pub(super) use self::cache::{Cached, MetadataCache};
 pub(super) use self::deletion_vector::read_deletion_vector;
 pub(super) use self::format::Format;
-pub(super) use self::pruning::{Containers, Nulls, Pruner, ValueRange, above_prefix};
+pub(super) use self::pruning::{Containers, Nulls, Pruner, RangeColumn, ValueRange, above_prefix};
 pub(super) use self::reader::{MetadataReader, ReadContext, absolute_url};
 use self::selection::ScannedFiles;
 pub(super) use self::selection::{Selection, StatedRows, path_hash};
@@ -66,6 +66,16 @@ pub(super) trait TableState: Send + Sync {
 
     /// The file at a URL, if it is one of this state's.
     fn find<'a>(&'a self, url: &'a str, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Option<DataFile>>>;
+
+    /// The same for a file that a filter has probably selected. A format whose metadata has parts reads those first that may match.
+    fn find_selected<'a>(
+        &'a self,
+        url: &'a str,
+        _pruner: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
+        reader: &'a MetadataReader,
+    ) -> BoxFuture<'a, Result<Option<DataFile>>> {
+        self.find(url, reader)
+    }
 }
 
 /// A state of a table, as one request sees it.
@@ -85,17 +95,28 @@ impl VersionedTable {
         Ok(self.with_files(definition, files))
     }
 
-    async fn select(&self, filter: Option<&dyn PartitionFilter>, selection: &mut dyn Selection) -> Result<()> {
+    fn pruner(&self, filter: Option<&dyn PartitionFilter>) -> Option<Pruner> {
         let schema = &self.state.header().schema;
-        let pruner = filter.and_then(|filter| Pruner::new(filter.bind(schema)?, schema));
+        Pruner::new(filter?.bind(schema)?, schema)
+    }
+
+    async fn select(&self, filter: Option<&dyn PartitionFilter>, selection: &mut dyn Selection) -> Result<()> {
+        let pruner = self.pruner(filter);
         self.state.select(pruner.as_ref(), selection, &self.reader).await.map_err(|error| self.reader.outdated(error))
     }
 
     /// The snapshot, with the files that a ticket names.
-    pub(super) async fn of_urls(&self, definition: &TableDefinition, urls: Vec<&str>) -> Result<Snapshot> {
+    pub(super) async fn of_urls(
+        &self,
+        definition: &TableDefinition,
+        urls: Vec<&str>,
+        filter: Option<&dyn PartitionFilter>,
+    ) -> Result<Snapshot> {
+        let pruner = LazyLock::new(|| self.pruner(filter).map(Arc::new));
+        let pruner = || (*pruner).clone();
         let mut files = Vec::with_capacity(urls.len());
         for url in urls {
-            let file = self.state.find(url, &self.reader).await.map_err(|error| self.reader.outdated(error))?;
+            let file = self.state.find_selected(url, &pruner, &self.reader).await.map_err(|error| self.reader.outdated(error))?;
             files.push(file.ok_or_else(|| Error::invalid(format!("ticket: {url} is no part of {}", definition.url())))?);
         }
         Ok(self.with_files(definition, files))

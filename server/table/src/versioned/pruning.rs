@@ -1,6 +1,7 @@
 //! Pruning by metadata: which manifests or files may have rows that match a filter.
 
 use std::cell::RefCell;
+use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -39,11 +40,20 @@ pub(crate) trait Containers {
     /// way. The field of a NULL struct counts as NULL.
     fn ranges(&self, path: &[&Field]) -> Vec<ValueRange>;
 
+    /// The same ranges as arrays; `None` if nothing is known of them.
+    fn column(&self, path: &[&Field]) -> Option<RangeColumn> {
+        RangeColumn::new(self.ranges(path), path.last()?.data_type())
+    }
+
     /// For each container, whether it has none of these values. Ranges need not be considered.
     fn lacks(&self, _path: &[&Field], _values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
         None
     }
 }
+
+/// The least values, greatest values and NULL counts of one field. Each container counts as one row, which is NULL or not.
+#[derive(Clone)]
+pub(crate) struct RangeColumn(pub(crate) [ArrayRef; 3]);
 
 /// A filter, as a test of ranges.
 pub(crate) struct Pruner {
@@ -64,6 +74,33 @@ impl ValueRange {
     pub(crate) fn or(self, other: Self) -> Self {
         let nulls = if self.nulls == Nulls::Unknown { other.nulls } else { self.nulls };
         Self { least: self.least.or(other.least), greatest: self.greatest.or(other.greatest), nulls }
+    }
+
+    /// The smallest range that covers all of these. A bound is unknown if one of theirs is.
+    pub(crate) fn covering(ranges: &[Self]) -> Self {
+        let extreme = |bound: fn(&Self) -> Option<&ScalarValue>, outward: Ordering| {
+            let outer = |outer, range| Some(if bound(range)?.partial_cmp(outer)? == outward { bound(range)? } else { outer });
+            ranges.iter().try_fold(bound(ranges.first()?)?, outer).cloned()
+        };
+        let nulls = ranges.first().map(|first| first.nulls).filter(|&nulls| ranges.iter().all(|range| range.nulls == nulls));
+        Self {
+            least: extreme(|range| range.least.as_ref(), Ordering::Less),
+            greatest: extreme(|range| range.greatest.as_ref(), Ordering::Greater),
+            nulls: nulls.unwrap_or_default(),
+        }
+    }
+}
+
+impl RangeColumn {
+    pub(crate) fn new(ranges: Vec<ValueRange>, data_type: &DataType) -> Option<Self> {
+        let unknown = ScalarValue::try_from(data_type).ok()?;
+        let count = |range: &ValueRange| (range.nulls != Nulls::Unknown).then_some(u64::from(range.nulls == Nulls::All));
+        let nulls: ArrayRef = Arc::new(ranges.iter().map(count).collect::<UInt64Array>());
+        let (least, greatest): (Vec<_>, Vec<_>) = ranges.into_iter().map(|range| (range.least, range.greatest)).unzip();
+        let array = |bounds: Vec<Option<ScalarValue>>| {
+            ScalarValue::iter_to_array(bounds.into_iter().map(|bound| bound.unwrap_or_else(|| unknown.clone()))).ok()
+        };
+        Some(Self([array(least)?, array(greatest)?, nulls]))
     }
 }
 
@@ -91,12 +128,11 @@ impl Pruner {
     }
 }
 
-/// Ranges as `DataFusion` takes them. Each container counts as one row, which is NULL or not.
+/// Ranges as `DataFusion` takes them.
 struct RangeArrays<'a> {
     containers: &'a dyn Containers,
     table: &'a SchemaRef,
-    /// Least values, greatest values and NULL counts, by column.
-    columns: RefCell<HashMap<String, Option<[ArrayRef; 3]>>>,
+    columns: RefCell<HashMap<String, Option<RangeColumn>>>,
 }
 
 impl RangeArrays<'_> {
@@ -117,20 +153,9 @@ impl RangeArrays<'_> {
     }
 
     fn of(&self, column: &Column, part: usize) -> Option<ArrayRef> {
-        let arrays = || {
-            let path = self.path(column)?;
-            let unknown = ScalarValue::try_from(path.last()?.data_type()).ok()?;
-            let ranges = self.containers.ranges(&path);
-            let count = |range: &ValueRange| (range.nulls != Nulls::Unknown).then_some(u64::from(range.nulls == Nulls::All));
-            let nulls: ArrayRef = Arc::new(ranges.iter().map(count).collect::<UInt64Array>());
-            let (least, greatest): (Vec<_>, Vec<_>) = ranges.into_iter().map(|range| (range.least, range.greatest)).unzip();
-            let array = |bounds: Vec<Option<ScalarValue>>| {
-                ScalarValue::iter_to_array(bounds.into_iter().map(|bound| bound.unwrap_or_else(|| unknown.clone()))).ok()
-            };
-            Some([array(least)?, array(greatest)?, nulls])
-        };
+        let arrays = || self.containers.column(&self.path(column)?);
         let mut columns = self.columns.borrow_mut();
-        Some(Arc::clone(&columns.entry(column.name().to_owned()).or_insert_with(arrays).as_ref()?[part]))
+        Some(Arc::clone(&columns.entry(column.name().to_owned()).or_insert_with(arrays).as_ref()?.0[part]))
     }
 }
 
@@ -203,6 +228,17 @@ mod tests {
         };
         assert_eq!([kept("s.n", 0), kept("\"s\".\"n\"", 9), kept("S.T.n", 3)], [[6], [3], [2]]);
         assert_eq!([kept("l.n", 3).len(), kept("s.missing", 3).len()], [7, 7]);
+    }
+
+    #[test]
+    fn a_covering_range_knows_only_what_all_ranges_know() {
+        let of = |value: Option<i64>| ValueRange::of_constant(value.into());
+        let whole = ValueRange { least: Some(1_i64.into()), greatest: Some(9_i64.into()), nulls: Nulls::None };
+        assert_eq!(ValueRange::covering(&[of(Some(5)), of(Some(9)), of(Some(1))]), whole);
+        assert_eq!(ValueRange::covering(&[of(None), of(None)]), of(None));
+        for ranges in [&[][..], &[of(Some(5)), of(None)], &[ValueRange::default(), of(Some(5))]] {
+            assert_eq!(ValueRange::covering(ranges), ValueRange::default());
+        }
     }
 
     #[test]

@@ -27,6 +27,7 @@ use crate::{DataFile, DataFileReader, FileOrigin, PartitionValues, TableIdentity
 const MAX_FILE_BYTES: u64 = 1 << 30;
 /// More metadata files in one directory are refused.
 const MAX_LISTED: usize = 200_000;
+const NEWEST_STATE: &str = "newest state";
 
 /// What all reads of one request share.
 pub(crate) struct ReadContext {
@@ -201,10 +202,9 @@ impl MetadataReader {
         Ok(names)
     }
 
-    /// Whether a directory below the table's location has any file.
-    pub(crate) async fn has_files(&self, directory: &str) -> Result<bool> {
-        let directory = self.object(&format!("{}{directory}", self.location))?;
-        Ok(!directory.list_names(NameRange { limit: 1, ..NameRange::default() }, &self.context.meter).await?.is_empty())
+    /// Visits some files of a directory below the table's location, in any order.
+    pub(crate) async fn visit(&self, directory: &str, range: NameRange<'_>, visit: impl FnMut(ListedName)) -> Result<()> {
+        self.object(&format!("{}{directory}", self.location))?.visit_names(range, &self.context.meter, visit).await
     }
 
     /// Runs CPU-bound parsing on a blocking thread. A library's panic counts as damage.
@@ -320,6 +320,21 @@ impl MetadataReader {
 
     pub(crate) fn put<T: Send + Sync + 'static>(&self, url: &str, what: &str, value: T, bytes: u64) {
         self.context.cache.put(&MetadataCache::key(url, what), self.context.meter.number(), value, bytes);
+    }
+
+    /// A value that was [`put`](Self::put), if it is still cached.
+    pub(crate) fn resident<T: Send + Sync + 'static>(&self, url: &str, what: &str) -> Option<Cached<T>> {
+        self.context.cache.cached(&MetadataCache::key(url, what), self.context.meter.number())
+    }
+
+    /// Notes that a value is the table's newest state, and evicts the one that was. Otherwise each commit would add a state.
+    pub(crate) fn supersede(&self, url: &str, what: &str) {
+        let key = MetadataCache::key(url, what);
+        if let Some(earlier) = self.resident::<Arc<str>>(&self.location, NEWEST_STATE).filter(|earlier| **earlier != key) {
+            self.context.cache.invalidate(&earlier);
+        }
+        let bytes = key.len() as u64;
+        self.put(&self.location, NEWEST_STATE, key, bytes);
     }
 
     /// Evicts what was read from a directory below the table's location.

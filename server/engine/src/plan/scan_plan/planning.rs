@@ -124,8 +124,9 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<ScanPlan>> {
         let footers = &FooterReads::of_share(self, share, is_for_peer, meter);
-        let snapshot = self.tables.of_share(share, caller, footers).await?;
         let asked_at_us = if share.asked_at_us == 0 { chrono::Utc::now().timestamp_micros() } else { share.asked_at_us };
+        let filter = RequestFilter { planner: &self.planner, request: &share.scan, asked_at_us };
+        let snapshot = self.tables.of_filtered_share(share, Some(&filter), caller, footers).await?;
         let planning =
             Planning { ticket, purpose: Purpose::Read, definition: None, footers, asked_at_us, is_cached: !is_for_peer };
         self.plan_snapshot(snapshot, planning).await
