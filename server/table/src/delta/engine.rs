@@ -6,11 +6,16 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use delta_kernel::actions::{Metadata, Protocol};
 use delta_kernel::engine::arrow_conversion::TryIntoKernel as _;
 use delta_kernel::engine::arrow_expression::ArrowEvaluationHandler;
 use delta_kernel::engine::{arrow_utils, reader_options};
+use delta_kernel::log_segment::LogSegment;
+use delta_kernel::log_segment_files::LogSegmentFiles;
+use delta_kernel::path::ParsedLogPath;
 use delta_kernel::schema::SchemaRef;
 use delta_kernel::snapshot::SnapshotBuilder;
+use delta_kernel::table_configuration::TableConfiguration;
 use delta_kernel::{
     Engine, EngineData, EvaluationHandler, FileDataReadResultIterator, FileMeta, FileSlice, FilteredEngineData, JsonHandler,
     KernelError, KernelResult, KernelResultIterator, KernelResultIteratorStatic, ParquetFooter, ParquetHandler, PredicateRef,
@@ -25,6 +30,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use url::Url;
 
+use super::listing::{CHECKPOINT, LogListing, bytes_key};
 use super::paths::{self, ROOT};
 use super::{FORMAT, LOG, unsupported};
 use crate::versioned::MetadataReader;
@@ -33,13 +39,6 @@ const HINT: &str = "_last_checkpoint";
 const CHECKSUM_SUFFIX: &str = ".crc";
 const FILES_AT_A_TIME: usize = 16;
 const BATCH_ROWS: usize = 4_096;
-
-/// The commits, checkpoints and checksums of a log whose names sort after a name. All begin with a zero.
-#[derive(Default)]
-pub(super) struct LogListing {
-    after: String,
-    files: Vec<ListedName>,
-}
 
 #[derive(Clone)]
 pub(super) struct LogEngine {
@@ -58,30 +57,6 @@ struct Progress {
     listing: Option<Arc<LogListing>>,
     /// The first read that failed. The kernel would lose its kind.
     failure: Option<Error>,
-}
-
-impl LogListing {
-    /// Whether the store still lists the same. Without versions, a listing cannot tell.
-    pub(super) async fn is_current(&self, reader: &MetadataReader) -> Result<bool> {
-        Ok(self.files.iter().all(|file| file.version.is_some()) && reader.list(LOG, "0", &self.after).await? == self.files)
-    }
-
-    /// Whether it still has the last file of an earlier listing. Otherwise commits may have been removed and written anew.
-    pub(super) fn continues(&self, earlier: &Self) -> bool {
-        earlier.files.last().is_some_and(|last| self.find(&last.name) == Some(last))
-    }
-
-    pub(super) fn is_of_no_log(&self) -> bool {
-        self.files.is_empty() && !self.after.is_empty() && self.after.bytes().all(|digit| digit == b'0')
-    }
-
-    pub(super) fn find(&self, name: &str) -> Option<&ListedName> {
-        self.files.binary_search_by(|file| file.name.as_str().cmp(name)).ok().map(|at| &self.files[at])
-    }
-
-    pub(super) fn weight_bytes(&self) -> u64 {
-        self.files.len() as u64 * 192
-    }
 }
 
 impl LogEngine {
@@ -114,7 +89,7 @@ impl LogEngine {
             let listing = self.listing();
             let has = |name: String| listing.files.iter().any(|file| file.name.starts_with(&name));
             let can_begin = has(format!("{:020}.json", 0))
-                || (listing.files.iter()).any(|file| file.name.contains(".checkpoint.") && file.name < format!("{version:020}/"));
+                || (listing.files.iter()).any(|file| file.name.contains(CHECKPOINT) && file.name < format!("{version:020}/"));
             if error.kind != ErrorKind::Corrupt || can_begin && has(format!("{version:020}")) {
                 return error;
             }
@@ -141,14 +116,48 @@ impl LogEngine {
         Ok(snapshot)
     }
 
-    /// The last listing that the kernel asked for.
+    /// A snapshot that has only the listed commits after one version and up to another.
+    pub(super) fn commits(&self, (metadata, protocol): &(Metadata, Protocol), after: u64, version: u64) -> Result<SnapshotRef> {
+        let listing = self.listing();
+        let commit = |version: u64| {
+            let listed = listing.find(&format!("{version:020}.json")).map(file_meta).transpose()?;
+            listed.map(ParsedLogPath::try_from).transpose()?.flatten().ok_or(KernelError::MissingVersion(version))
+        };
+        let snapshot = || {
+            let ascending_commit_files = (after + 1..=version).map(commit).collect::<KernelResult<Vec<_>>>()?;
+            let latest_commit_file = ascending_commit_files.last().cloned();
+            let files = LogSegmentFiles { ascending_commit_files, latest_commit_file, ..LogSegmentFiles::default() };
+            let segment = LogSegment::try_new(files, Url::parse(&format!("{ROOT}{LOG}/"))?, Some(version), None)?;
+            Snapshot::new(segment, TableConfiguration::try_new(metadata.clone(), protocol.clone(), Url::parse(ROOT)?, version)?)
+        };
+        snapshot().map(Arc::new).map_err(|error| self.error(error))
+    }
+
+    /// A listing that begins at this name or earlier. The store is asked unless the last listing does.
+    pub(super) fn list_after(&self, after: &str) -> Result<Arc<LogListing>> {
+        if self.progress().listing.as_ref().is_none_or(|listing| listing.after.as_str() > after) {
+            self.use_listing(self.wait(LogListing::of_store(&self.reader, after.to_owned())).map_err(|error| self.error(error))?);
+        }
+        Ok(self.listing())
+    }
+
+    pub(super) fn use_listing(&self, listing: Arc<LogListing>) {
+        self.progress().listing = Some(listing);
+    }
+
+    /// Fails if a read has failed.
+    pub(super) fn check(&self) -> Result<()> {
+        self.progress().failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// The last listing that was asked for.
     pub(super) fn listing(&self) -> Arc<LogListing> {
         self.progress().listing.clone().unwrap_or_default()
     }
 
     /// The typed error of a call of the kernel.
     pub(super) fn error(&self, error: KernelError) -> Error {
-        if let Some(failure) = self.progress().failure.clone() {
+        if let Err(failure) = self.check() {
             return failure;
         }
         let location = self.reader.location();
@@ -205,7 +214,7 @@ impl LogEngine {
             let weight_bytes = bytes.len() as u64;
             Ok((bytes, weight_bytes))
         };
-        Ok(Bytes::clone(&*self.reader.cached(&url, &format!("bytes {content}"), load).await?))
+        Ok(Bytes::clone(&*self.reader.cached(&url, &bytes_key(content), load).await?))
     }
 
     /// The batches that `decode` makes of each file, in order. Later files are read meanwhile.
@@ -226,6 +235,10 @@ impl LogEngine {
             file.and_then(|(url, bytes)| decode(url, bytes)).unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
         }))
     }
+}
+
+fn file_meta(file: &ListedName) -> KernelResult<FileMeta> {
+    Ok(FileMeta::new(Url::parse(&format!("{ROOT}{LOG}/{}", file.name))?, file.modified_ms, file.size))
 }
 
 fn read_only<T>() -> KernelResult<T> {
@@ -262,15 +275,9 @@ impl Engine for LogEngine {
 
 impl StorageHandler for LogEngine {
     fn list_from(&self, path: &Url) -> KernelResult<KernelResultIteratorStatic<FileMeta>> {
-        let listing = self.wait(async {
-            let after = self.name(path)?;
-            Ok(Arc::new(LogListing { files: self.reader.list(LOG, "0", &after).await?, after }))
-        })?;
-        self.progress().listing = Some(Arc::clone(&listing));
-        let meta = |file: &ListedName| {
-            Ok(FileMeta::new(Url::parse(&format!("{ROOT}{LOG}/{}", file.name))?, file.modified_ms, file.size))
-        };
-        Ok(Box::new(listing.files.iter().map(meta).collect::<Vec<_>>().into_iter()))
+        let listing = self.wait(async { LogListing::of_store(&self.reader, self.name(path)?).await })?;
+        self.use_listing(Arc::clone(&listing));
+        Ok(Box::new(listing.files.iter().map(file_meta).collect::<Vec<_>>().into_iter()))
     }
 
     fn read_files(&self, files: Vec<FileSlice>) -> KernelResult<KernelResultIteratorStatic<Bytes>> {

@@ -1,18 +1,24 @@
 //! Delta Lake, by `delta_kernel`.
 //!
 //! ```text
-//!  _delta_log/ --engine.rs--> the kernel replays the log --schema.rs, state.rs--> DeltaState --deletes.rs--> bitmaps
+//!  _delta_log/ --engine.rs, replay.rs--> layers of blocks of files --state.rs--> DeltaState --lookup.rs, deletes.rs--> DataFiles
 //! ```
 //!
-//! `partition_values.rs` and `statistics.rs` read what the log says of each file. `type_changes.rs` and `unsupported.rs` deal
-//! with types that cannot be read.
+//! A version shares its layers (`layer.rs`) with the one before it, so a refresh reads only the new commits. `listing.rs` tells
+//! whether that is safe. `files.rs`, `partition_values.rs` and `statistics.rs` read what the log says of each file. `schema.rs`,
+//! `type_changes.rs` and `unsupported.rs` deal with types.
 //!
-//! The files of the log are cached by their versions, so a refresh replays it from memory and reads only what is new.
+//! Tests: `ci/tests/test_delta_commits.py`, `ci/tests/test_warm_equals_fresh.py`.
 
 mod deletes;
 mod engine;
+mod files;
+mod layer;
+mod listing;
+mod lookup;
 mod partition_values;
 mod paths;
+mod replay;
 mod schema;
 mod state;
 mod statistics;
@@ -26,7 +32,8 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
-use self::engine::{LogEngine, LogListing};
+use self::engine::LogEngine;
+use self::listing::LogListing;
 use self::state::DeltaState;
 use super::definition::TimeTravel;
 use super::versioned::{Cached, Format, MetadataReader, PinnedAt, PinnedState, TableState, VersionedTable};
@@ -47,7 +54,7 @@ struct Latest {
     identity: u64,
     /// The log has only grown since this time, so a version that was read later is still the same.
     continuous_since: Instant,
-    /// The log from its last checkpoint on. While a listing has the same, the table is the same.
+    /// The end of the log. While a listing has the same, the table is the same.
     listing: Arc<LogListing>,
 }
 
@@ -73,58 +80,75 @@ pub(super) async fn open(reader: MetadataReader, travel: &TimeTravel) -> Result<
         let is_of_this_log = header.identity == latest.identity && state.asked_at >= latest.continuous_since;
         if version == latest.version { header.pinned.id == latest.id } else { is_of_this_log }
     };
-    let state = state_at(&reader, version, is_wanted).await?;
+    let state = state_at(&reader, version, is_wanted).await?.into_state();
     Ok(Some(VersionedTable { state, reader: reader.confirmed_at(head.asked_at) }))
 }
 
 /// Loads the state that a ticket names. The caller checks that it is the same.
 pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -> Result<Cached<dyn TableState>> {
     let PinnedAt::Delta { version } = pinned.at else { return Err(Error::internal("the state is not Delta's")) };
-    state_at(reader, version, |state| state.header().pinned.id == pinned.id).await
+    Ok(state_at(reader, version, |state| state.header().pinned.id == pinned.id).await?.into_state())
 }
 
 fn state_key(version: u64) -> String {
     format!("version {version}")
 }
 
-async fn state_at(
-    reader: &MetadataReader,
-    version: u64,
-    is_wanted: impl Fn(&DeltaState) -> bool,
-) -> Result<Cached<dyn TableState>> {
+async fn state_at(reader: &MetadataReader, version: u64, is_wanted: impl Fn(&DeltaState) -> bool) -> Result<Cached<DeltaState>> {
     let since = Instant::now();
     let is_usable = |state: &DeltaState| is_wanted(state) || state.asked_at > since;
     let load = |reader: MetadataReader, _| async move {
-        LogEngine::run(&reader, move |engine| DeltaState::read(engine, &engine.snapshot(Some(version))?)).await
+        let state = LogEngine::run(&reader, move |engine| DeltaState::read(engine, Some(version))).await?;
+        let bytes = state.weight_bytes();
+        Ok((state, bytes))
     };
-    Ok(reader.cached_if(reader.location(), &state_key(version), is_usable, load).await?.into_state())
+    reader.cached_if(reader.location(), &state_key(version), is_usable, load).await
 }
 
 async fn load_head(reader: MetadataReader, before: Option<Cached<Head>>) -> Result<(Head, u64)> {
     let asked_at = Instant::now();
     let latest = match before.and_then(|before| before.latest.clone()) {
-        Some(latest) if latest.listing.is_current(&reader).await? => Some(latest),
-        before => read_latest(&reader, before).await?,
+        Some(before) => {
+            let listing = LogListing::of_store(&reader, before.listing.after.clone()).await?;
+            let has_grown = listing.continues(&before.listing);
+            if has_grown && listing.files.len() == before.listing.files.len() {
+                Some(before)
+            } else {
+                read_latest(&reader, Some(listing), Some(before).filter(|_| has_grown)).await?
+            }
+        }
+        None => read_latest(&reader, None, None).await?,
     };
     let bytes = latest.as_ref().map_or(0, |latest| latest.listing.weight_bytes());
     Ok((Head { asked_at, latest }, bytes))
 }
 
-async fn read_latest(reader: &MetadataReader, before: Option<Latest>) -> Result<Option<Latest>> {
+/// `listing` was just made, and continues that of `before`.
+async fn read_latest(
+    reader: &MetadataReader,
+    listing: Option<Arc<LogListing>>,
+    before: Option<Latest>,
+) -> Result<Option<Latest>> {
     let read = LogEngine::run(reader, |engine| {
-        let snapshot = engine.snapshot(None);
-        let listing = engine.listing();
-        if snapshot.is_err() && listing.is_of_no_log() {
-            return Ok(None);
+        if let Some(listing) = listing {
+            engine.use_listing(listing);
         }
-        let snapshot = snapshot?;
-        Ok(Some((snapshot.version(), DeltaState::read(engine, &snapshot)?, listing)))
+        match DeltaState::read(engine, None) {
+            Err(_) if engine.check().is_ok() && engine.listing().is_of_no_log() => Ok(None),
+            state => Ok(Some((state?, engine.listing()))),
+        }
     });
-    let Some((version, (state, bytes), listing)) = read.await? else { return Ok(None) };
+    let Some((state, listing)) = read.await? else { return Ok(None) };
     let continued = before.filter(|before| listing.continues(&before.listing));
-    let continuous_since = continued.map_or(state.asked_at, |before| before.continuous_since);
-    let latest = Latest { version, id: state.header().pinned.id, identity: state.header().identity, continuous_since, listing };
-    reader.put(reader.location(), &state_key(version), state, bytes);
+    let latest = Latest {
+        version: state.version,
+        id: state.header.pinned.id,
+        identity: state.header.identity,
+        continuous_since: continued.map_or(state.asked_at, |before| before.continuous_since),
+        listing: Arc::clone(&state.listing),
+    };
+    let bytes = state.weight_bytes();
+    reader.put(reader.location(), &state_key(latest.version), state, bytes);
     Ok(Some(latest))
 }
 

@@ -1,126 +1,193 @@
-//! One version of a Delta table: its files, with their partition values and statistics.
+//! One version of a Delta table, and how it is derived from the newest one that this node knows.
+//!
+//! It is replayed whole if the end of the known log has changed, a commit is missing or damaged, the metadata or the protocol
+//! changed, or a checkpoint is cheaper to read.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch};
-use arrow::compute::concat;
-use arrow::datatypes::{Field, Int32Type, Int64Type};
-use datafusion::common::ScalarValue;
 use delta_kernel::SnapshotRef;
-use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
-use delta_kernel::engine::arrow_data::ArrowEngineData;
-use delta_kernel::scan::StatsOptions;
+use delta_kernel::actions::{Metadata, Protocol};
 use flightcache_datafusion::schema::conflict;
-use flightcache_proto::Result;
 use flightcache_proto::table::TableSummary;
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use serde::Deserialize;
+use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::deletes::DeletionVector;
 use super::engine::LogEngine;
-use super::statistics::{Statistics, child};
-use super::{FORMAT, partition_values, paths, schema};
-use crate::versioned::{
-    Containers, MetadataReader, PinnedAt, PinnedState, Pruner, Selection, StateHeader, StatedRows, TableState, ValueRange,
-    path_hash,
-};
-use crate::{DataFile, PartitionValues};
+use super::layer::{Layer, LayerContents, unmerged};
+use super::listing::LogListing;
+use super::replay::{merge, replay};
+use super::{FORMAT, schema, state_key};
+use crate::versioned::{MetadataReader, PinnedAt, PinnedState, StateHeader};
 
-/// Estimated bytes of a field of the schema, and of a file beside its URL and its statistics.
+/// Estimated bytes of a field of the schema, and of a layer without its contents.
 const FIELD_BYTES: usize = 512;
-const FILE_BYTES: usize = 112;
+const LAYER_BYTES: usize = 192;
+/// Reading a checkpoint is taken to cost as much as so many commits, and one more for so many files.
+const CHEAP_COMMITS: u64 = 32;
+const FILES_PER_COMMIT: u64 = 1_000;
+/// What the cache calls the state that others are derived from.
+const NEWEST: &str = "newest version";
 
+#[derive(Clone)]
 pub(super) struct DeltaState {
-    header: StateHeader,
+    pub(super) header: Arc<StateHeader>,
+    pub(super) version: u64,
     /// When the log was asked for.
     pub(super) asked_at: Instant,
-    /// In the order of the log's replay, as are the partition values and the statistics.
-    files: Vec<LogFile>,
-    places: HashMap<[u8; 16], u32>,
-    partition_values: HashMap<String, ArrayRef>,
-    statistics: Statistics,
-}
-
-struct LogFile {
-    url: Box<str>,
-    size: u64,
-    modified_ms: i64,
-    /// With the deleted ones.
-    rows: Option<u64>,
-    deletes: Option<Arc<DeletionVectorDescriptor>>,
-}
-
-/// The statistics of a file, as far as they count its rows.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct RowCount {
-    num_records: u64,
+    /// The end of the log up to this version.
+    pub(super) listing: Arc<LogListing>,
+    /// The lowest comes first. All have the same `definition`.
+    pub(super) layers: Vec<Arc<Layer>>,
+    definition: Arc<(Metadata, Protocol)>,
+    /// The version and the layers of the state that this one succeeded. They stay cached for scans in flight.
+    previous: Option<(u64, Vec<Arc<Layer>>)>,
 }
 
 impl DeltaState {
-    /// Replays the log. Returns the state with its bytes.
-    pub(super) fn read(engine: &LogEngine, snapshot: &SnapshotRef) -> Result<(Self, u64)> {
-        let location = engine.reader.location();
-        let header = header(engine, snapshot)?;
-        let scan = Arc::clone(snapshot).scan_builder().without_row_transforms().with_stats(StatsOptions::all_struct());
-        let scan = scan.build().map_err(|error| engine.error(error))?;
-        let mode = snapshot.table_configuration().column_mapping_mode();
-        let logical = snapshot.schema();
-        let columns = header.schema.fields().iter().zip(logical.fields());
-        let (partitions, others): (Vec<_>, Vec<_>) = columns.partition(|(field, _)| header.partitions.contains(field.name()));
-        let mut files = Vec::new();
-        let mut parts_of_partitions = vec![Vec::new(); partitions.len()];
-        let mut parts_of_statistics = Vec::new();
-        let mut bytes = 0;
-        for part in scan.scan_metadata(engine).map_err(|error| engine.error(error))? {
-            let live = part.and_then(|part| ArrowEngineData::try_from_engine_data(part.scan_files.apply_selection_vector()?));
-            let batch = RecordBatch::from(live.map_err(|error| engine.error(error))?);
-            let read = LogFile::all(&batch, location)
-                .ok_or_else(|| FORMAT.damaged(location, "a file of the log lacks a valid field"))?;
-            bytes +=
-                read.iter().map(|file| FILE_BYTES + file.url.len() * if file.deletes.is_some() { 2 } else { 1 }).sum::<usize>();
-            engine.reader.check_size(location, bytes as u64)?;
-            files.extend(read);
-            for ((field, logical), parts) in partitions.iter().zip(&mut parts_of_partitions) {
-                let values =
-                    partition_values::of_column(&batch, logical.physical_name(mode), logical.data_type(), field.data_type());
-                parts.push(values.map_err(|error| engine.error(error))?);
+    /// Reads a version, or the latest.
+    pub(super) fn read(engine: &LogEngine, version: Option<u64>) -> Result<Self> {
+        let reader = &engine.reader;
+        let known = reader.resident::<Self>(reader.location(), NEWEST);
+        let mut continued = None;
+        if let Some(known) = &known {
+            continued = engine.list_after(&known.listing.after)?.continues(&known.listing).then_some(&**known);
+        }
+        let mut state = match continued.and_then(|known| known.derive(engine, version)) {
+            Some(state) => state,
+            None => engine.check().and_then(|()| Self::replay(engine, &engine.snapshot(version)?))?,
+        };
+        if continued.is_none_or(|known| state.version >= known.version) {
+            if let Some(known) = &known {
+                state.succeed(known, reader);
             }
-            parts_of_statistics.push(batch.column_by_name("stats_parsed").cloned());
+            reader.put(reader.location(), NEWEST, state.clone(), state.weight_bytes());
         }
-        let mut partition_values = HashMap::new();
-        for ((field, _), parts) in partitions.iter().zip(parts_of_partitions).filter(|_| !files.is_empty()) {
-            let values = concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(|e| FORMAT.damaged(location, e))?;
-            bytes += values.get_array_memory_size();
-            partition_values.insert(field.name().clone(), values);
-        }
-        let mut statistics = Statistics::default();
-        for (field, logical) in others {
-            statistics.add(field, logical, mode, &parts_of_statistics);
-        }
-        bytes += statistics.weight_bytes();
-        let bytes = (bytes + header.schema.flattened_fields().len() * FIELD_BYTES) as u64;
-        engine.reader.check_size(location, bytes)?;
-        files.shrink_to_fit();
-        let places = files.iter().enumerate().map(|(at, file)| (path_hash(&file.url), at as u32)).collect();
-        Ok((Self { header, asked_at: engine.asked_at, files, places, partition_values, statistics }, bytes))
+        Ok(state)
     }
 
-    fn data_file(&self, at: usize, reader: &MetadataReader) -> Result<DataFile> {
-        let LogFile { url, size, deletes, .. } = &self.files[at];
-        let value = |name: &String| Some((name.clone(), ScalarValue::try_from_array(self.partition_values.get(name)?, at).ok()?));
-        let values = self.header.partitions.iter().map(value).collect::<Option<_>>();
-        let values = values.ok_or_else(|| FORMAT.damaged(url, "a partition column is not in the schema"))?;
-        let mut file = reader.data_file(self.header.identity, url, *size, PartitionValues::Stated(values))?;
-        if let Some(descriptor) = deletes {
-            file.deleted =
-                Some(Arc::new(DeletionVector::new(reader, self.header.identity, file.object.shared_url(), descriptor)?));
+    fn replay(engine: &LogEngine, snapshot: &SnapshotRef) -> Result<Self> {
+        let configuration = snapshot.table_configuration();
+        let definition = Arc::new((configuration.metadata().clone(), configuration.protocol().clone()));
+        let state = Self::without_layers(engine, snapshot, definition)?;
+        let contents = replay(engine, snapshot, &state.header, true)?;
+        Ok(state.with_layers(&[], &contents, &engine.reader))
+    }
+
+    /// Adds the commits up to a version to the layers from before it. `None` on any doubt.
+    fn derive(&self, engine: &LogEngine, version: Option<u64>) -> Option<Self> {
+        let version = version.or_else(|| engine.listing().latest_version())?;
+        if version == self.version {
+            return Some(Self { asked_at: engine.asked_at, listing: engine.listing().end(version), ..self.clone() });
         }
-        Ok(file)
+        let mut below = &self.layers[..self.layers.partition_point(|layer| layer.version < version)];
+        // This may take a longer listing, and the table may have changed before that.
+        let commits_after = |below: &[Arc<Layer>]| {
+            self.commits(engine, below.last()?.version, version).ok().filter(|_| engine.listing().continues(&self.listing))
+        };
+        let snapshot = commits_after(below)?;
+        let state = Self::without_layers(engine, &snapshot, Arc::clone(&self.definition)).ok()?;
+        let mut contents = replay(engine, &snapshot, &state.header, false).ok()?;
+        let kept = unmerged(&below.iter().map(|layer| layer.size).collect::<Vec<_>>(), contents.size());
+        if version > self.version && kept < below.len() {
+            let absorbed: Option<Vec<_>> = below[kept..].iter().map(|layer| layer.cached(&engine.reader)).collect();
+            below = &below[..kept];
+            contents = if let Some(mut absorbed) = absorbed {
+                absorbed.push((contents.index, contents.blocks));
+                merge(absorbed, &state.header, below.is_empty(), &engine.reader).ok()?
+            } else {
+                replay(engine, &commits_after(below)?, &state.header, false).ok()?
+            };
+        }
+        Some(state.with_layers(below, &contents, &engine.reader))
+    }
+
+    /// A snapshot of the commits after a version. `NotFound` if a checkpoint saves reading many of them.
+    fn commits(&self, engine: &LogEngine, after: u64, version: u64) -> Result<SnapshotRef> {
+        let checkpoint = engine.list_after(&format!("{:020}", after + 1))?.last_checkpoint(version);
+        let files: usize = self.layers.iter().map(|layer| layer.size).sum();
+        if checkpoint.saturating_sub(after) > CHEAP_COMMITS + files as u64 / FILES_PER_COMMIT {
+            return Err(Error::new(
+                ErrorKind::NotFound,
+                format!("{}: the Delta log has a newer checkpoint", engine.reader.location()),
+            ));
+        }
+        engine.commits(&self.definition, after, version)
+    }
+
+    fn without_layers(engine: &LogEngine, snapshot: &SnapshotRef, definition: Arc<(Metadata, Protocol)>) -> Result<Self> {
+        let header = Arc::new(header(engine, snapshot)?);
+        let version = snapshot.version();
+        let listing = engine.listing().end(version);
+        Ok(Self { header, version, asked_at: engine.asked_at, listing, layers: Vec::new(), definition, previous: None })
+    }
+
+    fn with_layers(mut self, below: &[Arc<Layer>], top: &LayerContents, reader: &MetadataReader) -> Self {
+        let layer = Layer::new(self.header.pinned.id, below.last().map(|layer| layer.version), self.version, top);
+        layer.cache(top, None, reader);
+        self.layers = [below, &[Arc::new(layer)]].concat();
+        self
+    }
+
+    /// Evicts what only the state before `known` needs.
+    fn succeed(&mut self, known: &Self, reader: &MetadataReader) {
+        known.listing.evict_before(&self.listing, reader);
+        if self.layers.last().map(|top| top.id) == known.layers.last().map(|top| top.id) {
+            self.previous.clone_from(&known.previous);
+            return;
+        }
+        if let Some((version, layers)) = &known.previous {
+            // The version of a lowest layer cannot be derived again.
+            if self.layers.first().is_some_and(|lowest| lowest.version != *version) {
+                reader.invalidate(reader.location(), &state_key(*version));
+            }
+            let is_needed = |layer: &Layer| self.layers.iter().chain(&known.layers).any(|needed| needed.id == layer.id);
+            layers.iter().filter(|layer| !is_needed(layer)).for_each(|layer| layer.evict(reader));
+        }
+        self.previous = Some((known.version, known.layers.clone()));
+    }
+
+    /// Has the next state that is read replayed whole, unless it would be derived from none of this one's layers anyway.
+    pub(super) fn invalidate_newest(&self, reader: &MetadataReader) {
+        let shares = |newest: &Self| newest.layers.iter().zip(&self.layers).any(|(a, b)| a.id == b.id);
+        if reader.resident::<Self>(reader.location(), NEWEST).is_some_and(|newest| shares(&newest)) {
+            reader.invalidate(reader.location(), NEWEST);
+        }
+    }
+
+    /// Replays and caches a layer whose index or block was evicted. `Changed` if the log no longer gives the same layer.
+    pub(super) async fn replay_again(
+        &self,
+        layer: &Arc<Layer>,
+        block: Option<usize>,
+        reader: &MetadataReader,
+    ) -> Result<LayerContents> {
+        let state = self.clone();
+        let layer = Arc::clone(layer);
+        let replayed = LogEngine::run(reader, move |engine| {
+            let Layer { id, after, version, .. } = *layer;
+            let snapshot = match after {
+                Some(after) => state.commits(engine, after, version)?,
+                None => engine.snapshot(Some(version))?,
+            };
+            let header = header(engine, &snapshot)?;
+            let contents = replay(engine, &snapshot, &header, after.is_none())?;
+            if Layer::new(header.pinned.id, after, version, &contents).id != id {
+                return Err(Error::new(ErrorKind::Changed, format!("{}: the Delta log was rewritten", engine.reader.location())));
+            }
+            layer.cache(&contents, block, &engine.reader);
+            Ok(contents)
+        });
+        replayed.await.map_err(|error| match error.kind {
+            ErrorKind::NotFound | ErrorKind::Corrupt => Error::new(ErrorKind::Changed, error.message),
+            _ => error,
+        })
+    }
+
+    /// Without the contents of its layers.
+    pub(super) fn weight_bytes(&self) -> u64 {
+        let schema_bytes = self.header.schema.flattened_fields().len() * FIELD_BYTES + self.definition.0.schema_string().len();
+        (schema_bytes + self.layers.len() * LAYER_BYTES) as u64 + self.listing.weight_bytes()
     }
 }
 
@@ -151,96 +218,4 @@ fn header(engine: &LogEngine, snapshot: &SnapshotRef) -> Result<StateHeader> {
     };
     let pinned = PinnedState { id, location: location.to_owned(), at: PinnedAt::Delta { version } };
     Ok(StateHeader { pinned, identity: xxh3_64(metadata.id().as_bytes()), schema: Arc::new(schema), rules, partitions, summary })
-}
-
-impl LogFile {
-    /// The files of a batch of the kernel's scan rows.
-    fn all(batch: &RecordBatch, location: &str) -> Option<Vec<Self>> {
-        let long = |array: &ArrayRef, row: usize| {
-            array.is_valid(row).then(|| Some(array.as_primitive_opt::<Int64Type>()?.value(row))).flatten()
-        };
-        let int = |array: &ArrayRef, row: usize| {
-            array.is_valid(row).then(|| Some(array.as_primitive_opt::<Int32Type>()?.value(row))).flatten()
-        };
-        let text = |array: &ArrayRef, row: usize| match ScalarValue::try_from_array(array, row).ok()? {
-            ScalarValue::Utf8(text) | ScalarValue::LargeUtf8(text) | ScalarValue::Utf8View(text) => text,
-            _ => None,
-        };
-        let vectors = batch.column_by_name("deletionVector")?.as_struct_opt()?;
-        let vector = |row: usize| {
-            let field = |name: &str| vectors.column_by_name(name);
-            Some(Arc::new(DeletionVectorDescriptor {
-                storage_type: text(field("storageType")?, row)?.parse().ok()?,
-                path_or_inline_dv: text(field("pathOrInlineDv")?, row)?,
-                offset: int(field("offset")?, row),
-                size_in_bytes: int(field("sizeInBytes")?, row).filter(|&size| size >= 0)?,
-                cardinality: long(field("cardinality")?, row).filter(|&rows| rows >= 0)?,
-            }))
-        };
-        let records = batch.column_by_name("stats_parsed").and_then(|statistics| child(statistics, &["numRecords"]));
-        // The kernel parses no statistics of a table that keeps none of its columns.
-        let rows = |row: usize| match &records {
-            Some(records) => long(records, row)?.try_into().ok(),
-            None => Some(serde_json::from_str::<RowCount>(&text(batch.column_by_name("stats")?, row)?).ok()?.num_records),
-        };
-        let file = |row: usize| {
-            Some(Self {
-                url: paths::of_path(location, &text(batch.column_by_name("path")?, row)?).into(),
-                size: long(batch.column_by_name("size")?, row)?.try_into().ok()?,
-                modified_ms: long(batch.column_by_name("modificationTime")?, row).unwrap_or_default(),
-                rows: rows(row),
-                deletes: if vectors.is_valid(row) { Some(vector(row)?) } else { None },
-            })
-        };
-        (0..batch.num_rows()).map(file).collect()
-    }
-}
-
-impl Containers for DeltaState {
-    fn count(&self) -> usize {
-        self.files.len()
-    }
-
-    fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
-        let Some(values) = self.partition_values.get(path[0].name()) else {
-            return self.statistics.ranges(path, self.files.iter().map(|file| file.rows));
-        };
-        (0..values.len())
-            .map(|at| ScalarValue::try_from_array(values, at).map(ValueRange::of_constant).unwrap_or_default())
-            .collect()
-    }
-}
-
-impl TableState for DeltaState {
-    fn header(&self) -> &StateHeader {
-        &self.header
-    }
-
-    fn select<'a>(
-        &'a self,
-        pruner: Option<&'a Pruner>,
-        selection: &'a mut dyn Selection,
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<()>> {
-        async move {
-            let mut kept = Pruner::kept(pruner, self);
-            // The order of a replay depends on where the checkpoint is.
-            kept.sort_unstable_by_key(|&at| (self.files[at].modified_ms, &self.files[at].url));
-            for at in kept {
-                if selection.is_full() {
-                    break;
-                }
-                let LogFile { rows, deletes, .. } = &self.files[at];
-                let deleted = deletes.as_ref().map_or(0, |vector| vector.cardinality.cast_unsigned());
-                selection
-                    .push(self.data_file(at, reader)?, StatedRows { stored: *rows, max_deleted: deleted, is_exact: true })?;
-            }
-            Ok(())
-        }
-        .boxed()
-    }
-
-    fn find<'a>(&'a self, url: &'a str, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Option<DataFile>>> {
-        std::future::ready(self.places.get(&path_hash(url)).map(|&at| self.data_file(at as usize, reader)).transpose()).boxed()
-    }
 }

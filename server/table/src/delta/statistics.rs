@@ -1,16 +1,18 @@
 //! What the log says of the values of each file: for columns, and for the fields of structs at any depth.
 
-use std::collections::HashMap;
+use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray as _};
-use arrow::compute::{cast, concat, is_null, nullif};
-use arrow::datatypes::{DataType, Field};
+use arrow::array::{Array, ArrayRef, AsArray as _, BooleanArray, NullArray, StringArray, UInt64Array, make_comparator};
+use arrow::compute::{SortOptions, cast, concat, is_null, nullif, take};
+use arrow::datatypes::{DataType, Field, Int64Type, TimeUnit, TimestampMicrosecondType};
 use datafusion::common::ScalarValue;
 use delta_kernel::schema::{DataType as Delta, StructField};
 use delta_kernel::table_features::ColumnMappingMode;
 
-use crate::versioned::{Nulls, ValueRange, above_prefix};
+use super::files::LogFile;
+use crate::versioned::{Containers, Nulls, Pruner, ValueRange, above_prefix};
 
 /// Writers cut texts in statistics to so many characters by default.
 const PREFIX_CHARS: usize = 32;
@@ -18,21 +20,43 @@ const PREFIX_CHARS: usize = 32;
 const CUT_MARKS: [char; 3] = ['\u{7F}', '\u{FFFD}', char::MAX];
 /// Some writers state decimals as doubles, which have so many digits exactly.
 const EXACT_DIGITS: u8 = 15;
+/// Bytes of the allocations around an array's buffers.
+const ARRAY_BYTES: usize = 128;
 
-/// The statistics of the fields that have some, by the names on the way to each.
+/// The statistics of the fields that have some, with a row for each file or block. Partition columns come first.
 #[derive(Default)]
-pub(super) struct Statistics(HashMap<Vec<String>, FieldStatistics>);
+pub(super) struct Statistics(Vec<FieldStatistics>);
 
-/// Each array has a value for each file.
 struct FieldStatistics {
-    least: Option<ArrayRef>,
-    greatest: Option<ArrayRef>,
-    nulls: Option<ArrayRef>,
+    /// The names on the way to the field.
+    path: Arc<[String]>,
+    /// The least values, the greatest values, and whether all values are NULL (true) or none is (false). NULL means unknown.
+    arrays: [ArrayRef; 3],
 }
 
+/// Some rows of several statistics, which are pruned together.
+pub(super) struct Rows<'a>(pub(super) Vec<(&'a Statistics, Range<usize>)>);
+
 impl Statistics {
-    /// Adds those of a column. `batches` are the kernel's `stats_parsed`, which has the physical names.
-    pub(super) fn add(&mut self, column: &Field, logical: &StructField, mode: ColumnMappingMode, batches: &[Option<ArrayRef>]) {
+    pub(super) fn add_partition(&mut self, column: &Field, values: ArrayRef) {
+        let nulls = values.logical_nulls();
+        let are_null: BooleanArray =
+            (0..values.len()).map(|at| Some(nulls.as_ref().is_some_and(|nulls| nulls.is_null(at)))).collect();
+        self.0.push(FieldStatistics {
+            path: [column.name().clone()].into(),
+            arrays: [Arc::clone(&values), values, Arc::new(are_null)],
+        });
+    }
+
+    /// Adds those of a column. `parsed` is the kernel's `stats_parsed` of the files, which has the physical names.
+    pub(super) fn add(
+        &mut self,
+        column: &Field,
+        logical: &StructField,
+        mode: ColumnMappingMode,
+        parsed: &ArrayRef,
+        files: &[LogFile],
+    ) {
         let mut left = vec![(column, logical, Vec::new(), Vec::new())];
         while let Some((field, logical, mut names, mut physical_names)) = left.pop() {
             names.push(field.name().clone());
@@ -45,47 +69,126 @@ impl Statistics {
                 continue;
             }
             let values = |which: &str, data_type: &DataType| {
-                let path = [&[which], &physical_names[..]].concat();
-                let parts: Vec<ArrayRef> = batches.iter().map(|batch| child(batch.as_ref()?, &path)).collect::<Option<_>>()?;
-                cast(&concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>()).ok()?, data_type).ok()
+                cast(&child(parsed, &[&[which], &physical_names[..]].concat())?, data_type).ok()
             };
             let bounds = |which: &str| has_exact_bounds(field.data_type()).then(|| values(which, field.data_type())).flatten();
-            let nulls = values("nullCount", &DataType::Int64);
-            let known = FieldStatistics { least: bounds("minValues"), greatest: bounds("maxValues"), nulls };
-            if known.arrays().next().is_some() {
-                self.0.insert(names, known);
+            let are_null = values("nullCount", &DataType::Int64).map(|counts| {
+                let of_file = |(nulls, file): (Option<i64>, &LogFile)| {
+                    nulls.filter(|&nulls| nulls == 0 || file.rows == Some(nulls as u64)).map(|nulls| nulls != 0)
+                };
+                Arc::new(counts.as_primitive::<Int64Type>().iter().zip(files).map(of_file).collect::<BooleanArray>()) as ArrayRef
+            });
+            let least = bounds("minValues").map(|bounds| widened(bounds, false));
+            let arrays = [least, bounds("maxValues").map(|bounds| widened(bounds, true)), are_null];
+            if arrays.iter().any(Option::is_some) {
+                let arrays = arrays.map(|array| array.unwrap_or_else(|| Arc::new(NullArray::new(files.len()))));
+                self.0.push(FieldStatistics { path: names.into(), arrays });
             }
         }
     }
 
-    pub(super) fn weight_bytes(&self) -> usize {
-        self.0.values().flat_map(FieldStatistics::arrays).map(Array::get_array_memory_size).sum()
+    /// The rows of all parts, with the fields that all of them have.
+    pub(super) fn concat(parts: &[Self]) -> Self {
+        let Some(first) = parts.first() else { return Self::default() };
+        first.map(|field, which| {
+            let arrays = parts.iter().map(|part| Some(&*part.field(|path| *path == *field.path)?.arrays[which]));
+            concat(&arrays.collect::<Option<Vec<_>>>()?).ok()
+        })
     }
 
-    /// The range of a field in each file. `rows` has their numbers of rows, with the deleted ones.
-    pub(super) fn ranges(&self, path: &[&Field], rows: impl Iterator<Item = Option<u64>>) -> Vec<ValueRange> {
-        let names: Vec<String> = path.iter().map(|field| field.name().clone()).collect();
-        let known = self.0.get(&names);
-        rows.enumerate().map(|(at, rows)| known.map(|known| known.range(at, rows)).unwrap_or_default()).collect()
+    pub(super) fn take(&self, rows: &[usize]) -> Self {
+        let rows = UInt64Array::from_iter_values(rows.iter().map(|&row| row as u64));
+        self.map(|field, which| take(&field.arrays[which], &rows, None).ok())
+    }
+
+    /// One row that holds for all of these.
+    pub(super) fn bounds(&self, rows: Range<usize>) -> Self {
+        self.map(|field, which| {
+            let values = field.arrays[which].slice(rows.start, rows.len());
+            // A range says nothing of NaN, which a partition value may be.
+            let is_known = values.logical_null_count() == 0 && !values.data_type().is_floating();
+            let order = is_known.then(|| make_comparator(&values, &values, SortOptions::default()).ok()).flatten();
+            let row = order.and_then(|order| match which {
+                0 => (0..rows.len()).min_by(|&a, &b| order(a, b)),
+                1 => (0..rows.len()).max_by(|&a, &b| order(a, b)),
+                _ => (0..rows.len()).all(|row| order(0, row).is_eq()).then_some(0),
+            });
+            take(&values, &UInt64Array::from(vec![row.map(|row| row as u64)]), None).ok()
+        })
+    }
+
+    /// Makes each of the three arrays of each field anew. A field is left out if that fails.
+    fn map(&self, array: impl Fn(&FieldStatistics, usize) -> Option<ArrayRef>) -> Self {
+        let field = |field: &FieldStatistics| {
+            Some(FieldStatistics {
+                path: Arc::clone(&field.path),
+                arrays: [array(field, 0)?, array(field, 1)?, array(field, 2)?],
+            })
+        };
+        Self(self.0.iter().filter_map(field).collect())
+    }
+
+    fn field(&self, is_path: impl Fn(&[String]) -> bool) -> Option<&FieldStatistics> {
+        self.0.iter().find(|field| is_path(&field.path))
+    }
+
+    /// Compares two rows by the first fields.
+    pub(super) fn order(&self, fields: usize) -> impl Fn(usize, usize) -> Ordering {
+        let order = |field: &FieldStatistics| make_comparator(&field.arrays[0], &field.arrays[0], SortOptions::default()).ok();
+        let orders: Vec<_> = self.0.iter().take(fields).filter_map(order).collect();
+        move |a, b| orders.iter().map(|order| order(a, b)).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    }
+
+    pub(super) fn partition_value(&self, column: &str, row: usize) -> Option<ScalarValue> {
+        ScalarValue::try_from_array(&self.field(|path| path == [column])?.arrays[0], row).ok()
+    }
+
+    pub(super) fn field_count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Keeps the first fields. Returns the bytes of the others.
+    pub(super) fn truncate(&mut self, fields: usize) -> usize {
+        Self(self.0.split_off(fields.min(self.0.len()))).weight_bytes()
+    }
+
+    pub(super) fn weight_bytes(&self) -> usize {
+        self.0.iter().flat_map(|field| &field.arrays).map(|array| array.get_array_memory_size() + ARRAY_BYTES).sum()
     }
 }
 
 impl FieldStatistics {
-    fn arrays(&self) -> impl Iterator<Item = &ArrayRef> {
-        [&self.least, &self.greatest, &self.nulls].into_iter().flatten()
+    fn range(&self, row: usize) -> ValueRange {
+        let [least, greatest, are_null] = &self.arrays;
+        let value = |values: &ArrayRef| ScalarValue::try_from_array(values, row).ok().filter(|value| !value.is_null());
+        let nulls = match are_null.as_boolean_opt().filter(|are_null| are_null.is_valid(row)) {
+            Some(are_null) if are_null.value(row) => Nulls::All,
+            Some(_) => Nulls::None,
+            None => Nulls::Unknown,
+        };
+        ValueRange { least: value(least), greatest: value(greatest), nulls }
+    }
+}
+
+impl Rows<'_> {
+    /// The rows that may match, each with the place of its statistics.
+    pub(super) fn kept(&self, pruner: Option<&Pruner>) -> Vec<(usize, usize)> {
+        let all: Vec<_> = self.0.iter().enumerate().flat_map(|(at, (_, rows))| rows.clone().map(move |row| (at, row))).collect();
+        Pruner::kept(pruner, self).into_iter().map(|at| all[at]).collect()
+    }
+}
+
+impl Containers for Rows<'_> {
+    fn count(&self) -> usize {
+        self.0.iter().map(|(_, rows)| rows.len()).sum()
     }
 
-    fn range(&self, at: usize, rows: Option<u64>) -> ValueRange {
-        let value = |values: &Option<ArrayRef>| ScalarValue::try_from_array(values.as_ref()?, at).ok();
-        ValueRange {
-            least: value(&self.least).and_then(|bound| widened(bound, false)),
-            greatest: value(&self.greatest).and_then(|bound| widened(bound, true)),
-            nulls: match value(&self.nulls) {
-                Some(ScalarValue::Int64(Some(0))) => Nulls::None,
-                Some(ScalarValue::Int64(Some(nulls))) if rows == Some(nulls as u64) => Nulls::All,
-                _ => Nulls::Unknown,
-            },
-        }
+    fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
+        let ranges = self.0.iter().flat_map(|(statistics, rows)| {
+            let field = statistics.field(|names| names.iter().eq(path.iter().map(|field| field.name())));
+            rows.clone().map(move |row| field.map(|field| field.range(row)).unwrap_or_default())
+        });
+        ranges.collect()
     }
 }
 
@@ -100,15 +203,46 @@ fn has_exact_bounds(data_type: &DataType) -> bool {
     !data_type.is_floating() && !matches!(data_type, DataType::Decimal128(digits, _) if *digits > EXACT_DIGITS)
 }
 
-/// A bound that allows for what writers cut off: digits below milliseconds, and the ends of long texts.
-fn widened(bound: ScalarValue, is_greatest: bool) -> Option<ScalarValue> {
-    match bound {
-        ScalarValue::TimestampMicrosecond(micros, zone) => {
-            Some(ScalarValue::TimestampMicrosecond(Some(micros?.checked_add(if is_greatest { 999 } else { -999 })?), zone))
+/// Bounds that allow for what writers cut off: digits below milliseconds, and the ends of long texts.
+fn widened(bounds: ArrayRef, are_greatest: bool) -> ArrayRef {
+    match bounds.data_type() {
+        DataType::Timestamp(TimeUnit::Microsecond, zone) => {
+            let widen = |micros: i64| micros.checked_add(if are_greatest { 999 } else { -999 });
+            let widened = bounds.as_primitive::<TimestampMicrosecondType>().unary_opt::<_, TimestampMicrosecondType>(widen);
+            Arc::new(widened.with_timezone_opt(zone.clone()))
         }
-        ScalarValue::Utf8(Some(text)) if is_greatest && (text.ends_with(CUT_MARKS) || text.chars().count() >= PREFIX_CHARS) => {
-            Some(above_prefix(text.trim_end_matches(CUT_MARKS))?.into())
+        DataType::Utf8 if are_greatest => {
+            let widen = |text: &str| {
+                let is_cut = text.ends_with(CUT_MARKS) || text.chars().count() >= PREFIX_CHARS;
+                if is_cut { above_prefix(text.trim_end_matches(CUT_MARKS)) } else { Some(text.to_owned()) }
+            };
+            Arc::new(bounds.as_string::<i32>().iter().map(|text| widen(text?)).collect::<StringArray>())
         }
-        other => (!other.is_null()).then_some(other),
+        _ => bounds,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{Float64Array, Int32Array};
+
+    use super::*;
+
+    #[test]
+    fn the_bounds_of_rows_hold_for_each_of_them() {
+        let bounds = |values: ArrayRef, rows: Range<usize>| {
+            let mut statistics = Statistics::default();
+            statistics.add_partition(&Field::new("k", values.data_type().clone(), true), values);
+            statistics.bounds(rows).0[0].range(0)
+        };
+        let numbers = || Arc::new(Int32Array::from(vec![Some(9), Some(5), Some(-1), Some(3), None, None]));
+        assert_eq!(
+            bounds(numbers(), 1..4),
+            ValueRange { least: Some((-1).into()), greatest: Some(5.into()), nulls: Nulls::None }
+        );
+        assert_eq!(bounds(numbers(), 3..5), ValueRange::default());
+        assert_eq!(bounds(numbers(), 4..6), ValueRange { nulls: Nulls::All, ..ValueRange::default() });
+        let floats = Arc::new(Float64Array::from(vec![1.0, f64::NAN]));
+        assert_eq!(bounds(floats, 0..2), ValueRange { nulls: Nulls::None, ..ValueRange::default() });
     }
 }

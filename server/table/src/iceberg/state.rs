@@ -278,26 +278,28 @@ impl TableState for IcebergState {
         .boxed()
     }
 
-    fn find<'a>(&'a self, url: &'a str, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Option<DataFile>>> {
-        self.find_in((0..self.data.len()).collect(), url, reader).boxed()
-    }
-
-    fn find_selected<'a>(
+    fn find<'a>(
         &'a self,
-        url: &'a str,
+        urls: &'a [&'a str],
         pruner: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
         reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<Option<DataFile>>> {
+    ) -> BoxFuture<'a, Result<Vec<DataFile>>> {
         async move {
-            let read = self.read().find(url);
-            let likely = read.map_or_else(
-                || self.kept_manifests(CachingPruner { pruner: pruner().as_deref(), rules: &self.header.rules, reader }),
-                |at| vec![at],
-            );
-            match self.find_in(likely, url, reader).await? {
-                None => self.find(url, reader).await,
-                found => Ok(found),
+            let mut files = Vec::with_capacity(urls.len());
+            for url in urls {
+                let read = self.read().find(url);
+                let likely = read.map_or_else(
+                    || self.kept_manifests(CachingPruner { pruner: pruner().as_deref(), rules: &self.header.rules, reader }),
+                    |at| vec![at],
+                );
+                let file = match self.find_in(likely, url, reader).await? {
+                    None => self.find_in((0..self.data.len()).collect(), url, reader).await?,
+                    found => found,
+                };
+                let Some(file) = file else { break };
+                files.push(file);
             }
+            Ok(files)
         }
         .boxed()
     }

@@ -64,18 +64,14 @@ pub(super) trait TableState: Send + Sync {
         reader: &'a MetadataReader,
     ) -> BoxFuture<'a, Result<()>>;
 
-    /// The file at a URL, if it is one of this state's.
-    fn find<'a>(&'a self, url: &'a str, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Option<DataFile>>>;
-
-    /// The same for a file that a filter has probably selected. A format whose metadata has parts reads those first that may match.
-    fn find_selected<'a>(
+    /// The files at some URLs, up to the first that is none of this state's. A filter has probably selected them, so a format
+    /// whose metadata has parts may read those first that match.
+    fn find<'a>(
         &'a self,
-        url: &'a str,
-        _pruner: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
+        urls: &'a [&'a str],
+        pruner: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
         reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<Option<DataFile>>> {
-        self.find(url, reader)
-    }
+    ) -> BoxFuture<'a, Result<Vec<DataFile>>>;
 }
 
 /// A state of a table, as one request sees it.
@@ -114,10 +110,9 @@ impl VersionedTable {
     ) -> Result<Snapshot> {
         let pruner = LazyLock::new(|| self.pruner(filter).map(Arc::new));
         let pruner = || (*pruner).clone();
-        let mut files = Vec::with_capacity(urls.len());
-        for url in urls {
-            let file = self.state.find_selected(url, &pruner, &self.reader).await.map_err(|error| self.reader.outdated(error))?;
-            files.push(file.ok_or_else(|| Error::invalid(format!("ticket: {url} is no part of {}", definition.url())))?);
+        let files = self.state.find(&urls, &pruner, &self.reader).await.map_err(|error| self.reader.outdated(error))?;
+        if let Some(url) = urls.get(files.len()) {
+            return Err(Error::invalid(format!("ticket: {url} is no part of {}", definition.url())));
         }
         Ok(self.with_files(definition, files))
     }

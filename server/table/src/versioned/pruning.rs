@@ -63,6 +63,7 @@ pub(crate) struct Pruner {
 
 impl ValueRange {
     /// The range of a column that has one value, or NULL, in all rows.
+    #[cfg(test)]
     pub(crate) fn of_constant(value: ScalarValue) -> Self {
         if value.is_null() {
             return Self { nulls: Nulls::All, ..Self::default() };

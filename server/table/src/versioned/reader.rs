@@ -15,7 +15,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::url::canonical;
 use flightcache_object::{FetchLimits, ListedName, NameRange, ObjectRef, Source, SourceRegistry, Subject};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
-use flightcache_tiers::memory::Charge;
+use flightcache_tiers::memory::{Charge, Memory};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -341,6 +341,14 @@ impl MetadataReader {
     pub(crate) fn evict(&self, directory: &str) {
         let prefix = format!("{}{directory}/", self.location);
         self.context.cache.evict_if(|url| url.starts_with(&prefix));
+    }
+
+    pub(crate) fn invalidate(&self, url: &str, what: &str) {
+        self.context.cache.invalidate(&MetadataCache::key(url, what));
+    }
+
+    pub(crate) fn memory(&self) -> &Memory {
+        self.context.cache.memory()
     }
 
     /// A missing file may have been removed after a later commit. Unless the state is the newest, the request starts over.

@@ -1,0 +1,85 @@
+//! Listings of a log. The end of one is kept with each version, and tells whether the log has only grown since.
+
+use std::sync::Arc;
+
+use flightcache_object::ListedName;
+use flightcache_proto::Result;
+
+use super::LOG;
+use crate::versioned::MetadataReader;
+
+/// Without a later checkpoint, so many commits are listed again and compared.
+const COMPARED_COMMITS: u64 = 64;
+const VERSION_DIGITS: usize = 20;
+pub(super) const CHECKPOINT: &str = ".checkpoint.";
+
+/// The commits, checkpoints and checksums of a log whose names sort after a name. All begin with a zero.
+#[derive(Default)]
+pub(super) struct LogListing {
+    pub(super) after: String,
+    pub(super) files: Vec<ListedName>,
+}
+
+/// What the cache calls the bytes of a log file whose content has this version.
+pub(super) fn bytes_key(content: impl std::fmt::Display) -> String {
+    format!("bytes {content}")
+}
+
+fn version_of(file: &ListedName) -> Option<u64> {
+    file.name.get(..VERSION_DIGITS)?.parse().ok()
+}
+
+impl LogListing {
+    pub(super) async fn of_store(reader: &MetadataReader, after: String) -> Result<Arc<Self>> {
+        Ok(Arc::new(Self { files: reader.list(LOG, "0", &after).await?, after }))
+    }
+
+    /// Whether it still has all files of an earlier listing. Otherwise commits may have been removed and written anew. Without
+    /// versions, a listing cannot tell.
+    pub(super) fn continues(&self, earlier: &Self) -> bool {
+        !earlier.files.is_empty()
+            && earlier.files.iter().all(|file| file.version.is_some() && self.find(&file.name) == Some(file))
+    }
+
+    pub(super) fn latest_version(&self) -> Option<u64> {
+        let is_version = |file: &&ListedName| file.name.get(VERSION_DIGITS..) == Some(".json") || file.name.contains(CHECKPOINT);
+        self.files.iter().rev().filter(is_version).find_map(version_of)
+    }
+
+    fn up_to(&self, version: u64) -> impl DoubleEndedIterator<Item = &ListedName> {
+        self.files.iter().filter(move |file| version_of(file).is_some_and(|of_file| of_file <= version))
+    }
+
+    /// The version of the last checkpoint up to a version, or 0.
+    pub(super) fn last_checkpoint(&self, version: u64) -> u64 {
+        self.up_to(version).rfind(|file| file.name.contains(CHECKPOINT)).and_then(version_of).unwrap_or(0)
+    }
+
+    /// The files up to a version, from the last checkpoint on, and of [`COMPARED_COMMITS`] at most.
+    pub(super) fn end(&self, version: u64) -> Arc<Self> {
+        let after = format!("{:020}", self.last_checkpoint(version).max(version.saturating_sub(COMPARED_COMMITS)));
+        let after = after.max(self.after.clone());
+        Arc::new(Self { files: self.up_to(version).filter(|file| file.name > after).cloned().collect(), after })
+    }
+
+    /// Evicts the bytes of its files that come before a later listing.
+    pub(super) fn evict_before(&self, later: &Self, reader: &MetadataReader) {
+        for ListedName { name, version, .. } in self.files.iter().take_while(|file| file.name < later.after) {
+            if let Some(version) = version {
+                reader.invalidate(&format!("{}{LOG}/{name}", reader.location()), &bytes_key(version));
+            }
+        }
+    }
+
+    pub(super) fn is_of_no_log(&self) -> bool {
+        self.files.is_empty() && !self.after.is_empty() && self.after.bytes().all(|digit| digit == b'0')
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&ListedName> {
+        self.files.binary_search_by(|file| file.name.as_str().cmp(name)).ok().map(|at| &self.files[at])
+    }
+
+    pub(super) fn weight_bytes(&self) -> u64 {
+        self.files.len() as u64 * 192
+    }
+}
