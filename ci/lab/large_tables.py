@@ -129,7 +129,8 @@ class Delta(Hive):
             "protocol": {"minReaderVersion": pa.int32(), "minWriterVersion": pa.int32()},
         }
         schema = pa.schema({name: pa.struct(fields) for name, fields in actions.items()})
-        fields = [{"name": name, "type": "date" if name == "day" else "long", "nullable": True, "metadata": {}} for name in ["t", *self.bounds(), "day"]]
+        types = dict.fromkeys(["t", *self.bounds()], "long") | {"day": "date"}
+        fields: list[Json] = [{"name": name, "type": kind, "nullable": True, "metadata": {}} for name, kind in types.items()]
         metadata = {"id": str(uuid.UUID(digest(self.name))), "format": {"provider": "parquet", "options": {}}, "createdTime": CREATED_AT_MS}
         metadata |= {"schemaString": json.dumps({"type": "struct", "fields": fields}), "partitionColumns": ["day"], "configuration": {}}
         rows: list[Json] = [{"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}, {"metaData": metadata}]
