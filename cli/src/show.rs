@@ -126,7 +126,7 @@ pub(crate) fn percent(share: Option<f64>) -> String {
 
 fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
     let bytes = |bytes: u64| ByteSize(bytes).to_string();
-    let saved = stats.saved_bytes.zip(stats.saved_requests);
+    let saved = stats.saved_bytes.zip(stats.net_requests());
     let values = stats.values_reused.unwrap_or(0);
     let results = match stats.result_capacity_bytes {
         0 => "off".to_owned(),
@@ -148,7 +148,7 @@ fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
         ("chunks hit", stats.chunks_hit.to_string()),
         ("chunks missed", format!("{} ({} joined a load)", stats.chunks_missed, stats.chunks_joined)),
         ("hit rate", percent(stats.saved_share(stats.store_bytes))),
-        ("saved", saved.map_or("–".to_owned(), |(saved, requests)| format!("{} in {requests} requests", bytes(saved)))),
+        ("saved", saved.map_or("–".to_owned(), |(saved, requests)| format!("{}, and {requests} requests net", bytes(saved)))),
         ("chunks encoded", stats.chunks_encoded.to_string()),
         ("evictions", stats.evictions.to_string()),
         ("store requests", stats.store_requests.to_string()),

@@ -39,7 +39,7 @@ fn list([what, counted]: [&str; 2], source: &str, all: Vec<(String, u64, WithSav
     }
     let more = if std::io::stdout().is_terminal() { all.len().saturating_sub(SHOWN) } else { 0 };
     let shown = all.len() - more;
-    let mut rows = table(&[what, counted, "processor", "sent", "from store", "cost", "hit rate", "resident"], 1);
+    let mut rows = table(&[what, counted, "processor", "sent", "from store", "requests", "cost", "hit rate", "resident"], 1);
     for (name, count, totals) in all.into_iter().take(shown) {
         rows.add_row([
             printable(&name),
@@ -47,6 +47,7 @@ fn list([what, counted]: [&str; 2], source: &str, all: Vec<(String, u64, WithSav
             format!("{:.1} s", totals.cpu_us as f64 / 1e6),
             ByteSize(totals.sent_bytes).to_string(),
             ByteSize(totals.store_bytes).to_string(),
+            totals.store_requests.to_string(),
             format!("${:.2}", totals.store_cost),
             percent(totals.saved_share(totals.store_bytes)),
             ByteSize(totals.resident_bytes).to_string(),

@@ -186,7 +186,7 @@ pub struct ScanStats {
     pub chunks_pulled: u64,
     /// Bytes read from the object store on behalf of this scan.
     pub store_bytes: u64,
-    /// Requests sent to the object store on behalf of this scan.
+    /// Requests sent to the object store on behalf of this scan, with listings and retries.
     pub store_requests: u64,
     /// Time spent fetching, in microseconds, summed over concurrent work.
     pub fetch_us: u64,

@@ -167,7 +167,11 @@ class _OptionalStats(TypedDict, total=False):
     saved_bytes: int | None
     """Bytes that the cache saved reading from object stores. Older servers give `None`."""
     saved_requests: int | None
-    """Requests that it saved sending to them. Older servers give `None`."""
+    """`net_saved_requests`, or 0 if that is negative. Older servers give `None`."""
+    net_saved_requests: int | None
+    """The reads that were needed, less all reads and listings that were sent."""
+    net_saved_cost: float | None
+    """The same in dollars, with the bytes."""
     values_reused: int
     """Times that a row group's values of a costly expression were cached. Missing from older servers."""
 
@@ -234,7 +238,7 @@ class Stats(_OptionalStats):
     pulled_bytes: int
     """Bytes that came from other servers."""
     store_requests: int
-    """Requests sent to object stores, retries not counted."""
+    """Requests sent to object stores: reads, listings, writes and deletes, with their retries."""
     store_bytes: int
     """Bytes read from object stores."""
     served_bytes: int

@@ -170,7 +170,7 @@ impl Server {
             let sources = settings.sources.iter().filter(|source| source.discover() == Some(is_on));
             sources.map(SourceSettings::root_url).collect()
         };
-        catalog.tables().discover(&roots(true), &roots(false));
+        catalog.tables().discover(&roots(true), &roots(false), engine.ledger());
         // It holds for the process, so one server's default must not undo another's choice.
         if !settings.sql_unwind {
             flightcache_guard::set_unwinding(false);

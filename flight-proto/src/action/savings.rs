@@ -45,26 +45,50 @@ pub struct WithSavings<T> {
     #[serde(flatten)]
     pub base: T,
     pub saved_bytes: Option<u64>,
+    /// [`Self::net_saved_requests`], or 0 if that is negative. Released clients take no negative number here.
     pub saved_requests: Option<u64>,
+    /// The reads that were needed, less all reads and listings that were sent.
+    pub net_saved_requests: Option<i64>,
+    /// The same in dollars, with the bytes.
+    pub net_saved_cost: Option<f64>,
     /// Only in a server's statistics: how often a row group's values of a costly expression were cached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values_reused: Option<u64>,
 }
 
 impl<T> WithSavings<T> {
-    pub fn new(base: T, saved: StoreReads) -> Self {
-        Self { base, saved_bytes: Some(saved.bytes), saved_requests: Some(saved.requests), values_reused: None }
+    pub fn new(base: T, bytes: u64, net_requests: i64, net_cost: f64) -> Self {
+        Self {
+            base,
+            saved_bytes: Some(bytes),
+            saved_requests: Some(net_requests.max(0).cast_unsigned()),
+            net_saved_requests: Some(net_requests),
+            net_saved_cost: Some(net_cost),
+            values_reused: None,
+        }
     }
 
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> WithSavings<U> {
-        let Self { base, saved_bytes, saved_requests, values_reused } = self;
-        WithSavings { base: change(base), saved_bytes, saved_requests, values_reused }
+        let Self { base, saved_bytes, saved_requests, net_saved_requests, net_saved_cost, values_reused } = self;
+        WithSavings { base: change(base), saved_bytes, saved_requests, net_saved_requests, net_saved_cost, values_reused }
+    }
+
+    fn with_base<U>(&self, base: U) -> WithSavings<U> {
+        let Self { saved_bytes, saved_requests, net_saved_requests, net_saved_cost, values_reused, .. } = *self;
+        WithSavings { base, saved_bytes, saved_requests, net_saved_requests, net_saved_cost, values_reused }
+    }
+
+    /// The requests that were saved, as well as the server tells them.
+    pub fn net_requests(&self) -> Option<i64> {
+        self.net_saved_requests.or(self.saved_requests.map(u64::cast_signed))
     }
 
     pub fn add_savings<U>(&mut self, other: &WithSavings<U>) {
         let sum = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).reduce(u64::saturating_add);
         self.saved_bytes = sum(self.saved_bytes, other.saved_bytes);
-        self.saved_requests = sum(self.saved_requests, other.saved_requests);
+        self.net_saved_requests = self.net_requests().into_iter().chain(other.net_requests()).reduce(i64::saturating_add);
+        self.saved_requests = self.net_saved_requests.map(|net| net.max(0).cast_unsigned());
+        self.net_saved_cost = self.net_saved_cost.into_iter().chain(other.net_saved_cost).reduce(|a, b| a + b);
         self.values_reused = sum(self.values_reused, other.values_reused);
     }
 
@@ -104,13 +128,13 @@ pub struct UsageReport {
 
 impl WithSavings<UsageRow> {
     pub fn totals(&self) -> WithSavings<Totals> {
-        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests, values_reused: None }
+        self.with_base(self.totals)
     }
 }
 
 impl WithSavings<TableUsage> {
     pub fn totals(&self) -> WithSavings<Totals> {
-        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests, values_reused: None }
+        self.with_base(self.totals)
     }
 }
 

@@ -54,6 +54,12 @@ pub struct SizingPoint {
     pub store_requests: u64,
     /// Their price, in dollars.
     pub store_cost: f64,
+    /// Bytes read from the store in the last hour.
+    #[doc(hidden)]
+    pub recent_store_bytes: u64,
+    /// The dollars that the cache saved. It is negative if the cache has cost more.
+    #[doc(hidden)]
+    pub saved_cost: f64,
 }
 
 impl SizingPoint {
@@ -75,6 +81,8 @@ impl Sizing {
                     sum.store_bytes = sum.store_bytes.saturating_add(point.store_bytes);
                     sum.store_requests = sum.store_requests.saturating_add(point.store_requests);
                     sum.store_cost += point.store_cost;
+                    sum.recent_store_bytes = sum.recent_store_bytes.saturating_add(point.recent_store_bytes);
+                    sum.saved_cost += point.saved_cost;
                 }
                 None => self.points.push(point),
             }

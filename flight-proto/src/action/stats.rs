@@ -64,7 +64,7 @@ pub struct Stats {
     pub chunks_pulled: u64,
     /// Bytes that came from other servers, of arrays or of Parquet.
     pub pulled_bytes: u64,
-    /// Requests sent to object stores, retries not counted.
+    /// Requests sent to object stores: reads, listings, writes and deletes, with their retries.
     pub store_requests: u64,
     /// Bytes read from object stores.
     pub store_bytes: u64,

@@ -79,9 +79,9 @@ pub struct Totals {
     pub cpu_us: u64,
     /// Bytes sent to clients.
     pub sent_bytes: u64,
-    /// Reads of the object store.
+    /// Requests to the object store: reads, listings, writes and deletes, with their retries.
     pub store_requests: u64,
-    /// Their bytes.
+    /// The bytes that they read.
     pub store_bytes: u64,
     /// Their cost in dollars, by the server's `prices`.
     pub store_cost: f64,

@@ -119,7 +119,7 @@ pub struct Engine {
     ledger: Arc<Ledger>,
     started_at: std::time::Instant,
     /// Its lock is taken before that of the sizing models, so that both start over together.
-    demand_before_resizing: std::sync::Mutex<sizing::Demand>,
+    sizing_history: std::sync::Mutex<sizing::SizingHistory>,
 }
 
 impl Engine {
@@ -167,7 +167,7 @@ impl Engine {
             slow_requests,
             ledger,
             started_at,
-            demand_before_resizing: std::sync::Mutex::default(),
+            sizing_history: std::sync::Mutex::default(),
         }))
     }
 
@@ -341,7 +341,9 @@ impl Engine {
                         return Ok(());
                     }
                     engine.store.expect(&group, &files);
-                    engine.store.chunks(&group, &files).await.map(drop).map_err(|error| engine.catalog.invalidate_after(error, &planned))
+                    let loaded = engine.store.chunks(&group, &files).await;
+                    group.tally.save_nothing();
+                    loaded.map(drop).map_err(|error| engine.catalog.invalidate_after(error, &planned))
                 };
                 async move { AbortOnDropHandle::new(tokio::spawn(load)).await.unwrap_or_else(|panic| Err(task_panicked(&url, "warming", panic))) }
             }).buffered(WARM_AT_A_TIME);

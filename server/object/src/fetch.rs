@@ -10,12 +10,14 @@ use std::time::Instant;
 use flightcache_base::fair_queue::FairQueue;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::telemetry::store_use::{StoreCounter, Verb};
 use flightcache_proto::{Error, ErrorKind};
 use object_store::{GetOptions, GetResult, ObjectMeta, ObjectStoreExt as _};
 
 pub use self::ranges::read_bytes;
 pub use self::ranges::reads_of;
 pub use self::suffix::Suffix;
+use super::backend::Backend;
 use super::source::ObjectRef;
 use super::transport::{Failure, Progress, describe};
 
@@ -26,13 +28,18 @@ const SPARE_REQUESTS_FOR_EACH: usize = 4;
 #[derive(Clone)]
 pub struct FetchLimits {
     requests: Arc<FairQueue>,
+    counter: StoreCounter,
     metrics: Arc<Metrics>,
 }
 
 impl FetchLimits {
     /// `max_requests` reads at a time, shared fairly between users, and an eighth more for users who have few.
     pub fn new(max_requests: usize, metrics: Arc<Metrics>) -> Self {
-        Self { requests: FairQueue::new(max_requests, SPARE_REQUESTS_FOR_EACH.min(max_requests)), metrics }
+        Self {
+            requests: FairQueue::new(max_requests, SPARE_REQUESTS_FOR_EACH.min(max_requests)),
+            counter: StoreCounter::new(&metrics),
+            metrics,
+        }
     }
 }
 
@@ -54,17 +61,22 @@ impl ObjectRef {
         let has_body = !options.head;
         limits.metrics.store_requests.inc();
         let answer = async {
+            // The transport counts the requests to remote stores.
+            if !matches!(self.source.backend, Backend::Remote(_)) {
+                limits.counter.count_request(Verb::Read);
+            }
             let answer: GetResult = self.source.store.get_opts(&self.path, options).await?;
             let (meta, bytes) = (answer.meta.clone(), if has_body { answer.range.end - answer.range.start } else { 0 });
-            Ok((meta, read(answer).await?, bytes))
+            let read = read(answer).await?;
+            limits.counter.count_bytes(bytes);
+            Ok((meta, read, bytes))
         };
-        let answer: object_store::Result<_> = answer.await;
+        let answer: object_store::Result<_> = meter.paying(answer).await;
         if answer.is_ok() {
             self.source.health.note_read();
         }
         let bytes = answer.as_ref().map_or(0, |(_, _, bytes)| *bytes);
-        limits.metrics.store_bytes.inc_by(bytes);
-        meter.fetched(bytes, started.elapsed());
+        meter.received(bytes, started.elapsed());
         let figures = [("flightcache.bytes", bytes), ("flightcache.retries", progress.retried())];
         meter.store_request("read object", started, &self.url, what, &figures);
         limits.metrics.fetch_seconds.observe(started.elapsed().as_secs_f64());

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flightcache_base::telemetry::meter::with_current_payer;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use object_store::{Attribute, Attributes, GetOptions, MultipartUpload, PutMode, PutOptions, PutPayload};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -245,17 +246,18 @@ impl Upload {
         };
         let part = self.multipart.insert(multipart).put_part(payload);
         self.parts += 1;
-        self.in_flight.spawn(async move {
+        self.in_flight.spawn(with_current_payer(async move {
             let _permit = permit;
             part.await
-        });
+        }));
         self.wait_for_parts(left_in_flight).await
     }
 
     async fn start(&mut self) -> Result<Box<dyn MultipartUpload>> {
         let ObjectRef { source, path, .. } = self.object.clone();
         let attributes = self.attributes();
-        let starting = tokio::spawn(async move { source.store.put_multipart_opts(&path, attributes.into()).await });
+        let starting =
+            tokio::spawn(with_current_payer(async move { source.store.put_multipart_opts(&path, attributes.into()).await }));
         let started = self.starting.insert(starting).await;
         self.starting = None;
         started.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| self.error(&error))

@@ -68,7 +68,7 @@ impl ObjectRef {
         let mut metas = metas_beginning(&self.source, &beginning, after);
         let mut count = 0;
         while count < range.limit {
-            let meta = metas.try_next().await.map_err(|error| store_error(&self.url, "listing", &error))?;
+            let meta = meter.paying(metas.try_next()).await.map_err(|error| store_error(&self.url, "listing", &error))?;
             let Some(meta) = meta else { break };
             let name = meta.location.as_ref().strip_prefix(&directory);
             if let Some(name) = name.filter(|name| name.starts_with(range.beginning) && *name > range.after) {

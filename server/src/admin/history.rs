@@ -28,6 +28,7 @@ pub(super) struct Sample {
     at_ms: u64,
     #[serde(flatten)]
     counts: TierCounts,
+    store_bytes: u64,
     /// Requests that ended in one of the [`FAULTS`].
     failed: u64,
 }
@@ -38,7 +39,8 @@ impl Sample {
         let families = metrics.requests.collect();
         let series = families.iter().flat_map(prometheus::proto::MetricFamily::get_metric);
         let faults = series.filter(|series| series.get_label().iter().any(|label| is_fault(label.value())));
-        Self { at_ms: now_ms(), counts, failed: faults.map(|series| series.get_counter().get_value() as u64).sum() }
+        let failed = faults.map(|series| series.get_counter().get_value() as u64).sum();
+        Self { at_ms: now_ms(), counts, store_bytes: metrics.store_bytes.get(), failed }
     }
 }
 
@@ -49,6 +51,7 @@ impl History {
         loop {
             looks.tick().await;
             self.add(Sample::new(engine.tier_counts(), engine.metrics()));
+            engine.sample_sizing();
             // What is old makes room for others, though nobody looks.
             engine.slow_requests().forget();
         }
@@ -77,7 +80,7 @@ mod tests {
     fn an_hour_is_kept() {
         let history = History::default();
         for at_ms in 0..500 {
-            history.add(Sample { at_ms, counts: TierCounts { memory: at_ms, ..TierCounts::default() }, failed: 0 });
+            history.add(Sample { at_ms, counts: TierCounts { memory: at_ms, ..TierCounts::default() }, ..Sample::default() });
         }
         let samples = history.until(Sample { counts: TierCounts { memory: 500, ..TierCounts::default() }, ..Sample::default() });
         assert_eq!((samples.len(), samples[0].at_ms, samples[SAMPLES].counts.memory), (SAMPLES + 1, 139, 500));

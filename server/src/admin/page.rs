@@ -15,6 +15,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use flightcache_base::telemetry::store_use::Verb;
 use flightcache_proto::action::{
     Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus, WithSavings,
 };
@@ -176,6 +177,7 @@ struct Figures<'a> {
     stats: Stats,
     tiers: TierCounts,
     prices: Prices,
+    bill: WithSavings<Bill>,
     history: Vec<Sample>,
     statements: Vec<StatementUsage>,
     users: Vec<(String, WithSavings<Totals>)>,
@@ -191,6 +193,13 @@ struct Figures<'a> {
     ports: Option<&'a Ports>,
     has_tls: bool,
     needs_token: bool,
+}
+
+/// What this node's requests to the stores have cost.
+#[derive(Serialize)]
+struct Bill {
+    listings: u64,
+    cost: f64,
 }
 
 #[derive(Serialize)]
@@ -229,11 +238,14 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         slots: owned.total,
         share: f64::from(owned.preferred) / f64::from(all),
     });
+    let used = engine.metrics().store_use();
+    let prices = engine.ledger().prices();
     json(&Figures {
         node: engine.cluster().node_id(),
         stats: engine.stats_for(&caller),
         tiers,
         prices: page.prices,
+        bill: used.with_savings(Bill { listings: used.sent(Verb::List), cost: used.cost(prices) }, prices),
         history: page.history.until(Sample::new(tiers, engine.metrics())),
         statements: usage.statements,
         users,

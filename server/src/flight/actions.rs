@@ -69,7 +69,10 @@ pub(super) async fn run(
             let url = request.unwrap_or_default().url;
             let pages = list::pages(sql, url.as_deref(), caller).await;
             let pages = audited(caller, name, url.as_deref().unwrap_or_default(), pages)?;
-            return Ok(pages.map(|page| to_result(&page?)).boxed());
+            // The store is asked as the pages are sent.
+            let meter = Arc::clone(meter);
+            let next = move |mut pages: BoxStream<'static, _>| meter.paying(async move { Some((pages.next().await?, pages)) });
+            return Ok(futures::stream::unfold(pages, next).map(|page: Result<_>| to_result(&page?)).boxed());
         }
         action::EVICT => {
             let request: UrlRequest = parse(name, body)?;
@@ -162,7 +165,7 @@ async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, 
     // Any body is taken: a client may send one that says nothing.
     let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
     if request.catalog_wait_ms > 0 {
-        sql.engine().catalog().tables().names().discover().await;
+        sql.engine().catalog().tables().names().discover(caller).await;
     }
     let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().catalog().sources_info(caller) };
     let catalogs = sql.external_catalogs(caller);

@@ -65,7 +65,7 @@ pub(super) async fn run(
     let (size, version) = match object.suffix(1, None, &limits, &meter).await {
         Ok(Suffix::Read { size, version, .. }) => (size, version),
         Ok(Suffix::NotModified) => return Err(Error::internal(format!("{url}: the store did not send it"))),
-        Err(error) if error.kind == ErrorKind::Corrupt && object.is_empty().await => (0, None),
+        Err(error) if error.kind == ErrorKind::Corrupt && meter.paying(object.is_empty()).await => (0, None),
         Err(error) => return Err(error),
     };
     let mut report = Report { caller, object, sent_bytes: 0, outcome: ErrorKind::Cancelled.as_str() };

@@ -23,7 +23,7 @@ pub(super) async fn pages(sql: &Sql, url: Option<&str>, caller: &Caller) -> Resu
             if let Some(scratch) = sql.engine().scratch() {
                 scratch.catch_up().await;
             }
-            tables.names().discover().await;
+            tables.names().discover(caller).await;
             sources_and_tables(sql, caller)
         }
         Some(url) if url.contains("://") => tables.sources().browse(url, caller)?,

@@ -268,7 +268,7 @@ impl FlightService for FlightcacheService {
             (None, Some((request, memory))) if r#type == flightcache::download::ACTION => {
                 download::run(self.sql.engine(), &body, request, &memory).await
             }
-            (None, _) => actions::run(&self.sql, &r#type, &body, &caller, &meter).await,
+            (None, _) => meter.paying(Box::pin(actions::run(&self.sql, &r#type, &body, &caller, &meter))).await,
         };
         let results = self.count("do_action", results)?;
         Ok(Response::new(results.map_err(|error| status(&error)).boxed()))

@@ -1,4 +1,4 @@
-//! The prices by which the page estimates what the cache saves.
+//! The prices of what the stores are asked, and of what the cache saves.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Prices {
-    /// For a million reads.
+    /// For a million reads. A listing or a write costs 12.5 times as much as a read, and a delete nothing.
     pub million_requests: f64,
     /// For 10⁹ bytes read: nothing within a region, as a rule.
     pub gigabyte: f64,

@@ -46,6 +46,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use datafusion::physical_expr::PhysicalExpr;
 use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::ledger::Ledger;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
@@ -209,17 +210,17 @@ impl Tables {
 
     /// Begins to find the tables in the sources with these roots. The sources in `excluded` are left out.
     #[doc(hidden)]
-    pub fn discover(&self, roots: &[String], excluded: &[String]) {
-        self.names.discovery.start(&self.sources, roots, excluded);
+    pub fn discover(&self, roots: &[String], excluded: &[String], ledger: &Arc<Ledger>) {
+        self.names.discovery.start(&self.sources, roots, excluded, ledger);
     }
 
     /// A name may be that of a dataset which this node has yet to hear of, or of a table that it has yet to discover.
-    async fn catch_up_for(&self, table: &str) {
+    async fn catch_up_for(&self, table: &str, caller: &Caller) {
         if !table.contains("://") && !self.names.is_configured(table) {
             self.names.catch_up().await;
             let name = TableDefinition::parse(table).map(|asked| asked.url().to_owned()).unwrap_or_default();
             if self.catalogs.parse(&name).is_none() && matches!(self.names.find(&name, &Caller::everybody()), Ok(None)) {
-                self.names.discover_missing().await;
+                self.names.discover_missing(caller).await;
             }
         }
     }
@@ -253,7 +254,7 @@ impl Tables {
 
     /// The URL of a table. That of a catalog's table is its location, for which the catalog may be asked.
     pub async fn locate(&self, table: &str, caller: &Caller) -> Result<(String, UrlTarget)> {
-        self.catch_up_for(table).await;
+        self.catch_up_for(table, caller).await;
         let definition = self.definition(table, caller)?;
         let (url, scope) = match self.catalogs.parse(definition.url()) {
             None => return Ok((definition.url().to_owned(), self.target(definition.url(), caller)?)),

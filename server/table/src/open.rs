@@ -54,7 +54,7 @@ impl Tables {
 
     /// Opens a table, as fresh as its source asks.
     pub async fn open(&self, table: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
-        self.catch_up_for(table).await;
+        self.catch_up_for(table, caller).await;
         let definition = self.definition(table, caller)?;
         if let Some(pinned) = definition.pinned() {
             let files = TableFiles::Versioned(self.open_pinned(&definition, pinned, caller, footers).await?);

@@ -6,9 +6,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_guard::Share;
-use flightcache_proto::action::{StoreReads, Totals, UsageRow, WithSavings};
+use flightcache_proto::action::{Totals, UsageRow, WithSavings};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
+use super::metrics::Metrics;
+use super::store_use::{StorePrices, StoreUse};
 use crate::caller::{Caller, CallerKind, Weight};
 
 /// Further tables of a user count as no table.
@@ -28,34 +30,42 @@ type RowKey = (Option<Arc<str>>, bool);
 
 #[derive(Debug, Default)]
 struct State {
-    users: HashMap<Arc<str>, HashMap<RowKey, WithSavings<Totals>>>,
+    users: HashMap<Arc<str>, HashMap<RowKey, (Totals, StoreUse)>>,
     rows: usize,
-    /// Dollars for a read of the store, and for a byte.
-    prices: (f64, f64),
+    prices: StorePrices,
 }
 
 impl Ledger {
     /// Sets the store's prices, in dollars.
     pub fn set_prices(&self, per_request: f64, per_byte: f64) {
-        self.lock().prices = (per_request, per_byte);
+        self.lock().prices = StorePrices { per_read: per_request, per_byte };
     }
 
-    /// Returns the store's price for these requests and bytes, in dollars.
     #[doc(hidden)]
-    pub fn cost(&self, requests: u64, bytes: u64) -> f64 {
-        let (per_request, per_byte) = self.lock().prices;
-        requests as f64 * per_request + bytes as f64 * per_byte
+    pub fn prices(&self) -> StorePrices {
+        self.lock().prices
     }
 
-    fn add(&self, user: &Arc<str>, key: RowKey, totals: WithSavings<Totals>) {
+    /// Charges the server with the use of stores that no meter has paid for.
+    #[doc(hidden)]
+    pub fn charge_unpaid(&self, metrics: &Metrics) {
+        let unpaid = std::mem::take(&mut *metrics.unpaid_store_use.lock().unwrap_or_else(PoisonError::into_inner));
+        if unpaid != StoreUse::default() {
+            self.add(&"(server)".into(), (None, false), Totals::default(), unpaid);
+        }
+    }
+
+    fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals, used: StoreUse) {
         let State { users, rows, .. } = &mut *self.lock();
         let user = if users.len() < MAX_USERS || users.contains_key(user) { Arc::clone(user) } else { OTHER_USERS.into() };
         let own = users.entry(user).or_default();
         let key = if *rows < MAX_ROWS || own.contains_key(&key) { key } else { (None, key.1) };
-        *own.entry(key).or_insert_with(|| {
+        let row = own.entry(key).or_insert_with(|| {
             *rows += 1;
-            WithSavings::default()
-        }) += totals;
+            Default::default()
+        });
+        row.0 += totals;
+        row.1 += used;
     }
 
     /// Each row has a flag: whether it counts requests that read a granted view.
@@ -67,15 +77,12 @@ impl Ledger {
     #[doc(hidden)]
     pub fn rows_with_savings(&self) -> Vec<(WithSavings<UsageRow>, bool)> {
         let state = self.lock();
-        let (per_request, per_byte) = state.prices;
         let rows = state.users.iter().flat_map(|(user, own)| own.iter().map(move |row| (user, row)));
-        rows.map(|(user, ((url, is_concealed), totals))| {
-            let store_cost = totals.store_requests as f64 * per_request + totals.store_bytes as f64 * per_byte;
-            let url = url.as_deref().map(str::to_owned);
-            (
-                totals.map(|totals| UsageRow { user: user.to_string(), url, totals: Totals { store_cost, ..totals } }),
-                *is_concealed,
-            )
+        rows.map(|(user, ((url, is_concealed), (totals, used)))| {
+            let store_cost = used.cost(state.prices);
+            let totals = Totals { store_requests: used.requests(), store_bytes: used.bytes, store_cost, ..*totals };
+            let row = UsageRow { user: user.to_string(), url: url.as_deref().map(str::to_owned), totals };
+            (used.with_savings(row, state.prices), *is_concealed)
         })
         .collect()
     }
@@ -129,30 +136,28 @@ impl Bill {
     }
 
     /// Adds a request's figures to the ledger, divided between its tables.
-    pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, is_concealed: bool, mut totals: Totals, saved: StoreReads) {
+    pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, is_concealed: bool, mut totals: Totals, used: StoreUse) {
         if self.is_forwarded {
             totals = Totals { statements: 0, reads: 0, sent_bytes: 0, ..totals };
         }
-        if totals == Totals::default() && saved == StoreReads::default() {
+        if totals == Totals::default() && used == StoreUse::default() {
             return;
         }
         tables.sort_unstable();
         let count = tables.len().max(1) as u64;
         for at in 0..count {
             let part = |sum: u64| sum / count + u64::from(at < sum % count);
-            let saved = StoreReads { requests: part(saved.requests), bytes: part(saved.bytes) };
+            let used = used.zip(used, |sum, _| part(sum));
             let part = Totals {
                 statements: part(totals.statements),
                 reads: if tables.is_empty() { 0 } else { totals.reads },
                 cpu_us: part(totals.cpu_us),
                 sent_bytes: part(totals.sent_bytes),
-                store_requests: part(totals.store_requests),
-                store_bytes: part(totals.store_bytes),
                 chunks: part(totals.chunks),
                 chunks_cached: part(totals.chunks_cached),
                 ..Totals::default()
             };
-            self.ledger.add(&self.share.user, (tables.get(at as usize).cloned(), is_concealed), WithSavings::new(part, saved));
+            self.ledger.add(&self.share.user, (tables.get(at as usize).cloned(), is_concealed), part, used);
         }
     }
 }
@@ -181,7 +186,8 @@ mod tests {
             ledger.add(
                 &format!("user {}", at % 3_000).into(),
                 (Some(table), false),
-                WithSavings::new(Totals { statements: 1, ..Totals::default() }, StoreReads::default()),
+                Totals { statements: 1, ..Totals::default() },
+                StoreUse::default(),
             );
         }
         let rows = ledger.rows();

@@ -1,5 +1,6 @@
 //! What one request took: rows, chunks by tier, and time by stage. The meter also says whose request it is, for the scheduler and the ledger.
 
+mod account;
 mod demand;
 mod raw_stats;
 mod warnings;
@@ -10,9 +11,13 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use flightcache_guard::{Payer, Share, Threads, exempt};
-use flightcache_proto::action::{StoreReads, Totals};
+use flightcache_proto::action::Totals;
 use flightcache_proto::{Result, ScanStats, SpanContext, Warning};
 
+use self::account::Account;
+pub(super) use self::account::charge_current;
+#[doc(hidden)]
+pub use self::account::with_current_payer;
 #[doc(hidden)]
 pub use self::demand::RequestDemand;
 #[doc(hidden)]
@@ -48,7 +53,6 @@ struct Charges {
     /// Whether it is a statement, if it returned rows to a client.
     is_statement: Option<bool>,
     demand: RequestDemand,
-    saved: StoreReads,
     /// The request's warnings, each with its subject.
     warnings: Vec<(String, Warning)>,
 }
@@ -56,8 +60,6 @@ struct Charges {
 /// The figures of the ledger that a meter counts where the work is done.
 fn loads(stats: &ScanStats) -> Totals {
     Totals {
-        store_requests: stats.store_requests,
-        store_bytes: stats.store_bytes,
         chunks: stats.chunks_hit + stats.chunks_missed,
         chunks_cached: stats.chunks_hit + stats.chunks_from_disk + stats.chunks_pulled,
         ..Totals::default()
@@ -123,7 +125,8 @@ macro_rules! meter {
             waits: Mutex<Waits>,
             /// Where the request evaluates open-ended expressions, while it does. The lock is held while they are leased.
             threads: Mutex<Weak<Threads>>,
-            bill: OnceLock<Bill>,
+            bill: OnceLock<Arc<Bill>>,
+            account: Arc<Account>,
             /// The lock guards this field only.
             charges: Mutex<Charges>,
             /// The lock guards this field only.
@@ -138,7 +141,9 @@ macro_rules! meter {
 
             /// The statistics so far, also those of hidden rows.
             pub(super) fn raw(&self) -> RawStats {
-                RawStats(ScanStats { $($field: self.$field.load(Ordering::Relaxed),)* stale: self.is_stale.load(Ordering::Relaxed) })
+                let mut stats = ScanStats { $($field: self.$field.load(Ordering::Relaxed),)* stale: self.is_stale.load(Ordering::Relaxed) };
+                stats.store_requests += self.account.requests.load(Ordering::Relaxed);
+                RawStats(stats)
             }
 
             /// Counts what a scan took that is part of this, but for what is told of its own answer.
@@ -217,15 +222,23 @@ impl ScanMeter {
         meter
     }
 
+    /// Of work that is charged to a caller, and is no response of its own.
+    #[doc(hidden)]
+    pub fn charged_to(ledger: &Arc<Ledger>, caller: &Caller) -> Arc<Self> {
+        let meter = Self::preliminary();
+        meter.charge_to(ledger, caller, None);
+        Arc::new(meter)
+    }
+
     /// Says whose request this is, before any work is done for it. Only the first call counts. `forwarded` is the [`Self::user_header`] of
     /// another node's request.
     pub fn charge_to(&self, ledger: &Arc<Ledger>, caller: &Caller, forwarded: Option<&str>) {
         if self.bill().is_none() {
-            exempt(|| self.bill.get_or_init(|| Bill::new(ledger, caller, forwarded)));
+            exempt(|| self.bill.get_or_init(|| Arc::new(Bill::new(ledger, caller, forwarded))));
         }
     }
 
-    fn bill(&self) -> Option<&Bill> {
+    fn bill(&self) -> Option<&Arc<Bill>> {
         self.whole.as_deref().map_or_else(|| self.bill.get(), Self::bill)
     }
 
@@ -360,6 +373,12 @@ impl ScanMeter {
     /// One read from a store.
     pub fn fetched(&self, bytes: u64, elapsed: Duration) {
         self.store_requests.fetch_add(1, Ordering::Relaxed);
+        self.received(bytes, elapsed);
+    }
+
+    /// The same of a read that was counted as it was sent.
+    #[doc(hidden)]
+    pub fn received(&self, bytes: u64, elapsed: Duration) {
         self.store_bytes.fetch_add(bytes, Ordering::Relaxed);
         add_time(&self.fetch_us, elapsed);
     }
@@ -376,7 +395,7 @@ impl AsRef<Share> for ScanMeter {
 impl Drop for ScanMeter {
     fn drop(&mut self) {
         let Some(bill) = self.bill() else { return };
-        let Charges { tables, added, is_statement, saved, .. } = std::mem::take(&mut *self.charges());
+        let Charges { tables, added, is_statement, .. } = std::mem::take(&mut *self.charges());
         let RawStats(stats) = self.raw();
         let all = loads(&stats);
         let totals = Totals {
@@ -384,13 +403,12 @@ impl Drop for ScanMeter {
             reads: u64::from(is_statement.is_some()),
             cpu_us: if self.whole.is_none() { bill.share.used().as_micros() as u64 } else { 0 },
             sent_bytes: stats.bytes,
-            store_requests: all.store_requests.saturating_sub(added.store_requests),
-            store_bytes: all.store_bytes.saturating_sub(added.store_bytes),
             chunks: all.chunks.saturating_sub(added.chunks),
             chunks_cached: all.chunks_cached.saturating_sub(added.chunks_cached),
             ..Totals::default()
         };
-        exempt(|| bill.settle(tables, self.is_concealed(), totals, saved));
+        let used = std::mem::take(&mut *self.account.unsettled());
+        exempt(|| bill.settle(tables, self.is_concealed(), totals, used));
     }
 }
 

@@ -1,14 +1,18 @@
-//! Every metric: its name, unit, labels and meaning. Imports nothing of the server.
+//! Every metric: its name, unit, labels and meaning.
+
+use std::sync::{Arc, Mutex};
 
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+
+use super::store_use::StoreUse;
 
 /// Stage latencies: 50 µs to 26 s, in steps of two.
 const STAGE_BUCKETS: (f64, f64, usize) = (50e-6, 2.0, 20);
 
 macro_rules! metrics {
     (
-        counters { $($counter:ident: $counter_name:literal, $counter_help:literal;)* }
-        labelled { $($labelled:ident[$($label:literal),*]: $labelled_name:literal, $labelled_help:literal;)* }
+        counters { $($(#[$counter_attribute:meta])* $counter:ident: $counter_name:literal, $counter_help:literal;)* }
+        labelled { $($(#[$labelled_attribute:meta])* $labelled:ident[$($label:literal),*]: $labelled_name:literal, $labelled_help:literal;)* }
         gauges { $($gauge:ident: $gauge_name:literal, $gauge_help:literal;)* }
         labelled_gauges { $($labelled_gauge:ident[$($gauge_label:literal),*]: $labelled_gauge_name:literal, $labelled_gauge_help:literal;)* }
         histograms { $($histogram:ident: $histogram_name:literal, $histogram_help:literal;)* }
@@ -17,8 +21,10 @@ macro_rules! metrics {
         #[derive(Debug)]
         pub struct Metrics {
             registry: Registry,
-            $(#[doc = $counter_help] pub $counter: IntCounter,)*
-            $(#[doc = $labelled_help] pub $labelled: IntCounterVec,)*
+            /// The use of stores that no meter pays for, until the ledger takes it.
+            pub(super) unpaid_store_use: Arc<Mutex<StoreUse>>,
+            $(#[doc = $counter_help] $(#[$counter_attribute])* pub $counter: IntCounter,)*
+            $(#[doc = $labelled_help] $(#[$labelled_attribute])* pub $labelled: IntCounterVec,)*
             $(#[doc = $gauge_help] pub $gauge: IntGauge,)*
             $(#[doc = $labelled_gauge_help] pub $labelled_gauge: IntGaugeVec,)*
             $(#[doc = $histogram_help] pub $histogram: Histogram,)*
@@ -37,7 +43,7 @@ macro_rules! metrics {
                     let $histogram = Histogram::with_opts(HistogramOpts::new($histogram_name, $histogram_help).buckets(buckets))?;
                     registry.register(Box::new($histogram.clone()))?;
                 )*
-                Ok(Self { registry, $($counter,)* $($labelled,)* $($gauge,)* $($labelled_gauge,)* $($histogram,)* })
+                Ok(Self { registry, unpaid_store_use: Arc::default(), $($counter,)* $($labelled,)* $($gauge,)* $($labelled_gauge,)* $($histogram,)* })
             }
         }
     };
@@ -50,7 +56,9 @@ metrics! {
         hit_bytes: "flightcache_chunk_hit_bytes_total", "Bytes of chunks found in memory, in their cached encoding";
         miss_bytes: "flightcache_chunk_miss_bytes_total", "Parquet bytes of chunks that had to be read from the store";
         saved_bytes: "flightcache_store_bytes_saved_total", "Bytes that the store would have served without the cache: memory, disks, other servers or reused results had them";
-        saved_requests: "flightcache_store_requests_saved_total", "Requests that the store would have been sent for those bytes";
+        saved_requests: "flightcache_store_requests_saved_total", "Needed requests less the reads and listings that were sent. It stands still while that difference falls";
+        #[doc(hidden)] needed_requests: "flightcache_store_requests_needed_total", "Reads that the requested column chunks would have taken without the cache";
+        #[doc(hidden)] needed_bytes: "flightcache_store_bytes_needed_total", "Bytes of those reads";
         store_requests: "flightcache_store_requests_total", "Reads sent to object stores, retries not counted";
         store_http_requests: "flightcache_store_http_requests_total", "HTTP requests sent to object stores, retries and listings counted";
         store_bytes: "flightcache_store_bytes_total", "Bytes read from object stores";
@@ -87,6 +95,7 @@ metrics! {
         spans_dropped: "flightcache_spans_dropped_total", "Spans that the OpenTelemetry collector did not take, or not as fast as they came";
     }
     labelled {
+        #[doc(hidden)] store_verbs["verb"]: "flightcache_store_billed_requests_total", "Requests to stores with their retries, by what they cost: read, list, write or delete";
         disk_errors["operation"]: "flightcache_disk_errors_total", "What went wrong with disks: reads and writes that failed, records that were damaged";
         disk_skipped["reason"]: "flightcache_disk_skipped_total", "Chunks on disk that were read elsewhere: the disk is slower than the store, or did not answer";
         peer_pulls["ask", "status"]: "flightcache_peer_pulls_total", "Row groups and footers asked of other servers, by what was asked and how it ended";

@@ -1,5 +1,5 @@
 //! What observes the server: [`metrics`] of the process, a [`meter`] for each request, [`spans`], the [`log`], access traces ([`record`]),
-//! usage by user and table ([`ledger`]), slow requests, and the report that ends an answer.
+//! usage by user and table ([`ledger`]), the stores' bill (`store_use`), slow requests, and the report that ends an answer.
 
 pub mod answer_report;
 pub mod ledger;
@@ -9,6 +9,8 @@ pub mod metrics;
 pub mod record;
 pub mod slow_requests;
 pub mod spans;
+#[doc(hidden)]
+pub mod store_use;
 mod target;
 
 pub use target::Target;

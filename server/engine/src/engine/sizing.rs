@@ -1,65 +1,109 @@
-//! What this node would have read from the store with other capacities.
+//! What this node would have read from the store with other capacities: since it started, and in the last hour.
 
+use std::collections::VecDeque;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flightcache_base::telemetry::store_use::{StoreUse, Verb};
 use flightcache_proto::action::{SizingPoint, SizingTier};
 use flightcache_tiers::sizing::SCALES;
+use tokio::time::Instant;
 
 use super::Engine;
 
-/// What the store was asked, and what it would have been asked without a cache.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Demand {
-    store_bytes: u64,
-    store_requests: u64,
-    asked_bytes: u64,
-    asked_requests: u64,
+const RECENT: Duration = Duration::from_hours(1);
+
+/// The store's bytes at each of the memory's [`SCALES`], and at each of the disk's.
+type Curves = [[f64; 6]; 2];
+
+/// The counts at earlier times, from which the curve's two periods begin.
+#[derive(Debug, Default)]
+pub(super) struct SizingHistory {
+    before_resizing: StoreUse,
+    /// The last sample that is no longer recent.
+    before_recent: Curves,
+    /// The oldest comes first.
+    samples: VecDeque<(Instant, Curves)>,
+}
+
+impl SizingHistory {
+    fn add(&mut self, now: Instant, curves: Curves) {
+        self.samples.push_back((now, curves));
+        while let Some((_, old)) = self.samples.pop_front_if(|(at, _)| now - *at >= RECENT) {
+            self.before_recent = old;
+        }
+    }
 }
 
 impl Engine {
-    fn demand(&self) -> Demand {
-        let store_bytes = self.metrics.store_bytes.get();
-        let store_requests = self.metrics.store_requests.get();
-        let asked_bytes = store_bytes + self.metrics.saved_bytes.get();
-        Demand { store_bytes, store_requests, asked_bytes, asked_requests: store_requests + self.metrics.saved_requests.get() }
+    fn sizing_history(&self) -> MutexGuard<'_, SizingHistory> {
+        self.sizing_history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The real use of the store since the capacity was set, and the curves around it.
+    fn curves(&self, history: &SizingHistory) -> (StoreUse, Curves) {
+        let used = self.metrics.store_use().zip(history.before_resizing, u64::saturating_sub);
+        let extra = self.store.sizing().extra_misses();
+        (used, [extra.memory, extra.disk].map(|extra| extra.map(|bytes| used.bytes as f64 + bytes)))
     }
 
     /// Starts the curve over, since its sizes are multiples of the capacity.
     pub(super) fn restart_sizing(&self) {
-        let mut before = self.demand_before_resizing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut history = self.sizing_history();
         self.store.sizing().restart(self.store.memory());
-        *before = self.demand();
+        *history = SizingHistory { before_resizing: self.metrics.store_use(), ..SizingHistory::default() };
+    }
+
+    /// Notes the curve, so that it can later be told from what is recent. It has to be called regularly.
+    #[doc(hidden)]
+    pub fn sample_sizing(&self) {
+        let mut history = self.sizing_history();
+        let (_, curves) = self.curves(&history);
+        history.add(Instant::now(), curves);
     }
 
     /// This node's curve, since it started or its capacity was changed.
     #[doc(hidden)]
     pub fn sizing(&self) -> Vec<SizingPoint> {
-        let before = self.demand_before_resizing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let now = self.demand();
-        let since = |count: fn(&Demand) -> u64| (count(&now) - count(&before)) as f64;
-        let asked_bytes = since(|demand| demand.asked_bytes);
-        let real_bytes = since(|demand| demand.store_bytes);
-        let requests_per_byte = since(|demand| demand.asked_requests) / asked_bytes.max(1.0);
-        let point = |tier: SizingTier, capacity_bytes: u64, scale: f64, extra_bytes: f64| {
-            let store_bytes = (real_bytes + extra_bytes).clamp(0.0, asked_bytes);
-            let store_requests =
-                (since(|demand| demand.store_requests) + (store_bytes - real_bytes) * requests_per_byte).max(0.0);
+        let history = self.sizing_history();
+        let (used, curves) = self.curves(&history);
+        let prices = self.ledger().prices();
+        let asked_bytes = used.bytes + used.saved_bytes;
+        let requests_per_byte = used.needed.requests as f64 / used.needed.bytes.max(1) as f64;
+        let tiers =
+            [(SizingTier::Memory, self.store.memory().capacity_bytes()), (SizingTier::Disk, self.store.disk().capacity_bytes())];
+        let point = |tier: usize, scale: usize| {
+            let extra_bytes = curves[tier][scale].clamp(0.0, asked_bytes as f64) - used.bytes as f64;
+            let extra_reads = (extra_bytes * requests_per_byte).round().max(-(used.sent(Verb::Read) as f64));
+            let extra_cost = extra_reads * prices.per_read + extra_bytes * prices.per_byte;
             let mut point = SizingPoint::default();
-            point.tier = tier;
-            point.scale = scale;
-            point.capacity_bytes = (capacity_bytes as f64 * scale) as u64;
-            point.asked_bytes = asked_bytes as u64;
-            point.store_bytes = store_bytes as u64;
-            point.store_requests = store_requests.round() as u64;
-            point.store_cost = self.ledger().cost(point.store_requests, point.store_bytes);
+            point.tier = tiers[tier].0;
+            point.scale = SCALES[scale];
+            point.capacity_bytes = (tiers[tier].1 as f64 * point.scale) as u64;
+            point.asked_bytes = asked_bytes;
+            point.store_bytes = (used.bytes as f64 + extra_bytes) as u64;
+            point.store_requests = (used.requests() as f64 + extra_reads) as u64;
+            point.store_cost = (used.cost(prices) + extra_cost).max(0.0);
+            point.saved_cost = used.saved_cost(prices) - extra_cost;
+            point.recent_store_bytes = (curves[tier][scale] - history.before_recent[tier][scale]) as u64;
             point
         };
-        let extra = self.store.sizing().extra_misses();
-        let tiers = [
-            (SizingTier::Memory, self.store.memory().capacity_bytes(), extra.memory),
-            (SizingTier::Disk, self.store.disk().capacity_bytes(), extra.disk),
-        ];
-        let points = |(tier, capacity_bytes, extra): (_, _, [f64; 6])| {
-            SCALES.into_iter().zip(extra).map(move |(scale, extra_bytes)| point(tier, capacity_bytes, scale, extra_bytes))
-        };
-        tiers.into_iter().flat_map(points).collect()
+        (0..tiers.len()).flat_map(|tier| (0..SCALES.len()).map(move |scale| point(tier, scale))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_recent_period_is_the_last_hour() {
+        let start = Instant::now();
+        let mut history = SizingHistory::default();
+        for minute in 1..=200_u32 {
+            history.add(start + Duration::from_mins(1) * minute, [[f64::from(minute); 6]; 2]);
+            assert_eq!(history.before_recent[0][0] as u32, minute.saturating_sub(60));
+        }
+        assert_eq!(history.samples.len(), 60);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
 use flightcache_cluster::scaling::{self, NodeCounts};
-use flightcache_proto::action::{Stats, StoreReads, WithSavings};
+use flightcache_proto::action::{Stats, WithSavings};
 use serde::Serialize;
 
 use super::Engine;
@@ -21,7 +21,7 @@ pub struct TierCounts {
     pub servers: u64,
     /// Read from the object store.
     pub store: u64,
-    /// Requests that the store was not sent, at least.
+    /// Requests that the store was spared, less those that only the cache has sent. 0 if those are more.
     pub saved_requests: u64,
     /// Bytes that were not read from it. Reused results count for both.
     pub saved_bytes: u64,
@@ -64,7 +64,7 @@ impl Engine {
             chunks_from_disk: self.metrics.disk_chunks.get(),
             chunks_pulled: self.metrics.peer_chunks.get(),
             pulled_bytes: self.metrics.peer_bytes.get(),
-            store_requests: self.metrics.store_requests.get(),
+            store_requests: self.metrics.store_use().requests(),
             store_bytes: self.metrics.store_bytes.get(),
             served_bytes: self.metrics.served_bytes.get(),
             stale_responses: self.metrics.stale_responses.get(),
@@ -83,10 +83,9 @@ impl Engine {
     /// Adds what this node has saved to its statistics.
     #[doc(hidden)]
     pub fn with_savings(&self, stats: Stats) -> WithSavings<Stats> {
-        let saved = StoreReads { requests: self.metrics.saved_requests.get(), bytes: self.metrics.saved_bytes.get() };
         WithSavings {
             values_reused: Some(self.results.counters(ResultKind::Values).reused.get()),
-            ..WithSavings::new(stats, saved)
+            ..self.metrics.store_use().with_savings(stats, self.ledger.prices())
         }
     }
 
@@ -105,7 +104,7 @@ impl Engine {
             disk,
             servers,
             store: chunks.misses.saturating_sub(chunks.joined + disk + servers),
-            saved_requests: metrics.saved_requests.get(),
+            saved_requests: metrics.store_use().saved_requests().max(0).cast_unsigned(),
             saved_bytes: metrics.saved_bytes.get(),
         }
     }
@@ -156,6 +155,7 @@ impl Engine {
             (&metrics.chunk_joins, chunks.joined),
             (&metrics.evictions, chunks.evictions),
             (&metrics.rejections, chunks.rejected),
+            (&metrics.saved_requests, self.tier_counts().saved_requests),
         ];
         for (counter, value) in counters {
             counter.inc_by(value.saturating_sub(counter.get()));

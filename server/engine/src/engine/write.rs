@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::action::{OverwrittenObject, RenewedRequest};
 use flightcache_proto::write::{DeleteRequest, Deleted, PutRequest, Written};
 use flightcache_proto::{Error, Result};
@@ -39,7 +40,8 @@ impl Engine {
         let writer = Arc::clone(self.writer());
         let caller = caller.clone();
         let url = request.url.clone();
-        let put = move |cancel| engine.run_put(PutCall { request, schema, caller, cancel }, keys, batches).boxed();
+        let meter = ScanMeter::charged_to(self.ledger(), &caller);
+        let put = move |cancel| meter.paying(engine.run_put(PutCall { request, schema, caller, cancel }, keys, batches).boxed());
         async move { writer.run(&url, put).await }.boxed()
     }
 
@@ -49,7 +51,8 @@ impl Engine {
         let writer = Arc::clone(self.writer());
         let caller = caller.clone();
         let url = request.url.clone();
-        let delete = move |_| engine.run_delete(request, caller).boxed();
+        let meter = ScanMeter::charged_to(self.ledger(), &caller);
+        let delete = move |_| meter.paying(engine.run_delete(request, caller).boxed());
         async move { writer.run(&url, delete).await }.boxed()
     }
 

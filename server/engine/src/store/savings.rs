@@ -1,9 +1,9 @@
-//! What reads would have cost without a cache. This is the only place that counts savings.
+//! What reads would have cost without a cache. `store_use.rs` of `flightcache-base` sets the requests sent against that.
 //!
 //! 1. Each read of a row group adds the requests and bytes that the store would have served to the row group's [`Demand`]. Bytes
 //!    that it has asked for before cost nothing. So a filter's column counts once if it is returned too.
 //! 2. Loads that the request itself leads report what they take from the store.
-//! 3. When the row group is finished, the difference was saved: by memory, a disk, another node, or another request's load.
+//! 3. When the row group is finished, the difference in bytes was saved: by memory, a disk, another node, or another request's load.
 //!
 //! A mask or state keeps the demand of its computation, and its reuse adds that in step 1. An answer keeps that of its whole
 //! request. Footers and indexes are no part of any demand.
@@ -65,7 +65,7 @@ pub(crate) struct Tally {
 #[derive(Default)]
 struct TallyState {
     demand: Demand,
-    fetched: StoreReads,
+    fetched_bytes: u64,
     /// The run may be read for another row group, with the bytes of this one.
     run: Option<(Arc<Run>, u32)>,
     /// Set with the first demand.
@@ -87,14 +87,14 @@ impl Tally {
         self.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
     }
 
-    /// Ends the tally of work that no request has asked for, and that would not have been done without a cache.
+    /// Ends the tally of work that would not have been done without a cache, such as warming.
     pub(crate) fn save_nothing(&self) {
         self.lock().metrics = None;
     }
 
     /// Notes reads that the store serves for this row group, here or through another node.
     pub(super) fn fetched(&self, reads: StoreReads) {
-        self.lock().fetched += reads;
+        self.lock().fetched_bytes += reads.bytes;
     }
 
     fn lock(&self) -> MutexGuard<'_, TallyState> {
@@ -116,19 +116,20 @@ impl Tally {
 
 impl Drop for Tally {
     fn drop(&mut self) {
-        let TallyState { demand, fetched, run, metrics } = &*self.lock();
+        let TallyState { demand, fetched_bytes, run, metrics } = &*self.lock();
         let is_read_with_run = run.as_ref().is_some_and(|(run, row_group)| run.has_read(*row_group));
-        if let Some(metrics) = metrics.as_ref().filter(|_| !is_read_with_run && (!demand.is_of_run || fetched.bytes == 0)) {
-            let saved = demand.reads.saturating_sub(*fetched);
-            self.meter.add_saved(saved);
-            count_saved(metrics, saved);
-        }
+        let Some(metrics) = metrics else { return };
+        let is_cached = !is_read_with_run && (!demand.is_of_run || *fetched_bytes == 0);
+        let saved_bytes = if is_cached { demand.reads.bytes.saturating_sub(*fetched_bytes) } else { 0 };
+        self.meter.add_needed(demand.reads, saved_bytes);
+        count_needed(metrics, demand.reads, saved_bytes);
     }
 }
 
-fn count_saved(metrics: &Metrics, saved: StoreReads) {
-    metrics.saved_bytes.inc_by(saved.bytes);
-    metrics.saved_requests.inc_by(saved.requests);
+fn count_needed(metrics: &Metrics, needed: StoreReads, saved_bytes: u64) {
+    metrics.needed_requests.inc_by(needed.requests);
+    metrics.needed_bytes.inc_by(needed.bytes);
+    metrics.saved_bytes.inc_by(saved_bytes);
 }
 
 impl Store {
@@ -163,7 +164,7 @@ impl Store {
     /// Counts the reads that a reused answer stands for, on all nodes.
     pub(crate) fn count_answer(&self, meter: &Arc<ScanMeter>, record: Option<&Arc<RequestRecord>>, demand: &RequestDemand) {
         let (saved, traced) = meter.raise_demand(demand);
-        count_saved(&self.metrics, saved);
+        count_needed(&self.metrics, saved, saved.bytes);
         self.reused_bytes.fetch_add(saved.bytes, Ordering::Relaxed);
         if let Some(record) = record {
             self.trace_all(record, traced.iter().filter_map(|read| read.downcast_ref()));

@@ -118,9 +118,7 @@ impl Warmer {
 
     /// Counts what one turn or one pass of a rule takes. Neither is a response.
     fn meter(&self) -> Arc<ScanMeter> {
-        let meter = ScanMeter::preliminary();
-        meter.charge_to(&self.ledger, &caller(), None);
-        Arc::new(meter)
+        ScanMeter::charged_to(&self.ledger, &caller())
     }
 
     /// Replaces the rules of the configuration file, which are checked and have distinct names.

@@ -56,7 +56,7 @@ impl ObjectRef {
             }
             Err(object_store::Error::NotModified { .. }) => Ok(Suffix::NotModified),
             // Nothing can be read of an empty object, not even that it is empty.
-            Err(error) if is_about_the_range(&error) && self.is_empty().await => {
+            Err(error) if is_about_the_range(&error) && meter.paying(self.is_empty()).await => {
                 Err(Error::new(ErrorKind::Corrupt, format!("{}: an empty object is no Parquet file", self.url)))
             }
             Err(error) => Err(store_error(&self.url, &what, &error)),

@@ -29,10 +29,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flightcache_base::telemetry::meter::with_current_payer;
 use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::telemetry::store_use::{StoreCounter, Verb};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use http::Method;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use prometheus::IntCounter;
@@ -100,6 +103,7 @@ struct Shared {
     policy: RetryPolicy,
     admission: Arc<Admission>,
     requests: IntCounter,
+    counter: StoreCounter,
     retried: IntCounter,
     throttled: IntCounter,
     /// The store has refused an upload without a checksum, as a bucket with Object Lock does.
@@ -129,6 +133,7 @@ impl Transport {
             policy,
             admission: Arc::new(Admission::new(policy.deadline)),
             requests: metrics.store_http_requests.clone(),
+            counter: StoreCounter::new(metrics),
             retried: metrics.store_retries.clone(),
             throttled: metrics.store_throttled.clone(),
             needs_checksums: AtomicBool::new(false),
@@ -225,11 +230,29 @@ impl Transport {
 fn detached(
     attempt: impl Future<Output = Result<HttpResponse, Failure>> + Send + 'static,
 ) -> BoxFuture<'static, Result<HttpResponse, Failure>> {
-    let task = tokio::spawn(attempt);
+    let task = tokio::spawn(with_current_payer(attempt));
     async move { task.await.unwrap_or_else(|panic| Err(flightcache_proto::Error::internal(panic.to_string()).into())) }.boxed()
 }
 
+/// What a store charges a request as.
+fn verb_of(request: &HttpRequest) -> Verb {
+    let has = |parameters: &[&str]| request.uri().query().unwrap_or_default().split('&').any(|part| parameters.contains(&part));
+    match *request.method() {
+        Method::GET if has(&["list-type=2", "comp=list"]) => Verb::List,
+        Method::GET | Method::HEAD => Verb::Read,
+        Method::DELETE => Verb::Delete,
+        Method::POST if has(&["delete", "delete=", "comp=batch"]) => Verb::Delete,
+        _ => Verb::Write,
+    }
+}
+
 impl Shared {
+    /// Counts one attempt, whatever becomes of it.
+    fn count(&self, request: &HttpRequest) {
+        self.requests.inc();
+        self.counter.count_request(verb_of(request));
+    }
+
     /// One HTTP request. Its outcome is reported to the admission.
     async fn attempt(
         self: Arc<Self>,
@@ -237,7 +260,7 @@ impl Shared {
         mut ticket: Ticket,
         progress: Progress,
     ) -> Result<HttpResponse, Failure> {
-        self.requests.inc();
+        self.count(&request);
         progress.count_attempt();
         let response = timeout(self.policy.timeout, self.client.execute(request.clone()));
         tokio::pin!(response);
@@ -274,7 +297,7 @@ impl Shared {
         if !status.is_success() && status != http::StatusCode::NOT_MODIFIED {
             return Err(Failure::of_store(self.cloud, response, &Secrets::of(request)).await);
         }
-        if request.uri().query().is_some_and(|query| query.contains("list-type=2") || query.contains("comp=list")) {
+        if verb_of(request) == Verb::List {
             let page = response::with_idle_timeout(response, self.policy, progress, None);
             return response::listing(self.cloud, request.uri(), page).await;
         }

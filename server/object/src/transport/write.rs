@@ -91,7 +91,7 @@ impl Shared {
     }
 
     async fn attempt_write(&self, request: &HttpRequest, policy: RetryPolicy) -> Result<HttpResponse, Failure> {
-        self.requests.inc();
+        self.count(request);
         let patience = policy.timeout + Duration::from_secs(request.body().content_length() as u64 / SLOWEST_BYTES_PER_SECOND);
         let response = match timeout(patience, self.client.execute(request.clone())).await {
             Ok(Ok(accepted)) if accepted.status().is_success() => {

@@ -2,8 +2,10 @@
 
 const BARS = 60;
 const SAMPLE_MS = 10000;
-/** A larger cache is advised if it would raise the hit rate by this much. */
-const WORTHWHILE_GAIN = 0.05;
+/** A larger cache is advised if it would have spared this share of the last hour's bytes from the store, and of the memory's size. */
+const WORTHWHILE_SHARE = 0.1;
+/** The chart's parts, which are those of the hit rate: a sample's key, a colour and a name. */
+const ORIGINS = [["saved_bytes", "memory", "the cache"], ["store_bytes", "store", "the store"]];
 
 const percent = (share) => `${(share * 100).toFixed(0)} %`;
 const rateAt = (point) => Math.max(0, 1 - point.store_bytes / point.asked_bytes);
@@ -22,39 +24,46 @@ function showVerdicts(figures) {
   verdict("wrong", ...wrong(figures));
 }
 
-function helps({ tiers, stats, sizing, nodes, history }) {
+function helps({ tiers, stats, bill, sizing, nodes, history }) {
   // Only the sizing curve has the totals of a cluster. Its point at the scale 1 is measured.
   const all = nodes.length > 1 && sizing.points.find((point) => point.scale === 1 && point.asked_bytes);
   const asked = all ? all.asked_bytes : tiers.saved_bytes + stats.store_bytes;
   const saved = all ? Math.max(0, asked - all.store_bytes) : tiers.saved_bytes;
   if (!asked || isUnused({ tiers, nodes })) return ["quiet", "Too early to tell", "No rows were read from a source yet. Run a query twice."];
   const where = all ? ` on ${counted(nodes.length - sizing.missing_nodes.length, "node")}` : nodes.length > 1 ? " on this node" : "";
-  const [tone, answer] = saved >= asked / 2 ? ["up", "Yes"] : saved >= asked / 10 ? ["stale", "A little"] : ["stale", "Not so far"];
+  const savedCost = all ? all.saved_cost : bill.net_saved_cost;
+  const answer = saved < asked / 10 ? "Not so far" : savedCost < 0 ? "Only in bytes" : saved < asked / 2 ? "A little" : "Yes";
+  const cost = make("b", dollars(Math.abs(savedCost)));
   const [first, last] = [history[0], history.at(-1)];
-  const isIdle = nodes.length === 1 && ["saved_bytes", "store"].every((key) => first[key] === last[key]);
+  const isIdle = nodes.length === 1 && ORIGINS.every(([key]) => first[key] === last[key]);
   return [
-    tone, answer, [make("b", percent(saved / asked)), ` of the bytes${where} came from the cache.`],
-    [make("b", bytes(saved)), " of reads from the store were saved."], isIdle && `Nothing was read in the last ${duration(last.at_ms - first.at_ms)}.`,
+    answer === "Yes" ? "up" : "stale", answer, [make("b", percent(saved / asked)), ` of the bytes${where} came from the cache.`],
+    savedCost < 0 ? ["Listings, footers and warming cost ", cost, " more than the cache saved."] : [cost, " was saved, after listings, footers and warming."],
+    isIdle && `Nothing was read in the last ${duration(last.at_ms - first.at_ms)}.`,
   ];
 }
 
+/** Only the store's bytes count, so hits on what fits in any case change nothing. */
 function fits({ tiers, stats, sizing, nodes }) {
   const points = sizing.points.filter((point) => point.asked_bytes);
   const real = points.filter((point) => point.scale === 1);
   const used = [make("b", bytes(stats.resident_bytes)), ` of ${nodes.length > 1 ? "this node's " : ""}${bytes(stats.capacity_bytes)} of memory is in use.`];
   if (!real.length || isUnused({ tiers, nodes })) return ["quiet", "Too early to tell", used];
-  const now = rateAt(real[0]);
+  const read = real[0].recent_store_bytes;
+  const spared = (point) => read - point.recent_store_bytes;
   const larger = points.filter((point) => point.scale > 1).sort((a, b) => a.scale - b.scale);
-  const best = Math.max(now, ...larger.map(rateAt));
-  if (best - now >= WORTHWHILE_GAIN) {
-    const enough = larger.find((point) => best - rateAt(point) < WORTHWHILE_GAIN / 2);
+  const best = Math.max(0, ...larger.map(spared));
+  if (best > WORTHWHILE_SHARE * Math.max(read, real[0].capacity_bytes)) {
+    const enough = larger.find((point) => spared(point) >= (1 - WORTHWHILE_SHARE) * best);
     const size = [make("b", bytes(enough.capacity_bytes)), ` of ${enough.tier}${nodes.length > 1 ? " in all" : ""}`];
-    return ["stale", "No", ["By estimate, ", ...size, ` would raise the hit rate from ${percent(now)} to `, make("b", percent(rateAt(enough))), "."], used];
+    return ["stale", "No", ["By estimate, ", ...size, " would have spared ", make("b", percent(spared(enough) / read)), ` of the ${bytes(read)} read from the store in the last hour.`], used];
   }
+  const recent = `The store served ${bytes(read)} in the last hour.`;
   // A flat curve proves nothing if the data is larger than the largest estimate.
-  const hasOverflowed = stats.evictions || real[0].store_bytes > Math.max(...real.map((point) => point.capacity_bytes));
-  if (hasOverflowed && now < 0.5) return ["stale", "Perhaps not", "Even 8 times the size would add few hits. The data is far larger, or is read only once.", used];
-  return ["up", "Yes", used, `More would add under ${WORTHWHILE_GAIN * 100} points of hit rate.`];
+  if (read > Math.max(...real.map((point) => point.capacity_bytes))) {
+    return ["stale", "Perhaps not", `${recent} Even 8 times the size would spare little: the data is far larger, or is read only once.`, used];
+  }
+  return ["up", "Yes", used, read > 0 && `${recent} A larger cache would spare little of that.`];
 }
 
 function wrong({ sources, stats, warm, history, nodes, missing_nodes, sizing }) {
@@ -94,13 +103,10 @@ function shape(name, attributes) {
   return element;
 }
 
-/** The top of a scale for this value: a round number whose half is whole. */
-function scaleTop(highest) {
-  const power = 10 ** Math.floor(Math.log10(Math.max(1, highest)));
-  return [1, 2, 4, 6, 8, 10].map((factor) => factor * power).find((top) => top >= Math.max(2, highest));
-}
+/** The top of a scale for so many bytes: a power of two. */
+const scaleTop = (highest) => 2 ** Math.ceil(Math.log2(Math.max(2, highest)));
 
-/** Bars of each tier's chunks, from the oldest sample to now. The last bar is still growing. */
+/** Bars of the bytes from the cache and from the store, from the oldest sample to now. The last bar is still growing. */
 function showHits(samples) {
   const [first, last] = [samples[0], samples.at(-1)];
   // The last sample is of now, and not one of the regular ones.
@@ -108,7 +114,7 @@ function showHits(samples) {
   const bars = [];
   for (let at = 0; at < samples.length - 1; at += step) {
     const after = samples[Math.min(at + step, samples.length - 1)];
-    bars.push(TIERS.map(([tier]) => after[tier] - samples[at][tier]));
+    bars.push(ORIGINS.map(([key]) => after[key] - samples[at][key]));
   }
   const top = scaleTop(Math.max(0, ...bars.map((bar) => bar.reduce((sum, part) => sum + part, 0))));
   const width = Math.max(1, bars.length);
@@ -116,24 +122,24 @@ function showHits(samples) {
   byId("hits").setAttribute("viewBox", `0 0 ${width} 100`);
   byId("hits").replaceChildren(...lines, ...bars.flatMap((bar, at) => {
     let y = 100;
-    return bar.map((part, tier) => {
+    return bar.map((part, origin) => {
       const height = (part / top) * 100;
       y -= height;
-      return shape("rect", { x: at + 0.08, y, width: 0.84, height, class: TIERS[tier][0] });
+      return shape("rect", { x: at + 0.08, y, width: 0.84, height, class: ORIGINS[origin][1] });
     });
   }));
-  byId("hits-unit").textContent = `chunks per ${(step * SAMPLE_MS) / 1000} s`;
-  byId("hits-scale").replaceChildren(...[top, top / 2, 0].map((value) => make("span", count(value))));
+  byId("hits-unit").textContent = `bytes per ${(step * SAMPLE_MS) / 1000} s`;
+  byId("hits-scale").replaceChildren(...[top, top / 2, 0].map((value) => make("span", bytes(value))));
   byId("hits-times").replaceChildren(...[first, last].map((sample) => make("span", new Date(sample.at_ms).toLocaleTimeString())));
-  const sums = TIERS.map(([tier, name]) => [tier, name, last[tier] - first[tier]]);
-  byId("legend").replaceChildren(...sums.map(([tier, name, sum]) => {
+  const sums = ORIGINS.map(([key, colour, name]) => [colour, name, last[key] - first[key]]);
+  byId("legend").replaceChildren(...sums.map(([colour, name, sum]) => {
     const item = document.createElement("li");
-    item.append(make("i", "", { class: tier }), `${name} ${count(sum)}`);
+    item.append(make("i", "", { class: colour }), `${name} ${bytes(sum)}`);
     return item;
   }));
   const all = sums.reduce((total, [, , sum]) => total + sum, 0);
   const span = duration(Math.max(0, last.at_ms - first.at_ms));
-  byId("hits-summary").textContent = all ? `${counted(all, "chunk")} in the last ${span}.` : `Nothing was read in the last ${span}.`;
+  byId("hits-summary").textContent = all ? `${percent(sums[0][2] / all)} of ${bytes(all)} came from the cache in the last ${span}.` : `Nothing was read in the last ${span}.`;
 }
 
 /** For each tier, a bar of the hit rate at each capacity, above what the store would have been asked. */

@@ -56,7 +56,8 @@ function duration(ms) {
 
 const count = (number) => number.toLocaleString("en");
 const counted = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
-const dollars = (cost) => cost > 0 && cost < 0.01 ? "< $0.01" : `$${cost.toFixed(2)}`;
+/** Less than a cent keeps two digits, so that a small bill can be compared with its savings. */
+const dollars = (cost) => cost.toLocaleString("en", { style: "currency", currency: "USD", ...(cost && Math.abs(cost) < 0.01 && { maximumSignificantDigits: 2 }) });
 /** A node by the first part of its UUID. One that is alone has an address instead. */
 const shortNode = (id) => id.split("-")[0];
 const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
@@ -94,14 +95,15 @@ function hitRate(saved, read) {
   return saved !== null && saved + read ? `${((saved / (saved + read)) * 100).toFixed(1)} %` : "–";
 }
 
-function showTiles({ tiers, stats, prices }) {
-  const cost = (tiers.saved_requests / 1e6) * prices.million_requests + (tiers.saved_bytes / 1e9) * prices.gigabyte;
+function showTiles({ tiers, stats, bill }) {
   const tiles = [
     ["hit-rate", hitRate(tiers.saved_bytes, stats.store_bytes), "of the bytes asked for came from the cache"],
-    ["saved-bytes", bytes(tiers.saved_bytes), "not read from the store"],
-    ["saved-requests", count(tiers.saved_requests), "requests not sent to the store"],
-    ["saved-cost", dollars(cost), "they would have cost"],
-    ["store-requests", count(stats.store_requests), "requests to the store"],
+    ["saved-bytes", bytes(tiers.saved_bytes), "came from the cache"],
+    ["store-requests", count(stats.store_requests), `requests to the store, with ${counted(bill.listings, "listing")}`],
+    ["store-cost", dollars(bill.cost), "paid to the store"],
+    ["saved-requests", count(bill.net_saved_requests), "requests saved, net"],
+    ["saved-cost", dollars(bill.net_saved_cost), "saved, net"],
+    ...TIERS.filter(([tier]) => tiers[tier]).map(([tier, name]) => [`chunks-${tier}`, count(tiers[tier]), `chunks from ${name}`]),
     ["resident", `${bytes(stats.resident_bytes)} of ${bytes(stats.capacity_bytes)}`, "memory used"],
   ];
   if (stats.result_capacity_bytes) {
@@ -160,10 +162,10 @@ function folded(id, text) {
 }
 
 function showUsage({ users, table_usage, missing_nodes }) {
-  const heads = ["processor", "sent", "from store", "cost", "hit rate", "resident"];
+  const heads = ["processor", "sent", "from store", "requests", "cost", "saved", "hit rate", "resident"];
   const cells = (totals) => [
-    duration(totals.cpu_us / 1000), bytes(totals.sent_bytes), bytes(totals.store_bytes), dollars(totals.store_cost),
-    hitRate(totals.saved_bytes, totals.store_bytes), bytes(totals.resident_bytes),
+    duration(totals.cpu_us / 1000), bytes(totals.sent_bytes), bytes(totals.store_bytes), count(totals.store_requests), dollars(totals.store_cost),
+    dollars(totals.net_saved_cost ?? 0), hitRate(totals.saved_bytes, totals.store_bytes), bytes(totals.resident_bytes),
   ].map((number) => ({ number }));
   table(byId("users"), ["user", "statements", "reads", ...heads], users.map(([user, totals]) => [{ long: user }, totals.statements, totals.reads, ...cells(totals)]), "None yet.");
   table(byId("table-usage"), ["table", "reads", ...heads], table_usage.map((used) => [{ long: used.name ?? used.url }, used.reads, ...cells(used)]), "None yet.");

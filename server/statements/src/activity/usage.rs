@@ -77,6 +77,7 @@ impl Activity {
             name: None,
             totals: Totals { resident_bytes: table.bytes, ..Totals::default() },
         });
+        self.engine.ledger().charge_unpaid(self.engine.metrics());
         let (concealed_rows, rows): (Vec<_>, Vec<_>) =
             self.engine.ledger().rows_with_savings().into_iter().partition(|(_, is_concealed)| *is_concealed);
         Ok(UsageReport {

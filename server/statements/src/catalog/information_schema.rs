@@ -68,7 +68,7 @@ impl InformationSchema {
         let mut names = if is_wanted { catalogs.table_names().await } else { TableNames::new() };
         match self.scope {
             ListingScope::All => {
-                self.tables.names.registry.discover().await;
+                self.tables.names.registry.discover(&self.tables.names.caller).await;
                 names.insert(CATALOG.to_owned(), self.tables.names.by_schema());
             }
             ListingScope::Named => {

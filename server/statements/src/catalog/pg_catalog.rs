@@ -109,7 +109,7 @@ impl StatementCatalog {
             let scope = self.scope();
             let names = &self.tables.names;
             let tables = if scope.database == CATALOG {
-                names.registry.discover().await;
+                names.registry.discover(&names.caller).await;
                 let query = |schema: &str, name: &str| {
                     let named = names.named(&names.registered_name(schema, name)?).ok()??;
                     let view = ViewDefinition::parse(&named.text).ok()?;

@@ -94,7 +94,11 @@ fn figures(totals: &[WithSavings<Totals>]) -> Columns {
         ("hit_rate", reals(totals, |totals| totals.saved_share(totals.store_bytes))),
         ("resident_bytes", counts(totals, |totals| totals.resident_bytes)),
         ("saved_bytes", counts(totals, |totals| totals.saved_bytes.unwrap_or(0))),
-        ("saved_requests", counts(totals, |totals| totals.saved_requests.unwrap_or(0))),
+        (
+            "saved_requests",
+            Arc::new(Int64Array::from_iter_values(totals.iter().map(|totals| totals.net_requests().unwrap_or(0)))),
+        ),
+        ("saved_cost", reals(totals, |totals| totals.net_saved_cost.or(Some(0.0)))),
     ]
 }
 

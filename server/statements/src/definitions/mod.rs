@@ -171,7 +171,8 @@ impl Definitions {
         if let Some(scratch) = self.engine.scratch() {
             flightcache_guard::exempt_future(scratch.caught_up()).await?;
         }
-        let scope = self.planner.scope(&StatementRequest::new(Handle::default(), caller, &Arc::default()), Instant::now());
+        let opening = ScanMeter::charged_to(self.engine.ledger(), caller);
+        let scope = self.planner.scope(&StatementRequest::new(Handle::default(), caller, &opening), Instant::now());
         match definition {
             Definition::Table(text, stated) => {
                 scope.tables.open(text).await.map_err(|e| from_datafusion(&e))?;
@@ -208,7 +209,7 @@ impl Definitions {
         if self.tables.get(name, &everybody).is_some_and(|named| named.is_created) {
             return false;
         }
-        self.tables.discover_missing().await;
+        self.tables.discover_missing(&everybody).await;
         let is_of_writer = |named: NamedDefinition| {
             named.text.starts_with(SCRATCH_ROOT)
                 || (named.is_created && NameKind::of(&named.text) == NameKind::View && !has_owner(&named.text))
@@ -226,10 +227,11 @@ impl Definitions {
             NameChange::WarmRule(rule) => {
                 let warmer = Arc::clone(self.engine.warmer());
                 let caller = caller.clone();
+                let meter = ScanMeter::charged_to(self.engine.ledger(), &caller);
                 let request = WarmRulesRequest { follow: Some(rule), unfollow: None };
                 // Planning the rule loads footers, which a statement's threads never do. A cancelled statement may still create
                 // it.
-                let created = self.io.spawn(async move { warmer.act(request, &caller, &Arc::default()).await });
+                let created = self.io.spawn(async move { warmer.act(request, &caller, &meter).await });
                 created.await.map_err(|e| Error::internal(format!("creating a warm rule: {e}")))??;
             }
             NameChange::Create { name, definition, if_not_exists, or_replace, .. } => {

@@ -143,7 +143,7 @@ impl Names {
         let is_known =
             |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
         if self.registry.discovers() && !is_url(table) && !self.registered_name(schema, table).is_some_and(is_known) {
-            self.registry.discover_missing().await;
+            self.registry.discover_missing(&self.caller).await;
         }
     }
 

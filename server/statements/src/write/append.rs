@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::write::{cast_exactly, may_fit};
 use flightcache_proto::cause::Result;
 use flightcache_proto::write::PutMode;
@@ -27,7 +28,8 @@ impl Writer {
         if target.request.mode != PutMode::Append {
             return Ok((schema, batches));
         }
-        let table = match self.engine.writer().columns_to_append_to(&target.request.url, caller).await {
+        let columns = self.engine.writer().columns_to_append_to(&target.request.url, caller);
+        let table = match ScanMeter::charged_to(self.engine.ledger(), caller).paying(Box::pin(columns)).await {
             Ok(table) => table,
             Err(error) if error.kind.is_retryable() => return Err(error.into()),
             // The writer finds the same, and says what it means for an append.

@@ -240,8 +240,9 @@ impl Writer {
         if let Some(cause) = of_rows.get() {
             return Err(error.because(*cause));
         }
+        let meter = ScanMeter::charged_to(self.engine.ledger(), caller);
         match created.filter(|_| error.kind == ErrorKind::InvalidRequest) {
-            Some(url) if self.engine.writer().is_taken(&url, caller).await == Ok(true) => {
+            Some(url) if meter.paying(self.engine.writer().is_taken(&url, caller)).await == Ok(true) => {
                 // Another writer may have been first.
                 if target.if_not_exists { Ok(0) } else { Err(error.because(Cause::AlreadyExists)) }
             }

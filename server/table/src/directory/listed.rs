@@ -115,7 +115,8 @@ impl ListedFiles {
         meter: &ScanMeter,
     ) -> Result<Self> {
         let asked_at = Instant::now();
-        let found = target.read(earlier.as_ref().map(|earlier| &earlier.listing), &mut growing, meter).await;
+        let found = target.read(earlier.as_ref().map(|earlier| &earlier.listing), &mut growing, meter);
+        let found = meter.paying(Box::pin(found)).await;
         meter.store_request("list objects", asked_at.into_std(), target.part.url(), "all", &[]);
         let (objects, facts) = found?;
         Ok(Self::new(target, objects, facts, asked_at))

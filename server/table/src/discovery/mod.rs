@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Each node searches by itself, and stores nothing. The first search begins with the server. A later one begins when a request
-//! misses a name, or lists tables that are older than the source's listings may be. An idle server thus costs nothing.
+//! misses a name, or lists tables that are older than the source's listings may be. An idle server thus costs nothing. Nor does
+//! a caller who may read nothing of a source.
 //!
 //! A search runs in a task of its own, so a request that leaves disturbs nobody. If it panics, the earlier tables stay.
 //!
@@ -19,6 +20,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::ledger::Ledger;
 use flightcache_object::SourceRegistry;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -32,10 +35,16 @@ use crate::refresh::{is_within, overlaps};
 const FIRST_WAIT: Duration = Duration::from_secs(10);
 /// … and for a later one until it has run for so long. Then they go on with the tables that are known.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// An unknown name begins a search once the last one is older than this for each request that it made. That bounds the cost.
+/// An unknown name begins a search once the last one is older than this for each request that it made.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Other searches keep the same pause, for the requests beyond so many.
 const FREE_REQUESTS: usize = 100;
+/// Unknown names may begin so many searches in a row that find no change, …
+const FRUITLESS_BURST: u32 = 3;
+/// … and then one in this time for each request of a search, within these bounds.
+const FRUITLESS_PAUSE: Duration = Duration::from_secs(2);
+const MIN_FRUITLESS_PAUSE: Duration = Duration::from_secs(10);
+const MAX_FRUITLESS_PAUSE: Duration = Duration::from_mins(10);
 /// A search that an error has left without a source's tables is repeated no later than this.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -63,17 +72,49 @@ struct Search {
     is_demanded: bool,
     /// When the search began that `found` is of.
     found_at: Option<Instant>,
+    fruitless: FruitlessSearches,
     /// The search in flight: its end, and until when requests wait for that.
     running: Option<(CancellationToken, Instant)>,
 }
 
+/// A token bucket for the searches that unknown names begin in vain. It has the time at which it is full again.
+#[derive(Debug)]
+struct FruitlessSearches(Instant);
+
+impl FruitlessSearches {
+    fn pause(requests: usize) -> Duration {
+        (FRUITLESS_PAUSE * requests as u32).clamp(MIN_FRUITLESS_PAUSE, MAX_FRUITLESS_PAUSE)
+    }
+
+    fn allows(&self, now: Instant, requests: usize) -> bool {
+        self.0 - now <= Self::pause(requests) * (FRUITLESS_BURST - 1)
+    }
+
+    fn add(&mut self, began: Instant, requests: usize) {
+        self.0 = self.0.max(began) + Self::pause(requests);
+    }
+}
+
 impl Search {
+    fn is_due(&self, now: Instant, misses_name: bool) -> bool {
+        // After an error the tables are in doubt, and the name may well exist.
+        let is_allowed =
+            |found: &Found| self.fruitless.allows(now, found.requests) || self.has_failed(found) && now - self.began >= RETRY;
+        now - self.began >= self.pause(misses_name)
+            && (!misses_name || self.has_changed || self.found.as_ref().is_none_or(is_allowed))
+            && self.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
+    }
+
+    fn has_failed(&self, found: &Found) -> bool {
+        found.failed.iter().any(|folder| folder == self.walk.root())
+    }
+
     /// The time from the last search to the next.
     fn pause(&self, misses_name: bool) -> Duration {
         let Some(found) = &self.found else { return Duration::ZERO };
         let ttl = match self.walk.ttl() {
             _ if self.has_changed => Duration::ZERO,
-            ttl if found.failed.iter().any(|folder| folder == self.walk.root()) => ttl.min(RETRY),
+            ttl if self.has_failed(found) => ttl.min(RETRY),
             ttl => ttl,
         };
         let usual = ttl.max(PAUSE * found.requests.saturating_sub(FREE_REQUESTS) as u32);
@@ -83,24 +124,25 @@ impl Search {
 
 impl Discovery {
     /// Begins to search the sources with these roots, in the current runtime. The folders in `excluded` are left out.
-    pub(crate) fn start(self: &Arc<Self>, sources: &SourceRegistry, roots: &[String], excluded: &[String]) {
+    pub(crate) fn start(self: &Arc<Self>, sources: &SourceRegistry, roots: &[String], excluded: &[String], ledger: &Arc<Ledger>) {
         // A source within another is searched as a folder of that one, unless an excluded one lies between them.
         let is_outermost = |root: &&String| {
             let around = roots.iter().chain(excluded).filter(|other| other != root && root.starts_with(*other));
             around.max_by_key(|other| other.len()).is_none_or(|other| excluded.contains(other))
         };
         let search = |root: &String| Search {
-            walk: Arc::new(Walk::new(sources, root, excluded)),
+            walk: Arc::new(Walk::new(sources, root, excluded, ledger)),
             found: None,
             began: Instant::now(),
             has_changed: false,
             is_demanded: false,
             found_at: None,
+            fruitless: FruitlessSearches(Instant::now()),
             running: None,
         };
         if !roots.is_empty() && self.runtime.set(Handle::current()).is_ok() {
             *self.searches() = roots.iter().filter(is_outermost).map(search).collect();
-            self.begin_due(false);
+            self.begin_due(false, &Caller::everybody());
         }
     }
 
@@ -136,25 +178,25 @@ impl Discovery {
     }
 
     /// Begins the searches that are due, and waits a little for all that are in flight.
-    pub(crate) async fn refresh(self: &Arc<Self>, misses_name: bool) {
+    pub(crate) async fn refresh(self: &Arc<Self>, misses_name: bool, caller: &Caller) {
         let Some(runtime) = self.runtime.get() else { return };
-        for (ended, deadline) in self.begin_due(misses_name) {
+        for (ended, deadline) in self.begin_due(misses_name, caller) {
             // A statement's threads have no timer.
             let _ = runtime.spawn(async move { timeout_at(deadline, ended.cancelled()).await }).await;
         }
     }
 
     /// Returns the searches in flight that are worth waiting for.
-    fn begin_due(self: &Arc<Self>, misses_name: bool) -> Vec<(CancellationToken, Instant)> {
+    fn begin_due(self: &Arc<Self>, misses_name: bool, caller: &Caller) -> Vec<(CancellationToken, Instant)> {
         let Some(runtime) = self.runtime.get() else { return Vec::new() };
         let now = Instant::now();
         let mut searches = self.searches();
         for (at, search) in searches.iter_mut().enumerate() {
+            if caller.readable_within(search.walk.root()).is_empty() {
+                continue;
+            }
             let is_demanded = std::mem::take(&mut search.is_demanded);
-            if is_demanded
-                || now - search.began >= search.pause(misses_name)
-                    && search.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
-            {
+            if is_demanded || search.is_due(now, misses_name) {
                 search.has_changed = false;
                 search.began = now;
                 let ended = CancellationToken::new();
@@ -164,7 +206,7 @@ impl Discovery {
                 runtime.spawn(async move {
                     let found = walk.run().await;
                     if let Some(discovery) = discovery.upgrade() {
-                        discovery.publish(at, found, now);
+                        discovery.publish(at, found, now, misses_name);
                     }
                     drop(ends);
                 });
@@ -174,7 +216,7 @@ impl Discovery {
         running.filter(|(ended, deadline)| !ended.is_cancelled() && now < *deadline).collect()
     }
 
-    fn publish(&self, at: usize, mut found: Found, began: Instant) {
+    fn publish(&self, at: usize, mut found: Found, began: Instant, misses_name: bool) {
         let mut searches = self.searches();
         let search = &mut searches[at];
         if search.found_at > Some(began) {
@@ -185,6 +227,9 @@ impl Discovery {
         // An outage or an expired credential drops no table.
         let was_missed = |url: &&String| found.failed.iter().any(|folder| url.starts_with(folder));
         found.tables.extend(earlier.tables.iter().filter(was_missed).cloned().collect::<Vec<_>>());
+        if misses_name && found.tables == earlier.tables {
+            search.fruitless.add(began, found.requests);
+        }
         let source = search.walk.root();
         if let Some(cause) = found.gap.as_ref().filter(|_| found.gap != earlier.gap) {
             flightcache_base::log!(warn, source, cause, "some tables may not have been discovered");
@@ -199,5 +244,26 @@ impl Discovery {
 
     fn searches(&self) -> MutexGuard<'_, Vec<Search>> {
         self.searches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn polling_an_unknown_name_begins_a_burst_of_searches_and_then_few() {
+        for (requests, in_an_hour) in [(1, 360), (9, 200), (2_000, 6)] {
+            let start = Instant::now();
+            let mut fruitless = FruitlessSearches(start);
+            let mut searches = 0;
+            for now in (0..=3_600).map(|seconds| start + Duration::from_secs(seconds)) {
+                if fruitless.allows(now, requests) {
+                    fruitless.add(now, requests);
+                    searches += 1;
+                }
+            }
+            assert_eq!(searches, FRUITLESS_BURST + in_an_hour);
+        }
     }
 }

@@ -10,10 +10,13 @@
 //! folder with thousands of subfolders takes only the requests that are left.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flightcache_base::caller::Caller;
+use flightcache_base::caller::{Caller, CallerKind};
+use flightcache_base::telemetry::ledger::Ledger;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{SourceRegistry, fixed_beginning, unreadable_key};
 use flightcache_proto::listing::EntryKind;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -39,6 +42,7 @@ pub(super) struct Walk {
     sources: SourceRegistry,
     root: String,
     excluded: Vec<String>,
+    ledger: Arc<Ledger>,
 }
 
 /// The outcome of a search.
@@ -62,8 +66,8 @@ enum Kind {
 }
 
 impl Walk {
-    pub(super) fn new(sources: &SourceRegistry, root: &str, excluded: &[String]) -> Self {
-        Self { sources: sources.clone(), root: root.to_owned(), excluded: excluded.to_vec() }
+    pub(super) fn new(sources: &SourceRegistry, root: &str, excluded: &[String], ledger: &Arc<Ledger>) -> Self {
+        Self { sources: sources.clone(), root: root.to_owned(), excluded: excluded.to_vec(), ledger: Arc::clone(ledger) }
     }
 
     pub(super) fn root(&self) -> &str {
@@ -75,7 +79,13 @@ impl Walk {
         self.sources.source_of_directory(&self.root).map_or(Duration::ZERO, |source| source.freshness().listing_ttl())
     }
 
+    /// All callers share a search, so it is charged to a user of its own.
     pub(super) async fn run(&self) -> Found {
+        let user = Caller::new(CallerKind::Server, "(discovery)".to_owned(), "", Vec::new(), ());
+        ScanMeter::charged_to(&self.ledger, &user).paying(self.search()).await
+    }
+
+    async fn search(&self) -> Found {
         let requests = &AtomicUsize::new(0);
         let mut found = Found::default();
         // A folder's rank is the product of the numbers of subfolders on its path.

@@ -15,17 +15,17 @@ impl TableRegistry {
 
     /// Looks for new and deleted tables in the sources if that is due, and waits a few seconds at most.
     #[doc(hidden)]
-    pub async fn discover(&self) {
+    pub async fn discover(&self, caller: &Caller) {
         if self.discovers() {
-            exempt_future(self.discovery.refresh(false)).await;
+            exempt_future(self.discovery.refresh(false, caller)).await;
         }
     }
 
     /// Looks for a table whose name is unknown. That search is due sooner than one for a list.
     #[doc(hidden)]
-    pub async fn discover_missing(&self) {
+    pub async fn discover_missing(&self, caller: &Caller) {
         if self.discovers() {
-            exempt_future(self.discovery.refresh(true)).await;
+            exempt_future(self.discovery.refresh(true, caller)).await;
         }
     }
 

@@ -173,7 +173,10 @@ impl MetadataReader {
         let bytes = match object.ranges(None, std::slice::from_ref(&range), limits, meter).await {
             Ok(bytes) => bytes.get(range.clone()),
             // Stores have no error of their own for a range beyond the end.
-            Err(error) if error.kind == ErrorKind::Unavailable && object.size().await.is_some_and(|size| size < range.end) => {
+            Err(error)
+                if error.kind == ErrorKind::Unavailable
+                    && meter.paying(object.size()).await.is_some_and(|size| size < range.end) =>
+            {
                 None
             }
             Err(error) => return Err(self.read_error(object, error)),

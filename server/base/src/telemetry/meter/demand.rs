@@ -12,6 +12,7 @@ use flightcache_guard::exempt;
 use flightcache_proto::action::StoreReads;
 
 use super::ScanMeter;
+use crate::telemetry::store_use::StoreUse;
 
 /// A request remembers so many reads for the access trace.
 const MAX_TRACED: usize = 1 << 16;
@@ -64,9 +65,9 @@ impl ScanMeter {
         exempt(|| self.charges().demand = RequestDemand::default());
     }
 
-    /// Counts reads that were saved.
-    pub fn add_saved(&self, reads: StoreReads) {
-        self.charges().saved += reads;
+    /// Counts reads that were needed, of which the cache had `saved_bytes`.
+    pub fn add_needed(&self, needed: StoreReads, saved_bytes: u64) {
+        *self.account.unsettled() += StoreUse::of_needed(needed, saved_bytes);
     }
 
     /// Raises the request's demand to that of a reused answer, and counts the difference as saved. Returns the difference.
@@ -85,7 +86,7 @@ impl ScanMeter {
             let part = table.as_ref().map(|table| (self.part(), table)).inspect(|(part, table)| part.reads(table));
             let meter = part.as_ref().map_or(&**self, |(part, _)| part);
             meter.add_demand(reads, None);
-            meter.add_saved(reads);
+            meter.add_needed(reads, reads.bytes);
         }
         let traced = answer.traced.get(own.traced.len()..).unwrap_or_default().to_vec();
         self.add_demand(StoreReads::default(), traced.iter().cloned());

@@ -1,0 +1,204 @@
+//! What the object stores were asked, what that costs, and what the cache saved.
+//!
+//! The transport counts each request with a [`StoreCounter`] as it sends it. The request is charged to the meter in whose
+//! [`ScanMeter::paying`](super::meter::ScanMeter::paying) it runs. What nobody pays for, such as the check of a source, is the
+//! server's.
+//!
+//! Savings are net: the reads that callers *needed* for their column chunks, less all reads and listings that were sent. Writes
+//! and deletes would be sent without a cache too, so they change no savings.
+
+use std::ops::AddAssign;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use flightcache_proto::action::{StoreReads, WithSavings};
+use prometheus::IntCounter;
+
+use super::meter::charge_current;
+use super::metrics::Metrics;
+
+/// A listing or a write costs as much as so many reads. S3 charges $5 and $0.40 for a million.
+const LISTING_IN_READS: f64 = 12.5;
+
+/// The kinds of requests that stores price differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// `GET` or `HEAD` of an object, whatever the response.
+    Read,
+    /// One page of a listing.
+    List,
+    Write,
+    /// Deletes and aborts are free.
+    Delete,
+}
+
+/// The labels of the verbs, in their order.
+const VERBS: [&str; 4] = ["read", "list", "write", "delete"];
+
+/// Requests and bytes that add up over meters, tables and users.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoreUse {
+    /// By [`Verb`].
+    sent: [u64; 4],
+    /// Bytes that were read.
+    pub bytes: u64,
+    /// What reading the column chunks would have taken without a cache.
+    pub needed: StoreReads,
+    /// The needed bytes that came from the cache.
+    pub saved_bytes: u64,
+}
+
+/// A store's prices in dollars.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StorePrices {
+    pub per_read: f64,
+    pub per_byte: f64,
+}
+
+impl StoreUse {
+    /// Reads that a caller needed, of which the cache had `saved_bytes`.
+    pub fn of_needed(needed: StoreReads, saved_bytes: u64) -> Self {
+        Self { needed, saved_bytes, ..Self::default() }
+    }
+
+    pub fn sent(&self, verb: Verb) -> u64 {
+        self.sent[verb as usize]
+    }
+
+    /// The requests of all verbs.
+    pub fn requests(&self) -> u64 {
+        self.sent.iter().sum()
+    }
+
+    pub fn cost(&self, prices: StorePrices) -> f64 {
+        let in_reads = self.sent(Verb::Read) as f64 + LISTING_IN_READS * (self.sent(Verb::List) + self.sent(Verb::Write)) as f64;
+        in_reads * prices.per_read + self.bytes as f64 * prices.per_byte
+    }
+
+    /// Negative if the cache has sent more requests than it has spared.
+    pub fn saved_requests(&self) -> i64 {
+        self.needed.requests.cast_signed() - (self.sent(Verb::Read) + self.sent(Verb::List)).cast_signed()
+    }
+
+    pub fn saved_cost(&self, prices: StorePrices) -> f64 {
+        let in_reads = self.saved_requests() as f64 - (LISTING_IN_READS - 1.0) * self.sent(Verb::List) as f64;
+        in_reads * prices.per_read + (self.needed.bytes as f64 - self.bytes as f64) * prices.per_byte
+    }
+
+    /// Adds the savings to other figures.
+    pub fn with_savings<T>(&self, base: T, prices: StorePrices) -> WithSavings<T> {
+        WithSavings::new(base, self.saved_bytes, self.saved_requests(), self.saved_cost(prices))
+    }
+
+    /// Combines each count with that of `other`.
+    #[must_use]
+    pub fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            sent: std::array::from_fn(|verb| combine(self.sent[verb], other.sent[verb])),
+            bytes: combine(self.bytes, other.bytes),
+            needed: StoreReads {
+                requests: combine(self.needed.requests, other.needed.requests),
+                bytes: combine(self.needed.bytes, other.needed.bytes),
+            },
+            saved_bytes: combine(self.saved_bytes, other.saved_bytes),
+        }
+    }
+}
+
+impl AddAssign for StoreUse {
+    fn add_assign(&mut self, other: Self) {
+        *self = self.zip(other, u64::saturating_add);
+    }
+}
+
+/// Counts a node's requests, and charges each to the meter that pays in the current task.
+#[derive(Clone, Debug)]
+pub struct StoreCounter {
+    sent: [IntCounter; 4],
+    bytes: IntCounter,
+    /// The lock guards this field only.
+    unpaid: Arc<Mutex<StoreUse>>,
+}
+
+impl StoreCounter {
+    pub fn new(metrics: &Metrics) -> Self {
+        let sent = VERBS.map(|verb| metrics.store_verbs.with_label_values(&[verb]));
+        Self { sent, bytes: metrics.store_bytes.clone(), unpaid: Arc::clone(&metrics.unpaid_store_use) }
+    }
+
+    pub fn count_request(&self, verb: Verb) {
+        self.sent[verb as usize].inc();
+        let mut used = StoreUse::default();
+        used.sent[verb as usize] = 1;
+        self.charge(used);
+    }
+
+    pub fn count_bytes(&self, bytes: u64) {
+        self.bytes.inc_by(bytes);
+        self.charge(StoreUse { bytes, ..StoreUse::default() });
+    }
+
+    fn charge(&self, used: StoreUse) {
+        if !charge_current(used) {
+            *self.unpaid.lock().unwrap_or_else(PoisonError::into_inner) += used;
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Metrics {
+    /// All use of the stores by this node, since it started.
+    pub fn store_use(&self) -> StoreUse {
+        StoreUse {
+            // It is read first, since requests are counted before the need that they serve.
+            needed: StoreReads { requests: self.needed_requests.get(), bytes: self.needed_bytes.get() },
+            saved_bytes: self.saved_bytes.get(),
+            sent: VERBS.map(|verb| self.store_verbs.with_label_values(&[verb]).get()),
+            bytes: self.store_bytes.get(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::caller::Caller;
+    use crate::telemetry::ledger::Ledger;
+    use crate::telemetry::meter::{ScanMeter, with_current_payer};
+
+    const S3: StorePrices = StorePrices { per_read: 0.4, per_byte: 0.0 };
+
+    #[test]
+    fn listings_count_against_the_savings_and_writes_do_not() {
+        let used = StoreUse { sent: [10, 2, 4, 100], ..StoreUse::of_needed(StoreReads { requests: 30, bytes: 0 }, 0) };
+        assert_eq!((used.requests(), used.saved_requests()), (116, 18));
+        assert!((used.cost(S3) - (10.0 * 0.4 + 6.0 * 5.0)).abs() < 1e-9);
+        assert!((used.saved_cost(S3) - (20.0 * 0.4 - 2.0 * 5.0)).abs() < 1e-9);
+    }
+
+    #[tokio::test]
+    async fn each_request_has_one_payer() {
+        let metrics = Metrics::new().unwrap();
+        let counter = StoreCounter::new(&metrics);
+        let ledger = Arc::new(Ledger::default());
+        let list = || async { counter.count_request(Verb::List) };
+        let meter = ScanMeter::default();
+        meter.charge_to(&ledger, &Caller::nobody(), None);
+        #[expect(clippy::async_yields_async, reason = "the work has to outlive its meter")]
+        let request = async {
+            list().await;
+            ScanMeter::default().paying(list()).await;
+            with_current_payer(list())
+        };
+        let late = meter.paying(request).await;
+        assert_eq!(meter.snapshot().store_requests, 1);
+        drop(meter);
+        late.await;
+        list().await;
+        ScanMeter::default().paying(list()).await;
+        ledger.charge_unpaid(&metrics);
+        let mut paid: Vec<_> = ledger.rows().into_iter().map(|(row, _)| (row.user, row.totals.store_requests)).collect();
+        paid.sort();
+        assert_eq!(paid, [("(server)".to_owned(), 2), ("nobody".to_owned(), 3)]);
+        assert_eq!(metrics.store_use().requests(), 5);
+    }
+}
