@@ -26,6 +26,7 @@ use crate::schema;
 use crate::snapshot::TableSnapshot;
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
+use crate::statistics::FileStatistics;
 
 #[derive(Clone, PartialEq, Message)]
 struct ScanMessage {
@@ -122,10 +123,10 @@ pub fn write(
     compared.sort_unstable();
     compared.dedup();
     let told = |file: &PartitionedFile| {
-        // A scan of states has the statistics of its rows as an extension only.
-        let of_rows = file.extension::<Arc<Statistics>>().or(file.statistics.as_ref());
-        let statistics = of_rows.filter(|_| !compared.is_empty()).map(|all| {
-            let column_statistics = compared.iter().map(|&column| all.column_statistics[column].clone()).collect();
+        let statistics = FileStatistics::of(file).filter(|_| !compared.is_empty()).map(|all| {
+            let all = all.get();
+            let column_statistics =
+                compared.iter().map(|&column| all.column_statistics.get(column).cloned().unwrap_or_default()).collect();
             Arc::new(Statistics { num_rows: all.num_rows, total_byte_size: all.total_byte_size, column_statistics })
         });
         PartitionedFile { statistics, ..file.clone() }
@@ -206,7 +207,7 @@ pub fn read(
         let file = PartitionedFile { statistics: statistics.clone().filter(|_| is_of_rows), ..file.clone() };
         let file = file.with_extension(Arc::new(object)).with_extension(RowGroups(told.row_groups));
         Ok::<_, DataFusionError>(match statistics {
-            Some(statistics) => file.with_extension(statistics),
+            Some(statistics) => file.with_extension(FileStatistics::Given(statistics)),
             None => file,
         })
     };

@@ -27,6 +27,7 @@ use crate::join_keys::{ScanFilter, conditions_for};
 use crate::order::ReadOrder;
 use crate::predicate::{HintOptions, TypedPredicate};
 use crate::snapshot::TableSnapshot;
+use crate::statistics::FileStatistics;
 use crate::top::Top;
 use crate::{predicate, prune};
 
@@ -84,7 +85,8 @@ impl FileOpener for Opener {
             return internal_err!("{}: a file of another table", file.path());
         };
         let (opener, object) = (self.clone(), Arc::clone(object));
-        let statistics = file.extension::<Arc<Statistics>>().cloned();
+        let has_late_filters = !self.dynamic.is_empty() || !self.join_filters.is_empty();
+        let statistics = file.extension::<FileStatistics>().filter(|_| has_late_filters).map(FileStatistics::get);
         let groups = row_groups_of(&file, &object);
         Ok(Box::pin(async move { Ok(opener.batches(&object, statistics, groups).await) }))
     }

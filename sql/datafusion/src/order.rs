@@ -15,7 +15,7 @@ use flightcache_proto::action::TableObject;
 
 use crate::cache::Cache;
 use crate::monotone::without_canonical;
-use crate::statistics;
+use crate::statistics::{self, FileStatistics};
 
 /// How to read files and row groups whose rows will be sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl ReadOrder {
             Self::By { column, descending } => {
                 let Ok(at) = columns.index_of(column) else { return files };
                 let bound = |file: &PartitionedFile| -> Option<ScalarValue> {
-                    let statistics = file.statistics.as_ref()?.column_statistics.get(at)?;
+                    let statistics = FileStatistics::of(file)?.column(at)?;
                     let bound = if *descending { &statistics.max_value } else { &statistics.min_value };
                     // Of other types they would not compare.
                     let is_of_column = |value: &&ScalarValue| value.data_type() == *columns.field(at).data_type();

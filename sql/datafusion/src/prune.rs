@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanArray, UInt64Array};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::stats::Precision;
 use datafusion::common::{Column, ColumnStatistics, ScalarValue, Statistics};
@@ -13,13 +13,58 @@ use datafusion::physical_optimizer::pruning::PruningPredicateBuilder;
 
 use crate::monotone::{can_prune, prunable, prune};
 use crate::scalars::scalars_to_array;
+use crate::snapshot::TableSnapshot;
+use crate::statistics::ColumnArrays;
 
 /// Of each object, whether it may have rows that pass. Goes by what is exactly known alone.
 pub(crate) fn may_pass(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef, objects: &[Arc<Statistics>]) -> Vec<bool> {
+    may_pass_by(filter, schema, &ObjectStatistics { schema, objects })
+}
+
+/// The same for the objects of a table, by the columns that it has loaded.
+pub(crate) fn may_pass_in(filter: Arc<dyn PhysicalExpr>, table: &TableSnapshot) -> Vec<bool> {
+    may_pass_by(filter, &table.schema, &TableStatistics(table))
+}
+
+fn may_pass_by(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef, objects: &impl PruningStatistics) -> Vec<bool> {
     let predicate = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(prunable(filter, schema));
-    let kept =
-        predicate.ok().filter(can_prune).and_then(|predicate| prune(&predicate, &ObjectStatistics { schema, objects }).ok());
-    kept.unwrap_or_else(|| vec![true; objects.len()])
+    let kept = predicate.ok().filter(can_prune).and_then(|predicate| prune(&predicate, objects).ok());
+    kept.unwrap_or_else(|| vec![true; objects.num_containers()])
+}
+
+struct TableStatistics<'a>(&'a TableSnapshot);
+
+impl TableStatistics<'_> {
+    fn of(&self, column: &Column) -> Option<(&ColumnArrays, &DataType)> {
+        let (index, field) = self.0.schema.column_with_name(column.name())?;
+        Some((self.0.columns.get(&index)?, field.data_type()))
+    }
+}
+
+impl PruningStatistics for TableStatistics<'_> {
+    fn min_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.of(column).and_then(|(arrays, data_type)| arrays.min.exact(data_type))
+    }
+
+    fn max_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.of(column).and_then(|(arrays, data_type)| arrays.max.exact(data_type))
+    }
+
+    fn num_containers(&self) -> usize {
+        self.0.objects.all.len()
+    }
+
+    fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
+        Some(Arc::new(self.of(column)?.0.nulls.clone()))
+    }
+
+    fn row_counts(&self) -> Option<ArrayRef> {
+        Some(Arc::new(self.0.objects.rows.clone()))
+    }
+
+    fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {
+        None
+    }
 }
 
 /// `DataFusion`'s own, `PrunableStatistics`, knows nothing of a column as soon as it is not known in one of the objects.
@@ -31,7 +76,8 @@ struct ObjectStatistics<'a> {
 impl ObjectStatistics<'_> {
     fn of<'a>(&'a self, column: &Column) -> Option<impl Iterator<Item = &'a ColumnStatistics> + Clone + use<'a>> {
         let index = self.schema.index_of(column.name()).ok()?;
-        Some(self.objects.iter().map(move |object| &object.column_statistics[index]))
+        let objects = self.objects.iter().map(move |object| object.column_statistics.get(index));
+        objects.clone().all(|column| column.is_some()).then(|| objects.flatten())
     }
 
     fn bounds(&self, column: &Column, bound: fn(&ColumnStatistics) -> &Precision<ScalarValue>) -> Option<ArrayRef> {

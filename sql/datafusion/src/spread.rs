@@ -70,8 +70,16 @@ pub fn parts(plan: &dyn ExecutionPlan, count: usize, part: impl Fn(&str, u32) ->
 
 /// The scans of a cache below a plan, as requests over their tables. With each, whether filters that come later may spare it row groups.
 pub fn requests(plan: &dyn ExecutionPlan) -> Vec<(ScanRequest, bool)> {
-    match cached_scan(plan) {
-        Some((config, source)) => source.request(config.limit).into_iter().collect(),
-        None => plan.children().into_iter().flat_map(|child| requests(&**child)).collect(),
-    }
+    requests_with_objects(plan).into_iter().map(|(request, may_skip, _)| (request, may_skip)).collect()
+}
+
+/// The same, each with the objects that statistics have left it. An object may come several times.
+#[doc(hidden)]
+pub fn requests_with_objects(plan: &dyn ExecutionPlan) -> Vec<(ScanRequest, bool, Vec<Arc<TableObject>>)> {
+    let Some((config, source)) = cached_scan(plan) else {
+        return plan.children().into_iter().flat_map(|child| requests_with_objects(&**child)).collect();
+    };
+    let files = config.file_groups.iter().flat_map(FileGroup::iter);
+    let objects = files.filter_map(|file| file.extension::<Arc<TableObject>>().cloned()).collect();
+    source.request(config.limit).map(|(request, may_skip)| (request, may_skip, objects)).into_iter().collect()
 }

@@ -1,22 +1,26 @@
 //! Statistics of a table's objects, as [`TableInfo`](flightcache_proto::action::TableInfo) carries them.
 
+mod columns;
 mod distinct;
+mod file;
 
 use std::collections::HashMap;
 use std::io::Cursor;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, AsArray as _, NullArray, RecordBatch, RecordBatchOptions, UInt8Array, UInt64Array};
-use arrow::datatypes::{DataType, Field, Schema, UInt8Type, UInt64Type};
+use arrow::datatypes::{Field, Schema, UInt8Type, UInt64Type};
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use datafusion::common::stats::Precision;
-use datafusion::common::{ColumnStatistics, DataFusionError, Result, ScalarValue, Statistics, internal_err};
+use datafusion::common::{ColumnStatistics, Result, Statistics, internal_err};
 
-use crate::scalars::scalars_to_array;
-
-pub(crate) use self::distinct::merge_distinct_counts;
+use self::columns::BoundArray;
+#[doc(hidden)]
+pub use self::columns::{ColumnArrays, StatisticsSource};
+use self::distinct::merge_distinct_counts;
 pub use self::distinct::{DistinctCount, values_between};
+pub(crate) use self::file::FileStatistics;
 
 /// Columns for each of the table's.
 const FIGURES: usize = 5;
@@ -30,27 +34,18 @@ const DISTINCT: &str = "distinct";
 pub fn write(table: &Schema, objects: &[Statistics]) -> Result<Vec<u8>> {
     let mut fields: Vec<Field> = Vec::new();
     let mut columns: Vec<ArrayRef> = Vec::new();
-    for (number, field) in table.fields().iter().enumerate() {
-        let of_column = || objects.iter().map(|object| &object.column_statistics[number]);
-        let flags = of_column().map(|column| {
-            let flag = |precision: &Precision<ScalarValue>, flag| if precision.is_exact() == Some(true) { flag } else { 0 };
-            flag(&column.min_value, MIN_IS_EXACT) | flag(&column.max_value, MAX_IS_EXACT)
-        });
-        let nulls = of_column().map(|column| match column.null_count {
-            Precision::Exact(count) => Some(count as u64),
-            _ => None,
-        });
-        let min = bounds(of_column().map(|column| &column.min_value), field.data_type())?;
-        let max = bounds(of_column().map(|column| &column.max_value), field.data_type())?;
+    for (number, arrays) in by_column(table, &objects.iter().collect::<Vec<_>>())?.into_iter().enumerate() {
+        let ColumnArrays { min, max, nulls, bytes, distinct, .. } = arrays;
+        let flags = min.is_exact.iter().zip(&max.is_exact);
+        let flags = flags.map(|(min, max)| (u8::from(min) * MIN_IS_EXACT) | (u8::from(max) * MAX_IS_EXACT));
         let flags: ArrayRef = Arc::new(UInt8Array::from_iter_values(flags));
-        let bytes = of_column().map(|column| column.byte_size.get_value().map(|&bytes| bytes as u64));
-        let (nulls, bytes): (ArrayRef, ArrayRef) =
-            (Arc::new(nulls.collect::<UInt64Array>()), Arc::new(bytes.collect::<UInt64Array>()));
-        for (what, column) in [("min", min), ("max", max), ("nulls", nulls), ("exact", flags), ("bytes", bytes)] {
+        let nulls: ArrayRef = Arc::new(nulls);
+        let bytes: ArrayRef = Arc::new(bytes);
+        for (what, column) in [("min", min.values), ("max", max.values), ("nulls", nulls), ("exact", flags), ("bytes", bytes)] {
             fields.push(Field::new(format!("{number}.{what}"), column.data_type().clone(), true));
             columns.push(column);
         }
-        let distinct = of_column().map(|column| column.distinct_count.get_value().map(usize::to_string).unwrap_or_default());
+        let distinct = distinct.iter().map(|count| count.map(|count| count.to_string()).unwrap_or_default());
         let distinct = distinct.collect::<Vec<_>>().join(",");
         fields[FIGURES * number].set_metadata(HashMap::from([(DISTINCT.to_owned(), distinct)]));
     }
@@ -61,14 +56,14 @@ pub fn write(table: &Schema, objects: &[Statistics]) -> Result<Vec<u8>> {
     Ok(writer.into_inner()?)
 }
 
-/// The values of bounds, of the column's type; all NULL where none is known.
-fn bounds<'a>(values: impl Iterator<Item = &'a Precision<ScalarValue>> + Clone, data_type: &DataType) -> Result<ArrayRef> {
-    let known = |value: &Precision<ScalarValue>| value.get_value().filter(|value| value.data_type() == *data_type).cloned();
-    if data_type.is_nested() || values.clone().all(|value| known(value).is_none()) {
-        return Ok(Arc::new(NullArray::new(values.count())));
-    }
-    let null = ScalarValue::try_from(data_type)?;
-    scalars_to_array(values.map(|value| known(value).unwrap_or_else(|| null.clone())))
+/// The arrays of each column of a table. An object may lack the last columns.
+pub(crate) fn by_column(table: &Schema, objects: &[&Statistics]) -> Result<Vec<ColumnArrays>> {
+    let unknown = ColumnStatistics::new_unknown();
+    let of_column = |(number, field): (usize, &Arc<Field>)| {
+        let objects: Vec<_> = objects.iter().map(|object| object.column_statistics.get(number).unwrap_or(&unknown)).collect();
+        ColumnArrays::new(&objects, field.data_type())
+    };
+    table.fields().iter().enumerate().map(of_column).collect()
 }
 
 pub fn write_bounds(least: ArrayRef, greatest: ArrayRef) -> Result<Vec<u8>> {
@@ -90,70 +85,80 @@ pub(crate) fn read_bounds(bytes: &[u8]) -> Result<[ArrayRef; 2]> {
 
 /// Reads what [`write()`] wrote, once or several times: for each object the statistics of all columns. Rows and bytes are left unknown.
 pub fn read(table: &Schema, bytes: &[u8]) -> Result<Vec<Statistics>> {
+    let (objects, columns) = read_columns(table, bytes)?;
+    let of_object = |object| Statistics {
+        num_rows: Precision::Absent,
+        total_byte_size: Precision::Absent,
+        column_statistics: columns.iter().map(|column| column.get(object)).collect(),
+    };
+    Ok((0..objects).map(of_object).collect())
+}
+
+/// The same by column, after the number of objects.
+pub(crate) fn read_columns(table: &Schema, bytes: &[u8]) -> Result<(usize, Vec<ColumnArrays>)> {
     let mut streams = Cursor::new(bytes);
-    let mut objects = Vec::new();
-    while objects.is_empty() || streams.position() < bytes.len() as u64 {
+    let mut parts = Vec::new();
+    let mut objects = 0;
+    while parts.is_empty() || objects > 0 && streams.position() < bytes.len() as u64 {
         let mut reader = StreamReader::try_new(&mut streams, None)?;
         let Some(batch) = reader.next().transpose()? else { return internal_err!("statistics without a batch") };
-        objects.extend(read_batch(table, &batch)?);
+        objects += batch.num_rows();
+        parts.push(read_batch(table, &batch)?);
         if reader.next().is_some() {
             return internal_err!("statistics of several batches");
         }
-        if objects.is_empty() {
-            break;
-        }
     }
-    Ok(objects)
+    if parts.len() == 1 {
+        return Ok((objects, parts.remove(0)));
+    }
+    let joined = |(number, field): (usize, &Arc<Field>)| {
+        let parts = parts.iter().map(|part| &part[number]);
+        let objects: Vec<_> = parts.flat_map(|part| (0..part.nulls.len()).map(|object| part.get(object))).collect();
+        ColumnArrays::new(&objects.iter().collect::<Vec<_>>(), field.data_type())
+    };
+    Ok((objects, table.fields().iter().enumerate().map(joined).collect::<Result<_>>()?))
 }
 
-fn read_batch(table: &Schema, batch: &RecordBatch) -> Result<Vec<Statistics>> {
+fn read_batch(table: &Schema, batch: &RecordBatch) -> Result<Vec<ColumnArrays>> {
     // Older servers do not tell of bytes.
     let figures = if batch.num_columns() == (FIGURES - 1) * table.fields().len() { FIGURES - 1 } else { FIGURES };
     if batch.num_columns() != figures * table.fields().len() {
         return internal_err!("statistics of {} columns for a table of {}", batch.num_columns(), table.fields().len());
     }
-    let distinct_counts = |field: &Arc<Field>| {
-        let counts = field.metadata().get(DISTINCT).into_iter().flat_map(|counts| counts.split(','));
-        counts.take(batch.num_rows()).map(|count| count.parse().map_or(Precision::Absent, Precision::Inexact)).collect()
+    let objects = batch.num_rows();
+    let of_column = |(number, field): (usize, &Arc<Field>)| {
+        let figures_of_column = &batch.columns()[figures * number..figures * (number + 1)];
+        let flags = figures_of_column[3].as_primitive_opt::<UInt8Type>();
+        let bound = |values: &ArrayRef, flag: u8| BoundArray {
+            values: if values.data_type() == field.data_type() { Arc::clone(values) } else { Arc::new(NullArray::new(objects)) },
+            is_exact: (0..objects)
+                .map(|at| flags.is_some_and(|flags| flags.is_valid(at) && flags.value(at) & flag != 0))
+                .collect(),
+        };
+        let counts = |at: usize| {
+            let counts = figures_of_column.get(at).and_then(|counts| counts.as_primitive_opt::<UInt64Type>());
+            counts.cloned().unwrap_or_else(|| UInt64Array::new_null(objects))
+        };
+        let distinct = batch.schema_ref().field(figures * number).metadata().get(DISTINCT);
+        let mut distinct = distinct.into_iter().flat_map(|counts| counts.split(','));
+        ColumnArrays {
+            min: bound(&figures_of_column[0], MIN_IS_EXACT),
+            max: bound(&figures_of_column[1], MAX_IS_EXACT),
+            nulls: counts(2),
+            bytes: counts(4),
+            distinct: (0..objects).map(|_| distinct.next()?.parse::<u64>().ok()).collect(),
+            has_width: field.data_type().primitive_width().is_some(),
+            of_all: OnceLock::new(),
+        }
     };
-    let distinct: Vec<Vec<Precision<usize>>> = batch.schema_ref().fields().iter().step_by(figures).map(distinct_counts).collect();
-    (0..batch.num_rows())
-        .map(|row| {
-            let columns = table.fields().iter().enumerate().map(|(number, field)| {
-                let [min, max, nulls, exact, bytes @ ..] = &batch.columns()[figures * number..figures * (number + 1)] else {
-                    return Ok(ColumnStatistics::new_unknown());
-                };
-                let exact =
-                    exact.as_primitive_opt::<UInt8Type>().filter(|exact| exact.is_valid(row)).map_or(0, |exact| exact.value(row));
-                let bound = |values: &ArrayRef, flag| {
-                    if values.data_type() != field.data_type() || values.is_null(row) {
-                        return Ok(Precision::Absent);
-                    }
-                    let value = ScalarValue::try_from_array(values, row)?;
-                    Ok::<_, DataFusionError>(if exact & flag != 0 { Precision::Exact(value) } else { Precision::Inexact(value) })
-                };
-                let count = |counts: &ArrayRef, is_exact: bool| {
-                    let count = counts.as_primitive_opt::<UInt64Type>().filter(|counts| counts.is_valid(row));
-                    let count = count.map_or(Precision::Absent, |counts| Precision::Exact(counts.value(row) as usize));
-                    if is_exact { count } else { count.to_inexact() }
-                };
-                let null_count = count(nulls, true);
-                // Values of one width take what they take, of others it is estimated.
-                let is_of_width = field.data_type().primitive_width().is_some();
-                let byte_size = bytes.first().map_or(Precision::Absent, |bytes| count(bytes, is_of_width));
-                let (min_value, max_value) = (bound(min, MIN_IS_EXACT)?, bound(max, MAX_IS_EXACT)?);
-                let distinct_count = distinct[number].get(row).copied().unwrap_or_default();
-                let unknown = ColumnStatistics::new_unknown();
-                Ok(ColumnStatistics { null_count, max_value, min_value, distinct_count, byte_size, ..unknown })
-            });
-            let column_statistics = columns.collect::<Result<_>>()?;
-            Ok(Statistics { num_rows: Precision::Absent, total_byte_size: Precision::Absent, column_statistics })
-        })
-        .collect()
+    Ok(table.fields().iter().enumerate().map(of_column).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use arrow::datatypes::DataType;
+    use datafusion::common::ScalarValue;
+
     use super::*;
 
     #[test]

@@ -4,6 +4,7 @@ mod file_names;
 mod lookup;
 mod row_count;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,19 +19,26 @@ use datafusion::datasource::source::DataSourceExec;
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::logical_expr::{Expr, SortExpr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr, create_lex_ordering};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use flightcache_macros::async_impl;
-use flightcache_proto::action::{SortedBy, TableObject};
+use flightcache_proto::action::SortedBy;
 use flightcache_proto::{Error, ErrorKind};
 
+use self::file_names::as_cached;
 pub(crate) use self::file_names::{is_cached, with_file_names};
 use crate::cache::Cache;
 use crate::error::to_datafusion;
-use crate::snapshot::{TableSnapshot, merged};
+use crate::snapshot::TableSnapshot;
 use crate::source::CachedSource;
 use crate::statement_snapshots::StatementSnapshots;
+use crate::statistics::FileStatistics;
+
+/// A scan gives `DataFusion` the statistics of its files if those have no more values than this. Otherwise it gives only those by which
+/// files are found to follow each other.
+const MAX_FILE_STATISTICS: usize = 1 << 15;
 
 /// A table of a cache. Its schema is that of when it was opened; its objects are looked up anew by each query.
 pub struct CachedTable {
@@ -83,6 +91,16 @@ impl CachedTable {
         Ok(Self { known, described_filters: Some(filters), ..self.sorted_by(self.sorted_by.clone()) })
     }
 
+    /// Has the statistics of a cache's table include these columns, or else all. The server's own tables load only those that are
+    /// asked for.
+    #[doc(hidden)]
+    pub async fn load_statistics(table: &dyn TableProvider, columns: Option<&Vec<usize>>) -> Result<()> {
+        let Some(table) = as_cached(table) else { return Ok(()) };
+        let known = table.known().with_columns(table.or_all(columns)).await?;
+        *table.known.lock().unwrap_or_else(PoisonError::into_inner) = known;
+        Ok(())
+    }
+
     /// A scan of all columns, for a caller that moves `filters` and a projection to `columns` into it. Until then it applies neither: they only
     /// choose its objects, and tell the server what will be read.
     pub async fn scan_to_narrow(
@@ -94,8 +112,28 @@ impl CachedTable {
         self.plan(state, columns, filters, None, None).await
     }
 
-    /// The objects as they are now, for a reader of `columns` and `filters`.
+    fn or_all(&self, columns: Option<&Vec<usize>>) -> BTreeSet<usize> {
+        columns.map_or_else(|| (0..self.schema.fields().len()).collect(), |columns| columns.iter().copied().collect())
+    }
+
+    /// The objects as they are now, with the statistics of `columns`, of those in `filters`, and of those that they are sorted by.
     async fn snapshot(
+        &self,
+        state: &dyn Session,
+        columns: Option<&Vec<usize>>,
+        filters: &[Arc<dyn PhysicalExpr>],
+    ) -> Result<Arc<TableSnapshot>> {
+        let now = self.look_up(state, columns, filters).await?;
+        let mut used = self.or_all(columns);
+        used.extend(filters.iter().flat_map(collect_columns).map(|column| column.index()));
+        used.extend(&now.objects.sort_columns);
+        let declared = self.sorted_by.iter().flatten().flat_map(|sort| sort.expr.column_refs());
+        used.extend(declared.filter_map(|column| self.schema.index_of(&column.name).ok()));
+        now.with_columns(used).await
+    }
+
+    /// The objects as they are now, for a reader of `columns` and `filters`.
+    async fn look_up(
         &self,
         state: &dyn Session,
         columns: Option<&Vec<usize>>,
@@ -114,7 +152,8 @@ impl CachedTable {
             self.statements.note(state, &now);
         }
         // With filters, it may be only some of the table's objects. Only plans may hold a pinned snapshot, so that it ends with them.
-        if filters.is_empty() && now.pinned.is_none() {
+        // The server's own table has one state for its whole statement, and keeps the statistics that it has loaded.
+        if filters.is_empty() && now.pinned.is_none() && (now.source.is_none() || self.known().is_undescribed) {
             *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
         }
         Ok(now)
@@ -130,31 +169,27 @@ impl CachedTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let now = self.snapshot(state, columns, filters).await?;
-        // Of objects without rows there is nothing to read, and no order to be known.
-        let has_rows = |object: &TableObject| object.row_groups.iter().any(|(rows, _)| *rows > 0);
-        let may_pass = now.may_pass(filters);
-        let objects = now.objects.iter().zip(&now.of_objects).zip(&may_pass);
-        let objects: Vec<_> =
-            objects.filter(|((object, _), may_pass)| **may_pass && has_rows(object)).map(|(of, _)| of).collect();
-        let files: Vec<_> = objects.iter().map(|(object, statistics)| file(object, statistics)).collect();
-        if files.is_empty() {
+        let objects = now.may_pass(filters);
+        if objects.is_empty() {
             let schema =
                 projection.map_or_else(|| Ok(Arc::clone(&self.schema)), |columns| self.schema.project(columns).map(Arc::new))?;
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
         let mut ordering = create_lex_ordering(&self.schema, &self.sorted_by, state.execution_props())?;
         if self.sorted_by.is_empty() {
-            ordering.extend(order_of_all(&self.schema, objects.iter().map(|(object, _)| &object.sorted_by[..])));
+            ordering.extend(order_of_all(&self.schema, objects.iter().map(|&at| &now.objects.all[at].sorted_by[..])));
         }
-        let statistics = if may_pass.contains(&false) {
-            merged(objects.iter().map(|(_, statistics)| &***statistics), &self.schema)?
-        } else {
-            now.statistics.clone()
-        };
-        if files.len() > 1 {
+        let statistics = now.merged(&objects);
+        if objects.len() > 1 {
             // Least and greatest values, by which objects follow each other, tell nothing of NULL and NaN.
             ordering.retain(|order| order.iter().all(|sort| has_bounds_only(&sort.expr, &self.schema, &statistics)));
         }
+        let mut width = now.loaded_width();
+        if objects.len() * width > MAX_FILE_STATISTICS {
+            let sorted = ordering.iter().flat_map(|order| order.iter()).flat_map(|sort| collect_columns(&sort.expr));
+            width = sorted.map(|column| column.index() + 1).max().unwrap_or(0);
+        }
+        let files = objects.iter().map(|&at| file(&now, at, width)).collect();
         let source = Arc::new(CachedSource::new(Arc::clone(&self.cache), now));
         let config = FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source)
             .with_file_groups(self.groups(files, ordering.first(), state))
@@ -208,7 +243,7 @@ impl TableProvider for CachedTable {
     }
 
     fn statistics(&self) -> Option<Statistics> {
-        Some(self.known().statistics.clone())
+        Some(self.known().statistics())
     }
 
     /// Inexact, although the scan may evaluate them: joins are selected before filters move into scans, and by how selective the
@@ -248,12 +283,12 @@ fn has_bounds_only(expr: &Arc<dyn PhysicalExpr>, schema: &Schema, statistics: &S
     })
 }
 
-/// An object as a file of the plan.
-fn file(object: &Arc<TableObject>, statistics: &Arc<Statistics>) -> PartitionedFile {
+/// An object as a file of the plan, with the statistics of its first `columns`.
+fn file(table: &Arc<TableSnapshot>, at: usize, columns: usize) -> PartitionedFile {
+    let object = &table.objects.all[at];
     let path = object.url.split_once("://").map_or(object.url.as_str(), |(_, path)| path);
     PartitionedFile::new(path.trim_start_matches('/'), object.bytes.max(1))
-        .with_statistics(Arc::clone(statistics))
+        .with_statistics(Arc::new(table.of_object(at, columns)))
         .with_extension(Arc::clone(object))
-        // Those of the plan are none where it is of states.
-        .with_extension(Arc::clone(statistics))
+        .with_extension(FileStatistics::InTable(Arc::clone(table), at))
 }

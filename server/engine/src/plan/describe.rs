@@ -23,14 +23,13 @@ use parquet::basic::SortOrder;
 use parquet::file::metadata::{RowGroupMetaData, SortingColumn};
 
 use super::footer::Footer;
-use super::scan_plan::{ObjectPlan, OpenTable, Purpose, ScanPlan};
+use super::plan_cache::PlanKind;
+use super::scan_plan::{ObjectPlan, OpenTable, ScanPlan, fingerprint};
 use super::{Catalog, statistics};
 
 /// Estimated bytes of a part's objects, and a bound on its statistics. Together they stay well below 4 MiB, which is the longest message that
 /// plain clients take.
 const PART_BYTES: usize = 1 << 20;
-/// A plan keeps the parts that describe it if there are no more than this.
-const MAX_KEPT_PARTS: usize = 4;
 
 /// How much of a table is described.
 #[derive(Clone, Debug)]
@@ -146,33 +145,31 @@ impl Catalog {
                 // All objects are described once for all filters, unless that would open files in vain, or fail.
                 if !open.table().definition().is_declared()
                     && !open.table().is_versioned()
-                    && let Ok(plan) = self.plan_table(open, &Ticket::Scan(all.clone()), Purpose::Describe).await
+                    && let Ok(plan) = self.plan_table_as(open, &Ticket::Scan(all.clone()), PlanKind::Objects).await
                 {
                     return Ok(plan);
                 }
                 ScanRequest { predicate: Some(predicate), ..all }
             }
         };
-        self.plan_table(open, &Ticket::Scan(request), Purpose::Describe).await
+        self.plan_table_as(open, &Ticket::Scan(request), PlanKind::Objects).await
     }
 
     /// Describes the objects of a plan as a table.
-    pub(super) async fn describe_plan(
-        self: &Arc<Self>,
-        plan: &Arc<ScanPlan>,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<(TableInfo, TableParts)> {
+    async fn describe_plan(self: &Arc<Self>, plan: &Arc<ScanPlan>, meter: &Arc<ScanMeter>) -> Result<(TableInfo, TableParts)> {
         let mut parts = Arc::clone(self).described(Arc::clone(plan), Arc::clone(meter)).boxed();
         let first = parts.try_next().await?.unwrap_or_default();
-        let table = TableInfo {
+        Ok((TableInfo { objects: first.objects, statistics: first.statistics, ..self.header_of(plan) }, parts))
+    }
+
+    /// The description of a plan's table, without objects and statistics.
+    pub(super) fn header_of(&self, plan: &ScanPlan) -> TableInfo {
+        TableInfo {
             schema: plan.ticket_schema().to_vec(),
             spans_objects: !plan.snapshot.is_one_object,
-            objects: first.objects,
             objects_total: plan.objects.len() as u64,
-            statistics: first.statistics,
             ..self.empty_table()
-        };
-        Ok((table, parts))
+        }
     }
 
     fn empty_table(&self) -> TableInfo {
@@ -185,33 +182,19 @@ impl Catalog {
     }
 
     /// Describes the objects of a plan, some at a time. There is at least one part, even if there are no objects.
-    pub(super) fn described(
+    fn described(
         self: Arc<Self>,
         plan: Arc<ScanPlan>,
         meter: Arc<ScanMeter>,
     ) -> impl Stream<Item = Result<TableInfoPart>> + Send {
         async_stream::try_stream! {
-            // It depends on the footers only, as the plan does.
-            if let Some(parts) = plan.described.get() {
-                for part in parts.iter() {
-                    yield part.clone();
-                }
-                return;
-            }
-            let mut kept = Some(Vec::new());
+            let fingerprint = fingerprint(&plan);
             let mut start = 0;
             while start < plan.objects.len() || start == 0 {
-                let part = self.described_from(&plan, start, &meter).await?;
+                let describe = self.described_from(&plan, start, &meter);
+                let part = self.descriptions.message(&plan, fingerprint, start, meter.number(), describe).await?;
                 start += part.objects.len().max(1);
-                kept = kept.filter(|parts| parts.len() < MAX_KEPT_PARTS);
-                if let Some(parts) = &mut kept {
-                    parts.push(part.clone());
-                }
                 yield part;
-            }
-            if let Some(parts) = kept {
-                // Another request may have been first.
-                let _ = plan.described.set(parts.into());
             }
         }
     }
@@ -279,14 +262,14 @@ fn offset(group: &RowGroupMetaData) -> u64 {
 }
 
 #[derive(Clone, Copy)]
-struct ObjectDescription<'a> {
-    plan: &'a ScanPlan,
-    object: &'a ObjectPlan,
-    footer: &'a Footer,
+pub(super) struct ObjectDescription<'a> {
+    pub(super) plan: &'a ScanPlan,
+    pub(super) object: &'a ObjectPlan,
+    pub(super) footer: &'a Footer,
 }
 
 impl<'a> ObjectDescription<'a> {
-    fn object(self) -> TableObject {
+    pub(super) fn object(self) -> TableObject {
         let Self { plan, object, footer } = self;
         TableObject {
             url: footer.object.url().to_owned(),
@@ -363,7 +346,7 @@ impl<'a> ObjectDescription<'a> {
         Some(sorted_by)
     }
 
-    fn of_column(self, column: usize) -> ColumnStatistics {
+    pub(super) fn of_column(self, column: usize) -> ColumnStatistics {
         let rows = self.object.rows() as usize;
         let source = &self.object.columns[column];
         let known = match source {

@@ -14,7 +14,7 @@ mod written;
 
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub use self::second_hand::{PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use self::second_hand::{PeerFooterRead, confirmed_on_disk};
 use self::size_hint::{ObjectSize, SizeHint};
 use super::footer::{Footer, FooterRead, ReadAlong};
-use super::packed::PackedFooter;
+use super::packed::{FooterSummary, PackedFooter};
 use super::schema::SchemaInterner;
 
 /// Objects of which it is remembered when they were forgotten; for others it is the last time that any was.
@@ -59,6 +59,7 @@ type ReadAlongSink = Box<dyn Fn(&Arc<ObjectId>, ReadAlong, u64) + Send + Sync>;
 pub struct FooterCache {
     resident: Arc<Cache<Arc<str>, ResidentFooter, Error>>,
     usage: Survey<(u64, u64)>,
+    invalidations: AtomicU64,
     read_along: OnceLock<ReadAlongSink>,
     state: Mutex<State>,
     schemas: Arc<SchemaInterner>,
@@ -153,6 +154,7 @@ impl FooterCache {
         let footers = Self {
             resident: Cache::of_metadata(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS)),
             usage: Survey::default(),
+            invalidations: AtomicU64::new(0),
             read_along: OnceLock::new(),
             state: Mutex::new(state),
             schemas: Arc::default(),
@@ -340,7 +342,8 @@ impl FooterCache {
             }
         };
         self.note_confirmed(&footer, confirmed_at);
-        if let Some(stale) = load.stale.filter(|stale| Arc::ptr_eq(&stale.footer, &footer)) {
+        let had_footer = load.stale.is_some();
+        if let Some(stale) = load.stale.take().filter(|stale| Arc::ptr_eq(&stale.footer, &footer)) {
             stale.confirm(confirmed_at);
             stale.is_overwritten.store(false, Ordering::Relaxed);
             return permit.answer_with(stale);
@@ -356,6 +359,7 @@ impl FooterCache {
         let state = self.lock();
         let is_invalidated = state.forgotten_at(&id.url).is_some_and(|at| at >= load.began_at);
         permit.complete(resident, weight_bytes, None);
+        self.invalidations.fetch_add(u64::from(had_footer), Ordering::Release);
         if !is_invalidated {
             self.write_to_disk(&footer, WriteReason::Loaded);
         }
@@ -502,7 +506,9 @@ impl FooterCache {
             let crowded_out = state.forgotten.push(url.to_owned(), (Instant::now(), version)).filter(|(known, _)| known != url);
             state.any_forgotten_at = state.any_forgotten_at.max(crowded_out.map(|(_, (at, _))| at));
         }
-        urls.iter().map(|&url| u64::from(self.resident.remove(&url.into()))).sum()
+        let removed = urls.iter().map(|&url| u64::from(self.resident.remove(&url.into()))).sum();
+        self.invalidations.fetch_add(1, Ordering::Release);
+        removed
     }
 
     /// Forgets every object whose URL matches, and whatever reads under way bring. Returns how many were resident.
@@ -510,7 +516,23 @@ impl FooterCache {
         let mut state = self.lock();
         // Not all that match are known by name.
         state.any_forgotten_at = Some(Instant::now());
-        self.resident.remove_if(|url| matches(url)).0
+        let (removed, _) = self.resident.remove_if(|url| matches(url));
+        self.invalidations.fetch_add(1, Ordering::Release);
+        removed
+    }
+
+    /// A number that grows whenever a footer has been invalidated, or replaced by that of another version.
+    pub(super) fn invalidations(&self) -> u64 {
+        self.invalidations.load(Ordering::Acquire)
+    }
+
+    /// Notes that the store had these footers' versions when a request was sent.
+    pub(super) fn confirm_all<'a>(&self, footers: impl Iterator<Item = &'a FooterSummary>, asked_at: Instant) {
+        for footer in footers {
+            if let Some(resident) = self.resident.peek(&footer.object.shared_url()) {
+                resident.confirm_by(footer.version().map(|version| (version, asked_at)));
+            }
+        }
     }
 
     /// All resident footers.

@@ -22,6 +22,23 @@ const FIELD_BYTES: usize = 512;
 /// Estimated bytes of a plan for each byte of its filter. The plan has the filter as two expressions, and literals may be a few bytes long.
 const BYTES_PER_FILTER_BYTE: usize = 256;
 
+/// What a plan has of its ticket's scan.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum PlanKind {
+    /// The objects and their row groups.
+    Scan(Purpose),
+    /// The objects alone, for a description. No footer is parsed or held for it.
+    Objects,
+    /// The row groups of those objects that a statement's statistics have left.
+    Confirmation,
+}
+
+impl PlanKind {
+    pub(super) fn purpose(self) -> Purpose {
+        if let Self::Scan(purpose) = self { purpose } else { Purpose::Describe }
+    }
+}
+
 /// A ticket's hash. If two tickets have the same, the plan of the later one replaces the other's.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct TicketHash(u64);
@@ -40,7 +57,7 @@ pub(super) struct PlanCache {
 
 struct CachedPlan {
     ticket: Ticket,
-    purpose: Purpose,
+    kind: PlanKind,
     plan: Arc<ScanPlan>,
     bytes: u64,
     total_bytes: Arc<AtomicU64>,
@@ -61,7 +78,7 @@ impl PlanCache {
     pub(super) fn get<'a>(
         &self,
         ticket: &Ticket,
-        purpose: Purpose,
+        kind: PlanKind,
         request: u64,
         snapshot: u64,
         footers: impl ExactSizeIterator<Item = &'a FooterRef>,
@@ -69,16 +86,16 @@ impl PlanCache {
         if is_never_kept(ticket.request()) {
             return None;
         }
-        let kept = self.resident.get(&TicketHash(self.hashes.hash_one((ticket, purpose))), request)?;
+        let kept = self.resident.get(&TicketHash(self.hashes.hash_one((ticket, kind))), request)?;
         let objects = &kept.plan.objects;
         let is_same = objects.len() == footers.len()
             && objects.iter().zip(footers).all(|(object, footer)| footer.id.is_some() && object.footer.id == footer.id);
-        (is_same && kept.plan.snapshot.header.id == snapshot && kept.purpose == purpose && kept.ticket == *ticket)
+        (is_same && kept.plan.snapshot.header.id == snapshot && kept.kind == kind && kept.ticket == *ticket)
             .then(|| Arc::clone(&kept.plan))
     }
 
     /// Keeps a plan, unless it depends on the time of its request.
-    pub(super) fn keep(&self, ticket: &Ticket, purpose: Purpose, request: u64, plan: &Arc<ScanPlan>) {
+    pub(super) fn keep(&self, ticket: &Ticket, kind: PlanKind, request: u64, plan: &Arc<ScanPlan>) {
         // A share's ticket states the time that `now()` means; a scan's does not.
         let is_of_now = match ticket {
             Ticket::Scan(_) => true,
@@ -90,7 +107,7 @@ impl PlanCache {
         if is_never_kept(&plan.request) || is_of_its_time || has_hints {
             return;
         }
-        let hash = TicketHash(self.hashes.hash_one((ticket, purpose)));
+        let hash = TicketHash(self.hashes.hash_one((ticket, kind)));
         let bytes = bytes_of(ticket, plan) as u64;
         let capacity_bytes = self.resident.memory().capacity_bytes();
         if bytes > capacity_bytes {
@@ -99,7 +116,7 @@ impl PlanCache {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         let kept = CachedPlan {
             ticket: ticket.clone(),
-            purpose,
+            kind,
             plan: Arc::clone(plan),
             bytes,
             total_bytes: Arc::clone(&self.total_bytes),

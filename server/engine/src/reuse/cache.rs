@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
@@ -191,10 +191,22 @@ impl ResultCache {
         urls: Vec<Arc<str>>,
         meter: &ScanMeter,
     ) -> Reuse<Kept<T>, Publisher> {
+        self.answer_of_lists(key, urls, Vec::new(), meter).await
+    }
+
+    /// The same for an answer that also depends on the URLs in `shared`.
+    #[doc(hidden)]
+    pub async fn answer_of_lists<T: Any + Send + Sync>(
+        self: &Arc<Self>,
+        key: &[u8],
+        own: Vec<Arc<str>>,
+        shared: Vec<Weak<Vec<Arc<str>>>>,
+        meter: &ScanMeter,
+    ) -> Reuse<Kept<T>, Publisher> {
         if !self.is_on {
             return Reuse::Compute(Publisher::unwanted());
         }
-        let urls = Arc::new(urls);
+        let urls = Arc::new(Urls { own, shared });
         let key = ResultKey::of_answer(key, &urls);
         let mut found = self.look_up(&key, meter.number()).await;
         match &mut found {
@@ -257,7 +269,7 @@ impl Publisher {
     /// Publishes a complete result, or bypasses it if it is too heavy.
     pub fn publish<T: Any + Send + Sync>(self, value: T, weight_bytes: u64) {
         let Some(leader) = self.0 else { return };
-        let urls = leader.urls.iter().flat_map(|urls| urls.iter());
+        let urls = leader.urls.iter().flat_map(|urls| &urls.own);
         let url_bytes: usize = urls.map(|url| url.len() + 2 * size_of::<Arc<str>>()).sum();
         let weight_bytes = weight_bytes.saturating_add(url_bytes as u64);
         if weight_bytes > leader.cache.max_result_bytes() {

@@ -13,7 +13,20 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(crate) type Digest = [u8; 32];
 
 /// The URLs that a whole answer was computed from.
-pub(super) type Urls = Vec<Arc<str>>;
+#[derive(Debug)]
+pub(super) struct Urls {
+    pub(super) own: Vec<Arc<str>>,
+    /// The lists of its tables' descriptions. An answer neither holds them nor pays for them.
+    pub(super) shared: Vec<Weak<Vec<Arc<str>>>>,
+}
+
+impl Urls {
+    /// A list that is gone may have had any URL.
+    fn may_match(&self, matches: impl Fn(&str) -> bool) -> bool {
+        let has_match = |urls: &[Arc<str>]| urls.iter().any(|url| matches(url));
+        has_match(&self.own) || self.shared.iter().any(|urls| urls.upgrade().is_none_or(|urls| has_match(&urls)))
+    }
+}
 
 /// What a result is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +138,7 @@ impl ResultKey {
     pub(super) fn depends_on(&self, matches: impl Fn(&ObjectId) -> bool, matches_url: impl Fn(&str) -> bool) -> bool {
         match &self.origin {
             Origin::RowGroup(object, _) => matches(object),
-            Origin::Urls(urls) => urls.upgrade().is_none_or(|urls| urls.iter().any(|url| matches_url(url))),
+            Origin::Urls(urls) => urls.upgrade().is_none_or(|urls| urls.may_match(matches_url)),
         }
     }
 

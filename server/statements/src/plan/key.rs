@@ -10,7 +10,7 @@
 //! No value is printed, and no plan is serialised: either could make two statements look alike.
 
 use std::hash::{Hash as _, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arrow::array::Array as _;
 use chrono::{DateTime, TimeDelta, Utc};
@@ -81,8 +81,9 @@ impl StatementKey {
 /// Everything that determines an answer.
 pub(crate) struct AnswerKey {
     pub(crate) bytes: Vec<u8>,
-    /// Its tables and their objects. Evicting one of them removes the answer.
+    /// Its tables, and the objects of each. Evicting one of them removes the answer.
     pub(crate) urls: Vec<Arc<str>>,
+    pub(crate) objects: Vec<Weak<Vec<Arc<str>>>>,
 }
 
 impl PlannedStatement {
@@ -103,11 +104,11 @@ impl PlannedStatement {
         let key = &mut KeyWriter(&mut bytes);
         own.hash(key);
         identify_names(&self.scope, key);
-        let mut urls: Vec<Arc<str>> = self.scope.urls().into_iter().map(Arc::from).collect();
+        let mut objects = Vec::new();
         for tables in self.scope.all_tables() {
-            urls.extend(tables.cache.lookups().identify(key)?);
+            objects.extend(tables.cache.lookups().identify(key)?);
         }
-        Some(AnswerKey { bytes, urls })
+        Some(AnswerKey { bytes, urls: self.scope.urls().into_iter().map(Arc::from).collect(), objects })
     }
 }
 

@@ -8,12 +8,13 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::{RawStats, ScanMeter};
 use flightcache_datafusion::error::{from_datafusion, labelled};
 use flightcache_datafusion::predicate::TypedPredicate;
+use flightcache_datafusion::statistics::{ColumnArrays, StatisticsSource};
 use flightcache_datafusion::top::Top;
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
 use flightcache_engine::engine::Engine;
 use flightcache_engine::plan::{Described, FileFilter, NeededFiles, OpenTable, ScanPlan, TableDescription};
 use flightcache_engine::scan::{Batch, ReadAt};
-use flightcache_proto::action::{Bounds, TableInfo, TablePart};
+use flightcache_proto::action::{Bounds, TableInfo, TableObject, TablePart};
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
@@ -113,18 +114,26 @@ impl LocalCache {
     }
 
     /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
-    pub(crate) async fn confirm(&self, scan: ScanRequest, may_skip: bool, since: Instant) -> Result<()> {
+    pub(crate) async fn confirm(
+        &self,
+        scan: ScanRequest,
+        objects: &[Arc<TableObject>],
+        may_skip: bool,
+        since: Instant,
+    ) -> Result<()> {
         self.at_io(async {
             let open = self.open(&scan.url).await?;
-            if open.table().is_versioned() {
+            let row_groups = objects.iter().flat_map(|object| &object.row_groups);
+            if open.table().is_versioned() || row_groups.take(2).count() < 2 {
                 return Ok(());
             }
-            let needed = match self.files.need(&scan.url, &open) {
-                Need::Files(needed) => needed,
-                Need::PerScan => matching(scan.predicate.clone()),
+            let Some(table) = self.lookups().with_objects(&scan.url, objects) else { return Ok(()) };
+            let plan = match self.engine.catalog().plan_to_confirm(&open, &table, scan, objects, since).await {
+                Err(error) if error.kind == ErrorKind::Changed => return Err(error),
+                // What else is wrong with the scan is for the scan itself to report.
+                Err(_) => return Ok(()),
+                Ok(plan) => plan,
             };
-            // What is wrong with the scan is for the scan itself to report.
-            let Ok(plan) = self.engine.catalog().plan_needed(&open, &needed, &Ticket::Scan(scan)).await else { return Ok(()) };
             if plan.row_groups().nth(1).is_none() {
                 Ok(())
             } else {
@@ -157,7 +166,7 @@ impl LocalCache {
 
     async fn describe(&self, url: &str, part: TablePart) -> Result<TableSnapshot> {
         if let Some(table) = self.lookups().whole(url) {
-            return Ok(table.snapshot().clone());
+            return Ok(self.snapshot_of(table));
         }
         let open = self.open(url).await?;
         let catalog = self.engine.catalog();
@@ -197,7 +206,12 @@ impl LocalCache {
             self.invalidate();
             Error::new(ErrorKind::Changed, format!("{object}: overwritten while the statement was planned"))
         })?;
-        Ok(table.snapshot().clone())
+        Ok(self.snapshot_of(&table))
+    }
+
+    fn snapshot_of(&self, table: &Arc<TableDescription>) -> TableSnapshot {
+        let source = LocalStatistics { cache: self.clone(), table: Arc::clone(table) };
+        table.snapshot().clone().with_statistics_from(Arc::new(source))
     }
 
     async fn info(&self, open: &OpenTable, what: Described) -> Result<TableInfo> {
@@ -252,6 +266,25 @@ fn matching(predicate: Option<Vec<u8>>) -> NeededFiles {
 impl std::fmt::Debug for LocalCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("LocalCache")
+    }
+}
+
+/// Loads the statistics of a described table.
+struct LocalStatistics {
+    cache: LocalCache,
+    table: Arc<TableDescription>,
+}
+
+impl std::fmt::Debug for LocalStatistics {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LocalStatistics")
+    }
+}
+
+impl StatisticsSource for LocalStatistics {
+    fn columns<'a>(&'a self, columns: &'a [usize]) -> BoxFuture<'a, Result<Vec<Arc<ColumnArrays>>>> {
+        let Self { cache, table } = self;
+        cache.at_io(cache.engine.catalog().column_statistics(table, columns, &cache.meter)).boxed()
     }
 }
 

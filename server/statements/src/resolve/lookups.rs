@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{Hash as _, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arrow::datatypes::Schema;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_engine::plan::{OpenTable, ScanPlan, TableDescription};
+use flightcache_proto::action::TableObject;
 use flightcache_proto::{ScanRequest, Share};
 
 /// Bound requests that a statement keeps. A top-k's filter changes with each request, so there may be any number.
@@ -86,6 +87,12 @@ impl TableLookups {
         self.descriptions.iter().map(|(_, table)| table).find(|table| table.covers(share)).cloned()
     }
 
+    /// A description of a table that has all these objects.
+    pub(super) fn with_objects(&self, text: &str, objects: &[Arc<TableObject>]) -> Option<Arc<TableDescription>> {
+        let mut of_table = self.descriptions.iter().filter(|(other, _)| other == text).map(|(_, table)| table);
+        of_table.find(|table| objects.iter().all(|object| table.has_object(&object.url))).cloned()
+    }
+
     /// The plan of an earlier request with the same columns, predicate and aggregation.
     pub(super) fn bound(
         &self,
@@ -119,10 +126,10 @@ impl TableLookups {
     }
 
     /// Writes the snapshot, schema and object versions of each table. Returns the objects' URLs, or `None` if one has no version.
-    pub(crate) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Arc<str>>> {
+    pub(crate) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Weak<Vec<Arc<str>>>>> {
         // Scans are planned concurrently, in any order.
         let described = self.descriptions.iter().map(|(text, table)| Some((text, table.fingerprint()?)));
         (&self.schemas, described.collect::<Option<BTreeSet<_>>>()?).hash(key);
-        Some(self.object_urls().cloned().collect())
+        Some(self.descriptions.iter().map(|(_, table)| Arc::downgrade(table.shared_urls())).collect())
     }
 }

@@ -33,8 +33,8 @@ type AnswerLookup = Reuse<Kept<CachedAnswer>, Option<AnswerCollector>>;
 impl Runner {
     /// Waits if another statement is computing the same answer.
     pub(super) async fn look_up(&self, key: Option<AnswerKey>, meter: &Arc<ScanMeter>) -> AnswerLookup {
-        let Some(AnswerKey { bytes, urls }) = key else { return Reuse::Compute(None) };
-        match self.engine.results().answer::<CachedAnswer>(&bytes, urls, meter).await {
+        let Some(AnswerKey { bytes, urls, objects }) = key else { return Reuse::Compute(None) };
+        match self.engine.results().answer_of_lists::<CachedAnswer>(&bytes, urls, objects, meter).await {
             Reuse::Hit(answer) => {
                 self.engine.count_reused_answer(&answer.demand, meter);
                 Reuse::Hit(answer)

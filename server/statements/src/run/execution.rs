@@ -139,8 +139,9 @@ impl Execution<'_> {
         };
         // A statement whose rows all come at its end can still start over when it meets an overwrite.
         if is_streamed && plan.properties().emission_type != EmissionType::Final {
-            for (scan, may_skip) in spread::requests(&*plan) {
-                planned.scope.tables.cache_of(&scan.url).confirm(scan, may_skip, self.began_at).await.map_err(to_datafusion)?;
+            for (scan, may_skip, objects) in spread::requests_with_objects(&*plan) {
+                let cache = planned.scope.tables.cache_of(&scan.url);
+                cache.confirm(scan, &objects, may_skip, self.began_at).await.map_err(to_datafusion)?;
             }
         }
         let stages = self.runner.stages.as_ref().filter(|_| planned.partition.is_none());

@@ -149,12 +149,12 @@ impl ListedDirectory {
         Ok(ListedVersions(self.tree.listings()))
     }
 
-    /// A hash of the listings so far, and when the oldest was requested. `None` unless they state the version of every file.
+    /// A hash of what the listings so far name, and when the oldest was requested. `None` unless they state the version of every file.
     pub(crate) fn versioned_listing(&self) -> Option<(u64, Instant)> {
         let mut listings = self.tree.listings();
         listings.extend(self.large.iter().flat_map(|(_, levels)| levels.listings()));
         let mut id = Xxh3Default::new();
-        (self.id(), listings.iter().map(|listed| (listed.id, listed.listing.asked_at)).collect::<Vec<_>>()).hash(&mut id);
+        (self.id(), listings.iter().map(|listed| listed.id).collect::<Vec<_>>()).hash(&mut id);
         let asked_at = listings.iter().map(|listed| listed.listing.asked_at).min()?;
         listings.iter().all(|listed| listed.has_versions).then_some((id.finish(), asked_at))
     }

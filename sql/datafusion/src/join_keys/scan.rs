@@ -70,7 +70,7 @@ pub(crate) async fn conditions_for(
         {
             return None;
         }
-        let share = share_of_values(&keys, table.statistics.column_statistics.get(column.index()));
+        let share = share_of_values(&keys, table.column_statistics(column.index()).as_ref());
         if of_states && share >= STATES_SHARE {
             continue;
         }

@@ -31,6 +31,7 @@ use crate::source::CachedSource;
 use crate::spread::cached_scan;
 
 type Plan = Arc<dyn ExecutionPlan>;
+use crate::statistics::FileStatistics;
 
 /// A limit without an offset is a first page if it has fewer rows than this, or if they are in at most so many files. Others are
 /// read by all partitions, in any order.
@@ -128,7 +129,7 @@ impl Page {
         let mut files = files.map(|file| Some((file, file.extension::<Arc<TableObject>>()?))).collect::<Option<Vec<_>>>()?;
         // A sorted scan of one partition may stand for a sort, so it keeps its order.
         if config.file_groups.len() > 1 || config.output_ordering.is_empty() {
-            let places: HashMap<_, _> = source.table.objects.iter().map(Arc::as_ptr).zip(0_usize..).collect();
+            let places: HashMap<_, _> = source.table.objects.all.iter().map(Arc::as_ptr).zip(0_usize..).collect();
             files.sort_by_key(|(file, object)| (places.get(&Arc::as_ptr(object)), file.range.as_ref().map(|range| range.start)));
         }
         let mut page = Self { files: Vec::new(), rows: 0..0 };
@@ -136,7 +137,7 @@ impl Page {
             if page.rows.end >= wanted.end {
                 break;
             }
-            if !passes_whole(source, file.extension::<Arc<Statistics>>()?)? {
+            if !passes_whole(source, file.extension::<FileStatistics>()?)? {
                 continue;
             }
             let mut groups = row_groups_of(file, object);
@@ -164,14 +165,14 @@ impl Page {
 
 /// Whether all rows of a file pass a scan's filters, or none. `None` unless their columns have one value there, as partition
 /// columns do.
-fn passes_whole(source: &CachedSource, file: &Statistics) -> Option<bool> {
+fn passes_whole(source: &CachedSource, file: &FileStatistics) -> Option<bool> {
     let only_value = |column: &Column| {
-        let known = file.column_statistics.get(column.index())?;
+        let known = file.column(column.index())?;
         match (&known.min_value, &known.max_value, known.null_count) {
             (Precision::Exact(least), Precision::Exact(greatest), Precision::Exact(0)) if least == greatest => {
                 Some(least.clone())
             }
-            (.., nulls @ Precision::Exact(_)) if nulls == file.num_rows => {
+            (.., nulls @ Precision::Exact(_)) if nulls == file.rows() => {
                 ScalarValue::try_from(source.table.schema.field(column.index()).data_type()).ok()
             }
             _ => None,

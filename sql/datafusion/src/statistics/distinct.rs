@@ -93,7 +93,7 @@ pub fn values_between(min: &ScalarValue, max: &ScalarValue) -> Option<u64> {
 }
 
 /// Sets a table's distinct counts from those of its objects. Its bounds are merged already.
-pub(crate) fn merge_distinct_counts(table: &mut Statistics, objects: &[&Statistics]) {
+pub(super) fn merge_distinct_counts(table: &mut Statistics, objects: &[Statistics]) {
     for (at, column) in table.column_statistics.iter_mut().enumerate() {
         let mut count = DistinctCount::default();
         for object in objects {

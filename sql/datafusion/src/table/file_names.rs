@@ -33,7 +33,11 @@ struct FileNamesTable {
 
 /// Whether a table is one of a cache, with or without file names.
 pub(crate) fn is_cached(table: &dyn TableProvider) -> bool {
-    table.is::<CachedTable>() || table.is::<FileNamesTable>()
+    as_cached(table).is_some()
+}
+
+pub(super) fn as_cached(table: &dyn TableProvider) -> Option<&CachedTable> {
+    table.downcast_ref().or_else(|| Some(&table.downcast_ref::<FileNamesTable>()?.table))
 }
 
 /// `None` if it is no table of a cache.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::{Result, Statistics};
+use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::utils::collect_columns;
 use flightcache_proto::action::TablePart;
@@ -26,7 +26,7 @@ impl TableSnapshot {
             table => table,
         };
         let table = table.map_err(to_datafusion)?;
-        Ok(if table.objects.is_empty() { Self { statistics: Statistics::new_unknown(&table.schema), ..table } } else { table })
+        Ok(Self { is_undescribed: table.objects.all.is_empty(), ..table })
     }
 
     /// The table as it is now, with at least the objects that a scan of these columns and filters reads. `pinned` names another state.

@@ -1,4 +1,5 @@
-//! Statistics for tables that were opened without their objects: Iceberg and Delta tables, and directories with declared columns.
+//! Statistics that tables load on demand: those of the columns that a statement uses, and all of a table that was opened without
+//! its objects, as Iceberg and Delta tables and directories with declared columns are.
 
 use std::sync::Arc;
 
@@ -12,7 +13,24 @@ use flightcache_datafusion::CachedTable;
 
 use super::estimate::table_statistics;
 
-/// Gives each scan of such a table the objects that its filters may match. The physical plan then reads those, and does not ask again.
+/// Loads the statistics of each scan's columns, if estimates need them: for joins, and for plans that may be repeated.
+pub(super) async fn load_columns(plan: &LogicalPlan, has_join: bool) -> Result<()> {
+    let mut scans = Vec::new();
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            scans.extend(source_as_provider(&scan.source).ok().map(|table| (table, scan.projection.clone())));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    if has_join || scans.len() > 1 {
+        for (table, columns) in scans {
+            CachedTable::load_statistics(&*table, columns.as_ref()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives each scan of a table without objects those that its filters may match. The physical plan reads them, and does not ask again.
 pub(super) async fn describe(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let mut scans: Vec<TableScan> = Vec::new();
     plan.apply_with_subqueries(|node| {

@@ -66,7 +66,9 @@ pub async fn optimize_joins(
 ) -> Result<LogicalPlan> {
     // This comes first, since ordering joins reads the footers of all scans.
     let plan = stated_counts::replace(plan, state).await?;
-    if !has_join(&plan)? {
+    let has_join = has_join(&plan)?;
+    lazy_tables::load_columns(&plan, has_join).await?;
+    if !has_join {
         return Ok(plan);
     }
     let mut plan = lazy_tables::describe(plan, state).await?;

@@ -1,4 +1,5 @@
-//! A table as the server's own SQL sees it: objects and statistics, parsed for the planner, and what its scans are planned from.
+//! A table as the server's own SQL sees it: its objects, and what its scans are planned from. Their statistics are in
+//! `column_statistics.rs`.
 //!
 //! A statement names the row groups that it reads in shares, as any client does. Those shares are planned from the statement's description.
 //! Its rights and versions were checked when the description was looked up, so no footer is looked up again.
@@ -6,104 +7,81 @@
 use std::collections::HashMap;
 use std::hash::Hash as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::datatypes::SchemaRef;
-use datafusion::common::stats::Precision;
-use datafusion::common::{ColumnStatistics, Statistics};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::TableSnapshot;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{Error, ObjectShare, Result, ScanRequest, Share, Ticket};
-use flightcache_table::{ColumnSource, FOOTERS_AT_A_TIME};
+use flightcache_table::{ColumnSource, FEW_FILES, FOOTERS_AT_A_TIME, FooterReader as _};
 use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::super::Catalog;
-use super::super::candidates::{FileCandidates, FileFacts};
-use super::super::footer::Footer;
-use super::super::plan_cache::plan_bytes;
-use super::{ObjectPlan, Purpose, ScanPlan};
+use super::super::candidates::FileCandidates;
+use super::super::plan_cache::{PlanKind, plan_bytes};
+use super::held_footers::DescribedId;
+use super::{ObjectPlan, OpenTable, Purpose, ScanPlan};
 
-/// Estimated bytes of a described object, apart from its URL, row groups and columns.
-const OBJECT_BYTES: usize = 512;
-/// And of the statistics that filters read of a few of its columns, apart from those of each row group.
-const FACTS_BYTES: usize = 4 << 10;
+/// Estimated bytes of a described object, apart from its URL and row groups.
+const OBJECT_BYTES: usize = 384;
 
 /// Some or all objects of one snapshot.
 pub struct TableDescription {
+    /// It has no row groups.
     pub(super) plan: Arc<ScanPlan>,
-    /// One for each object of the plan.
-    pub(super) objects: Vec<Arc<DescribedObject>>,
+    /// These three have an item for each object of the plan. Later descriptions share those of the objects that stay as they are.
+    objects: Vec<Arc<TableObject>>,
+    pub(super) ids: Arc<[DescribedId]>,
+    urls: Arc<Vec<Arc<str>>>,
     /// Indexes into `objects`, by URL.
     positions: HashMap<Arc<str>, usize>,
+    /// The least and the greatest URL.
+    url_range: Option<(Arc<str>, Arc<str>)>,
     snapshot: TableSnapshot,
     fingerprint: Option<u128>,
+    pub(super) lineage: Lineage,
+    /// The lineages whose statistics may have values of its objects.
+    pub(super) relatives: Vec<Lineage>,
 }
 
-/// One object. Descriptions of later snapshots share it while the object stays as it is.
-pub(super) struct DescribedObject {
-    pub(super) plan: ObjectPlan,
-    object: Arc<TableObject>,
-    statistics: Arc<Statistics>,
-    /// Held so that it need not be parsed again. `None` in tables with too many.
-    footer: Option<Arc<Footer>>,
-    /// What filters have read of a footer that is held.
-    facts: Option<FileFacts>,
-    pub(super) weight_bytes: u64,
-}
+/// Descriptions that replace each other have the same, and their statistics are cached under it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Lineage(u64);
 
-impl DescribedObject {
-    pub(super) fn new(
-        plan: &ObjectPlan,
-        object: Arc<TableObject>,
-        statistics: Arc<Statistics>,
-        footer: Option<Arc<Footer>>,
-    ) -> Self {
-        let column_bytes = |column: &ColumnStatistics| {
-            let bounds = [&column.min_value, &column.max_value].into_iter().filter_map(Precision::get_value);
-            size_of::<ColumnStatistics>() + bounds.map(|value| value.size() - size_of_val(value)).sum::<usize>()
-        };
-        let bytes = OBJECT_BYTES
-            + object.url.len()
-            + 24 * object.row_groups.len()
-            + footer.as_ref().map_or(0, |_| FACTS_BYTES + 64 * object.row_groups.len())
-            + statistics.column_statistics.iter().map(column_bytes).sum::<usize>()
-            + footer.as_ref().map_or_else(|| plan.footer.held_bytes(), |footer| footer.metadata.memory_size())
-            + plan.deleted.as_ref().map_or(0, |deleted| deleted.weight_bytes());
-        let plan = ObjectPlan { row_groups: Vec::new(), ..plan.clone() };
-        let facts = footer.is_some().then(|| FileFacts::new(statistics.column_statistics.len()));
-        Self { plan, object, statistics, footer, facts, weight_bytes: bytes as u64 }
-    }
-
-    /// Whether it describes this object of a table with the same schema.
-    pub(super) fn describes(&self, other: &ObjectPlan) -> bool {
-        let is_same_source = |(a, b): (&ColumnSource, &ColumnSource)| match (a, b) {
-            (ColumnSource::File(a), ColumnSource::File(b)) | (ColumnSource::Converted(a, _), ColumnSource::Converted(b, _)) => {
-                a == b
-            }
-            (ColumnSource::Constant(a), ColumnSource::Constant(b)) => a == b,
-            (ColumnSource::Unreadable(..), ColumnSource::Unreadable(..)) => true,
-            _ => false,
-        };
-        let own = &self.plan;
-        own.footer.id.is_some()
-            && own.footer.id == other.footer.id
-            && own.deleted.as_ref().map(Arc::as_ptr) == other.deleted.as_ref().map(Arc::as_ptr)
-            && own.columns.iter().zip(other.columns.iter()).take(self.statistics.column_statistics.len()).all(is_same_source)
-    }
+pub(super) fn object_bytes(object: &TableObject) -> usize {
+    OBJECT_BYTES + object.url.len() + 24 * object.row_groups.len()
 }
 
 impl TableDescription {
     /// `header` is the table without its objects.
-    pub(super) fn new(plan: Arc<ScanPlan>, objects: Vec<Arc<DescribedObject>>, header: TableSnapshot) -> Result<Self> {
-        let parsed = objects.iter().map(|object| (Arc::clone(&object.object), Arc::clone(&object.statistics)));
-        let snapshot = header.with_objects(parsed).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        let positions = plan.objects.iter().enumerate().map(|(at, object)| (object.footer.object.shared_url(), at)).collect();
-        Ok(Self { fingerprint: fingerprint(&plan), plan, objects, positions, snapshot })
+    pub(super) fn new(
+        plan: Arc<ScanPlan>,
+        described: Vec<(DescribedId, Arc<TableObject>)>,
+        header: TableSnapshot,
+        relatives: impl Iterator<Item = Lineage>,
+    ) -> Self {
+        static LINEAGES: AtomicU64 = AtomicU64::new(0);
+        let (ids, objects): (Vec<_>, Vec<_>) = described.into_iter().unzip();
+        let urls: Vec<_> = plan.objects.iter().map(|object| object.footer.object.shared_url()).collect();
+        Self {
+            fingerprint: fingerprint(&plan),
+            plan,
+            snapshot: header.with_bare_objects(objects.clone()),
+            objects,
+            ids: ids.into(),
+            positions: urls.iter().cloned().zip(0..).collect(),
+            url_range: urls.iter().min().cloned().zip(urls.iter().max().cloned()),
+            urls: Arc::new(urls),
+            lineage: Lineage(LINEAGES.fetch_add(1, Ordering::Relaxed)),
+            relatives: relatives.collect(),
+        }
     }
 
-    /// What the planner is told.
+    /// What the planner is told, without the statistics of columns.
     pub fn snapshot(&self) -> &TableSnapshot {
         &self.snapshot
     }
@@ -130,13 +108,31 @@ impl TableDescription {
     }
 
     pub fn urls(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.positions.keys()
+        self.urls.iter()
+    }
+
+    /// The same as one list, which lives as long as the description.
+    #[doc(hidden)]
+    pub fn shared_urls(&self) -> &Arc<Vec<Arc<str>>> {
+        &self.urls
+    }
+
+    #[doc(hidden)]
+    pub fn has_object(&self, url: &str) -> bool {
+        self.positions.contains_key(url)
     }
 
     /// The URL of an object that both have, in different versions.
     pub fn disagreement<'a>(&'a self, other: &Self) -> Option<&'a str> {
-        let differs = |own: &&TableObject| other.object(&own.url).is_some_and(|other| other.object.version != own.version);
-        self.objects.iter().map(|described| &*described.object).find(differs).map(|object| object.url.as_str())
+        let (own_range, other_range) = self.url_range.as_ref().zip(other.url_range.as_ref())?;
+        if own_range.1 < other_range.0 || other_range.1 < own_range.0 {
+            return None;
+        }
+        let fewer = if self.objects.len() <= other.objects.len() { self } else { other };
+        fewer.urls().find_map(|url| {
+            let own = &self.objects[*self.positions.get(url)?];
+            (own.version != other.objects[*other.positions.get(url)?].version).then_some(own.url.as_str())
+        })
     }
 
     /// Whether a share is of this snapshot, and names row groups of its objects only.
@@ -148,24 +144,50 @@ impl TableDescription {
         is_of_snapshot && share.objects.iter().all(|object| self.position_of(object).is_some())
     }
 
-    /// Its own bytes, without those of its objects.
-    pub(super) fn own_bytes(&self) -> u64 {
-        (plan_bytes(&self.plan) + 64 * self.objects.len() + 2 * self.plan.ticket_schema().len()) as u64
+    pub(super) fn weight_bytes(&self) -> u64 {
+        let objects: usize = self.objects.iter().map(|object| object_bytes(object)).sum();
+        (plan_bytes(&self.plan) + objects + 2 * self.plan.ticket_schema().len()) as u64
     }
 
-    pub(super) fn object(&self, url: &str) -> Option<&Arc<DescribedObject>> {
-        self.positions.get(url).map(|&at| &self.objects[at])
+    /// False once one of its footers was evicted, invalidated or replaced.
+    pub(super) fn has_footers(&self) -> bool {
+        self.plan.objects.iter().all(|object| object.footer.is_cached())
+    }
+
+    /// Whether it is of another snapshot than an earlier description, and has all objects of that one.
+    pub(super) fn extends(&self, earlier: &Self) -> bool {
+        self.plan.snapshot.header.id != earlier.plan.snapshot.header.id && earlier.urls().all(|url| self.has_object(url))
+    }
+
+    /// What it knows of an object of a table with the same schema.
+    pub(super) fn described(&self, other: &ObjectPlan) -> Option<(DescribedId, Arc<TableObject>)> {
+        let is_same_source = |(a, b): (&ColumnSource, &ColumnSource)| match (a, b) {
+            (ColumnSource::File(a), ColumnSource::File(b)) | (ColumnSource::Converted(a, _), ColumnSource::Converted(b, _)) => {
+                a == b
+            }
+            (ColumnSource::Constant(a), ColumnSource::Constant(b)) => a == b,
+            (ColumnSource::Unreadable(..), ColumnSource::Unreadable(..)) => true,
+            _ => false,
+        };
+        let at = *self.positions.get(other.footer.object.url())?;
+        let own = &self.plan.objects[at];
+        let is_same = own.footer.id.is_some()
+            && own.footer.id == other.footer.id
+            && own.footer.is_of_peer == other.footer.is_of_peer
+            && own.deleted.as_ref().map(Arc::as_ptr) == other.deleted.as_ref().map(Arc::as_ptr)
+            && own.columns.iter().zip(other.columns.iter()).all(is_same_source);
+        is_same.then(|| (self.ids[at], Arc::clone(&self.objects[at])))
     }
 
     fn position_of(&self, share: &ObjectShare) -> Option<usize> {
         let at = *self.positions.get(share.url.as_str())?;
-        let object = &self.objects[at].object;
+        let object = &self.objects[at];
         let has_row_groups = share.row_groups.as_ref()?.iter().all(|&group| (group as usize) < object.row_groups.len());
         (has_row_groups && object.version == share.version).then_some(at)
     }
 }
 
-pub(super) fn fingerprint(plan: &ScanPlan) -> Option<u128> {
+pub(in super::super) fn fingerprint(plan: &ScanPlan) -> Option<u128> {
     let mut hasher = Xxh3Default::new();
     plan.ticket_schema().hash(&mut hasher);
     for object in &plan.objects {
@@ -202,29 +224,85 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<ScanPlan>> {
         let started = std::time::Instant::now();
-        let mut files = Vec::with_capacity(share.objects.len());
+        let mut wanted = Vec::with_capacity(share.objects.len());
         for share in share.objects {
             let at = table.position_of(&share).ok_or_else(|| Error::internal(format!("{}: it was not described", share.url)))?;
-            let planned = &table.plan.objects[at];
-            let opened = match &table.objects[at].footer {
-                Some(held) => Arc::clone(held),
-                None => self.open(&planned.footer, meter).await.map_err(|error| self.invalidate_after(error, &planned.footer))?,
-            };
-            let mut row_groups = share.row_groups.unwrap_or_default();
-            row_groups.retain(|&group| opened.row_group_rows(group) > 0);
-            let columns = bound.with_fields(Arc::clone(&planned.columns), &opened);
-            files.push((planned, &*table.objects[at], opened, row_groups, columns));
+            wanted.push((at, share.row_groups.unwrap_or_default()));
         }
-        let candidates = files.iter().map(|(_, described, opened, row_groups, columns)| FileCandidates {
-            footer: opened,
+        let objects = self.plan_row_groups(table, bound, wanted, meter).await?;
+        let mut plan = ScanPlan { request: share.scan, versions: table.plan.versions, ..bound.of_objects(objects) };
+        plan.stop_at_limit();
+        plan.check_columns()?;
+        self.count_plan(&plan, started, meter);
+        Ok(Arc::new(plan))
+    }
+
+    /// Plans a scan of some objects of a described table, so that their versions can be confirmed. Listings that were requested
+    /// no earlier than `since` have done that already.
+    #[doc(hidden)]
+    pub async fn plan_to_confirm(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        table: &TableDescription,
+        scan: ScanRequest,
+        objects: &[Arc<TableObject>],
+        since: Instant,
+    ) -> Result<Arc<ScanPlan>> {
+        let meter = open.footers.meter();
+        let mut positions: Vec<usize> = objects.iter().filter_map(|object| table.positions.get(&*object.url).copied()).collect();
+        positions.sort_unstable();
+        positions.dedup();
+        let ticket = Ticket::Scan(scan);
+        let footers = positions.iter().map(|&at| &table.plan.objects[at].footer);
+        let cached = self.plans.get(&ticket, PlanKind::Confirmation, meter.number(), table.plan.snapshot.header.id, footers);
+        let plan = if let Some(plan) = cached {
+            plan
+        } else {
+            let mut plan = self.bind_to(table, ticket.request().clone())?;
+            for positions in positions.chunks(FEW_FILES) {
+                let wanted = positions.iter().map(|&at| (at, (0..table.objects[at].row_groups.len() as u32).collect())).collect();
+                let planned = self.plan_row_groups(table, &plan, wanted, meter).await?;
+                plan.objects.extend(planned.into_iter().map(|object| ObjectPlan { footer: object.footer.released(), ..object }));
+            }
+            plan.stop_at_limit();
+            let plan = Arc::new(plan);
+            self.plans.keep(&ticket, PlanKind::Confirmation, meter.number(), &plan);
+            plan
+        };
+        // A description that holds for a listing does not pass that on to its footers.
+        if let Some((_, asked_at)) = open.table().versioned_listing().filter(|(_, asked_at)| *asked_at >= since) {
+            self.footers.confirm_all(plan.objects.iter().map(|object| &*object.footer), asked_at);
+        }
+        Ok(plan)
+    }
+
+    /// Prunes and plans some row groups of the objects at these positions.
+    async fn plan_row_groups(
+        self: &Arc<Self>,
+        table: &TableDescription,
+        bound: &ScanPlan,
+        wanted: Vec<(usize, Vec<u32>)>,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Vec<ObjectPlan>> {
+        let mut files = Vec::with_capacity(wanted.len());
+        for (at, mut row_groups) in wanted {
+            let planned = &table.plan.objects[at];
+            let held = self.held_footer(table.ids[at], planned, true, meter).await?;
+            row_groups.retain(|&group| held.footer.row_group_rows(group) > 0);
+            let columns = bound.with_fields(Arc::clone(&planned.columns), &held.footer);
+            files.push((planned, held, row_groups, columns));
+        }
+        let candidates = files.iter().map(|(_, held, row_groups, columns)| FileCandidates {
+            footer: &held.footer,
             row_groups,
             sources: columns,
-            cached: described.facts.as_ref(),
+            cached: Some(&held.facts),
         });
         let kept = bound.prune(&candidates.collect::<Vec<_>>());
         // Files that have Bloom filters may have to read them, so they go side by side.
         let mut objects = Vec::with_capacity(files.len());
-        for ((planned, _, opened, row_groups, columns), kept) in files.into_iter().zip(kept) {
+        for ((planned, held, row_groups, columns), kept) in files.into_iter().zip(kept) {
+            let opened = Arc::clone(&held.footer);
             objects.push(async move {
                 let mut object = ObjectPlan {
                     footer: planned.footer.holding(&opened),
@@ -239,11 +317,6 @@ impl Catalog {
                 Ok::<_, Error>(object)
             });
         }
-        let objects = futures::stream::iter(objects).buffered(FOOTERS_AT_A_TIME).try_collect().await?;
-        let mut plan = ScanPlan { request: share.scan, versions: table.plan.versions, ..bound.of_objects(objects) };
-        plan.stop_at_limit();
-        plan.check_columns()?;
-        self.count_plan(&plan, started, meter);
-        Ok(Arc::new(plan))
+        futures::stream::iter(objects).buffered(FOOTERS_AT_A_TIME).try_collect().await
     }
 }

@@ -3,109 +3,189 @@
 //!
 //! A look-up takes an open table, whose rights and freshness were checked:
 //!
-//! 1. A directory that still has the listing and the footers of its description needs nothing more.
+//! 1. A directory whose listings name what they named for its description needs nothing more.
 //! 2. Otherwise its objects are planned, which revalidates their footers. If that finds the same versions, the description holds.
-//! 3. Otherwise only the objects that no earlier description of the table had are described.
+//! 3. Otherwise only the objects that no recent description of the table has are described.
+//!
+//! Descriptions, the statistics of each column and the messages for clients are entries of their own. They compete for memory as
+//! footers do, and have no share that a large table could exceed.
 
-use std::collections::HashMap;
+use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::TableSnapshot;
-use flightcache_proto::{Error, Result, ScanRequest, Ticket};
+use flightcache_proto::action::TableInfoPart;
+use flightcache_proto::{Error, Result};
+use flightcache_table::{FEW_FILES, FOOTERS_AT_A_TIME};
 use flightcache_tiers::memory::{Cache, CacheKey, Memory};
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use super::super::Catalog;
-use super::super::describe::Described;
-use super::description::{DescribedObject, TableDescription, fingerprint};
-use super::{NeededFiles, ObjectPlan, OpenTable, ScanPlan};
+use super::super::describe::{Described, ObjectDescription};
+use super::column_statistics::CachedColumn;
+use super::description::{Lineage, TableDescription, fingerprint, object_bytes};
+use super::held_footers::{DescribedId, HeldFooters};
+use super::{NeededFiles, OpenTable, ScanPlan};
 
-/// Descriptions take this part of the capacity at most.
-const CAPACITY_SHARE: u64 = 16;
-/// The parsed footers of one table take this part of that at most.
-const FOOTERS_SHARE: u64 = 2;
+/// A new description looks for its objects in so many earlier ones of its table, besides that of all objects.
+const RECENT_PARTS: usize = 8;
 
-pub(in super::super) struct DescriptionCache(Arc<Cache<DescriptionKey, CachedDescription, Error>>);
-
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct DescriptionKey {
-    /// The text of the table's definition.
-    table: Arc<str>,
-    /// The hash of the needed files, if the description has only those.
-    part: Option<u64>,
+pub(in super::super) struct DescriptionCache {
+    entries: Arc<Cache<Key, Entry, Error>>,
+    pub(super) footers: HeldFooters,
 }
 
-impl CacheKey for DescriptionKey {
+/// A table is the text of its definition.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Key {
+    Description(Arc<str>, Part),
+    RecentParts(Arc<str>),
+    Column(Lineage, usize),
+    /// A hash of the table, and of the first object in the message.
+    Message(u64),
+}
+
+/// The objects of a table that a description has.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Part {
+    All,
+    /// A hash of what a statement needs.
+    Needed(u64),
+    /// A hash of the objects that a scan's filter has left. Filters with other constants mostly leave the same.
+    Objects(u64),
+}
+
+enum Entry {
+    Description(Arc<CachedDescription>),
+    /// The newest comes first.
+    RecentParts(Vec<Part>),
+    Column(CachedColumn),
+    /// With the fingerprint of the plan that it is of.
+    Message(u128, TableInfoPart),
+}
+
+impl CacheKey for Key {
     fn partition_hash(&self) -> u64 {
-        self.table.partition_hash()
+        hash_of(self)
     }
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    let mut hasher = Xxh3Default::new();
+    value.hash(&mut hasher);
+    hasher.digest()
 }
 
 struct CachedDescription {
     description: Arc<TableDescription>,
-    /// By URL. Scans of an Iceberg or Delta table describe only the files that they read, so this has those of earlier scans too.
-    objects: HashMap<Arc<str>, Arc<DescribedObject>>,
-    /// The listing that all objects were last validated by. The lock guards this field only.
-    listing: Mutex<Option<(u64, Instant)>>,
+    /// The lock guards this field only.
+    validation: Mutex<Option<Validation>>,
+}
+
+/// What all objects of a description were last validated by.
+#[derive(Clone, Copy)]
+struct Validation {
+    listing_id: u64,
+    /// When the listing was requested, if some footer is not of the version that it names. Then no other listing vouches for it.
+    only_at: Option<Instant>,
+    /// See `FooterCache::invalidations`.
+    invalidations: u64,
 }
 
 impl CachedDescription {
-    fn listing(&self) -> MutexGuard<'_, Option<(u64, Instant)>> {
-        self.listing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn validation(&self) -> MutexGuard<'_, Option<Validation>> {
+        self.validation.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether it holds for a listing. Its footers are looked at only after some footer of the server was invalidated.
+    fn is_valid_for(&self, (listing_id, asked_at): (u64, Instant), invalidations: u64) -> bool {
+        let Some(last) = *self.validation() else { return false };
+        let is_listed = last.listing_id == listing_id && last.only_at.is_none_or(|at| at == asked_at);
+        if !is_listed || last.invalidations == invalidations {
+            return is_listed;
+        }
+        let has_footers = self.description.has_footers();
+        *self.validation() = has_footers.then_some(Validation { invalidations, ..last });
+        has_footers
     }
 }
 
 impl DescriptionCache {
     pub(in super::super) fn new(memory: &Arc<Memory>) -> Self {
-        Self(Cache::of_metadata(memory, 4))
+        Self { entries: Cache::of_metadata(memory, 4), footers: HeldFooters::new(memory) }
     }
 
     pub(in super::super) fn clear(&self) {
-        self.0.remove_if(|_| true);
+        self.entries.remove_if(|_| true);
+        self.footers.clear();
     }
 
-    fn share_bytes(&self) -> u64 {
-        self.0.memory().capacity_bytes() / CAPACITY_SHARE
+    fn description(&self, table: &Arc<str>, part: Part, request: u64) -> Option<Arc<CachedDescription>> {
+        let entry = self.entries.get(&Key::Description(Arc::clone(table), part), request)?;
+        if let Entry::Description(cached) = &**entry { Some(Arc::clone(cached)) } else { None }
     }
 
-    /// The descriptions of a plan's table that have its columns, but for the one with this key.
-    fn others(&self, key: &DescriptionKey, plan: &ScanPlan) -> Vec<Arc<TableDescription>> {
-        let mut others = Vec::new();
-        self.0.for_each_resident(|other, cached| {
-            others.extend((other.table == key.table && other != key).then(|| Arc::clone(&cached.description)));
+    fn recent_parts(&self, table: &Arc<str>) -> Vec<Part> {
+        let entry = self.entries.peek(&Key::RecentParts(Arc::clone(table)));
+        if let Some(Entry::RecentParts(parts)) = entry.as_ref().map(|entry| &***entry) { parts.clone() } else { Vec::new() }
+    }
+
+    /// The descriptions that may have objects of a plan: those of its part, of all objects, and of recent parts.
+    fn earlier(&self, table: &Arc<str>, part: Part, plan: &ScanPlan) -> Vec<(Part, Arc<TableDescription>)> {
+        let others = [Part::All].into_iter().chain(self.recent_parts(table)).filter(|&other| other != part);
+        let resident = [part].into_iter().chain(others).filter_map(|part| {
+            let entry = self.entries.peek(&Key::Description(Arc::clone(table), part))?;
+            if let Entry::Description(cached) = &**entry { Some((part, Arc::clone(&cached.description))) } else { None }
         });
-        others.retain(|other| other.table_schema().fields() == plan.table.fields());
-        others
+        resident.filter(|(_, earlier)| earlier.table_schema().fields() == plan.snapshot.schema.fields()).collect()
     }
 
-    /// Keeps a description if it fits, with those of the `earlier` objects that it lacks and that fit too.
-    fn keep<'a>(
+    fn keep(&self, table: &Arc<str>, part: Part, cached: CachedDescription, request: u64) {
+        let bytes = cached.description.weight_bytes();
+        self.entries.put(&Key::Description(Arc::clone(table), part), request, Entry::Description(Arc::new(cached)), bytes);
+        if part != Part::All {
+            let others = self.recent_parts(table).into_iter().filter(|&other| other != part);
+            let parts = Entry::RecentParts([part].into_iter().chain(others).take(RECENT_PARTS).collect());
+            let bytes = table.len() + size_of::<(Key, Entry, [Part; RECENT_PARTS])>();
+            self.entries.put(&Key::RecentParts(Arc::clone(table)), request, parts, bytes as u64);
+        }
+    }
+
+    pub(super) fn column(&self, lineage: Lineage, column: usize, request: u64) -> Option<CachedColumn> {
+        let entry = self.entries.get(&Key::Column(lineage, column), request)?;
+        if let Entry::Column(cached) = &**entry { Some(cached.clone()) } else { None }
+    }
+
+    pub(super) fn keep_column(&self, lineage: Lineage, column: usize, cached: CachedColumn, bytes: usize, request: u64) {
+        self.entries.put(&Key::Column(lineage, column), request, Entry::Column(cached), bytes as u64);
+    }
+
+    /// The message that describes a plan's objects to a client, from the one at `start` on. `describe` makes it if none is cached.
+    pub(in super::super) async fn message(
         &self,
-        key: &DescriptionKey,
-        description: &Arc<TableDescription>,
-        earlier: impl Iterator<Item = &'a Arc<DescribedObject>>,
-        listing: Option<(u64, Instant)>,
+        plan: &ScanPlan,
+        fingerprint: Option<u128>,
+        start: usize,
         request: u64,
-    ) {
-        let share_bytes = self.share_bytes();
-        let mut bytes = description.own_bytes() + description.objects.iter().map(|object| object.weight_bytes).sum::<u64>();
-        if description.fingerprint().is_none() || bytes > share_bytes {
-            return;
+        describe: impl Future<Output = Result<TableInfoPart>>,
+    ) -> Result<TableInfoPart> {
+        let Some(fingerprint) = fingerprint else { return describe.await };
+        let first = plan.objects.get(start).map(|object| object.footer.object.url());
+        let key = Key::Message(hash_of((&plan.request.url, start, first)));
+        if let Some(entry) = self.entries.get(&key, request)
+            && let Entry::Message(of, message) = &**entry
+            && *of == fingerprint
+        {
+            return Ok(message.clone());
         }
-        let url = |object: &DescribedObject| object.plan.footer.object.shared_url();
-        let mut objects: HashMap<_, _> = description.objects.iter().map(|object| (url(object), Arc::clone(object))).collect();
-        for object in earlier {
-            if bytes + object.weight_bytes <= share_bytes / FOOTERS_SHARE && !objects.contains_key(&url(object)) {
-                bytes += object.weight_bytes;
-                objects.insert(url(object), Arc::clone(object));
-            }
-        }
-        let replaced_bytes = self.0.peek(key).map_or(0, |replaced| replaced.weight_bytes());
-        self.0.make_room_in_share(share_bytes, bytes.saturating_sub(replaced_bytes));
-        let cached = CachedDescription { description: Arc::clone(description), objects, listing: Mutex::new(listing) };
-        self.0.put(key, request, cached, bytes);
+        let message = describe.await?;
+        let bytes =
+            size_of::<(Key, Entry)>() + message.statistics.len() + message.objects.iter().map(object_bytes).sum::<usize>();
+        self.entries.put(&key, request, Entry::Message(fingerprint, message.clone()), bytes as u64);
+        Ok(message)
     }
 }
 
@@ -140,114 +220,98 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<TableDescription>> {
         let started = std::time::Instant::now();
-        let key =
-            DescriptionKey { table: open.table().definition().to_string().into(), part: needed.map(NeededFiles::keyed_hash) };
+        let table: Arc<str> = open.table().definition().to_string().into();
+        let mut part = None;
+        if matches!(what, Described::Objects(None)) {
+            part = Some(needed.map_or(Part::All, |needed| Part::Needed(needed.keyed_hash())));
+        }
         // A description may have newer footers than its listing names, which a transaction has to notice.
-        let trusts_listing = matches!(what, Described::Objects(None)) && open.footers.kept.is_none();
+        let trusts_listing = part.is_some() && open.footers.kept.is_none();
         let listing = || open.table().versioned_listing().filter(|_| trusts_listing);
         if trusts_listing {
             self.list_needed(open, needed).await?;
         }
-        let cached = self.descriptions.0.get(&key, meter.number());
-        let cached = cached.filter(|cached| {
-            cached.description.plan.snapshot.is_for_older_nodes == open.footers.has_older_nodes
-                && cached.description.snapshot().versions() == (self.predicate_version(), self.aggregation_version())
-        });
+        let cached = |part: Part| {
+            self.descriptions.description(&table, part, meter.number()).filter(|cached| {
+                cached.description.plan.snapshot.is_for_older_nodes == open.footers.has_older_nodes
+                    && cached.description.snapshot().versions() == (self.predicate_version(), self.aggregation_version())
+            })
+        };
         let count_plan = |plan: &ScanPlan| {
             // Columns alone are no plan of a scan.
             if needed != Some(&NeededFiles::NONE) {
-                self.count_plan(plan, started, meter);
+                self.count_unpruned_plan(plan, started, meter);
             }
         };
-        let has_footers = |own: &TableDescription| own.plan.objects.iter().all(|object| object.footer.is_cached());
-        if let Some(cached) = &cached
-            && listing().is_some_and(|listing| *cached.listing() == Some(listing))
-            && has_footers(&cached.description)
+        let invalidations = self.footers.invalidations();
+        if let Some(cached) = part.and_then(cached)
+            && listing().is_some_and(|listing| cached.is_valid_for(listing, invalidations))
         {
             count_plan(&cached.description.plan);
             return Ok(Arc::clone(&cached.description));
         }
-        let is_preview = matches!(what, Described::Objects(Some(_)));
         let plan = match needed {
-            Some(needed) => {
-                let all = ScanRequest { limit: needed.rows(), ..ScanRequest::new(&*key.table) };
-                self.plan_needed(open, needed, &Ticket::Scan(all)).await?
-            }
+            Some(needed) => self.plan_needed(open, needed).await?,
             None => self.plan_to_describe(open, what).await?,
         };
         count_plan(&plan);
         // Planning may have listed more folders.
-        let listing = listing();
-        // The plans of needed files are not cached.
+        let validation = listing().map(|(listing_id, asked_at)| Validation {
+            listing_id,
+            only_at: (!open.footers.are_as_listed()).then_some(asked_at),
+            invalidations,
+        });
+        let part = part.unwrap_or(Part::Objects(plan.versions));
         let holds = |own: &TableDescription| {
-            Arc::ptr_eq(&own.plan, &plan) || needed.is_some() && has_footers(own) && own.fingerprint() == fingerprint(&plan)
+            Arc::ptr_eq(&own.plan, &plan) || own.has_footers() && own.fingerprint() == fingerprint(&plan)
         };
-        if let Some(cached) = cached.as_ref().filter(|cached| holds(&cached.description)) {
-            if listing.is_some() {
-                *cached.listing() = listing;
+        if let Some(cached) = cached(part).filter(|cached| holds(&cached.description)) {
+            if validation.is_some() {
+                *cached.validation() = validation;
             }
             return Ok(Arc::clone(&cached.description));
         }
-        let cached = cached.filter(|cached| cached.description.table_schema().fields() == plan.snapshot.schema.fields());
-        let earlier = cached.as_ref().map(|cached| &cached.objects);
-        let others = self.descriptions.others(&key, &plan);
-        let known = |object: &ObjectPlan| {
-            let url = object.footer.object.url();
-            let of_others = others.iter().filter_map(|other| other.object(url));
-            earlier
-                .and_then(|earlier| earlier.get(url))
-                .into_iter()
-                .chain(of_others)
-                .find(|known| known.describes(object))
-                .cloned()
+        let earlier = self.descriptions.earlier(&table, part, &plan);
+        let mut description = self.describe_anew(plan, &earlier, meter).await?;
+        // It takes the place of the same part in an earlier snapshot, so a table that grows leaves no copies behind.
+        let is_replaced = |(other, earlier): &&(Part, Arc<TableDescription>)| {
+            *other == part || matches!((other, part), (Part::Objects(_), Part::Objects(_))) && description.extends(earlier)
         };
-        let known = plan.objects.iter().map(known).collect();
-        let description = Arc::new(self.describe_anew(plan, known, meter).await?);
-        // The few files of a preview would take the place of all.
-        if !is_preview {
-            let is_part = description.plan.predicate.is_some();
-            let earlier = earlier.filter(|_| is_part).into_iter().flat_map(HashMap::values);
-            self.descriptions.keep(&key, &description, earlier, listing, meter.number());
+        if let Some((other, replaced)) = earlier.iter().find(is_replaced) {
+            description.lineage = replaced.lineage;
+            self.descriptions.entries.remove(&Key::Description(Arc::clone(&table), *other));
+        }
+        let description = Arc::new(description);
+        if description.fingerprint().is_some() {
+            let cached = CachedDescription { description: Arc::clone(&description), validation: Mutex::new(validation) };
+            self.descriptions.keep(&table, part, cached, meter.number());
         }
         Ok(description)
     }
 
-    /// `known` has an entry for each object of the plan.
+    /// Parses the footers of those objects that no `earlier` description has.
     async fn describe_anew(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
-        known: Vec<Option<Arc<DescribedObject>>>,
+        earlier: &[(Part, Arc<TableDescription>)],
         meter: &Arc<ScanMeter>,
     ) -> Result<TableDescription> {
-        let unknown = plan.objects.iter().zip(&known).filter(|(_, known)| known.is_none());
-        let new = Arc::new(plan.of_objects(unknown.map(|(object, _)| object.clone()).collect()));
-
-        // Footers are opened first, so that describing finds them open.
-        let known_bytes = known.iter().flatten().map(|object| object.weight_bytes).sum();
-        let mut left_bytes = (self.descriptions.share_bytes() / FOOTERS_SHARE).saturating_sub(known_bytes);
-        let mut footers = Vec::new();
-        for object in &new.objects {
-            if left_bytes == 0 {
-                break;
+        let describe = |at: usize| {
+            let plan = &*plan;
+            async move {
+                let object = &plan.objects[at];
+                if let Some(known) = earlier.iter().find_map(|(_, earlier)| earlier.described(object)) {
+                    return Ok(known);
+                }
+                let id = DescribedId::new();
+                let held = self.held_footer(id, object, plan.objects.len() <= FEW_FILES, meter).await?;
+                Ok::<_, Error>((id, Arc::new(ObjectDescription { plan, object, footer: &held.footer }.object())))
             }
-            tokio::task::coop::consume_budget().await;
-            let footer = self.open(&object.footer, meter).await.map_err(|error| self.invalidate_after(error, &object.footer))?;
-            left_bytes = left_bytes.saturating_sub(footer.metadata.memory_size() as u64);
-            footers.extend((left_bytes > 0).then_some(footer));
-        }
-
-        let (mut info, mut parts) = self.describe_plan(&new, meter).await?;
-        while let Some(part) = parts.try_next().await? {
-            info.extend(part);
-        }
-        let parsed = TableSnapshot::read(&plan.request.url, info).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        let mut footers = footers.into_iter();
-        let mut described = new.objects.iter().zip(parsed.objects()).map(|(plan, (object, statistics))| {
-            Arc::new(DescribedObject::new(plan, Arc::clone(object), Arc::clone(statistics), footers.next()))
-        });
-        let objects: Option<Vec<_>> = known.into_iter().map(|known| known.or_else(|| described.next())).collect();
-        drop(described);
-        let objects = objects.ok_or_else(|| Error::internal(format!("{}: an object was not described", plan.request.url)))?;
-        TableDescription::new(plan, objects, parsed)
+        };
+        let described = futures::stream::iter(0..plan.objects.len()).map(describe).buffered(FOOTERS_AT_A_TIME).boxed();
+        let described = described.try_collect().await?;
+        let header = TableSnapshot::without_objects(&plan.request.url, self.header_of(&plan));
+        let header = header.map_err(|e| Error::internal(e.strip_backtrace()))?;
+        Ok(TableDescription::new(plan, described, header, earlier.iter().map(|(_, earlier)| earlier.lineage)))
     }
 }

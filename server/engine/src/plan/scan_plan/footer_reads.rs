@@ -1,6 +1,7 @@
 //! The footers that one request reads. Each is looked up once, so all that the request plans is of one version of each object.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -30,6 +31,8 @@ pub(super) struct FooterReads {
     arrived_at: Instant,
     /// The state that a transaction keeps of the table. Other versions of its files are errors.
     pub(super) kept: Option<Arc<KeptTable>>,
+    /// See [`FooterReads::are_as_listed`].
+    are_as_listed: AtomicBool,
     /// By URL. The lock guards map operations only.
     read: Mutex<HashMap<Arc<str>, Result<FooterRef>>>,
 }
@@ -44,6 +47,7 @@ impl FooterReads {
             has_older_nodes: catalog.peers.has_older_nodes(),
             arrived_at: Instant::now(),
             kept: None,
+            are_as_listed: AtomicBool::new(true),
             read: Mutex::default(),
         }
     }
@@ -64,7 +68,15 @@ impl FooterReads {
             return known.clone();
         }
         let footer = self.read(file, is_of_many).await;
+        if !footer.as_ref().is_ok_and(|footer| footer.version() == file.listed.as_ref().map(|(version, _)| version)) {
+            self.are_as_listed.store(false, Ordering::Relaxed);
+        }
         self.lock().entry(file.object.shared_url()).or_insert(footer).clone()
+    }
+
+    /// Whether each footer so far could be read, and is of the version that its listing names.
+    pub(super) fn are_as_listed(&self) -> bool {
+        self.are_as_listed.load(Ordering::Relaxed)
     }
 
     async fn read(&self, file: &DataFile, is_of_many: bool) -> Result<FooterRef> {

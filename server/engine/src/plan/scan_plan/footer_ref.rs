@@ -57,6 +57,11 @@ impl FooterRef {
         }
     }
 
+    /// The same reference, which holds the footer only if that cannot be looked up again.
+    pub(super) fn released(self) -> Self {
+        Self { held: self.held.filter(|_| self.summary.id.is_none()), ..self }
+    }
+
     /// False once the footer was evicted, invalidated or replaced by that of another version, and nothing else holds it.
     pub(super) fn is_cached(&self) -> bool {
         self.packed.strong_count() > 0

@@ -6,14 +6,16 @@
 //!
 //! The server's own SQL plans its scans from a [`TableDescription`] instead, which statements share.
 //!
-//! Reading order: [`ScanPlan`], `planning`, `objects`, `object_plan`, `shares`, `changes`, `description`.
+//! Reading order: [`ScanPlan`], `planning`, `objects`, `object_plan`, `shares`, `changes`, `description`, `column_statistics`.
 
 mod changes;
+mod column_statistics;
 mod data_files;
 mod description;
 mod description_cache;
 mod footer_reads;
 mod footer_ref;
+mod held_footers;
 mod needed_files;
 mod object_plan;
 mod objects;
@@ -32,7 +34,6 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::fields::FieldPath;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
-use flightcache_proto::action::TableInfoPart;
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, Result, ScanRequest};
 use flightcache_table::{ColumnSource, DeletedRows, LeftOut, MixedTypes, TableDefinition};
@@ -41,6 +42,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub use self::changes::restart_on_change;
 pub(crate) use self::data_files::ColumnDecoder;
 pub use self::description::TableDescription;
+pub(super) use self::description::fingerprint;
 pub(super) use self::description_cache::DescriptionCache;
 pub(crate) use self::footer_ref::FooterRef;
 pub use self::needed_files::{FileFilter, NeededFiles};
@@ -77,8 +79,6 @@ pub struct ScanPlan {
     pub(crate) was_confirmed: AtomicBool,
     /// See [`ScanPlan::answer_format`].
     answer_format: OnceLock<Arc<dyn Any + Send + Sync>>,
-    /// What query planners are told of its objects. Set by the first request for it, if it is not much.
-    pub(super) described: OnceLock<Arc<[TableInfoPart]>>,
     /// Set by the first request that may reuse results (`scan/reuse_keys.rs`).
     pub(crate) digests: OnceLock<crate::reuse::PlanDigests>,
 }
@@ -340,7 +340,6 @@ impl ScanPlan {
             snapshot: Arc::clone(&self.snapshot),
             was_confirmed: AtomicBool::new(false),
             answer_format: OnceLock::new(),
-            described: OnceLock::new(),
             digests: OnceLock::new(),
             ..*self
         }

@@ -14,8 +14,9 @@ use flightcache_table::{FileMatches, PartitionFilter, Wanted};
 
 use super::super::Catalog;
 use super::super::partition_filter::RequestFilter;
+use super::super::plan_cache::PlanKind;
 use super::planning::Planning;
-use super::{OpenTable, Purpose, ScanPlan};
+use super::{OpenTable, ScanPlan};
 
 /// Some files of a [`PartialDirectory`](flightcache_table::PartialDirectory).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -141,29 +142,25 @@ impl Catalog {
     ) -> Result<Arc<ScanPlan>> {
         let OpenTable { table, footers } = open;
         let ticket = &Ticket::Scan(request);
-        let Some(directory) = table.partial_directory() else { return self.plan_table(open, ticket, Purpose::Describe).await };
+        let Some(directory) = table.partial_directory() else { return self.plan_table_as(open, ticket, PlanKind::Objects).await };
         let asked_at_us = chrono::Utc::now().timestamp_micros();
         let filter = RequestFilter { planner: &self.planner, request: ticket.request(), asked_at_us };
         let definition = Some(table.definition());
-        let planning = Planning { ticket, purpose: Purpose::Describe, definition, footers, asked_at_us, is_cached: true };
+        let planning = Planning { ticket, kind: PlanKind::Objects, definition, footers, asked_at_us, is_cached: true };
         self.plan_snapshot(directory.sampled_snapshot(&filter, footers).await?, planning).await
     }
 
-    /// Plans a scan of the needed files of a table, for [`Purpose::Describe`].
-    #[doc(hidden)]
-    pub async fn plan_needed(self: &Arc<Self>, open: &OpenTable, needed: &NeededFiles, ticket: &Ticket) -> Result<Arc<ScanPlan>> {
+    /// Plans the needed files of a table, for a description.
+    pub(super) async fn plan_needed(self: &Arc<Self>, open: &OpenTable, needed: &NeededFiles) -> Result<Arc<ScanPlan>> {
         let OpenTable { table, footers } = open;
-        let Some(directory) = table.partial_directory().filter(|_| *needed != NeededFiles::All) else {
-            return self.plan_table(open, ticket, Purpose::Describe).await;
-        };
+        let ticket = &Ticket::Scan(ScanRequest { limit: needed.rows(), ..ScanRequest::new(table.definition().to_string()) });
+        let Some(directory) = table.partial_directory() else { return self.plan_table_as(open, ticket, PlanKind::Objects).await };
         let asked_at_us = chrono::Utc::now().timestamp_micros();
         let filter = self.filter_of(needed, asked_at_us);
         let wanted = Wanted { names_columns: true, rows: needed.rows(), filter: filter.as_ref().map(|filter| filter as _) };
-        // Without columns, the ticket is that of all descriptions of the table. Its place in the cache is for the one of all
-        // files.
-        let is_cached = ticket.request().columns.is_some();
         let definition = Some(table.definition());
-        let planning = Planning { ticket, purpose: Purpose::Describe, definition, footers, asked_at_us, is_cached };
+        // The ticket is that of all descriptions of the table. Its place in the cache is for the one of all files.
+        let planning = Planning { ticket, kind: PlanKind::Objects, definition, footers, asked_at_us, is_cached: false };
         self.plan_snapshot(directory.snapshot(wanted, footers).await?, planning).await
     }
 }

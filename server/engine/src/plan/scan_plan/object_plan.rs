@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result};
-use flightcache_table::{ColumnMapper, ColumnSource};
+use flightcache_table::{ColumnMapper, ColumnSource, DataFile, DeletedRows};
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 
 use super::super::Catalog;
 use super::super::candidates::FileCandidates;
 use super::super::footer::Footer;
+use super::super::plan_cache::PlanKind;
 use super::super::predicate::Predicate;
 use super::super::prune::{prune_by_bloom_filters, prune_by_statistics};
 use super::objects::{Purpose, ScannedObject};
@@ -21,12 +22,24 @@ impl Catalog {
         plan: &ScanPlan,
         object: ScannedObject,
         mapper: &ColumnMapper,
-        purpose: Purpose,
+        kind: PlanKind,
         meter: &Arc<ScanMeter>,
     ) -> Result<ObjectPlan> {
         let ScannedObject { file, mut footer, share } = object;
         // Where all footers are resident, nothing else here waits: others get this thread after some hundred objects.
         tokio::task::coop::consume_budget().await;
+        if kind == PlanKind::Objects {
+            let columns = mapper.map(&file, &footer.head);
+            let deleted = deleted_rows(&file, footer.rows).await?;
+            return Ok(ObjectPlan {
+                footer: footer.released(),
+                columns,
+                deleted,
+                row_groups: Vec::new(),
+                pruned: 0,
+                whole: true,
+            });
+        }
         let opened = self.open(&footer, meter).await.map_err(|error| self.invalidate_after(error, &footer))?;
         footer.keep_opened(&opened);
         let requested = requested_row_groups(&opened, share.as_ref())?;
@@ -39,10 +52,8 @@ impl Catalog {
             .prune(&[FileCandidates { footer: &opened, row_groups: &row_groups, sources: &object.columns, cached: None }])
             .concat();
         let kept = self.finish_pruning(plan, &mut object, &opened, row_groups.len(), kept, meter).await?;
-        // A description counts the rows of all row groups, pruned or not.
-        if let Some(deleted) = file.deleted.as_ref().filter(|_| !kept.is_empty() || purpose != Purpose::Read) {
-            let rows = object.footer.rows;
-            object.deleted = Some(deleted.load(rows).await?).filter(|deleted| deleted.live_rows() < rows);
+        if !kept.is_empty() || kind.purpose() != Purpose::Read {
+            object.deleted = deleted_rows(&file, object.footer.rows).await?;
         }
         object.set_row_groups(plan, &opened, kept);
         Ok(object)
@@ -120,6 +131,12 @@ impl ObjectPlan {
         };
         self.row_groups = kept.into_iter().map(planned).filter(|group| group.rows > 0).collect();
     }
+}
+
+/// `None` if none of a file's `rows` is deleted.
+async fn deleted_rows(file: &DataFile, rows: u64) -> Result<Option<Arc<DeletedRows>>> {
+    let Some(deleted) = &file.deleted else { return Ok(None) };
+    Ok(Some(deleted.load(rows).await?).filter(|deleted| deleted.live_rows() < rows))
 }
 
 /// The first byte of a row group and the one behind its last, if its chunks are in the order of the columns.

@@ -28,6 +28,7 @@ use super::super::aggregate::Aggregate;
 use super::super::calls::BoundCalls;
 use super::super::footer::Footer;
 use super::super::partition_filter::RequestFilter;
+use super::super::plan_cache::PlanKind;
 use super::changes::restart_on_change;
 use super::footer_reads::FooterReads;
 use super::objects::{OpenTable, Purpose, ScannedObject, bare_limit, with_footers};
@@ -44,7 +45,7 @@ const MAX_SEARCHED_COLUMNS: usize = 32;
 #[derive(Clone, Copy)]
 pub(super) struct Planning<'a> {
     pub(super) ticket: &'a Ticket,
-    pub(super) purpose: Purpose,
+    pub(super) kind: PlanKind,
     /// `None` if the ticket names the objects.
     pub(super) definition: Option<&'a TableDefinition>,
     pub(super) footers: &'a FooterReads,
@@ -83,6 +84,10 @@ impl Catalog {
 
     pub(in super::super) fn count_plan(&self, plan: &ScanPlan, started: std::time::Instant, meter: &ScanMeter) {
         self.count_pruned(plan.objects.iter().map(|object| object.pruned).sum(), meter);
+        self.count_unpruned_plan(plan, started, meter);
+    }
+
+    pub(super) fn count_unpruned_plan(&self, plan: &ScanPlan, started: std::time::Instant, meter: &ScanMeter) {
         plan.note_table(meter);
         meter.versions.store(plan.versions, Ordering::Relaxed);
         self.metrics.plan_seconds.observe(started.elapsed().as_secs_f64());
@@ -127,13 +132,28 @@ impl Catalog {
         let asked_at_us = if share.asked_at_us == 0 { chrono::Utc::now().timestamp_micros() } else { share.asked_at_us };
         let filter = RequestFilter { planner: &self.planner, request: &share.scan, asked_at_us };
         let snapshot = self.tables.of_filtered_share(share, Some(&filter), caller, footers).await?;
-        let planning =
-            Planning { ticket, purpose: Purpose::Read, definition: None, footers, asked_at_us, is_cached: !is_for_peer };
+        let planning = Planning {
+            ticket,
+            kind: PlanKind::Scan(Purpose::Read),
+            definition: None,
+            footers,
+            asked_at_us,
+            is_cached: !is_for_peer,
+        };
         self.plan_snapshot(snapshot, planning).await
     }
 
     /// Plans a scan of a table that is open.
     pub async fn plan_table(self: &Arc<Self>, open: &OpenTable, ticket: &Ticket, purpose: Purpose) -> Result<Arc<ScanPlan>> {
+        self.plan_table_as(open, ticket, PlanKind::Scan(purpose)).await
+    }
+
+    pub(in super::super) async fn plan_table_as(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        ticket: &Ticket,
+        kind: PlanKind,
+    ) -> Result<Arc<ScanPlan>> {
         let OpenTable { table, footers } = open;
         let request = ticket.request();
         let asked_at_us = chrono::Utc::now().timestamp_micros();
@@ -145,7 +165,7 @@ impl Catalog {
             rows: bare_limit(request),
             filter: is_filtered.then_some(&filter as _),
         };
-        let planning = Planning { ticket, purpose, definition: Some(table.definition()), footers, asked_at_us, is_cached: true };
+        let planning = Planning { ticket, kind, definition: Some(table.definition()), footers, asked_at_us, is_cached: true };
         let snapshot = table.snapshot(wanted, footers).await?;
         let is_partial = snapshot.is_partial;
         match self.plan_snapshot(snapshot, planning).await {
@@ -162,7 +182,8 @@ impl Catalog {
     }
 
     pub(super) async fn plan_snapshot(self: &Arc<Self>, mut snapshot: Snapshot, planning: Planning<'_>) -> Result<Arc<ScanPlan>> {
-        let Planning { ticket, purpose, footers, is_cached, .. } = planning;
+        let Planning { ticket, kind, footers, is_cached, .. } = planning;
+        let purpose = kind.purpose();
         let request = ticket.request();
         let files = std::mem::take(&mut snapshot.files);
         let shares = if let Ticket::Share(share) = ticket { &share.objects[..] } else { &[] };
@@ -172,7 +193,7 @@ impl Catalog {
         let is_cached = is_cached && purpose != Purpose::Show;
         let number = footers.meter().number();
         if is_cached
-            && let Some(plan) = self.plans.get(ticket, purpose, number, snapshot.id, objects.iter().map(|object| &object.footer))
+            && let Some(plan) = self.plans.get(ticket, kind, number, snapshot.id, objects.iter().map(|object| &object.footer))
             && plan.snapshot.is_for_older_nodes == footers.has_older_nodes
         {
             return Ok(plan);
@@ -182,7 +203,7 @@ impl Catalog {
         tokio::task::yield_now().await;
         let plan = Arc::new(self.plan_objects(snapshot, objects, planning).await?);
         if is_cached {
-            self.plans.keep(ticket, purpose, number, &plan);
+            self.plans.keep(ticket, kind, number, &plan);
         }
         Ok(plan)
     }
@@ -193,7 +214,8 @@ impl Catalog {
         objects: Vec<ScannedObject>,
         planning: Planning<'_>,
     ) -> Result<ScanPlan> {
-        let Planning { ticket, purpose, definition, footers, asked_at_us, .. } = planning;
+        let Planning { ticket, kind, definition, footers, asked_at_us, .. } = planning;
+        let purpose = kind.purpose();
         let mapper = snapshot.mapper();
         let snapshot = Arc::new(PlannedSnapshot {
             header: snapshot.header(),
@@ -208,7 +230,7 @@ impl Catalog {
         });
         let mut plan = self.bind(ticket, None, purpose, snapshot, asked_at_us)?;
         let planned =
-            futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, purpose, footers.meter()));
+            futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, kind, footers.meter()));
         let planned = planned.buffered(FOOTERS_AT_A_TIME).try_collect().await?;
         plan.objects = planned;
         plan.versions = versions(&plan.objects);
@@ -274,7 +296,6 @@ impl Catalog {
             snapshot,
             was_confirmed: false.into(),
             answer_format: OnceLock::new(),
-            described: OnceLock::new(),
             digests: OnceLock::new(),
         })
     }

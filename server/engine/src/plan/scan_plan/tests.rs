@@ -21,6 +21,7 @@ use super::footer_reads::FooterReads;
 use super::planning::Planning;
 use super::{Purpose, ScanPlan};
 use crate::engine::{Engine, EngineConfig};
+use crate::plan::plan_cache::PlanKind;
 use crate::scan::{AnswerPart, ReadAt};
 
 const URL: &str = "s3://lake/t.parquet";
@@ -60,7 +61,8 @@ fn file(engine: &Engine, url: &str) -> DataFile {
 async fn plan(engine: &Engine, snapshot: Snapshot, request: ScanRequest) -> Arc<ScanPlan> {
     let footers = &FooterReads::new(engine.catalog(), &Arc::default());
     let ticket = &Ticket::Scan(request);
-    let planning = Planning { ticket, purpose: Purpose::Read, definition: None, footers, asked_at_us: 0, is_cached: true };
+    let planning =
+        Planning { ticket, kind: PlanKind::Scan(Purpose::Read), definition: None, footers, asked_at_us: 0, is_cached: true };
     engine.catalog().plan_snapshot(snapshot, planning).await.unwrap()
 }
 

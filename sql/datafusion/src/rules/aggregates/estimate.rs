@@ -27,12 +27,13 @@ const MANY_VALUES: f64 = 20_000.0;
 const SPARSE_SPAN_PER_ROW: f64 = 1_000.0;
 /// The state of a sketch costs as much as so many of sums.
 const SKETCH_WEIGHT: f64 = 16.0;
+use crate::statistics::FileStatistics;
 
 /// Estimates for one request of a scan: for its largest file, or a partition's part of that.
 pub(super) struct Estimator<'a> {
     schema: &'a Schema,
     table: Statistics,
-    file: Option<&'a Arc<Statistics>>,
+    file: Option<Arc<Statistics>>,
     /// Rows of the request.
     pub(super) rows: f64,
 }
@@ -70,10 +71,10 @@ impl<'a> Estimator<'a> {
     pub(super) fn new(scan: &ScanRows<'a>, partitions: usize) -> Option<Self> {
         let table = scan.config.statistics();
         let rows = |statistics: &Statistics| statistics.num_rows.get_value().copied();
-        let files = scan.config.file_groups.iter().flat_map(FileGroup::iter).filter_map(|file| file.statistics.as_ref());
-        let file = files.max_by_key(|file| rows(file));
+        let files = scan.config.file_groups.iter().flat_map(FileGroup::iter).filter(|file| file.statistics.is_some());
+        let file = files.max_by_key(|file| rows(file.statistics.as_ref()?)).and_then(FileStatistics::of).map(|file| file.get());
         let of_partition = rows(&table)?.div_ceil(partitions.max(1));
-        let rows = file.and_then(|file| rows(file)).map_or(of_partition, |of_file| of_file.min(of_partition.max(UNSPLIT_ROWS)));
+        let rows = file.as_deref().and_then(rows).map_or(of_partition, |of_file| of_file.min(of_partition.max(UNSPLIT_ROWS)));
         Some(Self { schema: &scan.source.table.schema, table, file, rows: rows as f64 })
     }
 
@@ -122,7 +123,7 @@ impl<'a> Estimator<'a> {
     }
 
     fn of_request(&self) -> Columns<'_> {
-        Columns { schema: self.schema, statistics: self.file.map(Arc::as_ref).into_iter().chain([&self.table]).collect() }
+        Columns { schema: self.schema, statistics: self.file.as_deref().into_iter().chain([&self.table]).collect() }
     }
 
     /// Rows for each group, if rows fall into `possible` groups at random (Cardenas, 1975).

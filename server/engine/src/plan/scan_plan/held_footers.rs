@@ -1,0 +1,101 @@
+//! The parsed footers of the files that statements read. Each is kept or evicted by itself, whatever the size of its table.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_proto::{Error, Result};
+use flightcache_tiers::memory::{Cache, CacheKey, Memory, Pinned};
+
+use super::super::Catalog;
+use super::super::candidates::FileFacts;
+use super::super::footer::Footer;
+use super::ObjectPlan;
+
+/// Parsed footers take this part of the capacity at most, unless one alone takes more.
+const CAPACITY_SHARE: u64 = 16;
+/// A footer that takes more than this part of the capacity is parsed by each statement.
+const MAX_FOOTER_SHARE: u64 = 4;
+/// While the share is full, one of so many footers is admitted. Otherwise a repeated scan of more files than fit would evict each
+/// footer before its next use.
+const ADMISSION_INTERVAL: u64 = 8;
+/// Estimated bytes of the statistics that filters read of a few columns, apart from those of each row group.
+const FACTS_BYTES: usize = 4 << 10;
+
+/// Stands for one version of an object, with its deleted rows and the sources of its table's columns.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct DescribedId(u64);
+
+impl DescribedId {
+    pub(super) fn new() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+impl CacheKey for DescribedId {
+    fn partition_hash(&self) -> u64 {
+        self.0
+    }
+}
+
+pub(super) struct HeldFooter {
+    pub(super) footer: Arc<Footer>,
+    pub(super) facts: FileFacts,
+}
+
+pub(super) struct HeldFooters {
+    resident: Arc<Cache<DescribedId, HeldFooter, Error>>,
+    /// The footers that have found the share full.
+    crowded_out: AtomicU64,
+}
+
+impl HeldFooters {
+    pub(super) fn new(memory: &Arc<Memory>) -> Self {
+        Self { resident: Cache::of_metadata(memory, 4), crowded_out: AtomicU64::new(0) }
+    }
+
+    pub(super) fn clear(&self) {
+        self.resident.remove_if(|_| true);
+    }
+
+    /// Makes room for a footer, unless it is not to be kept.
+    fn admits(&self, bytes: u64) -> bool {
+        let capacity_bytes = self.resident.memory().capacity_bytes();
+        let share_bytes = capacity_bytes / CAPACITY_SHARE;
+        if self.resident.resident_bytes() + bytes <= share_bytes {
+            return true;
+        }
+        let is_admitted = bytes <= capacity_bytes / MAX_FOOTER_SHARE
+            && self.crowded_out.fetch_add(1, Ordering::Relaxed).is_multiple_of(ADMISSION_INTERVAL);
+        if is_admitted {
+            self.resident.make_room_in_share(share_bytes, bytes);
+        }
+        is_admitted
+    }
+}
+
+impl Catalog {
+    /// The parsed footer of a described object. It is kept only if it `is_reused` soon, as those of the files that a scan reads are.
+    pub(super) async fn held_footer(
+        self: &Arc<Self>,
+        id: DescribedId,
+        object: &ObjectPlan,
+        is_reused: bool,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Pinned<HeldFooter>> {
+        let footers = &self.descriptions.footers;
+        if let Some(held) = footers.resident.get(&id, meter.number()) {
+            return Ok(held);
+        }
+        // Where all footers are resident, nothing else here waits: others get this thread after some hundred objects.
+        tokio::task::coop::consume_budget().await;
+        let footer = self.open(&object.footer, meter).await.map_err(|error| self.invalidate_after(error, &object.footer))?;
+        let is_wanted = is_reused && footer.id.is_some();
+        let facts_bytes = FACTS_BYTES + 16 * object.columns.len() + 64 * footer.metadata.num_row_groups();
+        let bytes = if is_wanted { (footer.metadata.memory_size() + facts_bytes) as u64 } else { 0 };
+        let is_kept = is_wanted && footers.admits(bytes);
+        let held = HeldFooter { footer, facts: FileFacts::new(if is_kept { object.columns.len() } else { 0 }) };
+        Ok(if is_kept { footers.resident.put(&id, meter.number(), held, bytes) } else { footers.resident.detached(held, 0) })
+    }
+}

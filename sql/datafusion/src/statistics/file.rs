@@ -1,0 +1,47 @@
+//! The statistics of a plan's files. `DataFusion`'s own take some hundred bytes for each column of each file, so a scan of many files
+//! leaves them in the table's arrays until they are used.
+
+use std::sync::Arc;
+
+use datafusion::common::stats::Precision;
+use datafusion::common::{ColumnStatistics, Statistics};
+use datafusion::datasource::listing::PartitionedFile;
+
+use crate::snapshot::TableSnapshot;
+
+/// An extension of a file: the statistics of its rows, even if the scan returns states.
+#[derive(Clone)]
+pub(crate) enum FileStatistics {
+    /// With the file's position among the table's objects.
+    InTable(Arc<TableSnapshot>, usize),
+    Given(Arc<Statistics>),
+}
+
+impl FileStatistics {
+    /// The file of a native plan has no extension, and only its own.
+    pub(crate) fn of(file: &PartitionedFile) -> Option<Self> {
+        file.extension::<Self>().cloned().or_else(|| file.statistics.clone().map(Self::Given))
+    }
+
+    /// They end with the last column that the scan uses.
+    pub(crate) fn get(&self) -> Arc<Statistics> {
+        match self {
+            Self::InTable(table, at) => Arc::new(table.of_object(*at, table.loaded_width())),
+            Self::Given(statistics) => Arc::clone(statistics),
+        }
+    }
+
+    pub(crate) fn rows(&self) -> Precision<usize> {
+        match self {
+            Self::InTable(table, at) => Precision::Exact(table.objects.rows.value(*at) as usize),
+            Self::Given(statistics) => statistics.num_rows,
+        }
+    }
+
+    pub(crate) fn column(&self, column: usize) -> Option<ColumnStatistics> {
+        match self {
+            Self::InTable(table, at) => Some(table.columns.get(&column)?.get(*at)),
+            Self::Given(statistics) => statistics.column_statistics.get(column).cloned(),
+        }
+    }
+}
