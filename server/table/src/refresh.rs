@@ -89,7 +89,7 @@ impl Tables {
         let everybody = caller.unrestricted();
         if candidates.iter().all(|table| self.definition(table, &everybody).is_ok_and(|table| self.is_unknown(&table))) {
             self.names.discovery.demand_search(None);
-            self.catch_up_for(shown, caller).await;
+            self.catch_up_for(shown, &everybody).await;
         }
         let mut dropped = None;
         for table in candidates {
