@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::array::UInt64Array;
 use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, Result, Statistics, internal_err};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
@@ -31,6 +31,8 @@ pub struct TableSnapshot {
     pub(crate) pinned: Option<String>,
     /// It was opened without objects, so nothing is known of its rows.
     pub(crate) is_undescribed: bool,
+    /// The only columns by which a filter leaves objects undescribed, in lower case. `None` if any column may.
+    pub(crate) partition_columns: Option<Arc<[String]>>,
     /// A plan has begun to read it.
     pub(crate) is_read: Arc<AtomicBool>,
     /// Of the predicates that the server reads.
@@ -100,6 +102,14 @@ impl TableSnapshot {
         Self { source: Some(source), ..self }
     }
 
+    /// The same table, whose scans ask for their objects only with the filters on these columns. Scans that differ in other
+    /// filters then get the same description.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn partitioned_by(self, columns: &[Field]) -> Self {
+        Self { partition_columns: Some(columns.iter().map(|field| field.name().to_lowercase()).collect()), ..self }
+    }
+
     /// Parses a description.
     pub fn read(url: &str, mut info: TableInfo) -> Result<Self> {
         let objects: Vec<_> = std::mem::take(&mut info.objects).into_iter().map(Arc::new).collect();
@@ -122,6 +132,7 @@ impl TableSnapshot {
             has_parts: header.id != 0,
             pinned: header.pinned,
             is_undescribed: false,
+            partition_columns: None,
             is_read: Arc::default(),
             predicate_version: info.predicate_version,
             aggregation_version: info.aggregation_version,
@@ -230,6 +241,7 @@ impl TableSnapshot {
             has_parts: false,
             pinned: None,
             is_undescribed: true,
+            partition_columns: None,
             is_read: Arc::default(),
             predicate_version: server.predicate_version,
             aggregation_version: server.aggregation_version,

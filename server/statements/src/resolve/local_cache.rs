@@ -184,7 +184,9 @@ impl LocalCache {
                 Described::Schema => {
                     let info = self.info(&open, Described::Schema).await?;
                     self.lookups().add_schema(url, &info.schema);
-                    return TableSnapshot::read(url, info).map_err(unreadable);
+                    let table = TableSnapshot::read(url, info).map_err(unreadable)?;
+                    let partitions = open.table().listed_partitions().filter(|_| definition.is_declared());
+                    return Ok(if let Some(partitions) = partitions { table.partitioned_by(partitions) } else { table });
                 }
                 what => (catalog.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
             },

@@ -34,6 +34,19 @@ impl Table {
         let is_fixed = self.definition.full_schema || listed.has_full_schema() || self.definition.declaration().ok()?.is_complete;
         (!is_fixed).then_some(PartialDirectory { table: self, directory, listed })
     }
+
+    /// The partition columns of a listed directory.
+    #[doc(hidden)]
+    pub fn listed_partitions(&self) -> Option<&[Field]> {
+        Some(self.directory()?.listed()?.partitions())
+    }
+
+    /// Lists the folders of a directory that a filter keeps. [`Table::versioned_listing`] then tells of these.
+    #[doc(hidden)]
+    pub async fn list(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<()> {
+        let Some(listed) = self.directory().and_then(Directory::listed) else { return Ok(()) };
+        listed.list_for(&self.definition, filter, footers).await
+    }
 }
 
 impl PartialDirectory<'_> {
@@ -73,12 +86,6 @@ impl PartialDirectory<'_> {
     /// The files that are wanted. There are none if 0 rows are.
     pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
         self.directory.snapshot(&self.table.definition, wanted, Ends::Read, footers).await
-    }
-
-    /// Lists the folders that a filter keeps. [`Table::versioned_listing`] then tells of these.
-    #[doc(hidden)]
-    pub async fn list(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<()> {
-        self.listed.list_for(&self.table.definition, filter, footers).await
     }
 
     /// The greatest or least value that a row has in a partition column. `None` if the directories and a few footers do not prove

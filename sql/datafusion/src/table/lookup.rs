@@ -50,11 +50,17 @@ impl TableSnapshot {
             return Self::read(&self.url, cache.table(&self.url).await.map_err(to_datafusion)?);
         }
         let columns = fields.iter().map(|field| field.name().clone()).collect();
+        let selects_objects = |filter: &&Arc<dyn PhysicalExpr>| {
+            let is_among =
+                |names: &[String]| collect_columns(filter).iter().any(|column| names.contains(&column.name().to_lowercase()));
+            self.partition_columns.as_deref().is_none_or(is_among)
+        };
+        let filters: Vec<_> = filters.iter().filter(selects_objects).collect();
         // As with dynamic filters, what cannot be said is left out.
         let predicate = predicate::write_for(self.predicate_version, [], filters, &self.schema).flatten();
         let predicate = predicate.map(|typed| typed.encode().to_bytes());
         let table = Self::of_part(cache, pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await;
-        Ok(Self { url: self.url.clone(), ..table.map_err(to_datafusion)? })
+        Ok(Self { url: self.url.clone(), partition_columns: self.partition_columns.clone(), ..table.map_err(to_datafusion)? })
     }
 
     async fn of_part(cache: &Arc<dyn Cache>, url: &str, part: TablePart) -> Result<Self, Error> {

@@ -28,7 +28,7 @@ use super::super::describe::{Described, ObjectDescription};
 use super::column_statistics::CachedColumn;
 use super::description::{Lineage, TableDescription, fingerprint, object_bytes};
 use super::held_footers::{DescribedId, HeldFooters};
-use super::{NeededFiles, OpenTable, ScanPlan};
+use super::{FileFilter, NeededFiles, OpenTable, ScanPlan};
 
 /// A new description looks for its objects in so many earlier ones of its table, besides that of all objects.
 const RECENT_PARTS: usize = 8;
@@ -54,6 +54,8 @@ enum Part {
     All,
     /// A hash of what a statement needs.
     Needed(u64),
+    /// A hash of a scan's filter on the partition columns of a declared directory.
+    Matching(u64),
     /// A hash of the objects that a scan's filter has left. Filters with other constants mostly leave the same.
     Objects(u64),
 }
@@ -221,15 +223,23 @@ impl Catalog {
     ) -> Result<Arc<TableDescription>> {
         let started = std::time::Instant::now();
         let table: Arc<str> = open.table().definition().to_string().into();
-        let mut part = None;
-        if matches!(what, Described::Objects(None)) {
-            part = Some(needed.map_or(Part::All, |needed| Part::Needed(needed.keyed_hash())));
-        }
+        let matching = match &what {
+            Described::Matching(predicate) if open.table().definition().is_declared() && !open.table().is_versioned() => {
+                Some(NeededFiles::Matching([FileFilter::Predicate(predicate.clone())].into()))
+            }
+            _ => None,
+        };
+        // Other parts are known only by the objects that planning finds.
+        let part = match (needed, &matching) {
+            (Some(needed), _) => Some(Part::Needed(needed.keyed_hash())),
+            (None, Some(matching)) => Some(Part::Matching(matching.keyed_hash())),
+            (None, None) => matches!(what, Described::Objects(None)).then_some(Part::All),
+        };
         // A description may have newer footers than its listing names, which a transaction has to notice.
         let trusts_listing = part.is_some() && open.footers.kept.is_none();
         let listing = || open.table().versioned_listing().filter(|_| trusts_listing);
         if trusts_listing {
-            self.list_needed(open, needed).await?;
+            self.list_needed(open, needed.or(matching.as_ref())).await?;
         }
         let cached = |part: Part| {
             self.descriptions.description(&table, part, meter.number()).filter(|cached| {

@@ -127,11 +127,11 @@ impl Catalog {
 
     /// Lists the folders of a large directory that hold the needed files, or else all.
     pub(super) async fn list_needed(&self, open: &OpenTable, needed: Option<&NeededFiles>) -> Result<()> {
-        let Some(directory) = open.table.partial_directory().filter(|_| needed.and_then(NeededFiles::rows).is_none()) else {
+        if needed.and_then(NeededFiles::rows).is_some() {
             return Ok(());
-        };
+        }
         let filter = needed.and_then(|needed| self.filter_of(needed, chrono::Utc::now().timestamp_micros()));
-        directory.list(filter.as_ref().map(|filter| filter as _), &open.footers).await
+        open.table.list(filter.as_ref().map(|filter| filter as _), &open.footers).await
     }
 
     /// Plans a scan of a table that [has a sampled schema](OpenTable::has_sampled_schema), with the columns of its sample.
