@@ -2,6 +2,8 @@
 
 mod confirm;
 mod datasets;
+#[cfg(test)]
+mod freshness_tests;
 mod info;
 mod invalidate;
 #[cfg(test)]

@@ -6,7 +6,6 @@ use flightcache_proto::{Error, Result};
 use globset::{GlobBuilder, GlobMatcher};
 use object_store::path::Path;
 
-use super::backend::Backend;
 use super::freshness::Freshness;
 use super::revalidation::Revalidation;
 use super::source::{ObjectRef, Source};
@@ -88,12 +87,6 @@ impl Pattern {
     #[doc(hidden)]
     pub fn is_prefix(&self) -> bool {
         self.glob.is_none()
-    }
-
-    /// Whether a service in the network lists it.
-    #[doc(hidden)]
-    pub fn is_remote(&self) -> bool {
-        matches!(self.source.backend, Backend::Remote(_))
     }
 
     /// Its URL below its source's root.

@@ -1,7 +1,7 @@
 //! What is served during an outage of the store, on a paused clock. `ci/tests/test_outages.py` covers all doors and clusters.
 
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
@@ -21,6 +21,7 @@ use parquet::file::properties::WriterProperties;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, advance, sleep};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
 use crate::scan::ReadAt;
@@ -44,10 +45,37 @@ enum Mode {
 }
 
 #[derive(Clone, Debug)]
-struct Flaky {
+pub(super) struct Flaky {
     objects: Arc<InMemory>,
     mode: watch::Sender<Mode>,
     listings: Arc<AtomicUsize>,
+    pub(super) network: Network,
+}
+
+/// Delays each message by a seeded time, so that messages overtake each other. The default delays none.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Network {
+    pub(super) max_delay_ms: u64,
+    pub(super) seed: Arc<AtomicU64>,
+}
+
+impl Network {
+    pub(super) fn below(&self, bound: u64) -> u64 {
+        xxh3_64(&self.seed.fetch_add(1, Ordering::Relaxed).to_le_bytes()) % bound
+    }
+
+    /// Delays a request on its way, and then its response.
+    pub(super) async fn carry<T>(&self, request: impl Future<Output = T>) -> T {
+        let delay = async || {
+            if self.max_delay_ms > 0 {
+                sleep(Duration::from_millis(self.below(self.max_delay_ms))).await;
+            }
+        };
+        delay().await;
+        let response = request.await;
+        delay().await;
+        response
+    }
 }
 
 impl fmt::Display for Flaky {
@@ -57,6 +85,10 @@ impl fmt::Display for Flaky {
 }
 
 impl Flaky {
+    pub(super) fn new(network: Network) -> Self {
+        Self { objects: Arc::default(), mode: watch::Sender::new(Mode::Up), listings: Arc::default(), network }
+    }
+
     async fn admit(&self, is_listing: bool) -> object_store::Result<()> {
         let mode = *self.mode.subscribe().wait_for(|mode| *mode != Mode::Hangs).await.unwrap();
         match mode {
@@ -72,20 +104,23 @@ impl Flaky {
 impl ObjectStore for Flaky {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> object_store::Result<GetResult> {
         self.admit(false).await?;
-        self.objects.get_opts(location, options).await
+        self.network.carry(self.objects.get_opts(location, options)).await
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
         self.listings.fetch_add(1, Ordering::Relaxed);
         let store = self.clone();
         let prefix = prefix.cloned();
-        let listing = async move { store.admit(true).await.map(|()| store.objects.list(prefix.as_ref())) };
+        let listing = async move {
+            store.admit(true).await?;
+            Ok::<_, object_store::Error>(store.network.carry(async { store.objects.list(prefix.as_ref()) }).await)
+        };
         futures::stream::once(listing).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> object_store::Result<ListResult> {
         self.admit(true).await?;
-        self.objects.list_with_delimiter(prefix).await
+        self.network.carry(self.objects.list_with_delimiter(prefix)).await
     }
 
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> object_store::Result<PutResult> {
@@ -113,7 +148,7 @@ impl ObjectStore for Flaky {
 }
 
 /// A file of the columns `a` and `b`, with a row group for each value.
-fn file(values: &[i64]) -> Vec<u8> {
+pub(super) fn file(values: &[i64]) -> Vec<u8> {
     let column: ArrayRef = Arc::new(Int64Array::from(values.to_vec()));
     let batch = RecordBatch::try_from_iter([("a", Arc::clone(&column)), ("b", column)]).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(1)).build();
@@ -124,24 +159,27 @@ fn file(values: &[i64]) -> Vec<u8> {
     file
 }
 
-struct Lake {
+pub(super) struct Lake {
     store: Flaky,
-    engine: Arc<Engine>,
+    pub(super) engine: Arc<Engine>,
 }
 
 /// The values of a scan's first column, and whether they are stale.
 type Scanned = Result<(Vec<i64>, bool), ErrorKind>;
 
 impl Lake {
-    /// All [`URLS`] are cached.
-    async fn warm(freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
-        let store = Flaky { objects: Arc::default(), mode: watch::Sender::new(Mode::Up), listings: Arc::default() };
+    pub(super) async fn cold(store: Flaky, freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
         let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store.clone()), freshness).unwrap();
         let sources = sources.with_stale_if_error(window);
         let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
         let engine = Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap();
         engine.store.disk().restored().await;
-        let lake = Self { store, engine };
+        Self { store, engine }
+    }
+
+    /// All [`URLS`] are cached.
+    async fn warm(freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
+        let lake = Self::cold(Flaky::new(Network::default()), freshness, window, config).await;
         let field = |name: &str| json!({"name": name, "type": "long", "nullable": true, "metadata": {}});
         let schema = json!({"type": "struct", "fields": [field("a"), field("b")]}).to_string();
         let format = json!({"provider": "parquet", "options": {}});
@@ -162,7 +200,7 @@ impl Lake {
         Self::warm(Freshness::Ttl(TTL), WINDOW, &EngineConfig::default()).await
     }
 
-    async fn put(&self, key: &str, bytes: Vec<u8>) {
+    pub(super) async fn put(&self, key: &str, bytes: Vec<u8>) {
         self.store.objects.put(&Path::from(key), bytes.into()).await.unwrap();
     }
 
@@ -172,7 +210,7 @@ impl Lake {
         self.store.mode.send_replace(mode);
     }
 
-    async fn run(&self, request: ScanRequest) -> Scanned {
+    pub(super) async fn run(&self, request: ScanRequest) -> Scanned {
         let meter = Arc::new(ScanMeter::default());
         let plan = self.engine.plan_to_read(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), &meter).await;
         let batches = self.engine.scanner.execute(plan.map_err(|error| error.kind)?, Arc::clone(&meter), ReadAt::Here);

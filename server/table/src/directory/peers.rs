@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{ListedObject, UrlTarget};
+use flightcache_object::{ListedObject, Pattern, UrlTarget};
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Result};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,11 @@ struct ListingAnswer {
     files: Vec<(String, Option<String>, u64, i64)>,
 }
 
+/// Local files and datasets are listed for free, so their listings are not shared.
+fn is_remote(table: &Pattern) -> bool {
+    !table.url().starts_with("file://") && !table.url().starts_with(SCRATCH_ROOT)
+}
+
 /// The owner's listing, if it keeps the bound and was requested after `invalidated_at`.
 pub(super) async fn of_owner(
     peers: Arc<dyn ListingPeers>,
@@ -58,8 +64,8 @@ pub(super) async fn of_owner(
     invalidated_at: Option<Instant>,
     meter: &Arc<ScanMeter>,
 ) -> Option<ListedFiles> {
-    // The owner would have to list for each request. Local files and datasets are listed for free.
-    if bound.ttl.is_zero() || !target.table.is_remote() {
+    // Without a time to live, the owner would have to list for each request.
+    if bound.ttl.is_zero() || !is_remote(&target.table) {
         return None;
     }
     let sent_at = Instant::now();
@@ -105,7 +111,7 @@ impl Tables {
         let target = match extent {
             _ if version != VERSION => return Err(invalid(&format!("its version is {version}, not {VERSION}"))),
             Extent::Table => Listable::table(table),
-            _ if table.is_prefix() && table.is_remote() && (is_folder || folder.is_empty()) => {
+            _ if table.is_prefix() && is_remote(&table) && (is_folder || folder.is_empty()) => {
                 Listable { part: table.folder(&format!("{}{folder}", table.path_in_source())), table, extent }
             }
             _ => return Err(invalid(&"it names no folder of its table")),

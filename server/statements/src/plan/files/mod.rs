@@ -12,8 +12,8 @@
 //! A statement that fails on the way, as for a name that these files lack, is analysed with all files. So is one with a name that
 //! finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]).
 //!
-//! A directory of more files than a statement may open is never needed whole for its columns. Where "all files" remains, its first
-//! and last file give the schema, and each scan describes its own files.
+//! A directory of more files than a statement may open is never needed whole for its columns. Where its plan does not tell the
+//! files, its first and last file give the schema, and each scan describes its own files.
 //!
 //! Tests: `ci/tests/test_few_requests.py`.
 
@@ -90,11 +90,50 @@ impl FileSearch<'_> {
             }
         }
         let mut statement = self.analyse_with(FileChoice::default()).await?;
+        if let Some(analysed) = Box::pin(self.with_columns_of_read_files(&statement, has_all_files)).await? {
+            return Ok((analysed, self.scope));
+        }
         if has_all_files {
             return Ok((statement.analysed, self.scope));
         }
         statement.files = FileChoice { needs: self.files().needs(None), ..self.undecided()? };
         Ok((statement.keep(self.request, &self.context, &self.scope), self.scope))
+    }
+
+    /// A statement on all files has only the sample's columns of a directory that is too large to open. This adds those of the files
+    /// that it reads. `None` if no such column can reach its result, or if its plan does not tell the files.
+    async fn with_columns_of_read_files(
+        &mut self,
+        statement: &CachedStatement,
+        has_all_files: bool,
+    ) -> Result<Option<Arc<AnalysedStatement>>> {
+        let mut sampled = BTreeSet::new();
+        for (id, OpenDirectory { open, .. }) in self.files().directories() {
+            sampled.extend(self.scope.tables.cache.at_io(open.has_sampled_schema()).await?.then_some(id));
+        }
+        if sampled.is_empty() {
+            return Ok(None);
+        }
+        let choice = self.undecided()?;
+        if !choice.syntax.is_some_and(|syntax| syntax.has_wildcard || has_all_files) {
+            return Ok(None);
+        }
+        let needs_in = async |statement: &CachedStatement, scope: &StatementScope| {
+            let (mut needs, _) = needs_of(&statement.analysed, scope, self.now).await.ok()?;
+            needs
+                .iter_mut()
+                .filter(|(id, need)| !sampled.contains(id) || **need == Need::PerScan)
+                .for_each(|(_, need)| *need = Need::ALL);
+            Some(needs)
+        };
+        let Some(needs) = needs_in(statement, &self.scope).await else { return Ok(None) };
+        let scope = self.scope.with_files(FileChoice { needs: needs.clone(), ..choice });
+        let statement = self.analyse(&scope).await?;
+        if needs_in(&statement, &scope).await != Some(needs) {
+            return Ok(None);
+        }
+        self.scope = scope;
+        Ok(Some(statement.analysed))
     }
 
     /// `None` if the statement needs all files of all its tables.

@@ -1,0 +1,188 @@
+"""Tables that are listed folder by folder: what a statement costs, and that its rows and types are those of a flat listing."""
+
+import contextlib
+import types
+
+import conftest
+import pyarrow as pa
+import pytest
+from counted import parquet
+from doors import ERRORS, Doors, cluster, rows_of
+from lab.large_tables import Folder, Hive, date_of
+from lab.mock_store import mock_store
+
+DAY = f"day = '{date_of(500)}'"
+
+
+@contextlib.contextmanager
+def lake(*flags):
+    with mock_store() as store, cluster(conftest, 1, "--source", "s3://lake/", "--reuse", "off", *flags, env=store.env) as (server,):
+        execute = Doors(server, None).execute
+        yield types.SimpleNamespace(store=store, server=server, table=execute, rows=lambda text: rows_of(execute(text)))
+
+
+@pytest.fixture(scope="module")
+def shared():
+    """Each statement asks the store, so the tests see what a period costs, and each change at once."""
+    with lake("--freshness", "always") as shared:
+        yield shared
+
+
+def listed(store):
+    """The prefixes that were listed since the last call."""
+    prefixes = sorted(request.key for request in store.requests if request.verb == "LIST")
+    store.take_counts()
+    return prefixes
+
+
+def sum_of_t(first_file, files):
+    return sum(range(10 * first_file, 10 * (first_file + files)))
+
+
+class Hours(Folder):
+    """The days are `month=…/hour=…` instead, with ten hours in a month."""
+
+    def key(self, number):
+        month, hour = divmod(self.day_of(number), 10)
+        return f"{self.prefix}month={1000 + month}/hour={hour}/part-{number:08}.parquet"
+
+
+def test_one_day_of_a_million_files_costs_its_own(shared):
+    table = Hive(shared.store, "million", files=1_000)
+    text = f"SELECT sum(t) FROM '{table.url}' WHERE {DAY} AND t < 5000010"
+    shared.store.take_counts()
+    assert shared.rows(text) == [(sum_of_t(500_000, 1),)]
+    assert shared.store.take_counts()["requests"] <= 1_000 + 30
+    assert shared.rows(text) == [(sum_of_t(500_000, 1),)]
+    assert listed(shared.store) == ["million/", *(f"million/day={date_of(day)}/" for day in (0, 500, 999))]
+
+
+def test_a_table_above_the_limit_has_a_schema_and_answers_what_is_within_it(shared):
+    table = Hive(shared.store, "above", files=11, days=10_000)
+    url = table.url
+    shared.store.put(f"above/day={date_of(500)}/z.parquet", parquet({"t": [-1], "v": [0], "extra": ["x"]}))
+    assert [row[:2] for row in shared.rows(f"DESCRIBE '{url}'")] == [("t", "Int64"), ("v", "Int64"), ("day", "Date32")]
+    for found in (shared.table(f"SELECT * FROM '{url}' WHERE {DAY}"), shared.server.scan(url, filter=DAY)):
+        assert (found.num_rows, found.column_names, found["extra"].drop_null().to_pylist()) == (111, ["t", "v", "extra", "day"], ["x"])
+    shared.rows(f"COPY (SELECT * FROM '{url}' WHERE {DAY}) TO 'scratch://copied'")
+    assert shared.rows("SELECT max(extra), count(*) FROM 'scratch://copied'") == [("x", 111)]
+    assert shared.rows(f"SELECT v % 1 AS w, count(*) FROM '{url}' WHERE {DAY} GROUP BY w") == [(0, 111)]
+    assert len(shared.rows(f"SELECT * FROM '{url}' LIMIT 3")) == 3
+    shared.rows(f"CREATE VIEW above_day AS SELECT t FROM '{url}' WHERE {DAY}")
+    assert shared.rows("SELECT count(*) FROM above_day") == [(111,)]
+    assert shared.store.take_counts()["GET"] < 200
+
+
+@pytest.mark.slow
+def test_the_limit_counts_the_files_that_are_opened():
+    with lake() as large:
+        url = Hive(large.store, "t", files=1_000).url
+        for text in (f"SELECT sum(t) FROM '{url}'", f"SELECT sum(t) FROM '{url}' WHERE day > '{date_of(500)}'"):
+            for most_listings in (200, 0):
+                large.store.take_counts()
+                with pytest.raises(ERRORS, match="more than 100000 objects would be opened"):
+                    large.rows(text)
+                counts = large.store.take_counts()
+                assert counts["LIST"] <= most_listings and counts["GET"] <= 2, counts
+        with pytest.raises(ERRORS, match="full_schema"):
+            large.rows(f"CREATE EXTERNAL TABLE whole STORED AS PARQUET LOCATION '{url}' OPTIONS (full_schema true)")
+            large.rows(f"SELECT t FROM whole WHERE {DAY}")
+
+
+def test_the_latest_day_follows_new_partitions(shared):
+    table = Hive(shared.store, "latest", files=6)
+    text = f"SELECT min(day)::VARCHAR, count(*) FROM '{table.url}' WHERE day = (SELECT max(day) FROM '{table.url}')"
+    assert shared.rows(text) == [(date_of(999), 60)]
+    shared.store.put(f"latest/day={date_of(1001)}/empty.parquet", parquet({"t": pa.array([], pa.int64()), "v": pa.array([], pa.int64())}))
+    shared.store.put(f"latest/day={date_of(1002)}/_SUCCESS", b"")
+    shared.store.put("latest/day=unfinished/_temporary/0/a.parquet", table.data(0))
+    assert shared.rows(text) == [(date_of(999), 60)]
+    table.commit(day=1000)
+    assert shared.rows(text) == [(date_of(1000), 10)]
+    assert shared.store.take_counts()["GET"] < 30
+
+
+def test_the_greatest_value_is_found_by_type_in_every_branch(shared):
+    table = Hours(shared.store, "branches", files=300, days=30)
+    text = f"SELECT count(*) FROM '{table.url}' WHERE hour = (SELECT max(hour) FROM '{table.url}')"
+    for rows, hour in enumerate((10, 11), 1):
+        shared.store.put(f"branches/month=1001/hour={hour}/a.parquet", parquet({"t": [0] * rows, "v": [0] * rows}))
+        assert shared.rows(text) == [(rows,)]
+
+
+@pytest.mark.parametrize(
+    ("condition", "first_file", "files", "listings"),
+    [("month = 1050 AND hour = 3", 3_018, 6, 1), ("month BETWEEN 1040 AND 1041", 2_400, 120, 2), ("month = 7", 0, 0, 0)],
+)
+def test_each_level_is_pruned_before_it_is_entered(shared, condition, first_file, files, listings):
+    table = Hours(shared.store, f"levels{first_file}", files=6)
+    text = f"SELECT coalesce(sum(t), 0) FROM '{table.url}' WHERE {condition}"
+    shared.rows(text)
+    shared.store.take_counts()
+    assert shared.rows(text) == [(sum_of_t(first_file, files),)]
+    # The sample takes the root, and two levels toward each end.
+    assert len(listed(shared.store)) == 5 + listings
+
+
+def test_a_filter_that_keeps_many_folders_lists_flat(shared):
+    table = Hive(shared.store, "flat", files=1, days=6_000)
+    shared.rows(f"SELECT t FROM '{table.url}' WHERE {DAY}")
+    shared.store.take_counts()
+    assert shared.rows(f"SELECT sum(t) FROM '{table.url}' WHERE day < '{date_of(100)}'") == [(sum_of_t(0, 100),)]
+    assert len(listed(shared.store)) < 40
+
+
+def test_a_folder_without_the_key_is_never_pruned(shared):
+    table = Hive(shared.store, "keyless", files=6)
+    own = {"v": [0], "day": pa.array([date_of(500)]).cast(pa.date32())}
+    for t, key in enumerate(["a.parquet", "imported/a.parquet", "other=1/a.parquet", "z.parquet"], 1):
+        shared.store.put(f"keyless/{key}", parquet({"t": [-t]} | own))
+    expected = [-1, *range(30_000, 30_060), -2, -3, -4]
+    assert shared.server.scan(table.url, columns=["t"], filter=DAY)["t"].to_pylist() == expected
+    assert sorted(shared.rows(f"SELECT t FROM '{table.url}' WHERE {DAY}")) == [(t,) for t in sorted(expected)]
+
+
+def test_types_follow_from_the_sample_whatever_was_asked_before(shared):
+    table = Hours(shared.store, "typed", files=6)
+    types_of = lambda month: shared.table(f"SELECT month, hour FROM '{table.url}' WHERE month = '{month}'").schema.types  # noqa: E731
+    shared.store.put("typed/month=1030/hour=unknown/a.parquet", table.data(0))
+    shared.store.put("typed/month=1031/hour=007/a.parquet", table.data(0))
+    assert types_of(1050) == [pa.int64(), pa.int64()]
+    for month in (1030, 1031):
+        with pytest.raises(ERRORS, match="PARTITIONED BY"):
+            types_of(month)
+    assert shared.rows(f"SELECT count(*) FROM '{table.url}' WHERE month = 1030") == [(610,)]
+    shared.rows(f"CREATE EXTERNAL TABLE typed STORED AS PARQUET PARTITIONED BY (month INT, hour VARCHAR) LOCATION '{table.url}'")
+    assert shared.rows("SELECT count(*) FROM typed WHERE month = 1031 AND hour = '007'") == [(10,)]
+    # Every name of the first level is in the sample.
+    shared.store.put("typed/month=1050b/hour=1/a.parquet", table.data(0))
+    assert types_of(1050)[0] != pa.int64()
+
+
+def test_a_table_that_shrinks_or_changes_its_format_is_seen_as_a_new_node_sees_it(shared):
+    table = Hours(shared.store, "shrinks", files=6)
+    shared.store.put("shrinks/month=1030/hour=unknown/a.parquet", table.data(0))
+    hour_type = lambda: shared.table(f"SELECT hour FROM '{table.url}' WHERE month = 1001").schema.types[0]  # noqa: E731
+    assert hour_type() == pa.int64()
+    table.count = 3_000
+    assert hour_type() != pa.int64()
+    table.count = 6_000
+    hour_type()
+    shared.store.put("shrinks/.hoodie/hoodie.properties", b"x")
+    with pytest.raises(ERRORS, match="Hudi"):
+        hour_type()
+    table.count = 0
+    for key in ("month=1030/hour=unknown/a.parquet", ".hoodie/hoodie.properties"):
+        shared.store.delete(f"shrinks/{key}")
+    with pytest.raises(ERRORS, match="no Parquet objects"):
+        hour_type()
+
+
+def test_local_files_are_listed_by_folder_too(tmp_path):
+    data = parquet({"t": [1]})
+    for day in range(3):
+        (folder := tmp_path / f"day={day}" / "[x]").mkdir(parents=True)
+        for file in range(1 if day == 1 else 2_600):
+            (folder / f"{file}.parquet").write_bytes(data)
+    with cluster(conftest, 1, "--source", f"file://{tmp_path}/") as (server,):
+        assert rows_of(server.scan(f"file://{tmp_path}/", columns=["t", "day"], filter="day = 1")) == [(1, 1)]
