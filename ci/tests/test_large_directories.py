@@ -24,7 +24,7 @@ def lake(*flags):
 @pytest.fixture(scope="module")
 def shared():
     """Each statement asks the store, so the tests see what a period costs, and each change at once."""
-    with lake("--freshness", "always") as shared:
+    with lake("--freshness", "always", "--scratch-capacity", "16MiB") as shared:
         yield shared
 
 
@@ -143,7 +143,7 @@ def test_a_folder_without_the_key_is_never_pruned(shared):
 
 
 def test_types_follow_from_the_sample_whatever_was_asked_before(shared):
-    table = Hours(shared.store, "typed", files=6)
+    table = Hours(shared.store, "typed", files=6, days=20_000)
     types_of = lambda month: shared.table(f"SELECT month, hour FROM '{table.url}' WHERE month = '{month}'").schema.types  # noqa: E731
     shared.store.put("typed/month=1030/hour=unknown/a.parquet", table.data(0))
     shared.store.put("typed/month=1031/hour=007/a.parquet", table.data(0))
@@ -155,7 +155,7 @@ def test_types_follow_from_the_sample_whatever_was_asked_before(shared):
     shared.rows(f"CREATE EXTERNAL TABLE typed STORED AS PARQUET PARTITIONED BY (month INT, hour VARCHAR) LOCATION '{table.url}'")
     assert shared.rows("SELECT count(*) FROM typed WHERE month = 1031 AND hour = '007'") == [(10,)]
     # Every name of the first level is in the sample.
-    shared.store.put("typed/month=1050b/hour=1/a.parquet", table.data(0))
+    shared.store.put("typed/month=2500b/hour=1/a.parquet", table.data(0))
     assert types_of(1050)[0] != pa.int64()
 
 
@@ -184,5 +184,5 @@ def test_local_files_are_listed_by_folder_too(tmp_path):
         (folder := tmp_path / f"day={day}" / "[x]").mkdir(parents=True)
         for file in range(1 if day == 1 else 2_600):
             (folder / f"{file}.parquet").write_bytes(data)
-    with cluster(conftest, 1, "--source", f"file://{tmp_path}/") as (server,):
+    with cluster(conftest, 1, "--source", f"file://{tmp_path}/", env={}) as (server,):
         assert rows_of(server.scan(f"file://{tmp_path}/", columns=["t", "day"], filter="day = 1")) == [(1, 1)]

@@ -130,8 +130,13 @@ pub struct ListedBatch {
 }
 
 /// The objects of [`list`], with several requests at a time where the store allows that. An object may come twice. An `earlier`
-/// listing of the pattern tells how to divide the work.
-pub fn list_in_parallel<'a>(pattern: &'a Pattern, earlier: Option<&Listing>) -> BoxStream<'a, Result<ListedBatch>> {
+/// listing of the pattern tells how to divide the work. The first `unsplit_pages` are not divided further, as the reader may stop
+/// there.
+pub fn list_in_parallel<'a>(
+    pattern: &'a Pattern,
+    earlier: Option<&Listing>,
+    unsplit_pages: usize,
+) -> BoxStream<'a, Result<ListedBatch>> {
     let source = &pattern.source;
     // Directory buckets cannot start after a key, and not all of Azure's services can.
     let Backend::Remote(Remote { cloud: Cloud::S3 | Cloud::Gcs, is_directory_bucket: false, pages, .. }) = &source.backend else {
@@ -139,7 +144,8 @@ pub fn list_in_parallel<'a>(pattern: &'a Pattern, earlier: Option<&Listing>) -> 
         return list(pattern).try_chunks(PAGE_KEYS).map_ok(batch).map_err(|error| error.1).boxed();
     };
     let earlier = earlier.map(Listing::listed).unwrap_or_default();
-    let rounds = ranges::rounds(&**pages, key_beginning(pattern), even_starts(earlier.len(), |at| earlier[at].key()));
+    let rounds =
+        ranges::rounds(&**pages, key_beginning(pattern), even_starts(earlier.len(), |at| earlier[at].key()), unsplit_pages);
     let batches = rounds.map_ok(move |ranges::Round { objects, passed }| ListedBatch {
         objects: objects.into_iter().filter_map(|meta| listed(pattern, meta)).collect(),
         folders: Vec::new(),

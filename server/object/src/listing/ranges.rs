@@ -71,16 +71,17 @@ fn identity(meta: &ObjectMeta) -> (Path, u64) {
     (meta.location.clone(), meta.size)
 }
 
-/// The objects whose keys have this beginning. A further range starts after each of `starts`, which are ascending. Dropping the
-/// stream cancels all requests.
+/// The objects whose keys have this beginning. A further range starts after each of `starts`, which are ascending. No range is
+/// split before `unsplit_pages` have come. Dropping the stream cancels all requests.
 pub(super) fn rounds<'a>(
     store: &'a dyn PaginatedListStore,
     beginning: &'a str,
     starts: Vec<String>,
+    unsplit_pages: usize,
 ) -> impl Stream<Item = object_store::Result<Round>> + Send + 'a {
     let starts = std::iter::once(None).chain(starts.into_iter().map(Some));
     let ranges = starts.map(|after| KeyRange::new(after, Outlook::new(beginning))).collect();
-    let listing = RangeListing { ranges, firsts: HashSet::new(), pages: 0, wasted_ranges: 0 };
+    let listing = RangeListing { ranges, firsts: HashSet::new(), pages: 0, unsplit_pages, wasted_ranges: 0 };
     futures::stream::try_unfold(listing, move |mut listing| async move {
         if listing.open_ranges() == 0 {
             return Ok(None);
@@ -101,6 +102,7 @@ struct RangeListing {
     /// The first object of each range but the first.
     firsts: HashSet<(Path, u64)>,
     pages: usize,
+    unsplit_pages: usize,
     wasted_ranges: usize,
 }
 
@@ -110,7 +112,7 @@ impl RangeListing {
     }
 
     fn may_split(&self) -> bool {
-        self.wasted_ranges * PAGES_PER_WASTED_RANGE <= self.pages
+        self.pages >= self.unsplit_pages && self.wasted_ranges * PAGES_PER_WASTED_RANGE <= self.pages
     }
 
     /// Takes one response for each range. Returns the objects that no other range has.

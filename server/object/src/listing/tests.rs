@@ -39,7 +39,7 @@ impl Bucket {
 
     /// Checks that every key is found once. Returns the requests and the round trips.
     async fn list(&self, starts: Vec<String>) -> (usize, usize) {
-        let rounds: Vec<_> = ranges::rounds(self, "t/", starts).try_collect().await.unwrap();
+        let rounds: Vec<_> = ranges::rounds(self, "t/", starts, 0).try_collect().await.unwrap();
         let found: Vec<&str> = rounds.iter().flat_map(|round| &round.objects).map(|meta| meta.location.as_ref()).collect();
         assert!(found.iter().copied().collect::<BTreeSet<_>>() == self.keys.iter().map(String::as_str).collect());
         assert_eq!(found.len(), self.keys.len());

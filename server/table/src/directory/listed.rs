@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{HiveColumns, ListedObject, Listing, MAX_OBJECTS, NameRange, Pattern, list_in_parallel, list_level};
+use flightcache_object::{
+    HiveColumns, ListedObject, Listing, MAX_OBJECTS, NameRange, PAGE_KEYS, Pattern, list_in_parallel, list_level,
+};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_tiers::memory::{Charge, Memory, Pinned};
@@ -156,7 +158,9 @@ impl Listable {
         // A dataset changes all at once, so it needs one listing.
         let has_parts = table.is_prefix() && !table.url().starts_with(SCRATCH_ROOT);
         let mut sorter = KeySorter::new(table, !has_parts);
-        let mut batches = if *extent == Extent::Level { list_level(part) } else { list_in_parallel(part, earlier) };
+        let unsplit_pages = if has_parts && *extent == Extent::Table { SMALL_TABLE_FILES / PAGE_KEYS + 1 } else { 0 };
+        let mut batches =
+            if *extent == Extent::Level { list_level(part) } else { list_in_parallel(part, earlier, unsplit_pages) };
         let mut probe_after = (*extent == Extent::Table).then(|| PROBE_AFTER_KEYS + earlier.map_or(0, Listing::object_count));
         let mut count = 0;
         let mut folders = Vec::new();
