@@ -5,6 +5,7 @@ import types
 
 import conftest
 import pyarrow as pa
+import pyarrow.flight as flight
 import pytest
 from counted import parquet
 from doors import ERRORS, Doors, cluster, rows_of
@@ -62,6 +63,9 @@ def test_a_table_above_the_limit_has_a_schema_and_answers_what_is_within_it(shar
     url = table.url
     shared.store.put(f"above/day={date_of(500)}/z.parquet", parquet({"t": [-1], "v": [0], "extra": ["x"]}))
     assert [row[:2] for row in shared.rows(f"DESCRIBE '{url}'")] == [("t", "Int64"), ("v", "Int64"), ("day", "Date32")]
+    assert shared.server.client.get_schema(flight.FlightDescriptor.for_path(url)).schema.names == ["t", "v", "day"]
+    shared.rows(f"CREATE EXTERNAL TABLE above STORED AS PARQUET LOCATION '{url}'")
+    assert shared.rows("SELECT column_name FROM information_schema.columns WHERE table_name = 'above'") == [("t",), ("v",), ("day",)]
     for found in (shared.table(f"SELECT * FROM '{url}' WHERE {DAY}"), shared.server.scan(url, filter=DAY)):
         assert (found.num_rows, found.column_names, found["extra"].drop_null().to_pylist()) == (111, ["t", "v", "extra", "day"], ["x"])
     shared.rows(f"COPY (SELECT * FROM '{url}' WHERE {DAY}) TO 'scratch://copied'")

@@ -11,7 +11,7 @@ use arrow_flight::{
 };
 use bytes::Bytes;
 use flightcache_macros::async_impl;
-use flightcache_proto::{Error, Result, ScanRequest, Slot, SlotMap, Ticket, action};
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Slot, SlotMap, Ticket, action};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
@@ -133,9 +133,16 @@ impl FlightcacheService {
             return Ok(SchemaResult { schema: Box::pin(view_scans::schema(&self.sql, &scan, caller, meter)).await? });
         }
         let url = request.url.clone();
-        let plan = self.engine.catalog().plan(&Ticket::Scan(request), caller, meter).await;
-        let plan = audited(caller, "describe", &url, plan)?;
-        Ok(SchemaResult { schema: encapsulated_schema(plan.answer_schema())? })
+        let is_of_table = request == ScanRequest::new(&url);
+        let catalog = self.engine.catalog();
+        let schema = match catalog.plan(&Ticket::Scan(request), caller, meter).await {
+            // A table of too many files for a scan still has a schema.
+            Err(error) if error.kind == ErrorKind::ResourceExhausted && is_of_table => {
+                Box::pin(async { encapsulated_schema(&catalog.open_table(&url, caller, meter).await?.schema().await?.1) }).await
+            }
+            plan => plan.and_then(|plan| encapsulated_schema(plan.answer_schema())),
+        };
+        Ok(SchemaResult { schema: audited(caller, "describe", &url, schema)? })
     }
 
     /// What is resident, one flight an object. The criteria is a URL prefix.

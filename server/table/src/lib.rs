@@ -347,7 +347,7 @@ impl Tables {
 
     /// Invalidates the listings that a URL may be in, or be of, and what is known of the newest state of a table there.
     pub fn invalidate(&self, url: &str) {
-        self.listings.invalidate_around(&HashSet::from([url]));
+        self.listings.refresh(url);
         self.names.discovery.expire(url);
         let directory = format!("{url}/");
         self.invalidate_heads(|location| directory.starts_with(location));
@@ -362,11 +362,12 @@ impl Tables {
     /// Invalidates the listings and states that may have an object whose URL begins with one of these.
     pub fn invalidate_overlapping<'a>(&self, beginnings: impl Iterator<Item = &'a str>) {
         let beginnings: Vec<&str> = beginnings.collect();
-        let overlaps = |url: &str| beginnings.iter().any(|beginning| beginning.starts_with(url) || url.starts_with(beginning));
-        self.listings.invalidate_if(overlaps);
+        let is_within = |url: &str| beginnings.iter().any(|beginning| url.starts_with(beginning));
+        let is_above = |url: &str| beginnings.iter().any(|beginning| beginning.starts_with(url));
+        self.listings.invalidate_if(is_within, is_above);
         // A table's files may lie outside its location. During an outage, the other tables' states are needed.
         let may_be_needed = self.sources.iter().any(|source| source.revalidation().is_on());
-        self.invalidate_heads(|location| !may_be_needed || overlaps(location));
+        self.invalidate_heads(|location| !may_be_needed || is_within(location) || is_above(location));
     }
 
     fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {

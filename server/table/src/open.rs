@@ -96,7 +96,7 @@ impl Tables {
             match self.open_versioned(&definition.clone().at(&location), &metadata, self.scope(caller), footers).await {
                 // The table was dropped. Something else may be there now.
                 Err(_) if self.metadata.format_at(&location).is_none() => {
-                    self.listings.invalidate_around(&[location.as_str()].into());
+                    self.listings.refresh(&location);
                     target = self.sources.resolve(definition.url(), caller)?;
                 }
                 opened => return opened,

@@ -19,7 +19,7 @@ use super::peers::{ListingPeers, of_owner};
 use crate::refresh::is_within;
 
 const PARTITIONS: usize = 4;
-/// For so long, a listing that was cut off is not tried again. It names no file, so no bound on staleness applies to it.
+/// For at least so long, a listing that was cut off is not tried again. It names no file, so it makes no answer stale.
 const CUT_OFF_LIFETIME: Duration = Duration::from_hours(1);
 
 /// A request takes a listing that was requested after it arrived, or less than `ttl` before.
@@ -33,7 +33,7 @@ impl Bound {
     fn accepts(self, files: &ListedFiles) -> bool {
         let age = self.arrived_at - files.listing.asked_at;
         if files.facts.is_cut_off {
-            return age < CUT_OFF_LIFETIME;
+            return age < self.ttl.max(CUT_OFF_LIFETIME);
         }
         files.listing.asked_at >= self.arrived_at || age < self.ttl && !files.is_expired.load(Ordering::Relaxed)
     }
@@ -250,32 +250,25 @@ impl ListingCache {
         self.resident.remove_if(|key| key.is_of(url));
     }
 
-    /// Invalidates listings by what the URLs of all their objects begin with.
-    pub(crate) fn invalidate_if(&self, matches: impl Fn(&str) -> bool) {
-        self.note_invalidation();
-        self.resident.remove_if(|key| matches(key.beginning()));
+    /// Invalidates the listings at, above and below a URL.
+    pub(crate) fn refresh(&self, url: &str) {
+        self.invalidate_if(|listed| is_within(listed, url), |listed| url.starts_with(listed));
     }
 
-    /// Invalidates the listings at, above and below a URL. Above it, one that was cut off stays: it names no file.
-    pub(crate) fn refresh(&self, url: &str) {
+    /// Invalidates the listings that lie within a change or above it, judged by what the URLs of all their objects begin with. Above
+    /// it, one that was cut off stays: it names no file.
+    pub(crate) fn invalidate_if(&self, is_within: impl Fn(&str) -> bool, is_above: impl Fn(&str) -> bool) {
         self.note_invalidation();
-        let is_above = |key: &ListingKey| url.starts_with(key.beginning());
         let mut cut_off = Vec::new();
         self.resident.for_each_resident(|key, files| {
             let stays = files.facts.is_cut_off && files.listing.asked_at.elapsed() < CUT_OFF_LIFETIME;
-            cut_off.extend((stays && is_above(key)).then(|| key.clone()));
+            cut_off.extend(stays.then(|| key.clone()));
         });
-        self.resident.remove_if(|key| is_within(key.beginning(), url) || is_above(key) && !cut_off.contains(key));
+        self.resident.remove_if(|key| is_within(key.beginning()) || is_above(key.beginning()) && !cut_off.contains(key));
     }
 
-    /// Invalidates the listings that these URLs may be in, or be of.
-    pub(crate) fn invalidate_around(&self, urls: &HashSet<&str>) {
-        self.note_invalidation();
-        self.resident.remove_if(|key| key.is_around(urls) || urls.iter().any(|url| key.is_of(url)));
-    }
-
-    /// The same after reads found these objects changed. Many requests find that together, so a listing in flight stays: it is that of
-    /// the first to start over. If it is outdated too, a read finds that as well.
+    /// Invalidates the listings that reads have found outdated at these objects. Many requests find that together, so a listing in
+    /// flight stays: it is that of the first to start over. If it is outdated too, a read finds that as well.
     pub(crate) fn invalidate_resident_around(&self, urls: &HashSet<&str>) {
         self.note_invalidation();
         let mut outdated = Vec::new();
@@ -373,10 +366,10 @@ mod tests {
         let lake = Lake::new(8 << 20).await;
         let many = lake.list(MANY).await.unwrap();
         let few = lake.list(FEW).await.unwrap();
-        lake.listings.invalidate_around(&["s3://lake/many/3/3.parquet"].into());
+        lake.listings.refresh("s3://lake/many/3/3.parquet");
         assert!(!Arc::ptr_eq(&many, &lake.list(MANY).await.unwrap()));
         assert!(Arc::ptr_eq(&few, &lake.list(FEW).await.unwrap()));
-        lake.listings.invalidate_if(|_| true);
+        lake.listings.invalidate_if(|_| true, |_| false);
         assert!(!Arc::ptr_eq(&few, &lake.list(FEW).await.unwrap()));
     }
 }
