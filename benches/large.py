@@ -186,7 +186,8 @@ def middle_file(table: Folder) -> int:
 def wait_until_quiet(store: MockStore) -> None:
     """Waits for the requests that a statement has left to the background."""
     count = -1
-    while count != (count := len(store.requests)):
+    while count != len(store.requests):
+        count = len(store.requests)
         time.sleep(0.2)
 
 
