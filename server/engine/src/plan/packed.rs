@@ -22,6 +22,12 @@ const MAX_INLINE_BYTES: usize = 128 << 10;
 /// The fastest level. Footers compress to a third with any.
 const ZSTD_LEVEL: i32 = 1;
 
+#[cfg(test)]
+thread_local! {
+    /// The cached footers that this thread has parsed.
+    pub(super) static PARSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// What is known of a version of an object without its footer.
 #[derive(Debug)]
 pub struct FooterSummary {
@@ -142,6 +148,8 @@ impl PackedFooter {
         }
         let this = Arc::clone(self);
         beside(self.object.url(), self.length, move || {
+            #[cfg(test)]
+            PARSED.set(PARSED.get() + 1);
             let own = this.unpack()?;
             let options = ParquetMetaDataOptions::new().with_schema(Arc::clone(&this.schema.parquet));
             let metadata = ParquetMetaDataReader::decode_metadata_with_options(&own, Some(&options));
