@@ -8,7 +8,12 @@ use super::words::{Words, expected};
 /// `None` if the statement is of another kind.
 pub(super) fn parse(mut words: Words<'_>) -> Option<Result<TableReference>> {
     words.take("REFRESH").then(|| {
-        let table = words.take("TABLE").then(|| words.whole(Words::table_reference)).flatten();
+        // The PostgreSQL port puts a parameter's value in parentheses.
+        let name = |words: &mut Words<'_>| match words.parenthesized() {
+            Some(value) => value.whole(Words::string).map(TableReference::bare),
+            None => words.table_reference(),
+        };
+        let table = words.take("TABLE").then(|| words.whole(name)).flatten();
         table.ok_or_else(|| expected("REFRESH TABLE name, or REFRESH TABLE 'URL'"))
     })
 }
