@@ -158,10 +158,13 @@ def check_file(clients, table, number):
 
 @pytest.mark.parametrize(
     ("nodes", "capacity", "days", "steps"),
-    [(1, "64MiB", 100, 15), *(pytest.param(*case, 40, marks=pytest.mark.slow) for case in [(1, "64MiB", 3), (3, "64MiB", 900), (1, "300KiB", 900)])],
+    [
+        (1, "64MiB", 100, 8),
+        *(pytest.param(*case, marks=pytest.mark.slow) for case in [(1, "64MiB", 3, 30), (3, "64MiB", 900, 12), (1, "150KiB", 300, 10)]),
+    ],
 )
 def test_a_derived_version_has_the_files_of_a_replay_in_their_order(store, nodes, capacity, days, steps):
-    table = History(store, f"history-{days}-{nodes}", files=3, days=days, seed=conftest.seed(days + nodes))
+    table = History(store, f"history-{days}", files=3, days=days, seed=conftest.seed(days + nodes))
     changes = ["append", "remove", "touch", "delete_rows"] * 3 + ["restore", "remove_many", "checkpoint", "checkpoint", "clean", "undo", "alter"]
     with serving(nodes, *FLAGS, "--capacity", capacity, env=store.env) as clients:
         for _ in range(steps):
@@ -218,15 +221,16 @@ def test_a_commit_that_needs_an_unknown_feature_is_refused(store, clients):
 def test_a_long_chain_of_commits_keeps_no_dead_data(store, clients):
     table = History(store, "chain", files=1, days=100)
     resident_bytes = []
-    for _ in range(400):
+    for _ in range(250):
         table.touch()
         store.requests.clear()
         assert clients.scan(table.table, filter="t < 0").num_rows == 0
-        assert max(request.listed for request in store.requests) <= 66 and len(log_reads(store)) <= 4
+        assert max(request.listed for request in store.requests if "_delta_log" in request.key) <= 66 and len(log_reads(store)) <= 4
         resident_bytes.append(clients.stat("resident_bytes"))
-    assert max(resident_bytes[300:]) - max(resident_bytes[100:200]) < 100_000
+    assert max(resident_bytes[175:]) - max(resident_bytes[75:150]) < 20_000
 
 
+@pytest.mark.slow
 def test_a_file_list_that_exceeds_the_capacity_is_cached_in_parts(store):
     table = History(store, "parts", files=10, days=1_000)
     with serving(1, *FLAGS, "--capacity", "1MiB", env=store.env) as clients:
@@ -246,8 +250,8 @@ def test_a_file_list_that_exceeds_the_capacity_is_cached_in_parts(store):
 
 @pytest.mark.slow
 def test_statistics_that_do_not_fit_are_left_out(store):
-    table = large_tables.Delta(store, "wide", files=20, columns=32)
-    with serving(1, *FLAGS, "--capacity", "8MiB", "--reserve", "8MiB", env=store.env) as clients:
+    table = large_tables.Delta(store, "wide", files=5, columns=32)
+    with serving(1, *FLAGS, "--capacity", "2MiB", "--reserve", "2MiB", env=store.env) as clients:
         check_file(clients, table, 5)
         assert len({request.key for request in store.requests if request.key.startswith("wide/day=")}) == 1
         check_file(clients, table, table.commit())

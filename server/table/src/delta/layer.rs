@@ -87,15 +87,19 @@ impl Layer {
         format!("layer {} {block:?}", self.id)
     }
 
-    /// Caches the index, and the blocks that are nearest to one, as far as they leave a quarter of the capacity.
-    pub(super) fn cache(&self, contents: &LayerContents, near: Option<usize>, reader: &MetadataReader) {
+    /// Caches the index and the blocks, within three quarters of the capacity. If one block is `wanted`, it caches only a quarter's
+    /// worth around that, as more would evict the version itself.
+    pub(super) fn cache(&self, contents: &LayerContents, wanted: Option<usize>, reader: &MetadataReader) {
         let mut nearest: Vec<usize> = (0..self.blocks).collect();
-        nearest.sort_by_key(|block| block.abs_diff(near.unwrap_or(self.blocks)));
-        let mut room_bytes = reader.memory().capacity_bytes() / 4 * 3;
-        for at in nearest {
+        nearest.sort_by_key(|block| block.abs_diff(wanted.unwrap_or(self.blocks)));
+        let room_bytes = reader.memory().capacity_bytes() / 4 * if wanted.is_some() { 1 } else { 3 };
+        let fitting = nearest.into_iter().scan(room_bytes, |room_bytes, at| {
             let bytes = contents.blocks[at].weight_bytes() as u64;
-            let Some(left_bytes) = room_bytes.checked_sub(bytes) else { break };
-            room_bytes = left_bytes;
+            *room_bytes = room_bytes.checked_sub(bytes)?;
+            Some((at, bytes))
+        });
+        // The farthest block is put first, so it is evicted first.
+        for (at, bytes) in fitting.collect::<Vec<_>>().into_iter().rev() {
             reader.put(reader.location(), &self.key(Some(at)), Arc::clone(&contents.blocks[at]), bytes);
         }
         reader.put(reader.location(), &self.key(None), Arc::clone(&contents.index), contents.index.weight_bytes() as u64);
