@@ -50,7 +50,7 @@ def test_a_killed_server_finds_again_what_two_requests_used(s3, tmp_path):
     for url, table in [*tables.items(), *tables.items()]:
         assert server.scan(url).equals(table)
     stats = server.act("stats")[0]
-    assert stats["store_requests"] == 0 and stats["chunks_from_disk"] >= 48, stats
+    assert stats["store_bytes"] == 0 and stats["chunks_from_disk"] >= 48, stats
     server.stop()
 
 

@@ -24,7 +24,7 @@ def registered():
     registry = re.search(r"^metrics! \{\n(.*?)^\}", text, re.M | re.S)[1]
     series = {}
     for kind, metrics in re.findall(r"^    (\w+) \{\n(.*?)^    \}", registry, re.M | re.S):
-        for labels, name in re.findall(r'^ +\w+(?:\[(.*?)\])?: "(\w+)"', metrics, re.M):
+        for labels, name in re.findall(r'^ +(?:#\S+ )?\w+(?:\[(.*?)\])?: "(\w+)"', metrics, re.M):
             labels = set(re.findall(r'"(\w+)"', labels))
             series |= {f"{name}_bucket": {"le"}, f"{name}_sum": set(), f"{name}_count": set()} if kind == "histograms" else {name: labels}
     assert len(series) > 50 and series["flightcache_requests_total"] == {"method", "status"}

@@ -11,6 +11,7 @@ import bucket
 import pyarrow as pa
 import pytest
 from conftest import Server
+from doors import Doors
 from source_states import admin_get, wait_until_checked
 from test_scans import parquet
 from test_write_rights import User
@@ -91,26 +92,39 @@ def test_it_shows_what_the_metrics_say(browser, page):
     visit(browser, server, "cache")
     told = metrics(server)
     count = lambda selector: int(re.search(r"[\d,]+$", text(browser, selector)).group().replace(",", ""))
-    assert count("#store-requests") == told["flightcache_store_requests_total"]
-    assert count("#saved-requests") == told["flightcache_store_requests_saved_total"] == 3, "a scan reads the small row groups with one request"
+    assert count("#store-requests") == told["flightcache_store_http_requests_total"] == 3, "the source's check, the footer, and the small row groups"
+    assert count("#saved-requests") == told["flightcache_store_requests_saved_total"] == 4 - 3
     saved_bytes = told["flightcache_store_bytes_saved_total"]
     amount, unit = text(browser, "#saved-bytes").split()
     assert float(amount) * 1024 ** ["B", "KiB", "MiB"].index(unit) == pytest.approx(saved_bytes, rel=0.05) and saved_bytes > 0
-    assert text(browser, "#saved-cost") == f"${3 + saved_bytes:.2f}"
-    hits, misses = told["flightcache_chunk_hits_total"], told["flightcache_chunk_misses_total"]
+    read_bytes = told["flightcache_store_bytes_total"]
+    assert text(browser, "#store-cost") == f"${12.5 + 2 + read_bytes:,.2f}"
+    assert text(browser, "#saved-cost") == f"${4 + told['flightcache_store_bytes_needed_total'] - (12.5 + 2 + read_bytes):,.2f}"
+    assert [count("#chunks-memory"), count("#chunks-store")] == [told["flightcache_chunk_hits_total"], told["flightcache_chunk_misses_total"]]
     assert text(browser, "#hit-rate") == f"{100 * saved_bytes / (saved_bytes + told['flightcache_store_bytes_total']):.1f} %"
     assert all(url in text(browser, place) for place in ["#hot-objects", "#hot-columns"]), "names are text, not markup"
     click(browser, "Overview")
     wait(browser, lambda: text(browser, "#helps"))
     assert verdicts(browser) == ["Yes", "Yes", "No"]
     assert text(browser, "#helps b") == f"{100 * saved_bytes / (saved_bytes + told['flightcache_store_bytes_total']):.0f} %"
-    assert count("#legend li:nth-child(1)") == hits and count("#legend li:nth-child(4)") == misses
+    assert text(browser, "#hits-summary").startswith(text(browser, "#helps b")), "the chart counts what the headline counts"
     assert browser.find_elements("css selector", "#hits rect")
     click(browser, "Activity")
     wait(browser, lambda: url in text(browser, "#slow"))
     click(browser, "Health")
     wait(browser, lambda: text(browser, "#sources").split() == ["up", "s3://lake/", "freshness", "immutable"])
     assert not [entry for entry in browser.get_log("browser") if entry["level"] == "SEVERE" and "favicon" not in entry["message"]]
+
+
+def test_a_cache_that_costs_more_than_it_saves_says_so(browser, request):
+    with bucket.bucket() as store:
+        url = bucket.put(store, "t", {"a.parquet": parquet(pa.table({"id": range(ROWS)}))})
+        server = Server("--source", "s3://lake/", "--freshness", "always", env=store.env)
+        request.addfinalizer(server.stop)
+        for _ in range(10):
+            server.scan(f"{url}/")
+        visit(browser, server)
+        assert verdicts(browser)[0] == "Only in bytes" and "more than the cache saved" in text(browser, "#helps")
 
 
 def test_datasets(browser, page, request):
@@ -207,7 +221,13 @@ def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):
         with pytest.raises(pa.ArrowException):
             server.scan(f"file://{tmp_path}/damaged.parquet")
         visit(browser, server)
-        assert verdicts(browser)[1:] == ["No", "Yes"] and "of memory would raise" in text(browser, "#fits") and "1 request met" in text(browser, "#wrong")
+        assert verdicts(browser)[1:] == ["No", "Yes"] and "of memory would have spared" in text(browser, "#fits") and "1 request met" in text(browser, "#wrong")
+        panel = f"SELECT max(id) FROM 'file://{tmp_path}/t.parquet' WHERE id % 7 = 1"
+        for _ in range(100):
+            Doors(server, None).execute(panel)
+        visit(browser, server)
+        assert verdicts(browser)[:2] == ["Yes", "No"], "hits on one panel make the cache no larger"
+        assert text(browser, "#hits-summary").startswith(text(browser, "#helps b")), "the chart counts reused answers too"
     finally:
         server.stop()
     browser.execute_script("return refresh()")
@@ -217,13 +237,13 @@ def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):
 @pytest.mark.parametrize(
     "intervals, unit, scale, bars, height, summary",
     [
-        (3, "chunks per 10 s", ["200", "100", "0"], 4, 75, "450 chunks in the last 34.0 s."),
-        (360, "chunks per 60 s", ["1,000", "500", "0"], 61, 90, "54,000 chunks in the last 1 h 0 min."),
+        (3, "bytes per 10 s", ["256 B", "128 B", "0 B"], 4, 59, "100 % of 450 B came from the cache in the last 34.0 s."),
+        (360, "bytes per 60 s", ["1.0 KiB", "512 B", "0 B"], 61, 88, "100 % of 52.7 KiB came from the cache in the last 1 h 0 min."),
     ],
 )
 def test_the_chart_has_a_scale_and_its_true_span(browser, page, intervals, unit, scale, bars, height, summary):
-    """150 chunks in each interval of 10 s, and none in the 4 s since the last."""
-    samples = [{"at_ms": 10**12 + at * 10_000, "memory": 7 + at * 150, "disk": 0, "servers": 0, "store": 0} for at in range(intervals + 1)]
+    """150 bytes in each interval of 10 s, and none in the 4 s since the last."""
+    samples = [{"at_ms": 10**12 + at * 10_000, "saved_bytes": 7 + at * 150, "store_bytes": 0} for at in range(intervals + 1)]
     samples.append(samples[-1] | {"at_ms": samples[-1]["at_ms"] + 4_000})
     browser.get(f"{page[0].admin}/")
     # In one script, so that no refresh comes between.

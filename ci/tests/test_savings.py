@@ -83,7 +83,7 @@ def counting_lake(reuse, *flags, nodes=1):
 
 
 def forget(lake):
-    """Leaves only footers and the page index, which savings do not count."""
+    """Leaves only footers and the page index, which no read needs again."""
     lake.server.act("evict", {"url": "s3://lake/"})
     for key in objects():
         for node in lake.nodes:
@@ -94,7 +94,7 @@ def measure(lake, work):
     """The requests and bytes that the store served for some work, and those that the nodes say they saved."""
 
     def saved():
-        return (lake.total("saved_requests"), lake.total("saved_bytes"))
+        return (lake.total("net_saved_requests"), lake.total("saved_bytes"))
 
     lake.store.served.clear()
     before = saved()
@@ -113,12 +113,12 @@ def lake(request):
 def test_refreshes_save_what_the_first_read_cost(lake, panel):
     forget(lake)
     (requests, size), saved = measure(lake, lambda: PANELS[panel](lake))
-    assert saved == (0, 0)
-    served, (saved_requests, saved_bytes) = measure(lake, lambda: [PANELS[panel](lake) for _ in range(REFRESHES)])
-    assert served == (0, 0)
     # The first read of pages takes the page index too.
     index_requests = int(panel in ("limit", "rows"))
     is_relayed = panel in ("tiny", "tiny filtered") and len(lake.nodes) > 1
+    assert saved[1] == 0 and (is_relayed or saved[0] == -index_requests)
+    served, (saved_requests, saved_bytes) = measure(lake, lambda: [PANELS[panel](lake) for _ in range(REFRESHES)])
+    assert served == (0, 0)
     # Relayed row groups count a request each. Depending on the slots, the first read takes fewer.
     assert REFRESHES * (requests - index_requests) <= saved_requests <= REFRESHES * (200 if is_relayed else requests)
     # A node that relays a scan reads other nodes' tiny row groups along with its own. Those bytes do not count as saved.
@@ -163,7 +163,7 @@ def test_usage_has_the_savings_of_each_table():
 
         until(lambda: sum(row["saved_bytes"] for row in rows()) == lake.total("saved_bytes"), "all statements have ended")
         tiny, wide = rows()
-        assert wide["saved_bytes"] == pytest.approx(3 * 2 * 8 * ROWS, rel=0.01) and tiny["saved_requests"] == 3
+        assert wide["saved_bytes"] == pytest.approx(3 * 2 * 8 * ROWS, rel=0.01) and tiny["saved_requests"] == 4 - tiny["store_requests"]
         for row in (tiny, wide):
             assert row["hit_rate"] == pytest.approx(row["saved_bytes"] / (row["saved_bytes"] + row["store_bytes"]))
 
