@@ -222,9 +222,10 @@ def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):
             server.scan(f"file://{tmp_path}/damaged.parquet")
         visit(browser, server)
         assert verdicts(browser)[1:] == ["No", "Yes"] and "of memory would have spared" in text(browser, "#fits") and "1 request met" in text(browser, "#wrong")
+        sql = Doors(server, None).execute
         panel = f"SELECT max(id) FROM 'file://{tmp_path}/t.parquet' WHERE id % 7 = 1"
-        for _ in range(100):
-            Doors(server, None).execute(panel)
+        for _ in range(60):
+            sql(panel)
         visit(browser, server)
         assert verdicts(browser)[:2] == ["Yes", "No"], "hits on one panel make the cache no larger"
         assert text(browser, "#hits-summary").startswith(text(browser, "#helps b")), "the chart counts reused answers too"

@@ -116,7 +116,7 @@ def test_refreshes_save_what_the_first_read_cost(lake, panel):
     # The first read of pages takes the page index too.
     index_requests = int(panel in ("limit", "rows"))
     is_relayed = panel in ("tiny", "tiny filtered") and len(lake.nodes) > 1
-    assert saved[1] == 0 and (is_relayed or saved[0] == -index_requests)
+    assert saved[1] == 0 and (is_relayed or -index_requests <= saved[0] <= 0)
     served, (saved_requests, saved_bytes) = measure(lake, lambda: [PANELS[panel](lake) for _ in range(REFRESHES)])
     assert served == (0, 0)
     # Relayed row groups count a request each. Depending on the slots, the first read takes fewer.

@@ -244,7 +244,7 @@ impl ScanMeter {
 
     /// Tells another node whom to charge.
     pub fn user_header(&self) -> Option<String> {
-        exempt(|| Some(self.bill()?.header(&self.charges().tables, self.is_concealed())))
+        exempt(|| Some(self.own_or_inherited_bill()?.header(&self.charges().tables, self.is_concealed())))
     }
 
     /// For the scheduler.

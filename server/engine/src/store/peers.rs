@@ -33,6 +33,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flightcache::ConnectOptions;
 use flightcache::peer::{OwnerReader, Peer, PeerChannel};
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_cluster::Cluster;
 use flightcache_proto::{Error, ErrorKind, Node, ObjectShare, Part, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket};
@@ -182,8 +183,9 @@ impl PeerPool {
     /// Sends an action to another server, once, which has so long to answer.
     pub async fn act_on(&self, node: &Node, map: &SlotMap, action: &str, body: Vec<u8>, within: Duration) -> Result<Vec<Bytes>> {
         let stalled = |_| Error::new(ErrorKind::Unavailable, format!("node {} did not answer within {within:?}", node.id));
-        let connection = self.connection(node, map)?;
-        let answer = timeout(within, connection.peer.act(action, body)).map(|answer| answer.map_err(stalled).flatten());
+        // A new meter has the payer of the current task, who pays for the other node's work too.
+        let peer = self.connection(node, map)?.peer.on_behalf_of(ScanMeter::default().user_header().as_deref());
+        let answer = timeout(within, peer.act(action, body)).map(|answer| answer.map_err(stalled).flatten());
         self.unless_lost(node, answer).await
     }
 }

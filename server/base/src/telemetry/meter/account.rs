@@ -66,9 +66,13 @@ pub fn with_current_payer<F: Future>(work: F) -> impl Future<Output = F::Output>
 
 #[doc(hidden)]
 impl ScanMeter {
+    pub(super) fn own_or_inherited_bill(&self) -> Option<&Arc<Bill>> {
+        self.bill().or(self.of_request().account.inherited.as_ref())
+    }
+
     /// Charges this meter with the requests that `work` sends to stores, unless another meter pays for them within it.
     pub fn paying<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        if let Some(bill) = self.bill().or(self.account.inherited.as_ref()) {
+        if let Some(bill) = self.own_or_inherited_bill() {
             self.account.payer.get_or_init(|| Arc::clone(bill));
         }
         CURRENT.scope(Some(Arc::clone(&self.account)), work)
