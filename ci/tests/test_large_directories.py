@@ -63,7 +63,6 @@ def test_a_table_above_the_limit_has_a_schema_and_answers_what_is_within_it(shar
     url = table.url
     shared.store.put(f"above/day={date_of(500)}/z.parquet", parquet({"t": [-1], "v": [0], "extra": ["x"]}))
     assert [row[:2] for row in shared.rows(f"DESCRIBE '{url}'")] == [("t", "Int64"), ("v", "Int64"), ("day", "Date32")]
-    assert shared.server.client.get_schema(flight.FlightDescriptor.for_path(url)).schema.names == ["t", "v", "day"]
     shared.rows(f"CREATE EXTERNAL TABLE above STORED AS PARQUET LOCATION '{url}'")
     assert shared.rows("SELECT column_name FROM information_schema.columns WHERE table_name = 'above'") == [("t",), ("v",), ("day",)]
     for found in (shared.table(f"SELECT * FROM '{url}' WHERE {DAY}"), shared.server.scan(url, filter=DAY)):
@@ -79,7 +78,7 @@ def test_a_table_above_the_limit_has_a_schema_and_answers_what_is_within_it(shar
 
 @pytest.mark.slow
 def test_the_limit_counts_the_files_that_are_opened():
-    with lake() as large:
+    with lake("--freshness", "1h") as large:
         url = Hive(large.store, "t", files=1_000).url
         for text in (f"SELECT sum(t) FROM '{url}'", f"SELECT sum(t) FROM '{url}' WHERE day > '{date_of(500)}'"):
             for most_listings in (200, 0):
@@ -91,6 +90,17 @@ def test_the_limit_counts_the_files_that_are_opened():
         with pytest.raises(ERRORS, match="full_schema"):
             large.rows(f"CREATE EXTERNAL TABLE whole STORED AS PARQUET LOCATION '{url}' OPTIONS (full_schema true)")
             large.rows(f"SELECT t FROM whole WHERE {DAY}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("files", "days", "most_listings"), [(10, 10_001, 150), (10, 50_000, 600)])
+def test_small_folders_are_counted_flat(files, days, most_listings):
+    with lake("--freshness", "1h") as large:
+        url = Hive(large.store, "t", files=files, days=days).url
+        assert large.server.client.get_schema(flight.FlightDescriptor.for_path(url)).schema.names == ["t", "v", "day"]
+        with pytest.raises(ERRORS, match="more than 100000 objects would be opened"):
+            large.rows(f"SELECT sum(t) FROM '{url}'")
+        assert large.store.take_counts()["LIST"] <= most_listings
 
 
 def test_the_latest_day_follows_new_partitions(shared):

@@ -30,6 +30,8 @@ use crate::versioned::Format;
 pub(super) const SMALL_TABLE_FILES: usize = 5_000;
 /// The part of capacity and reserve that listings in flight may take.
 const IN_FLIGHT_SHARE: u64 = 8;
+/// A listed file takes about so many bytes.
+pub(super) const FILE_BYTES: u64 = 200;
 /// A listing that goes on after so many new keys is interrupted to look for a table's metadata, which may come after millions of
 /// data files.
 const PROBE_AFTER_KEYS: usize = 2_000;
@@ -41,7 +43,7 @@ const METADATA_FOLDERS: [(&str, usize); 3] = [(".hoodie", 1), ("_delta_log", 1),
 pub(super) enum Extent {
     /// It has all files of a prefix or a glob. It is cut off if they are a large table.
     Table,
-    /// It has all files below a folder of a large table. It is cut off above [`MAX_OBJECTS`].
+    /// It has all files below a folder of a large table. It is cut off above [`max_flat_files`].
     Folder,
     /// It has the files and folders that lie directly in such a folder.
     Level,
@@ -181,7 +183,8 @@ impl Listable {
                 let max_files = match extent {
                     Extent::Level => usize::MAX,
                     Extent::Table if sorter.has_partitions => SMALL_TABLE_FILES,
-                    _ => MAX_OBJECTS,
+                    Extent::Table => MAX_OBJECTS,
+                    Extent::Folder => max_flat_files(room_bytes(&growing.memory)),
                 };
                 if has_parts && sorter.has_more_than(max_files) {
                     let format = sorter.finish(true)?.1.format;
@@ -230,6 +233,12 @@ impl Listable {
 /// The bytes that the listings in flight may take together, and so may those that one request holds of a table.
 pub(super) fn room_bytes(memory: &Memory) -> u64 {
     memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / IN_FLIGHT_SHARE
+}
+
+/// The most files in the flat listing of a folder. Where there is room, that is more than a request may open, as a filter may keep
+/// only most of them.
+pub(super) fn max_flat_files(room_bytes: u64) -> usize {
+    ((room_bytes / 2 / FILE_BYTES) as usize).clamp(MAX_OBJECTS, 4 * MAX_OBJECTS)
 }
 
 pub(super) fn no_room(url: &str, room_bytes: u64) -> Error {

@@ -19,7 +19,7 @@ use super::peers::{ListingPeers, of_owner};
 use crate::refresh::is_within;
 
 const PARTITIONS: usize = 4;
-/// For at least so long, a listing that was cut off is not tried again. It names no file, so it makes no answer stale.
+/// For at least so long, a table's listing that was cut off is not tried again. It names no file, so it makes no answer stale.
 const CUT_OFF_LIFETIME: Duration = Duration::from_hours(1);
 
 /// A request takes a listing that was requested after it arrived, or less than `ttl` before.
@@ -32,7 +32,7 @@ pub(crate) struct Bound {
 impl Bound {
     fn accepts(self, files: &ListedFiles) -> bool {
         let age = self.arrived_at - files.listing.asked_at;
-        if files.facts.is_cut_off {
+        if files.facts.is_cut_off && files.target.extent == Extent::Table {
             return age < self.ttl.max(CUT_OFF_LIFETIME);
         }
         files.listing.asked_at >= self.arrived_at || age < self.ttl && !files.is_expired.load(Ordering::Relaxed)
@@ -256,12 +256,13 @@ impl ListingCache {
     }
 
     /// Invalidates the listings that lie within a change or above it, judged by what the URLs of all their objects begin with. Above
-    /// it, one that was cut off stays: it names no file.
+    /// it, a table's listing that was cut off stays: it names no file.
     pub(crate) fn invalidate_if(&self, is_within: impl Fn(&str) -> bool, is_above: impl Fn(&str) -> bool) {
         self.note_invalidation();
         let mut cut_off = Vec::new();
         self.resident.for_each_resident(|key, files| {
-            let stays = files.facts.is_cut_off && files.listing.asked_at.elapsed() < CUT_OFF_LIFETIME;
+            let stays =
+                files.facts.is_cut_off && key.extent == Extent::Table && files.listing.asked_at.elapsed() < CUT_OFF_LIFETIME;
             cut_off.extend(stays.then(|| key.clone()));
         });
         self.resident.remove_if(|key| is_within(key.beginning()) || is_above(key.beginning()) && !cut_off.contains(key));

@@ -17,7 +17,7 @@ use flightcache_tiers::memory::Pinned;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 
-use super::listed::{Extent, Listable, ListedFiles, no_room};
+use super::listed::{Extent, FILE_BYTES, Listable, ListedFiles, max_flat_files, no_room};
 use super::listings::{Bound, ListingCache};
 
 /// Folders that a walk lists at a time.
@@ -146,6 +146,13 @@ impl Tree {
 
     /// All files of a walk. `None` if they are more than a request may open.
     pub(super) async fn runs(&self, keep: Option<Keep<'_>>, meter: &Arc<ScanMeter>) -> Result<Option<Vec<FileRun>>> {
+        // Where folders are small, a flat listing shows at less cost that they are too many.
+        let root = self.table.path_in_source();
+        let max_flat_files = max_flat_files(self.listings.room_bytes());
+        let is_counted_flat = self.sizes.first().is_some_and(|size| size.is_cheaper_to_count_flat(max_flat_files));
+        if keep.is_none() && is_counted_flat && self.list(root, Extent::Folder, meter).await?.facts.is_cut_off {
+            return Ok(None);
+        }
         let mut branches = self.walk(self.root(), Walk { keep, ..Walk::default() }, meter);
         let mut runs = Vec::new();
         let mut files = 0;
@@ -260,7 +267,9 @@ impl Tree {
         }
         let kept = walk.marked(&level).slice(level.listing.object_count(), level.facts.folders.len());
         let entered = kept.set_indices().filter(|&at| !walk.stops_at(&level.facts.folders[at])).count();
-        if size.is_cheaper_flat(entered, walk.files) { Ok(flat().await?.unwrap_or(level)) } else { Ok(level) }
+        let room_bytes = self.listings.room_bytes();
+        let fits = size.files <= max_flat_files(room_bytes).min((room_bytes / FILE_BYTES) as usize);
+        if fits && size.is_cheaper_flat(entered, walk.files) { Ok(flat().await?.unwrap_or(level)) } else { Ok(level) }
     }
 
     async fn list(&self, path: &str, extent: Extent, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
@@ -298,7 +307,13 @@ impl FolderSize {
     /// Whether its flat listing takes fewer requests than entering so many of its folders, of which only some `files` are taken.
     fn is_cheaper_flat(self, entered: usize, files: Option<usize>) -> bool {
         let needed = files.map_or(entered, |files| entered.min((files * self.folders).div_ceil(self.files.max(1))));
-        self.folders > 0 && self.files <= MAX_OBJECTS && needed > self.files.div_ceil(PAGE_KEYS)
+        self.folders > 0 && needed > self.files.div_ceil(PAGE_KEYS)
+    }
+
+    /// Whether it is too large for a flat listing, and one that is cut off takes fewer requests than its folders do until they have
+    /// more files than a request may open.
+    fn is_cheaper_to_count_flat(self, max_flat_files: usize) -> bool {
+        self.files > max_flat_files && MAX_OBJECTS * self.folders / self.files > max_flat_files / PAGE_KEYS
     }
 }
 
@@ -312,6 +327,7 @@ mod tests {
             (1_000, 100_000, 100, None, false),
             (1_000, 100_000, 101, None, true),
             (1_000, 1_000_000, 1_000, None, false),
+            (10_000, 110_000, 9_000, None, true),
             (10, 50_000, 10, None, false),
             (1_000, 100_000, 1_000, Some(64), false),
             (10_000, 10_000, 10_000, Some(64), true),
@@ -319,5 +335,7 @@ mod tests {
         ] {
             assert_eq!(FolderSize { files, folders }.is_cheaper_flat(entered, taken), is_flat, "{folders}, {files}, {entered}");
         }
+        let is_counted_flat = |folders, files| FolderSize { files, folders }.is_cheaper_to_count_flat(400_000);
+        assert!(is_counted_flat(100_000, 1_000_000) && !is_counted_flat(1_000, 1_000_000) && !is_counted_flat(10_000, 110_000));
     }
 }
