@@ -9,6 +9,7 @@ import test_warm_equals_fresh as histories
 from formats.clients import serving
 from formats.reference import Reference
 from formats.store import put
+
 from lab.large_tables import Iceberg, date_of, digest
 from lab.mock_store import Object, mock_store
 
