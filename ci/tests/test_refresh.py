@@ -249,7 +249,8 @@ def test_every_door(nodes, store):
 
     doors = [in_a_transaction, with_a_parameter, as_an_update, lambda: nodes[0].sql("REFRESH TABLE named")]
     doors += [lambda: nodes[0].doors.run("refresh", "named"), lambda: nodes[0].doors.run("sql", "REFRESH TABLE 's3://lake/named'")]
-    over_http = urllib.request.Request(f"{server.admin}/api/sql", json.dumps({"statement": "REFRESH TABLE named"}).encode(), {"Content-Type": "application/json"})
+    body = json.dumps({"statement": "REFRESH TABLE named"}).encode()
+    over_http = urllib.request.Request(f"{server.admin}/api/sql", body, {"Content-Type": "application/json"})
     for number, door in enumerate([*doors, lambda: urllib.request.urlopen(over_http).read()]):
         store.objects[f"named/{number}.parquet"] = file(number)
         door()
