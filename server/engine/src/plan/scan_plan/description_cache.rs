@@ -165,7 +165,7 @@ impl DescriptionCache {
         self.entries.put(&Key::Column(lineage, column), request, Entry::Column(cached), bytes as u64);
     }
 
-    /// The message that describes a plan's objects to a client, from the one at `start` on. `describe` makes it if none is cached.
+    /// The message that describes a plan's objects to a client, from the one at `start` on. `describe` makes it on a miss.
     pub(in super::super) async fn message(
         &self,
         plan: &ScanPlan,

@@ -76,7 +76,7 @@ impl HeldFooters {
 }
 
 impl Catalog {
-    /// The parsed footer of a described object. It is kept only if it `is_reused` soon, as those of the files that a scan reads are.
+    /// The parsed footer of a described object. It is kept only if it `is_reused` soon, as that of a scanned file is.
     pub(super) async fn held_footer(
         self: &Arc<Self>,
         id: DescribedId,
