@@ -394,8 +394,8 @@ def test_a_new_column_is_found_at_once(store, doors):
 def test_a_long_listing_goes_by_ranges(store, doors):
     file = by_pyarrow({"id": [1]})
     bucket.put(store, "always", {f"k={number // 100:03}/{number}.parquet": file for number in range(12_000)})
-    text = "SELECT count(*) FROM 's3://lake/always/' WHERE k IN (0, 45, 77, 119)"
-    # A survey, a probe for Iceberg's metadata, and the pages that ranges end in. The second listing knows its ranges.
+    text = "SELECT count(*) FROM 's3://lake/always/*/*.parquet' WHERE k IN (0, 45, 77, 119)"
+    # A glob is listed whole. That takes a survey, and the pages that ranges end in. The second listing knows its ranges.
     for most in (16, 12):
         store.responses.clear()
         assert rows_of(doors.execute(text)) == [(400,)]
