@@ -193,3 +193,18 @@ def test_manifests_that_do_not_fit_are_ruled_out_by_their_ranges(store):
             store.take_counts()
             assert clients.sql(f"SELECT v FROM '{table.url}' WHERE t = {t}") == [(t % 7,)]
         assert len(manifests_read(store)) <= 1
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(20)
+def test_a_share_reads_each_evicted_manifest_once(store):
+    class Table(Iceberg):
+        manifest_files = 500
+
+    table = Table(store, "evicted", files=20, days=1_000)
+    values = list(range(3, 200_000, 10_000))
+    with serving(1, *FLAGS, "--capacity", "1MiB", env=store.env) as clients:
+        (endpoint,) = clients.plan(Reference(table.url), filter=f"t IN {tuple(values)}").endpoints
+        store.take_counts()
+        assert sorted(clients.server.client.do_get(endpoint.ticket).read_all()["t"].to_pylist()) == values
+        assert len(manifests_read(store)) <= 40

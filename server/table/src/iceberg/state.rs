@@ -156,16 +156,32 @@ impl IcebergState {
         pruner.kept_manifests(&origins).into_iter().map(|at| kept[at]).collect()
     }
 
-    /// The data file at a URL, if it is in one of the manifests at these places.
-    async fn find_in(&self, places: Vec<usize>, url: &str, reader: &MetadataReader) -> Result<Option<DataFile>> {
+    /// Takes the URLs out of `missing` that the manifests at these places have, and returns their files. It reads each manifest
+    /// once at most, as the cache may not hold them all.
+    async fn find_in<'a>(
+        &self,
+        places: Vec<usize>,
+        missing: &mut HashSet<&'a str>,
+        reader: &MetadataReader,
+    ) -> Result<Vec<(&'a str, DataFile)>> {
+        let mut files = Vec::new();
         let mut manifests = self.manifests(places, reader);
-        while let Some(manifest) = manifests.try_next().await? {
-            if let Some(entry) = manifest.find(url) {
-                let deletes = self.delete_index(reader).await?;
-                return Ok(Some(self.data_file(&manifest, self.spec(&manifest)?, entry, deletes.as_ref(), reader)?.0));
+        while !missing.is_empty()
+            && let Some(manifest) = manifests.try_next().await?
+        {
+            let deletes = self.delete_index(reader).await?;
+            let entries: Vec<&ManifestEntry> = if missing.len() < manifest.files.len() {
+                missing.iter().filter_map(|url| manifest.find(url)).collect()
+            } else {
+                manifest.files.iter().collect()
+            };
+            for entry in entries {
+                if let Some(url) = missing.take(&*entry.url) {
+                    files.push((url, self.data_file(&manifest, self.spec(&manifest)?, entry, deletes.as_ref(), reader)?.0));
+                }
             }
         }
-        Ok(None)
+        Ok(files)
     }
 
     async fn delete_index(&self, reader: &MetadataReader) -> Result<Option<Cached<DeleteIndex>>> {
@@ -285,21 +301,20 @@ impl TableState for IcebergState {
         reader: &'a MetadataReader,
     ) -> BoxFuture<'a, Result<Vec<DataFile>>> {
         async move {
-            let mut files = Vec::with_capacity(urls.len());
-            for url in urls {
-                let read = self.read().find(url);
-                let likely = read.map_or_else(
-                    || self.kept_manifests(CachingPruner { pruner: pruner().as_deref(), rules: &self.header.rules, reader }),
-                    |at| vec![at],
-                );
-                let file = match self.find_in(likely, url, reader).await? {
-                    None => self.find_in((0..self.data.len()).collect(), url, reader).await?,
-                    found => found,
-                };
-                let Some(file) = file else { break };
-                files.push(file);
+            let mut missing: HashSet<&str> = urls.iter().copied().collect();
+            let mut read: Vec<usize> = urls.iter().map_while(|url| self.read().find(url)).collect();
+            read.sort_unstable();
+            read.dedup();
+            let mut files: HashMap<_, _> = self.find_in(read, &mut missing, reader).await?.into_iter().collect();
+            if !missing.is_empty() {
+                let likely =
+                    self.kept_manifests(CachingPruner { pruner: pruner().as_deref(), rules: &self.header.rules, reader });
+                let others: Vec<usize> = (0..self.data.len()).filter(|at| likely.binary_search(at).is_err()).collect();
+                for places in [likely, others] {
+                    files.extend(self.find_in(places, &mut missing, reader).await?);
+                }
             }
-            Ok(files)
+            Ok(urls.iter().map_while(|url| files.get(url).cloned()).collect())
         }
         .boxed()
     }
