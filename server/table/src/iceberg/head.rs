@@ -38,8 +38,8 @@ const MAX_WINDOW_KEYS: usize = 999;
 const MAX_HELD_FILES: usize = 4_096;
 /// What the numbers 0 to 9 begin with in a catalog's naming.
 const FIRST_NUMBERS: &str = "0000";
-/// In a longer time, writers may have committed files and deleted them again, which leaves a gap after the known one.
-const MAX_UNSEEN: Duration = Duration::from_mins(10);
+/// Without a hint, a longer time without commits casts doubt: they may lie beyond a gap, as in a copy that is updated now and then.
+const MAX_QUIET: Duration = Duration::from_mins(10);
 
 pub(super) struct Head {
     pub(super) asked_at: Instant,
@@ -52,8 +52,9 @@ pub(super) struct Head {
 enum Seen {
     /// The metadata files and the hint of a folder of few keys. While a listing has the same, the newest file is the same.
     All(Vec<ListedName>),
-    /// The hint of a long history, and the files of its first numbers that have been considered.
-    Part { hint: Option<String>, first: Vec<ListedName> },
+    /// The hint of a long history, and the files of its first numbers that have been considered. The search last began
+    /// without a known file at `began_at`.
+    Part { hint: Option<String>, first: Vec<ListedName>, began_at: Instant },
 }
 
 type Found = (Option<Newest>, Seen);
@@ -98,14 +99,14 @@ async fn find(reader: &MetadataReader, before: Option<&Head>) -> Result<Found> {
         && let Some((files, _)) = windows(reader, start).await?
         && hinted(text, &files).is_some()
     {
-        return Ok((choose(reader, &files, Some(text)).await?, Seen::Part { hint, first: Vec::new() }));
+        return Ok((choose(reader, &files, Some(text)).await?, Seen::Part { hint, first: Vec::new(), began_at: Instant::now() }));
     }
     in_whole_folder(reader, hint).await
 }
 
 /// Searches a long history from the last known file on. `None` on any doubt.
 async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Found>> {
-    let (Some(known), Seen::Part { hint: known_hint, first: known_first }) = (&before.newest, &before.seen) else {
+    let (Some(known), Seen::Part { hint: known_hint, first: known_first, began_at }) = (&before.newest, &before.seen) else {
         return Ok(None);
     };
     let Some(start) = number(&known.listed.name).filter(|&start| start > 0 && known.listed.version.is_some()) else {
@@ -135,9 +136,9 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
         hinted(hint, &files).is_some()
     } else {
         let is_recent =
-            |file: &ListedName| chrono::Utc::now().timestamp_millis() - file.modified_ms < MAX_UNSEEN.as_millis() as i64;
+            |file: &ListedName| chrono::Utc::now().timestamp_millis() - file.modified_ms < MAX_QUIET.as_millis() as i64;
         files.iter().all(|file| number(&file.name) <= Some(last))
-            && (before.asked_at.elapsed() < MAX_UNSEEN || files.iter().any(is_recent))
+            && (began_at.elapsed() < MAX_QUIET || files.iter().any(is_recent))
     };
     if !is_certain {
         return Ok(None);
@@ -146,7 +147,7 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
         [_] => Some(Newest { is_hinted: followed.is_some(), ..known.clone() }),
         _ => choose(reader, &files, followed.as_deref()).await?,
     };
-    Ok(Some((newest, Seen::Part { hint, first })))
+    Ok(Some((newest, Seen::Part { hint, first, began_at: *began_at })))
 }
 
 /// The metadata files from a number on, and the last number before a missing one. `None` if there are too many.
@@ -200,7 +201,7 @@ async fn in_whole_folder(reader: &MetadataReader, hint: Option<String>) -> Resul
     files.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     // A shortened listing has gaps of its own, at which a hint would stop.
     let newest = choose(reader, &files, hint.as_deref().filter(|_| is_whole)).await?;
-    Ok((newest, Seen::Part { hint, first }))
+    Ok((newest, Seen::Part { hint, first, began_at: Instant::now() }))
 }
 
 /// The metadata files and the hint among the keys with a beginning, sorted by name. `None` if there are more than `max_keys` keys.
