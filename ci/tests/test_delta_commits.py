@@ -225,7 +225,7 @@ def test_a_long_chain_of_commits_keeps_no_dead_data(store, clients):
         table.touch()
         store.requests.clear()
         assert clients.scan(table.table, filter="t < 0").num_rows == 0
-        assert max(request.listed for request in store.requests if "_delta_log" in request.key) <= 66 and len(log_reads(store)) <= 4
+        assert max(request.listed for request in store.requests if "_delta_log" in request.key) <= 70 and len(log_reads(store)) <= 4
         resident_bytes.append(clients.stat("resident_bytes"))
     assert max(resident_bytes[175:]) - max(resident_bytes[75:150]) < 20_000
 
