@@ -38,6 +38,8 @@ class History(Iceberg):
         old = Object(old.size, old.data, old.etag)
         numbers = range(last - length, last)
         keys = [*map(self.metadata_key, numbers), *(f"{self.name}/metadata/{uuid.UUID(digest(f'm{number}'))}-m0.avro" for number in numbers)]
+        # These make even a short history longer than a page.
+        keys += [f"{self.name}/metadata/old-{at}.avro" for at in range(1_000)]
         with store.lock:
             store.written |= dict.fromkeys(keys, old)
             store.written_keys = sorted(store.written)
@@ -145,7 +147,7 @@ class LongHistory(histories.IcebergHistory):
     def write_metadata(self):
         if not self.kept:
             self.number = self.chance.choice([self.number, 8, 97, 998, 5_098, 9_998, 99_998])
-            for at in range(101):
+            for at in range(1_000):
                 put(self.store, f"{self.url}/metadata/old-{at}.avro", b"old")
         super().write_metadata()
 

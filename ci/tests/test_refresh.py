@@ -18,13 +18,14 @@ import psycopg2
 import pyarrow as pa
 import pytest
 from aws.mock import Mock, Refusal, as_json
-from doors import ERRORS, Refused, cluster
+from doors import ERRORS, Doors, Refused, cluster
 from formats import store as recording
 from formats.catalogs import catalog_section
 from formats.clients import Clients
 from formats.delta import Delta
 from formats.iceberg import Iceberg
 from formats.reference import Reference
+from lab.mock_store import mock_store
 from source_states import wait_until_checked
 from test_write_rights import User, audited, configure
 from writers import by_pyarrow
@@ -270,6 +271,18 @@ def test_what_cannot_be_refreshed(nodes):
     ]:
         with pytest.raises(ERRORS, match=why):
             nodes[0].sql(f"REFRESH {rest}")
+
+
+def test_unknown_names_begin_few_searches():
+    with mock_store() as store, cluster(conftest, 1, "--source", "s3://lake/", "--discover", "--freshness", "1h", env=store.env) as (server,):
+        doors = Doors(server, None)
+        doors.execute("SHOW TABLES")
+        store.take_counts()
+        for number in range(20):
+            with pytest.raises(ERRORS, match="no such table"):
+                doors.execute(f"REFRESH TABLE missing{number}")
+        # A search of an empty bucket is one listing. Refreshes may begin three in a row, and so may any unknown name.
+        assert store.take_counts()["LIST"] <= 8
 
 
 def test_a_new_table_is_discovered(nodes, store):

@@ -73,6 +73,8 @@ struct Search {
     /// When the search began that `found` is of.
     found_at: Option<Instant>,
     fruitless: FruitlessSearches,
+    /// The refreshes of unknown names since a search last found a change. They have their own bucket, which readers cannot empty.
+    demands: FruitlessSearches,
     /// The search in flight: its end, and until when requests wait for that.
     running: Option<(CancellationToken, Instant)>,
 }
@@ -138,6 +140,7 @@ impl Discovery {
             is_demanded: false,
             found_at: None,
             fruitless: FruitlessSearches(Instant::now()),
+            demands: FruitlessSearches(Instant::now()),
             running: None,
         };
         if !roots.is_empty() && self.runtime.set(Handle::current()).is_ok() {
@@ -168,9 +171,17 @@ impl Discovery {
         self.searches().iter_mut().for_each(|search| search.has_changed |= url.starts_with(search.walk.root()));
     }
 
-    /// Has the next request that needs a search see a new table at a refreshed URL, or else anywhere.
+    /// Has the next request that needs a search see a new table at a refreshed URL, or else anywhere. The latter is for
+    /// an unknown name, so its rate is bounded.
     pub(crate) fn demand_search(&self, url: Option<&str>) {
         for search in self.searches().iter_mut().filter(|search| url.is_none_or(|url| overlaps(url, search.walk.root()))) {
+            if url.is_none() {
+                let (now, requests) = (Instant::now(), search.found.as_ref().map_or(0, |found| found.requests));
+                if !search.demands.allows(now, requests) {
+                    continue;
+                }
+                search.demands.add(now, requests);
+            }
             let mut tables = search.found.iter().flat_map(|found| &found.tables);
             search.is_demanded |= !url.is_some_and(|url| tables.any(|table| is_within(url, table)));
             search.has_changed = true;
@@ -227,7 +238,9 @@ impl Discovery {
         // An outage or an expired credential drops no table.
         let was_missed = |url: &&String| found.failed.iter().any(|folder| url.starts_with(folder));
         found.tables.extend(earlier.tables.iter().filter(was_missed).cloned().collect::<Vec<_>>());
-        if misses_name && found.tables == earlier.tables {
+        if found.tables != earlier.tables {
+            search.demands = FruitlessSearches(began);
+        } else if misses_name {
             search.fruitless.add(began, found.requests);
         }
         let source = search.walk.root();

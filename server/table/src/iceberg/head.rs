@@ -15,7 +15,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use flightcache_object::{ListedName, NameRange};
+use flightcache_object::{ListedName, NameRange, PAGE_KEYS};
 use flightcache_proto::{ErrorKind, Result};
 use futures::future::{join, try_join_all, try_join3};
 use tokio::time::Instant;
@@ -27,8 +27,10 @@ use crate::versioned::{Cached, MetadataReader};
 
 const FOLDER: &str = "metadata";
 const HINT: &str = "version-hint.text";
-/// A folder of more keys has a long history.
-const FEW_KEYS: usize = 100;
+/// A folder of more keys takes more than one page to list, and has a long history.
+const FEW_KEYS: usize = PAGE_KEYS - 1;
+/// So many files of the first numbers are remembered.
+const MAX_FIRST_FILES: usize = 100;
 /// A window has the numbers that differ in their last two digits only.
 const WINDOW: u64 = 100;
 /// A search that passes more windows, or finds more keys in one, is given up.
@@ -113,7 +115,7 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
         return Ok(None);
     };
     // A job may try to create its table at each run. Then the files of number 0 are as many as the commits, and are skipped.
-    let after = if known_first.len() > FEW_KEYS { "00001" } else { "" };
+    let after = if known_first.len() > MAX_FIRST_FILES { "00001" } else { "" };
     let first =
         async { if known.is_hinted { Ok(Some(Vec::new())) } else { list(reader, FIRST_NUMBERS, after, MAX_WINDOW_KEYS).await } };
     let (hint, Some((mut files, last)), Some(mut first)) = try_join3(read_hint(reader), windows(reader, start), first).await?
@@ -188,7 +190,7 @@ async fn in_whole_folder(reader: &MetadataReader, hint: Option<String>) -> Resul
     let mut first = Vec::new();
     let mut is_whole = true;
     let visit = |file: ListedName| {
-        if file.name.starts_with(FIRST_NUMBERS) && first.len() <= FEW_KEYS && is_commit(&file) {
+        if file.name.starts_with(FIRST_NUMBERS) && first.len() <= MAX_FIRST_FILES && is_commit(&file) {
             first.push(file.clone());
         }
         files.extend(Some(file).filter(is_commit));
