@@ -76,6 +76,13 @@ def test_a_table_above_the_limit_has_a_schema_and_answers_what_is_within_it(shar
     assert shared.store.take_counts()["GET"] < 200
 
 
+def test_names_and_types_above_the_limit_are_those_of_the_files_that_are_read(shared):
+    url = Hive(shared.store, "hidden", files=101).url
+    shared.store.put(f"hidden/day={date_of(500)}/z.parquet", parquet({"t": [-1.5], "v": [0], "extra": ["x"]}))
+    assert shared.rows(f"SELECT t, v::VARCHAR AS extra FROM '{url}' WHERE {DAY} AND t < 0 AND extra LIKE 'x%'") == [(-1.5, "0")]
+    assert shared.rows(f"SELECT count(*) FROM '{url}' NATURAL JOIN (SELECT 'x' AS extra) WHERE {DAY}") == [(1,)]
+
+
 @pytest.mark.slow
 def test_the_limit_counts_the_files_that_are_opened():
     with lake("--freshness", "1h") as large:

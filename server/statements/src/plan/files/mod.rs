@@ -90,7 +90,7 @@ impl FileSearch<'_> {
             }
         }
         let mut statement = self.analyse_with(FileChoice::default()).await?;
-        if let Some(analysed) = Box::pin(self.with_columns_of_read_files(&statement, has_all_files)).await? {
+        if let Some(analysed) = Box::pin(self.with_columns_of_read_files(&statement)).await? {
             return Ok((analysed, self.scope));
         }
         if has_all_files {
@@ -100,13 +100,9 @@ impl FileSearch<'_> {
         Ok((statement.keep(self.request, &self.context, &self.scope), self.scope))
     }
 
-    /// A statement on all files has only the sample's columns of a directory that is too large to open. This adds those of the files
-    /// that it reads. `None` if no such column can reach its result, or if its plan does not tell the files.
-    async fn with_columns_of_read_files(
-        &mut self,
-        statement: &CachedStatement,
-        has_all_files: bool,
-    ) -> Result<Option<Arc<AnalysedStatement>>> {
+    /// A statement on all files has only the sample's columns of a directory that is too large to open. This adds the columns and
+    /// types of the files that it reads. `None` if it has no such directory, or if its plan does not tell the files.
+    async fn with_columns_of_read_files(&mut self, statement: &CachedStatement) -> Result<Option<Arc<AnalysedStatement>>> {
         let mut sampled = BTreeSet::new();
         for (id, OpenDirectory { open, .. }) in self.files().directories() {
             sampled.extend(self.scope.tables.cache.at_io(open.has_sampled_schema()).await?.then_some(id));
@@ -115,7 +111,7 @@ impl FileSearch<'_> {
             return Ok(None);
         }
         let choice = self.undecided()?;
-        if !choice.syntax.is_some_and(|syntax| syntax.has_wildcard || has_all_files) {
+        if choice.syntax.is_none() {
             return Ok(None);
         }
         let needs_in = async |statement: &CachedStatement, scope: &StatementScope| {
