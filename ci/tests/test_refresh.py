@@ -25,10 +25,11 @@ from formats.clients import Clients
 from formats.delta import Delta
 from formats.iceberg import Iceberg
 from formats.reference import Reference
-from lab.mock_store import mock_store
 from source_states import wait_until_checked
 from test_write_rights import User, audited, configure
 from writers import by_pyarrow
+
+from lab.mock_store import mock_store
 
 CONFIGURATION = """
 source = [{ url = "s3://lake/" }, { url = "s3://lake/fixed/", freshness = "immutable" }, { url = "s3://lake/short/", freshness = "1s" }]
