@@ -95,7 +95,7 @@ def billed(directory, *flags, nodes=1):
             yield Lake(store, servers)
 
 
-@pytest.mark.parametrize(("nodes", "freshness"), [(1, "always"), (3, "1h")])
+@pytest.mark.parametrize(("nodes", "freshness"), [(1, "always"), pytest.param(3, "1h", marks=pytest.mark.slow)])
 def test_each_request_is_charged_once_to_whoever_caused_it(tmp_path, nodes, freshness):
     with billed(tmp_path, "--freshness", freshness, nodes=nodes) as lake:
         bi, etl, orders = lake.bi, lake.etl, "s3://lake/shop/orders/"
