@@ -80,6 +80,7 @@ def test_names_and_types_above_the_limit_are_those_of_the_files_that_are_read(sh
     url = Hive(shared.store, "hidden", files=101).url
     shared.store.put(f"hidden/day={date_of(500)}/z.parquet", parquet({"t": [-1.5], "v": [0], "extra": ["x"]}))
     assert shared.rows(f"SELECT t, v::VARCHAR AS extra FROM '{url}' WHERE {DAY} AND t < 0 AND extra LIKE 'x%'") == [(-1.5, "0")]
+    assert shared.rows(f"SELECT 'y' AS extra, count(*) FROM '{url}' WHERE {DAY} AND extra = 'x'") == [("y", 1)]
     assert shared.rows(f"SELECT count(*) FROM '{url}' NATURAL JOIN (SELECT 'x' AS extra) WHERE {DAY}") == [(1,)]
 
 
@@ -151,6 +152,25 @@ def test_a_filter_that_keeps_many_folders_lists_flat(shared):
     shared.store.take_counts()
     assert shared.rows(f"SELECT sum(t) FROM '{table.url}' WHERE day < '{date_of(100)}'") == [(sum_of_t(0, 100),)]
     assert len(listed(shared.store)) < 40
+
+
+def test_a_flat_listing_serves_narrower_filters():
+    with lake("--freshness", "1h") as large:
+        url = Hive(large.store, "t", files=1, days=5_200).url
+        large.rows(f"SELECT sum(t) FROM '{url}' WHERE day < '{date_of(30)}'")
+        large.store.take_counts()
+        assert large.rows(f"SELECT sum(t) FROM '{url}' WHERE day = '{date_of(10)}'") == [(sum_of_t(10, 1),)]
+        assert listed(large.store) == []
+
+
+@pytest.mark.slow
+def test_large_first_and_last_folders_do_not_put_a_table_above_the_limit(shared):
+    data = parquet({"t": [1]})
+    for day in range(45):
+        for file in range(2_600 if day in (0, 44) else 1):
+            shared.store.put(f"uneven/d={100 + day}/{file}.parquet", data)
+    shared.store.put("uneven/d=120/x.parquet", parquet({"t": [1], "extra": ["x"]}))
+    assert shared.rows("SELECT * FROM 's3://lake/uneven/' WHERE d = 121") == [(1, None, 121)]
 
 
 def test_a_folder_without_the_key_is_never_pruned(shared):

@@ -203,6 +203,18 @@ impl ListingCache {
         self.resident.peek(key).is_some_and(|files| bound.accepts(&files))
     }
 
+    /// A listing that is at hand and no reason to ask the store: a fresh one, or a stale one for a request that has met an outage.
+    pub(super) async fn at_hand(&self, target: Listable, bound: Bound, meter: &Arc<ScanMeter>) -> Option<Pinned<ListedFiles>> {
+        let key = ListingKey::of(&target);
+        let has_files = |files: &Pinned<ListedFiles>| files.listing.object_count() > 0;
+        let cached = self.resident.peek(&key).filter(has_files)?;
+        if bound.accepts(&cached) {
+            return Some(cached);
+        }
+        self.stale(&key, target.table.revalidation(), bound, meter).filter(|_| meter.snapshot().stale)?;
+        self.list_part(target, bound, meter).await.ok().filter(has_files)
+    }
+
     /// The cached listing, if it may be served during an outage.
     pub(super) fn stale(
         &self,

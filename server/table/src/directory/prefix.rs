@@ -16,7 +16,7 @@ use super::foreign::ForeignFiles;
 use super::keys::{NOT_PARQUET, no_files};
 use super::listed::{ListedFiles, SMALL_TABLE_FILES};
 use super::listings::{Bound, ListingCache, ListingKey};
-use super::sample::Sample;
+use super::sample::{Sample, least_files};
 use super::tree::{FileRun, Keep, Tree};
 use crate::{LeftOut, PartitionFilter};
 
@@ -108,12 +108,16 @@ impl ListedDirectory {
         self.large.as_ref().map_or(&self.tree, |(_, levels)| levels)
     }
 
-    /// Whether the table has more files than a request may open. They are counted unless its sample says so.
+    /// Whether the table has more files than a request may open. They are counted unless even its small folders say so.
     pub(super) async fn is_above_limit(&self, meter: &Arc<ScanMeter>) -> Result<bool> {
         let Some(sample) = self.sample() else { return Ok(false) };
         let counted = &self.whole.sample.is_above_limit;
-        if sample.least_files <= MAX_OBJECTS && counted.get().is_none() && self.tree.runs(None, meter).await?.is_some() {
-            return Ok(false);
+        if counted.get().is_none() {
+            let is_estimated = sample.sizes[0].files > MAX_OBJECTS
+                && Box::pin(least_files(&self.tree.with_sizes(Arc::default()), meter)).await? > MAX_OBJECTS;
+            if !is_estimated && self.tree.runs(None, meter).await?.is_some() {
+                return Ok(false);
+            }
         }
         counted.get_or_init(|| ());
         Ok(true)

@@ -10,6 +10,7 @@ use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{HiveColumns, hive_directories};
 use flightcache_proto::Result;
+use flightcache_tiers::memory::Pinned;
 use futures::TryStreamExt as _;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -31,8 +32,6 @@ pub(super) struct Sample {
     pub(super) repeated_keys: BTreeSet<String>,
     /// The largest that its folders have at each depth.
     pub(super) sizes: Arc<[FolderSize]>,
-    /// The table's files, if all its folders are as small as the smallest of the sample at their depth.
-    pub(super) least_files: usize,
 }
 
 /// What is remembered of a large table.
@@ -40,7 +39,7 @@ pub(super) struct Sample {
 pub(super) struct LastSample {
     /// The lock guards this field only.
     last: Mutex<Option<Arc<Sample>>>,
-    /// A count has shown that the table has more files than a request may open.
+    /// A count or an estimate has shown that the table has more files than a request may open.
     pub(super) is_above_limit: OnceLock<()>,
 }
 
@@ -65,10 +64,7 @@ impl LastSample {
 
 impl Sample {
     async fn draw(tree: &Tree, meter: &Arc<ScanMeter>) -> Result<Option<Self>> {
-        let end = async |from: Branch, is_backward: bool| -> Result<Option<String>> {
-            let file = tree.files(from, Walk { is_backward, files: Some(1), ..Walk::default() }, meter).try_next().await?;
-            Ok(file.map(|(listed, at)| listed.listing.path_in_source(at).to_owned()))
-        };
+        let end = |from: Branch, is_backward: bool| end_of(tree, from, is_backward, meter);
         tree.listing(tree.table.path_in_source(), Walk::default(), meter).await?;
         let (Some(first), Some(last)) = futures::try_join!(end(tree.root(), false), end(tree.root(), true))? else {
             return Ok(None);
@@ -97,19 +93,42 @@ impl Sample {
             id.update(&listed.id.to_le_bytes());
         }
         let on_the_way = listings.iter().filter(|listed| paths[..2].iter().any(|file| file.starts_with(&path(listed))));
-        let levels: Vec<_> = on_the_way
-            .map(|listed| (tree.depth(&path(listed)), listed.listing.object_count(), listed.facts.folders.len()))
-            .collect();
         Ok(Some(Self {
             id: id.digest(),
             folders: listings.iter().map(|listed| (path(listed), listed.id)).collect(),
             partitions: columns.fields(),
             columns,
             repeated_keys: paths.iter().flat_map(|path| repeated_keys(path)).collect(),
-            sizes: sizes(&levels, usize::max).into(),
-            least_files: sizes(&levels, usize::min).first().map_or(0, |size| size.files),
+            sizes: sizes(&levels(tree, on_the_way), usize::max).into(),
         }))
     }
+}
+
+/// The files of a table, if all its folders are as small as the smallest at their depth on the ways to five files. These are spread
+/// evenly over the first level that has more than one folder. `tree` must have no listings yet.
+pub(super) async fn least_files(tree: &Tree, meter: &Arc<ScanMeter>) -> Result<usize> {
+    let mut level = tree.listing(tree.table.path_in_source(), Walk::default(), meter).await?;
+    while let [only] = &level.facts.folders[..] {
+        level = tree.listing(&only.clone(), Walk::default(), meter).await?;
+    }
+    let folders = &level.facts.folders;
+    let spread = (0..=4).filter_map(|quarter| folders.get(folders.len().saturating_sub(1) * quarter / 4));
+    futures::future::try_join_all(spread.map(|folder| end_of(tree, Branch::Folder(folder.clone()), false, meter))).await?;
+    Ok(sizes(&levels(tree, tree.listings().iter()), usize::min).first().map_or(0, |size| size.files))
+}
+
+/// The path of the first or the last file of a branch.
+async fn end_of(tree: &Tree, from: Branch, is_backward: bool, meter: &Arc<ScanMeter>) -> Result<Option<String>> {
+    let file = tree.files(from, Walk { is_backward, files: Some(1), ..Walk::default() }, meter).try_next().await?;
+    Ok(file.map(|(listed, at)| listed.listing.path_in_source(at).to_owned()))
+}
+
+/// The depth, the files and the folders of each listing.
+fn levels<'a>(tree: &Tree, listings: impl Iterator<Item = &'a Pinned<ListedFiles>>) -> Vec<(usize, usize, usize)> {
+    let level = |listed: &Pinned<ListedFiles>| {
+        (tree.depth(listed.target.part.path_in_source()), listed.listing.object_count(), listed.facts.folders.len())
+    };
+    listings.map(level).collect()
 }
 
 fn repeated_keys(path: &str) -> Vec<String> {
@@ -117,8 +136,7 @@ fn repeated_keys(path: &str) -> Vec<String> {
     hive_directories(path).map(|(name, _)| name.to_lowercase()).filter(|name| !seen.insert(name.clone())).collect()
 }
 
-/// The size of a folder at each depth. `levels` has the depth, the files and the folders of some, and `pick` chooses among those of
-/// one depth.
+/// The size of a folder at each depth. `pick` chooses among the [`levels`] of one depth.
 fn sizes(levels: &[(usize, usize, usize)], pick: fn(usize, usize) -> usize) -> Vec<FolderSize> {
     let mut sizes = vec![FolderSize::default(); levels.iter().map(|(depth, ..)| depth + 1).max().unwrap_or_default()];
     let mut files_below = 0_usize;

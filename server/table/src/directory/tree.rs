@@ -254,6 +254,11 @@ impl Tree {
     async fn list_cheapest(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
         let size = self.sizes.get(self.depth(path)).copied().unwrap_or_default();
         let flat = || self.list(path, Extent::Folder, meter).map_ok(|flat| Some(flat).filter(|flat| !flat.facts.is_cut_off));
+        if size.folders > 0
+            && let Some(flat) = self.listings.at_hand(self.target(path, Extent::Folder), self.bound, meter).await
+        {
+            return Ok(flat);
+        }
         if size.is_one_page()
             && let Some(flat) = flat().await?
         {
@@ -273,11 +278,14 @@ impl Tree {
     }
 
     async fn list(&self, path: &str, extent: Extent, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
-        let target = Listable { table: self.table.clone(), part: self.table.folder(path), extent };
-        let listed = self.listings.list_part(target, self.bound, meter).await?;
+        let listed = self.listings.list_part(self.target(path, extent), self.bound, meter).await?;
         let Some(format) = listed.facts.format else { return Ok(listed) };
         self.listings.invalidate_table(self.table.url());
         Err(Error::new(ErrorKind::Changed, format!("{}: it has become a table of {format}", self.table.url())))
+    }
+
+    fn target(&self, path: &str, extent: Extent) -> Listable {
+        Listable { table: self.table.clone(), part: self.table.folder(path), extent }
     }
 
     fn listed(&self) -> MutexGuard<'_, ListedFolders> {

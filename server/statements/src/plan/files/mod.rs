@@ -122,7 +122,18 @@ impl FileSearch<'_> {
                 .for_each(|(_, need)| *need = Need::ALL);
             Some(needs)
         };
-        let Some(needs) = needs_in(statement, &self.scope).await else { return Ok(None) };
+        let Some(mut needs) = needs_in(statement, &self.scope).await else { return Ok(None) };
+        // An alias in the place of such a column may have made the plan drop its scan.
+        if sampled.iter().any(|id| needs.get(id) == Some(&Need::ALL))
+            && let Some(guess) = where_clauses(&self.parsed()?).filter(|_| !statement.analysed.aliases.is_empty())
+        {
+            let guess = Need::Files(NeededFiles::Matching([FileFilter::Sql(guess)].into()));
+            let guessed = needs.iter().map(|(id, need)| (id.clone(), if sampled.contains(id) { &guess } else { need }.clone()));
+            let scope = self.scope.with_files(FileChoice { needs: guessed.collect(), ..choice.clone() });
+            if let Ok(statement) = self.analyse(&scope).await {
+                needs = needs_in(&statement, &scope).await.unwrap_or(needs);
+            }
+        }
         let scope = self.scope.with_files(FileChoice { needs: needs.clone(), ..choice });
         let statement = self.analyse(&scope).await?;
         if needs_in(&statement, &scope).await != Some(needs) {
