@@ -197,7 +197,8 @@ impl TableSnapshot {
             column_statistics.push(of_column(column));
         }
         column_statistics.resize_with(columns, ColumnStatistics::new_unknown);
-        // As of native Parquet, the bytes of columns are known and those of objects are not: joins are ordered by what both sides know.
+        // As of native Parquet, the bytes of columns are known and those of objects are not. Joins are ordered by what both
+        // sides know.
         Statistics { num_rows: Precision::Exact(rows as usize), total_byte_size: Precision::Absent, column_statistics }
     }
 

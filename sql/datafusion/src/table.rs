@@ -36,8 +36,8 @@ use crate::source::CachedSource;
 use crate::statement_snapshots::StatementSnapshots;
 use crate::statistics::FileStatistics;
 
-/// A scan gives `DataFusion` the statistics of its files if those have no more values than this. Otherwise it gives only those by which
-/// files are found to follow each other.
+/// A scan gives `DataFusion` the statistics of its files if those have no more values than this. Otherwise it gives only those
+/// by which files are found to follow each other.
 const MAX_FILE_STATISTICS: usize = 1 << 15;
 
 /// A table of a cache. Its schema is that of when it was opened; its objects are looked up anew by each query.
@@ -116,7 +116,7 @@ impl CachedTable {
         columns.map_or_else(|| (0..self.schema.fields().len()).collect(), |columns| columns.iter().copied().collect())
     }
 
-    /// The objects as they are now, with the statistics of `columns`, of those in `filters`, and of those that they are sorted by.
+    /// The objects as they are now, with the statistics of `columns`, of those in `filters`, and of their sort columns.
     async fn snapshot(
         &self,
         state: &dyn Session,

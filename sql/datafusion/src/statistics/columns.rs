@@ -1,5 +1,5 @@
-//! Statistics by column, in arrays over a table's objects. Pruning compares whole arrays, and only the objects that it keeps become
-//! [`ColumnStatistics`].
+//! Statistics by column, in arrays over a table's objects. Pruning compares whole arrays, and only the objects that it keeps
+//! become [`ColumnStatistics`].
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};

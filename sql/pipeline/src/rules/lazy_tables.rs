@@ -30,7 +30,8 @@ pub(super) async fn load_columns(plan: &LogicalPlan, has_join: bool) -> Result<(
     Ok(())
 }
 
-/// Gives each scan of a table without objects those that its filters may match. The physical plan reads them, and does not ask again.
+/// Gives each scan of a table without objects those that its filters may match. The physical plan reads them, and does not
+/// ask again.
 pub(super) async fn describe(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let mut scans: Vec<TableScan> = Vec::new();
     plan.apply_with_subqueries(|node| {
