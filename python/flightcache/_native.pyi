@@ -102,7 +102,7 @@ class Cache:
         connection only.
 
         ``INSERT`` and ``COPY`` run at the server before this returns, and give a ``count`` of the rows written. They take neither parameters
-        nor this connection's names: :meth:`put` the result of such a query instead.
+        nor this connection's names: :meth:`put` the result of such a query instead. ``REFRESH TABLE`` runs at the server too.
         """
 
     def put(
@@ -244,6 +244,12 @@ class Cache:
 
     def stats(self) -> Stats:
         """The server's figures: capacity, what is resident, hits and misses, requests to the store."""
+
+    def refresh(self, url: str) -> None:
+        """Has all nodes see what was written to a table, a partition or an object, whatever their ``freshness``.
+
+        Unchanged files stay cached. It needs the right ``write`` on the table, or ``manage``. An error names the nodes that could not be told.
+        """
 
     def evict(
         self,

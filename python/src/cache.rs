@@ -415,6 +415,13 @@ impl Cache {
         objects(py, &self.home.wait(py, self.client(py)?.stats_with_savings())?)
     }
 
+    /// Has all nodes see what was written to a table, a partition or an object. Unchanged files stay cached.
+    fn refresh(&self, py: Python<'_>, url: &str) -> PyResult<()> {
+        let (client, engine) = self.open(py)?;
+        engine.note_write();
+        self.home.wait(py, client.refresh(url))
+    }
+
     /// Forgets an object, a prefix or a glob.
     #[pyo3(signature = (url, *, version = None, timestamp = None))]
     fn evict<'py>(

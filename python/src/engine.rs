@@ -21,9 +21,11 @@ use flightcache_frontend::{Text, identifiers, time_travel};
 use flightcache_functions::set_time_zone;
 use flightcache_macros::async_impl;
 use flightcache_pipeline::Profile;
+use futures::TryStreamExt as _;
+use futures::future::ok;
 
 use crate::catalogs::CatalogTables;
-use crate::writes::{Place, WriteRouter};
+use crate::writes::{Place, Refresh, WriteRouter};
 
 /// How long a statement that lists tables waits for the server's catalogs.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
@@ -90,6 +92,9 @@ impl Engine {
             set_time_zone(&mut state, &zone)?;
         }
         let text = Text::new(sql);
+        if let Some(Refresh { bare_name }) = Refresh::parse(&text) {
+            return Ok((self.refresh(sql, bare_name).await?, None));
+        }
         let mut statement = parse(&text, &state).map_err(|error| labelled(hint::for_syntax(from_datafusion(&error), sql)))?;
         crate::time_zone::check_setting(&mut statement)?;
         let own_names = self.tables.registered.table_names();
@@ -100,6 +105,17 @@ impl Engine {
         };
         let planned = Box::pin(self.plan(state, statement, &text)).await?;
         Ok((if let Some(parameters) = parameters { planned.with_param_values(parameters)? } else { planned }, warning))
+    }
+
+    /// Has the server run `REFRESH TABLE`. A `name` that is registered here stands for its table.
+    async fn refresh(&self, sql: &str, name: Option<String>) -> Result<DataFrame> {
+        self.note_write();
+        let client = &self.tables.client;
+        match name.and_then(|name| self.tables.registered_texts().get(&name).cloned()) {
+            Some(table) => client.refresh(&table).await.map_err(to_datafusion)?,
+            None => client.sql(sql).await.map_err(to_datafusion)?.try_for_each(|_| ok(())).await.map_err(to_datafusion)?,
+        }
+        self.session.read_batches([])
     }
 
     /// Plans a statement that writes nothing outside the session.

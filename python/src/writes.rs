@@ -12,14 +12,40 @@ use datafusion::prelude::{DataFrame, SessionContext};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{ObjectType, Statement as Sql};
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
-use flightcache_frontend::time_travel;
+use flightcache_frontend::{Text, time_travel};
 use futures::TryStreamExt as _;
 
 const CREATED_LOCALLY: &str = "the table exists only in this connection's memory, as with CREATE TEMPORARY TABLE; \
                                cache.put(\"scratch://NAME\", cache.sql(query)) makes a shared one";
 const NOT_DROPPED: &str = "the table is not this connection's, and stays at the server; cache.delete(url) deletes a dataset";
+
+/// A statement that begins with `REFRESH`, which only the server's parser knows.
+pub(crate) struct Refresh {
+    /// The table's name, if it has one part.
+    pub(crate) bare_name: Option<String>,
+}
+
+impl Refresh {
+    pub(crate) fn parse(text: &Text) -> Option<Self> {
+        // A long text is another statement, and keeps no tokens.
+        let tokens = (!text.is_long()).then(|| text.tokens())?.ok()?;
+        let words =
+            tokens.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_) | Token::SemiColon));
+        let is = |token: &Token, keyword| matches!(token, Token::Word(word) if word.keyword == keyword);
+        let words: Vec<&Token> = words.take(4).collect();
+        let bare_name = match words[..] {
+            [_, table, Token::Word(name)] if is(table, Keyword::TABLE) => {
+                Some(if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() })
+            }
+            _ => None,
+        };
+        is(words.first()?, Keyword::REFRESH).then_some(Self { bare_name })
+    }
+}
 
 /// Where a statement runs.
 pub(crate) enum Place {

@@ -239,6 +239,17 @@ def test_a_host_and_port_are_a_location(cache):
         assert short.stats()["capacity_bytes"] == cache.stats()["capacity_bytes"]
 
 
+def test_a_refresh_shows_a_new_file(cache, s3):
+    url = "s3://lake/refreshed/"
+    s3.put("refreshed/0.parquet", parquet(pa.table({"id": [0]})))
+    cache.register("refreshed", url)
+    doors = [lambda: cache.refresh(url), lambda: cache.sql(f"REFRESH TABLE '{url}'"), lambda: cache.sql("refresh table refreshed;")]
+    for number, refresh in enumerate(doors, 1):
+        s3.put(f"refreshed/{number}.parquet", parquet(pa.table({"id": [number]})))
+        refresh()
+        assert sorted(pa.table(cache.sql("SELECT id FROM refreshed"))["id"].to_pylist()) == list(range(number + 1))
+
+
 def test_an_eviction_that_matches_nothing_is_logged(cache, url, caplog):
     cache.warm(url)
     cache.evict(url)
