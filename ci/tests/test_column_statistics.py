@@ -9,6 +9,7 @@ import urllib.request
 import conftest
 import pytest
 from doors import Doors, rows_of
+
 from lab.large_tables import Folder, Hive, date_of
 from lab.mock_store import mock_store
 

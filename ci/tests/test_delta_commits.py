@@ -13,6 +13,7 @@ from formats import vectors
 from formats.clients import serving
 from formats.delta import z85
 from formats.reference import Reference
+
 from lab import large_tables
 from lab.large_tables import FILE_ROWS, date_of
 from lab.mock_store import mock_store

@@ -9,7 +9,8 @@ import pyarrow.flight as flight
 import pytest
 from counted import parquet
 from doors import ERRORS, Doors, cluster, rows_of
-from lab.large_tables import Folder, Hive, date_of
+
+from lab.large_tables import Delta, Folder, Hive, Iceberg, date_of
 from lab.mock_store import mock_store
 
 DAY = f"day = '{date_of(500)}'"
@@ -109,6 +110,15 @@ def test_small_folders_are_counted_flat(files, days, most_listings):
         with pytest.raises(ERRORS, match="more than 100000 objects would be opened"):
             large.rows(f"SELECT sum(t) FROM '{url}'")
         assert large.store.take_counts()["LIST"] <= most_listings
+
+
+@pytest.mark.parametrize("kind", [Hive, Iceberg, Delta])
+def test_a_limit_opens_only_the_first_files(shared, kind):
+    url = kind(shared.store, f"first{kind.__name__}", files=6).url
+    shared.store.take_counts()
+    assert shared.rows(f"SELECT t FROM '{url}' LIMIT 3 OFFSET 25") == [(25,), (26,), (27,)]
+    assert shared.rows(f"SELECT count(*), max(t) FROM (SELECT * FROM '{url}' LIMIT 15)") == [(15, 14)]
+    assert shared.store.take_counts()["GET"] < 150
 
 
 def test_the_latest_day_follows_new_partitions(shared):

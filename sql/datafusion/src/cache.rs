@@ -41,6 +41,12 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// A table with only its first objects, which have so many rows. Only the server's own cache describes that.
+    #[doc(hidden)]
+    fn preview(&self, _url: &str, _rows: u64) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
+        None
+    }
+
     /// The distinct values of some partition columns of an Iceberg or Delta table, and the number of rows that have each. Values
     /// that do not match the predicate may be missing. `None` if metadata does not tell, and in any cache but the server's own.
     #[doc(hidden)]

@@ -259,6 +259,13 @@ impl TableProvider for CachedTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        if let Some(rows) = limit.filter(|&rows| rows > 0 && filters.is_empty())
+            && let Some(first) = self.known().for_rows(&self.cache, rows).await?
+        {
+            let known = Mutex::new(Arc::new(first));
+            let first = Self { known, described_filters: Some(Vec::new()), ..self.sorted_by(self.sorted_by.clone()) };
+            return first.plan(state, projection, &[], projection, limit).await;
+        }
         self.plan(state, projection, &self.physical_filters(state, filters)?, projection, limit).await
     }
 }

@@ -203,6 +203,19 @@ impl LocalCache {
         if let Some(table) = self.files.with_stand_ins(url, table.table_schema()).filter(|_| need != Need::ALL) {
             return table.map_err(unreadable);
         }
+        self.add_description(url, table, is_whole)
+    }
+
+    async fn describe_first(&self, url: &str, rows: u64) -> Result<TableSnapshot> {
+        let open = self.open(url).await?;
+        self.add_description(
+            url,
+            self.engine.catalog().description(&open, Described::Objects(Some(rows)), &self.meter).await?,
+            false,
+        )
+    }
+
+    fn add_description(&self, url: &str, table: Arc<TableDescription>, is_whole: bool) -> Result<TableSnapshot> {
         let added = self.lookups().add_description(url, table, is_whole);
         let table = added.map_err(|object| {
             self.invalidate();
@@ -302,6 +315,12 @@ impl Cache for LocalCache {
         let url = url.to_owned();
         let part = part.clone();
         Some(async move { cache.at_io(cache.describe(&url, part)).await }.boxed())
+    }
+
+    fn preview(&self, url: &str, rows: u64) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
+        let cache = self.clone();
+        let url = url.to_owned();
+        Some(async move { cache.at_io(cache.describe_first(&url, rows)).await }.boxed())
     }
 
     fn rows_by_partition(

@@ -63,13 +63,24 @@ impl TableSnapshot {
         Ok(Self { url: self.url.clone(), partition_columns: self.partition_columns.clone(), ..table.map_err(to_datafusion)? })
     }
 
+    /// The table with only the objects that so many rows take. `None` unless it was opened without objects, and its cache tells those.
+    pub(super) async fn for_rows(&self, cache: &Arc<dyn Cache>, rows: usize) -> Result<Option<Self>> {
+        let is_readable = self.is_undescribed && self.schema.fields().iter().all(|field| schema::conflict(field).is_none());
+        let Some(table) = is_readable.then(|| cache.preview(&self.url, rows as u64)).flatten() else { return Ok(None) };
+        let table = table.await.map_err(to_datafusion)?.asked_by(&self.url);
+        Ok(Some(table).filter(|table| table.schema.fields() == self.schema.fields()))
+    }
+
+    /// A snapshot of the server's own cache, for one request that has named it by this URL.
+    fn asked_by(self, url: &str) -> Self {
+        // The server states an older version while its nodes differ.
+        let predicate_version = if self.predicate_version >= FIELDS_VERSION { CALLS_VERSION } else { self.predicate_version };
+        Self { url: url.to_owned(), is_read: Arc::default(), predicate_version, ..self }
+    }
+
     async fn of_part(cache: &Arc<dyn Cache>, url: &str, part: TablePart) -> Result<Self, Error> {
         if let Some(parsed) = cache.snapshot(url, &part) {
-            let parsed = parsed.await?;
-            // The server states an older version while its nodes differ.
-            let predicate_version =
-                if parsed.predicate_version >= FIELDS_VERSION { CALLS_VERSION } else { parsed.predicate_version };
-            return Ok(Self { url: url.to_owned(), is_read: Arc::default(), predicate_version, ..parsed });
+            return Ok(parsed.await?.asked_by(url));
         }
         let info = cache.table_part(url, part).await?;
         Self::read(url, info).map_err(|error| Error::internal(error.strip_backtrace()))
