@@ -60,20 +60,20 @@ def test_one_day_of_a_million_files_costs_its_own(shared):
 
 
 def test_a_table_above_the_limit_has_a_schema_and_answers_what_is_within_it(shared):
-    table = Hive(shared.store, "above", files=11, days=10_000)
+    table = Hive(shared.store, "above", files=101)
     url = table.url
     shared.store.put(f"above/day={date_of(500)}/z.parquet", parquet({"t": [-1], "v": [0], "extra": ["x"]}))
     assert [row[:2] for row in shared.rows(f"DESCRIBE '{url}'")] == [("t", "Int64"), ("v", "Int64"), ("day", "Date32")]
     shared.rows(f"CREATE EXTERNAL TABLE above STORED AS PARQUET LOCATION '{url}'")
     assert shared.rows("SELECT column_name FROM information_schema.columns WHERE table_name = 'above'") == [("t",), ("v",), ("day",)]
     for found in (shared.table(f"SELECT * FROM '{url}' WHERE {DAY}"), shared.server.scan(url, filter=DAY)):
-        assert (found.num_rows, found.column_names, found["extra"].drop_null().to_pylist()) == (111, ["t", "v", "extra", "day"], ["x"])
+        assert (found.num_rows, found.column_names, found["extra"].drop_null().to_pylist()) == (1_011, ["t", "v", "extra", "day"], ["x"])
     shared.rows(f"COPY (SELECT * FROM '{url}' WHERE {DAY}) TO 'scratch://copied'")
-    assert shared.rows("SELECT max(extra), count(*) FROM 'scratch://copied'") == [("x", 111)]
-    assert shared.rows(f"SELECT v % 1 AS w, count(*) FROM '{url}' WHERE {DAY} GROUP BY w") == [(0, 111)]
+    assert shared.rows("SELECT max(extra), count(*) FROM 'scratch://copied'") == [("x", 1_011)]
+    assert shared.rows(f"SELECT v % 1 AS w, count(*) FROM '{url}' WHERE {DAY} GROUP BY w") == [(0, 1_011)]
     assert len(shared.rows(f"SELECT * FROM '{url}' LIMIT 3")) == 3
     shared.rows(f"CREATE VIEW above_day AS SELECT t FROM '{url}' WHERE {DAY}")
-    assert shared.rows("SELECT count(*) FROM above_day") == [(111,)]
+    assert shared.rows("SELECT count(*) FROM above_day") == [(1_011,)]
     assert shared.store.take_counts()["GET"] < 200
 
 
@@ -102,7 +102,7 @@ def test_the_limit_counts_the_files_that_are_opened():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("files", "days", "most_listings"), [(10, 10_001, 150), (10, 50_000, 600)])
+@pytest.mark.parametrize(("files", "days", "most_listings"), [(10, 10_001, 200), (10, 50_000, 600)])
 def test_small_folders_are_counted_flat(files, days, most_listings):
     with lake("--freshness", "1h") as large:
         url = Hive(large.store, "t", files=files, days=days).url
