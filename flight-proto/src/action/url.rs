@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::table::{deserialize_version, table_text};
 
-/// Input of [`INFO`](super::INFO), [`TABLE`](super::TABLE), [`REFRESH`](super::REFRESH) and [`EVICT`](super::EVICT). The JSON also
-/// has the keys `version` and `timestamp`, which are read into `url`.
+/// This is the input of [`INFO`](super::INFO), [`TABLE`](super::TABLE), [`REFRESH`](super::REFRESH) and [`EVICT`](super::EVICT).
+/// The JSON also has the keys `version` and `timestamp`, which are read into `url`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "UrlJson")]
 pub struct UrlRequest {

@@ -222,7 +222,7 @@ impl ScanMeter {
         meter
     }
 
-    /// Of work that is charged to a caller, and is no response of its own.
+    /// This meter charges a caller for work that has no response of its own.
     #[doc(hidden)]
     pub fn charged_to(ledger: &Arc<Ledger>, caller: &Caller) -> Arc<Self> {
         let meter = Self::preliminary();

@@ -1,4 +1,4 @@
-//! What the object stores were asked, what that costs, and what the cache saved.
+//! This module counts and prices the requests to object stores, and computes the cache's savings.
 //!
 //! The transport counts each request with a [`StoreCounter`] as it sends it. The request is charged to the meter in whose
 //! [`ScanMeter::paying`](super::meter::ScanMeter::paying) it runs. What nobody pays for, such as the check of a source, is the
@@ -41,7 +41,7 @@ pub struct StoreUse {
     sent: [u64; 4],
     /// Bytes that were read.
     pub bytes: u64,
-    /// What reading the column chunks would have taken without a cache.
+    /// The column chunks would have taken these reads without a cache.
     pub needed: StoreReads,
     /// The needed bytes that came from the cache.
     pub saved_bytes: u64,

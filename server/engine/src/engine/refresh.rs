@@ -14,8 +14,8 @@ use super::Engine;
 use crate::store::peers::STALL;
 
 impl Engine {
-    /// Has all nodes see what was written to a table, which the first of these names or URLs stands for. An error names the nodes that
-    /// could not be told; the others see the change.
+    /// Refreshes a table on all nodes. The first of these names or URLs that is a table decides which. An error names the nodes
+    /// that could not be told; the others see the change.
     #[doc(hidden)]
     pub async fn refresh(&self, candidates: &[String], caller: &Caller) -> Result<()> {
         let refresh = self.catalog.tables().find_refresh(candidates, caller).await?;

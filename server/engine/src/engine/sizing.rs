@@ -1,4 +1,4 @@
-//! What this node would have read from the store with other capacities: since it started, and in the last hour.
+//! This module estimates the node's reads from the store at other capacities, since its start and in the last hour.
 
 use std::collections::VecDeque;
 use std::sync::{MutexGuard, PoisonError};

@@ -22,7 +22,7 @@ const FIELD_BYTES: usize = 512;
 /// Estimated bytes of a plan for each byte of its filter. The plan has the filter as two expressions, and literals may be a few bytes long.
 const BYTES_PER_FILTER_BYTE: usize = 256;
 
-/// What a plan has of its ticket's scan.
+/// This says which part of its ticket's scan a plan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum PlanKind {
     /// The objects and their row groups.

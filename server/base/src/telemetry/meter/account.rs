@@ -26,7 +26,7 @@ pub(super) struct Account {
     payer: OnceLock<Arc<Bill>>,
     /// All requests, for the meter's statistics.
     pub(super) requests: AtomicU64,
-    /// What the ledger has yet to get. The lock guards this field only.
+    /// This use of the store is not in the ledger yet. The lock guards this field only.
     unsettled: Mutex<StoreUse>,
 }
 
@@ -43,7 +43,7 @@ impl Account {
     }
 }
 
-/// What the meter has not settled counts for no table.
+/// Use that is still unsettled when the account is dropped is attributed to no table.
 impl Drop for Account {
     fn drop(&mut self) {
         if let Some(bill) = self.payer.get() {

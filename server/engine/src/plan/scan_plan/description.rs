@@ -81,7 +81,7 @@ impl TableDescription {
         }
     }
 
-    /// What the planner is told, without the statistics of columns.
+    /// Returns the table as the planner sees it, without the statistics of its columns.
     pub fn snapshot(&self) -> &TableSnapshot {
         &self.snapshot
     }
@@ -159,7 +159,7 @@ impl TableDescription {
         self.plan.snapshot.header.id != earlier.plan.snapshot.header.id && earlier.urls().all(|url| self.has_object(url))
     }
 
-    /// What it knows of an object of a table with the same schema.
+    /// Returns its description of another plan's object, if it has one. That plan's table must have the same schema.
     pub(super) fn described(&self, other: &ObjectPlan) -> Option<(DescribedId, Arc<TableObject>)> {
         let is_same_source = |(a, b): (&ColumnSource, &ColumnSource)| match (a, b) {
             (ColumnSource::File(a), ColumnSource::File(b)) | (ColumnSource::Converted(a, _), ColumnSource::Converted(b, _)) => {

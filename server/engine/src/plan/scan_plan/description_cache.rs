@@ -87,7 +87,7 @@ struct CachedDescription {
     validation: Mutex<Option<Validation>>,
 }
 
-/// What all objects of a description were last validated by.
+/// This identifies the listing that last validated all objects of a description.
 #[derive(Clone, Copy)]
 struct Validation {
     listing_id: u64,
