@@ -24,7 +24,7 @@ use crate::top::with_top_scan;
 const MIN_FILES: usize = 8;
 /// A run has at most so many objects, whose footers its plan holds.
 const MAX_RUN_OBJECTS: usize = 64;
-/// A run ends once its objects have so many bytes. An idle partition can take over only whole runs.
+/// Among several partitions, a run ends once its objects have so many bytes. An idle one can take over only whole runs.
 const MAX_RUN_BYTES: u64 = 128 << 20;
 
 /// Packs the files of a plan's scans into runs, and has scans below a sort with a limit read only the [top rows](crate::top).
@@ -39,7 +39,8 @@ pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
                 return None;
             }
             let mut config = config.clone();
-            config.file_groups = config.file_groups.iter().map(|files| runs(files, MAX_RUN_BYTES)).collect::<Option<_>>()?;
+            let max_bytes = if config.file_groups.len() > 1 { MAX_RUN_BYTES } else { u64::MAX };
+            config.file_groups = config.file_groups.iter().map(|files| runs(files, max_bytes)).collect::<Option<_>>()?;
             Some(exec.clone().with_data_source(Arc::new(config)))
         });
         Ok(packed.map_or(Transformed::no(plan), |packed| Transformed::yes(Arc::new(packed) as _)))

@@ -1,7 +1,7 @@
 //! The catalog knows objects, their footers and their schemas. It makes a plan of a ticket: which row groups a scan reads.
 //!
 //! ```text
-//!  URL --table/--> Snapshot --footers.rs--> Footer --statistics.rs, prune.rs, indexes.rs--> row groups
+//!  URL --table/--> Snapshot --footers.rs--> Footer --statistics.rs, prune.rs, bloom.rs--> row groups
 //!  filter --predicate.rs--> Predicate         |
 //!                                             +--scan_plan/--> ScanPlan
 //!                                             +--describe.rs--> schema and statistics, for query planners
@@ -10,6 +10,7 @@
 //! Reading order: [`footer`](Footer), `file_types`, `footers`, `predicate`, `scan_plan`.
 
 mod aggregate;
+mod bloom;
 mod calls;
 mod candidates;
 mod describe;

@@ -23,8 +23,6 @@ type Expr = Arc<dyn PhysicalExpr>;
 pub(in crate::plan) struct Pruning {
     pub(in crate::plan) predicate: PruningPredicate,
     pub(in crate::plan) nan_matches: NanMatches,
-    /// Columns that Bloom filters are asked about.
-    pub(in crate::plan) literal_columns: Vec<String>,
 }
 
 /// The columns of floats in which a NaN may match a filter, by where the filter sorts that NaN.
@@ -42,8 +40,7 @@ impl Pruning {
     pub(super) fn new(filter: &Predicate) -> Option<Self> {
         let builder = PruningPredicateBuilder::new().with_file_schema(Arc::clone(&filter.table));
         let predicate = builder.try_build(Arc::clone(filter.announced())).ok()?;
-        let literal_columns = predicate.literal_columns();
-        can_prune(&predicate).then(|| Self { predicate, nan_matches: NanMatches::of(filter), literal_columns })
+        can_prune(&predicate).then(|| Self { predicate, nan_matches: NanMatches::of(filter) })
     }
 }
 

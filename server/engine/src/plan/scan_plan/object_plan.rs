@@ -8,11 +8,12 @@ use flightcache_table::{ColumnMapper, ColumnSource, DataFile, DeletedRows};
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 
 use super::super::Catalog;
+use super::super::bloom::prune_by_bloom_filters;
 use super::super::candidates::FileCandidates;
 use super::super::footer::Footer;
 use super::super::plan_cache::PlanKind;
 use super::super::predicate::Predicate;
-use super::super::prune::{prune_by_bloom_filters, prune_by_statistics};
+use super::super::prune::prune_by_statistics;
 use super::objects::{Purpose, ScannedObject};
 use super::{ObjectPlan, RowGroupPlan, ScanPlan};
 
