@@ -126,6 +126,14 @@ def test_a_bad_value_fails_as_it_did_before_the_shape_was_known(both):
                 connection.execute(sql.format(bad))
 
 
+@pytest.mark.parametrize("condition", ["ratio > {}", "(ratio > {} OR id < 0)", "id > {}"])
+def test_a_condition_that_can_fail_sees_the_same_rows_in_a_fresh_and_in_a_reused_plan(both, condition):
+    # The first row would divide by zero, and its ratio is NULL.
+    for least in range(4):
+        sql = f"SELECT count(*) FROM flat WHERE {{}} {condition.format(least)}"
+        both.check(sql.format("5000 % id >= 0 AND"), sql.format(""))
+
+
 def test_pages_of_a_partition_fit_together(both):
     for part in range(4):
         assert both.ours(f"SELECT id FROM hive WHERE part = {part} LIMIT 2 OFFSET 399") == [(500 * part + 399,), (500 * part + 400,)]

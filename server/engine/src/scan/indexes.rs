@@ -99,12 +99,10 @@ impl Drop for KeptIndex {
     }
 }
 
-/// The conjuncts that an index may answer, with their values. It answers none that is evaluated after one that can fail,
-/// since the cache's state must not decide whether a filter meets the row that it fails on.
+/// The conjuncts that an index may answer, with their values. They cannot fail, so a filter evaluates them first
+/// without an index too.
 fn lookups(conjuncts: &[Arc<Conjunct>]) -> impl Iterator<Item = (&Conjunct, &SoughtValues)> {
-    let first_fallible = conjuncts.iter().position(|conjunct| conjunct.shape().can_fail());
-    let safe = conjuncts.iter().enumerate().filter(move |(at, it)| !it.shape().can_fail() || Some(*at) == first_fallible);
-    safe.filter_map(|(_, conjunct)| Some((&**conjunct, conjunct.sought()?)))
+    conjuncts.iter().filter(|it| !it.shape().can_fail()).filter_map(|conjunct| Some((&**conjunct, conjunct.sought()?)))
 }
 
 /// The look-ups of a plan in one of its objects. Their keys are hashed once for all row groups.

@@ -57,8 +57,7 @@ impl Conjunct {
         let invalid = |e: DataFusionError| of_expression(&e).error;
         let (columns, schema) = referenced_columns(&expr, binder.table)?;
         let physical = binder.planner.physical(expr.clone(), &schema).map_err(invalid)?;
-        let schema = Arc::clone(schema.inner());
-        let data_type = physical.data_type(&schema).map_err(invalid)?;
+        let data_type = physical.data_type(schema.inner()).map_err(invalid)?;
         if !matches!(data_type, DataType::Boolean | DataType::Null) {
             return Err(Error::invalid(format!("it is of type {data_type}, not boolean")));
         }
@@ -68,7 +67,7 @@ impl Conjunct {
             expr: Opaque::new(expr),
             physical,
             columns,
-            schema,
+            schema: Arc::clone(schema.inner()),
             is_hint,
             is_deep: binder.is_deep,
             canonical: OnceLock::new(),

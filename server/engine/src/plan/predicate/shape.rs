@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array};
-use arrow::datatypes::{DataType, Schema};
-use datafusion::common::ScalarValue;
+use arrow::datatypes::DataType;
+use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::utils::split_binary;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use flightcache_datafusion::predicate::key_set_of;
 use flightcache_piece::{Comparison, KeySet, SoughtValues, is_integer_like};
+use flightcache_pipeline::barrier::is_harmless;
 
 /// Longer lists of `IN` become key sets, or are left to `DataFusion`'s hash set.
 const MAX_COMPARED_VALUES: usize = 8;
@@ -33,13 +34,15 @@ pub(crate) enum Shape {
     /// A function of its column that keeps the order of values, compared with a value: `date_trunc('day', ts) >= …`. It is true for all
     /// values between two for which it is true.
     Monotone,
+    /// Another expression that cannot fail, such as a comparison of floats or an `OR` of comparisons.
+    Harmless,
     /// Any other expression.
     General,
 }
 
 impl Shape {
     /// The shape of a simplified expression, whose columns are those of `schema`.
-    pub(super) fn of(expr: &Expr, schema: &Schema) -> Self {
+    pub(super) fn of(expr: &Expr, schema: &DFSchema) -> Self {
         let shape = match &schema.fields()[..] {
             [_] if matches!(expr, Expr::IsNotNull(inner) if is_column(inner)) => Some(Self::NotNull),
             [field] if is_exact(field.data_type()) => Self::of_one_column(expr, field.data_type()),
@@ -48,7 +51,7 @@ impl Shape {
             }
             _ => None,
         };
-        shape.unwrap_or(Self::General)
+        shape.unwrap_or_else(|| if is_harmless(expr, schema) { Self::Harmless } else { Self::General })
     }
 
     /// Whether evaluating it can fail for some values, as a division or a cast can.
