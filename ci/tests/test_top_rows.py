@@ -2,6 +2,7 @@
 
 import random
 import re
+import urllib.request
 
 import numpy as np
 import pyarrow as pa
@@ -39,6 +40,11 @@ def counters(both, sql, *names):
     plan = analyzed(both, sql)
     assert "top=" in plan, plan
     return [int(re.search(rf"\b{name}=(\d+)", plan)[1]) for name in names]
+
+
+def published(server):
+    with urllib.request.urlopen(f"{server.admin}/metrics") as response:
+        return int(re.search(r'results_published_total\{kind="top_rows"\} (\d+)', response.read().decode())[1])
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -83,6 +89,23 @@ def test_a_window_slides_and_a_smaller_limit_of_other_columns_follows(on):
     plan = analyzed(on, "SELECT long FROM t WHERE flag AND nth >= 2500 ORDER BY narrow, id LIMIT 10")
     assert re.search(r"top_rows_reused=9\b", plan), plan
     on.check("SELECT long FROM t WHERE flag AND nth >= 2500 ORDER BY narrow, id LIMIT 10", ordered=True)
+
+
+def test_new_filters_test_only_the_unfiltered_first_rows(tmp_path):
+    chance = np.random.default_rng(5)
+    rows = 16 * 17_000
+    values = np.where(chance.random(rows) < 2e-5, np.nan, chance.exponential(3, rows).round())
+    columns = {"id": np.arange(rows), "kind": chance.integers(0, 10_000, rows), "value": pa.array(values, mask=np.arange(rows) % 17_000 == 77)}
+    sql = "SELECT id FROM t WHERE {} ORDER BY value DESC NULLS FIRST, id DESC LIMIT 20"
+    with pair(tmp_path, {"t": pa.table(columns)}, 1, ["--capacity", "256MiB"], 17_000) as both:
+        for kind in (500, 600):
+            both.check(sql.format(f"kind < {kind}"), ordered=True)
+        # A NULL keeps each row group from being skipped. Up to eight are begun before any has returned rows.
+        until(lambda: published(both.servers[0]) >= 2 * 16 + 8, "the unfiltered rows are computed")
+        assert int(re.search(r"top_rows_reused=(\d+)", analyzed(both, sql.format("kind < 700")))[1]) >= 4
+        for condition in ["kind < 3", "kind < 40", "kind > 5", "kind < 900 AND id > 40000", "value < 15 OR kind = 7", "kind % 7 = 1"]:
+            for offset in (0, 9, 300):
+                both.check(f"{sql.format(condition)} OFFSET {offset}", ordered=True)
 
 
 def test_later_runs_of_files_are_pruned_and_cut_no_result_short(on, tmp_path_factory):

@@ -42,6 +42,11 @@ impl<'a> PlannedUnit<'a> {
         self.numbered_conjuncts().map(|(_, conjunct)| conjunct)
     }
 
+    /// The same without the hints.
+    pub(super) fn exact_conjuncts(self) -> Vec<Arc<Conjunct>> {
+        self.conjuncts().filter(|conjunct| !conjunct.is_hint()).cloned().collect()
+    }
+
     pub(super) fn has_hints(self) -> bool {
         self.conjuncts().any(|conjunct| conjunct.is_hint())
     }

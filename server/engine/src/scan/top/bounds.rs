@@ -22,7 +22,7 @@ impl TopScan {
         }
         let mut bounds = vec![Vec::new(); units.len()];
         let mut bounded: Vec<usize> = (0..units.len()).collect();
-        for key in &self.keys {
+        for key in &*self.keys {
             let values = (!bounded.is_empty()).then(|| crate::plan::first_values(&files, key.column, key.options)).flatten();
             let Some((Ok(encoded), values)) = values.map(|values| (key.encode(Arc::clone(&values)), values)) else { break };
             bounded.retain(|&at| values.is_valid(at));

@@ -54,9 +54,13 @@ impl Leaders {
         Self { places, heap: BinaryHeap::new(), key_bytes: 0 }
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.heap.len() == self.places
+    }
+
     /// Whether a row would get a place.
     pub(super) fn admits(&self, keys: &[u8], unit: usize, row: usize) -> bool {
-        self.heap.len() < self.places || self.heap.peek().is_some_and(|last| (keys, unit, row) < (&last.0, last.1, last.2))
+        !self.is_full() || self.heap.peek().is_some_and(|last| (keys, unit, row) < (&last.0, last.1, last.2))
     }
 
     /// Returns whether the row got a place.
@@ -64,7 +68,7 @@ impl Leaders {
         if !self.admits(keys, unit, row) {
             return false;
         }
-        if self.heap.len() == self.places {
+        if self.is_full() {
             self.key_bytes -= self.heap.pop().map_or(0, |last| last.0.len());
         }
         self.key_bytes += keys.len();

@@ -2,7 +2,7 @@
 //!
 //! 1. Units whose first rows are cached compete at once (`unit.rs`, `leaders.rs`).
 //! 2. The others are visited in the order of their bounds (`bounds.rs`), until a bound cannot win. Tasks read their filter's
-//!    columns and their keys (`first_rows.rs`).
+//!    columns and their keys (`first_rows.rs`), or test a few rows whose keys are known (`unfiltered.rs`).
 //! 3. The answer's columns are read for the winners only.
 //!
 //! No task waits for the reader. Dropping the stream aborts the tasks, and a request that waited for one's result takes over.
@@ -10,6 +10,7 @@
 mod bounds;
 mod first_rows;
 mod leaders;
+mod unfiltered;
 mod unit;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -42,9 +43,10 @@ const SIZES: [usize; 3] = [32, 128, MAX_TOP_ROWS];
 /// Batches are joined up to so many bytes, since the sort builds a new filter for each.
 const MAX_JOINED_BYTES: usize = 1 << 20;
 
+#[derive(Clone)]
 struct TopScan {
     reader: UnitReader,
-    keys: Vec<SortKey>,
+    keys: Arc<[SortKey]>,
     /// The keys' columns.
     columns: Vec<usize>,
     rows: usize,
@@ -122,7 +124,13 @@ impl TopScan {
             sized.number(size as u64);
             (size, sized.digest())
         });
-        Ok(Self { columns: keys.iter().map(|key| key.column).collect(), keys, rows: top.rows, sizes: sizes.collect(), reader })
+        Ok(Self {
+            columns: keys.iter().map(|key| key.column).collect(),
+            keys: keys.into(),
+            rows: top.rows,
+            sizes: sizes.collect(),
+            reader,
+        })
     }
 
     async fn winners(self: &Arc<Self>) -> Result<Vec<Winners>> {
@@ -166,11 +174,14 @@ impl TopScan {
                 if running.len() >= ahead || !leaders.admits(bound, *at, 0) {
                     break;
                 }
-                let work = scheduled(meter.payer(), Arc::clone(self).compute(*unit, self.reader.begin(*unit, &mut current_run)));
-                running.push_back(if running.is_empty() && ahead == 1 {
-                    eager_task::begin(work)
-                } else {
-                    eager_task::spawn(work)
+                let begun = self.reader.begin(*unit, &mut current_run);
+                let scan = Arc::clone(self);
+                running.push_back(match self.contenders(*unit, *at, &leaders) {
+                    Some(rows) => eager_task::begin(scheduled(meter.payer(), scan.matching(*unit, begun, rows))),
+                    None if ahead == 1 || self.reader.planned(*unit).has_few_candidates() => {
+                        eager_task::begin(scheduled(meter.payer(), scan.compute(*unit, begun)))
+                    }
+                    None => eager_task::spawn(scheduled(meter.payer(), scan.compute(*unit, begun))),
                 });
             }
             let task = running.pop_front().ok_or_else(|| Error::internal("a unit that may win was not begun"))?;

@@ -16,7 +16,7 @@ use flightcache_tiers::memory::Charge;
 use super::TopScan;
 use super::first_rows::KeyChunks;
 use super::leaders::{Leader, Leaders};
-use crate::plan::{Unit, panicked};
+use crate::plan::{Conjunct, Unit, panicked};
 use crate::reuse::{Kept, Publisher, ResultKey, ResultKind, Reuse};
 use crate::scan::unit_reader::BegunUnit;
 use crate::store::{Demand, RowGroupRef};
@@ -71,22 +71,25 @@ impl TopScan {
             Reuse::Compute(publisher) => publisher,
         };
         let places = size.filter(|_| publisher.is_wanted()).map_or(self.rows, |(places, _)| *places);
-        let leaders = self.search(unit, &group, places).await?;
-        let demand = group.tally.demand();
-        let weight_bytes = leaders.weight_bytes() + demand.weight_bytes();
-        let first = (leaders.into_sorted(), demand);
+        let (first, weight_bytes) = self.search(unit, self.reader.planned(unit).exact_conjuncts(), &group, places).await?;
         if publisher.is_wanted() {
             publisher.publish(first.clone(), weight_bytes);
         }
         Ok((first, scanner.store.memory().charge(weight_bytes)))
     }
 
-    async fn search(self: &Arc<Self>, unit: Unit, group: &RowGroupRef, places: usize) -> Result<Leaders> {
+    /// The first rows that match `exact`, which are the unit's conjuncts or none, and their bytes.
+    pub(super) async fn search(
+        self: &Arc<Self>,
+        unit: Unit,
+        exact: Vec<Arc<Conjunct>>,
+        group: &RowGroupRef,
+        places: usize,
+    ) -> Result<(FirstRows, u64)> {
         let scanner = &self.reader.scanner;
         let planned = self.reader.planned(unit);
         let files = planned.object.file_columns(&self.columns);
         let is_narrow = files.iter().all(|&column| group.footer.field(column).data_type().is_primitive());
-        let exact = planned.conjuncts().filter(|conjunct| !conjunct.is_hint()).cloned().collect();
         let mut selected = scanner.rows_matching(planned, exact, group).await?;
         let mut leaders = Leaders::new(places);
         while !selected.rows.is_empty() {
@@ -111,6 +114,8 @@ impl TopScan {
             }?;
             scanner.select_more(&mut selected, planned, group).await?;
         }
-        Ok(leaders)
+        let demand = group.tally.demand();
+        let weight_bytes = leaders.weight_bytes() + demand.weight_bytes();
+        Ok(((leaders.into_sorted(), demand), weight_bytes))
     }
 }

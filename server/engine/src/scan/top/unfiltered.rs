@@ -1,0 +1,95 @@
+//! A new filter tests only the first rows of a unit's unfiltered order, if no later row can win.
+//!
+//! Example: the 20 slowest requests of one country. Earlier units have given 20 of at least 900 ms. If 60 of the unit's slowest
+//! requests take so long, only the country of those 60 is read.
+//!
+//! The unfiltered first rows are an ordinary result of top rows. They are computed in idle time, once two filters could have used
+//! them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flightcache_datafusion::top::MAX_TOP_ROWS;
+use flightcache_piece::Selection;
+use flightcache_proto::Populate;
+use flightcache_proto::cause::Result;
+use flightcache_tiers::memory::Charge;
+
+use super::TopScan;
+use super::leaders::Leaders;
+use super::unit::FirstRows;
+use crate::plan::Unit;
+use crate::reuse::{ResultKey, ResultKind, Reuse};
+use crate::scan::PlannedUnit;
+use crate::scan::unit_reader::BegunUnit;
+
+/// A smaller unit is searched as quickly, and its first rows would be a large part of it.
+const MIN_ROWS: u64 = 16 * MAX_TOP_ROWS as u64;
+
+impl TopScan {
+    /// All rows of the unit at a place of the plan that `leaders` would admit, whether or not they match. `None` if the unit has
+    /// to be searched.
+    pub(super) fn contenders(&self, unit: Unit, at: usize, leaders: &Leaders) -> Option<FirstRows> {
+        let planned = self.reader.planned(unit);
+        let results = &self.reader.scanner.results;
+        let exact = planned.exact_conjuncts();
+        // The cache's state must not decide whether a filter meets the row that it fails on.
+        let is_filtered_safely = !exact.is_empty() && exact.iter().all(|conjunct| !conjunct.shape().can_fail());
+        (is_filtered_safely && leaders.is_full() && planned.row_group.rows >= MIN_ROWS).then_some(())?;
+        let (_, order) = self.sizes.last()?;
+        // A filter that comes again gets a result of its own.
+        planned.top_key(order, &self.columns).filter(|own| !results.sightings().note(own))?;
+        let key = PlannedUnit { row_group: &planned.row_group.without(u64::MAX), ..planned }.top_key(order, &self.columns)?;
+        let Some(kept) = results.get::<FirstRows>(&key, self.reader.request) else {
+            if planned.plan.request.populate == Populate::Auto && results.sightings().note(&key) {
+                self.defer_unfiltered(unit, key);
+            }
+            return None;
+        };
+        let (rows, demand) = &*kept;
+        let admitted = rows.partition_point(|(keys, _, row)| leaders.admits(keys, at, *row));
+        (admitted < rows.len()).then(|| (rows[..admitted].to_vec(), demand.clone()))
+    }
+
+    /// The contenders that match. They depend on other units, so they are never published.
+    pub(super) async fn matching(
+        self: Arc<Self>,
+        unit: Unit,
+        begun: BegunUnit,
+        contenders: FirstRows,
+    ) -> Result<(FirstRows, Charge)> {
+        let (mut rows, demand) = contenders;
+        let scanner = &self.reader.scanner;
+        let held = scanner.store.memory().charge(rows.iter().map(|row| (size_of_val(row) + row.0.len()) as u64).sum());
+        let planned = self.reader.planned(unit);
+        let group = self.reader.open(unit, begun).await?;
+        let tested = Selection::of_rows(rows.iter().map(|(.., row)| *row), group.rows());
+        let found = scanner.matching(&planned.exact_conjuncts(), planned, tested.mask(), &group).await?;
+        rows.retain(|(.., row)| found.value(*row));
+        group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
+        scanner.results.count_reuse(ResultKind::TopRows, &group.meter);
+        scanner.store.count_reuse(&group.tally, group.record.as_deref(), &demand);
+        Ok(((rows, group.tally.demand()), held))
+    }
+
+    /// Has the unfiltered first rows published in idle time, if the keys are cached then. A failure is recorded as bypassed.
+    fn defer_unfiltered(&self, unit: Unit, key: ResultKey) {
+        let scan = Arc::new(Self { reader: self.reader.detached(), ..self.clone() });
+        self.reader.scanner.idle.spawn(async move {
+            let scanner = &scan.reader.scanner;
+            let object = scan.reader.planned(unit).object;
+            let is_cached = |column| scanner.store.has_whole(&object.footer, unit.row_group, column);
+            if let Reuse::Compute(publisher) = scanner.results.look_up::<FirstRows>(&key, scan.reader.request).await
+                && publisher.is_wanted()
+                && object.file_columns(&scan.columns).into_iter().all(is_cached)
+                && let Ok(group) = scan.reader.open(unit, scan.reader.begin_alone(unit)).await
+            {
+                match scan.search(unit, Vec::new(), &group, MAX_TOP_ROWS).await {
+                    Ok((first, weight_bytes)) => publisher.publish(first, weight_bytes),
+                    Err(_) => publisher.bypass(),
+                }
+                group.tally.save_nothing();
+            }
+        });
+    }
+}
