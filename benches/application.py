@@ -5,6 +5,7 @@ import asyncio
 import contextlib
 import datetime
 import hashlib
+import itertools
 import json
 import os
 import pathlib
@@ -15,7 +16,7 @@ import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import asyncpg
@@ -28,6 +29,7 @@ FILE_ROWS = 1_000_000
 START = datetime.datetime(2026, 1, 1)
 YEAR_SECONDS = 365 * 86_400
 LAYOUTS = {"by_tenant": "tenant, placed", "by_time": "placed"}
+TENFOLD = "tenfold"
 STATEMENTS = {
     "count and sum since a time": "SELECT count(*), sum(cents) FROM {table} WHERE tenant = {tenant} AND placed >= {since}",
     "five top items": "SELECT item, sum(cents) AS total FROM {table} WHERE tenant = {tenant} GROUP BY item ORDER BY total DESC, item LIMIT 5",
@@ -35,6 +37,8 @@ STATEMENTS = {
     "one order by its number": "SELECT tenant, item, cents FROM {table} WHERE number = {number}",
 }
 CONNECTIONS = 32
+# A peer skips the rest of its statements after so much CPU time.
+PEER_SECONDS = 4
 Rows = Sequence[Sequence[Any]]
 # A request is a statement with `$1` and so on, and their values.
 Request = tuple[str, list[Any]]
@@ -43,16 +47,25 @@ Request = tuple[str, list[Any]]
 class Side(NamedTuple):
     run: Callable[[str, list[Any]], Rows]
     cpu_seconds: Callable[[], float]
+    max_seconds: float = float("inf")
+
+
+def orders(rows: int, first: int, end: int) -> str:
+    """A query of some of so many orders, in the order of time."""
+    return f"""SELECT (hash(n) % {TENANTS})::INT AS tenant, TIMESTAMP '{START}' + to_microseconds(n * {YEAR_SECONDS * 10**6 // rows}) AS placed,
+        'ORD-' || left(md5(n::TEXT), 16) AS number, 'item ' || hash(n + {rows}) % 2000 AS item, (hash(n + 2 * {rows}) % 50000)::BIGINT AS cents
+        FROM range({first}, {min(end, rows)}) AS numbers(n)"""
 
 
 def generate(duck: duckdb.DuckDBPyConnection, folder: pathlib.Path, rows: int) -> None:
-    """Writes each layout as a table of DuckDB and as files, unless an earlier run has."""
-    orders = f"""SELECT (hash(n) % {TENANTS})::INT AS tenant, TIMESTAMP '{START}' + to_microseconds(n * {YEAR_SECONDS * 10**6 // rows}) AS placed,
-        'ORD-' || left(md5(n::TEXT), 16) AS number, 'item ' || hash(n + {rows}) % 2000 AS item, (hash(n + 2 * {rows}) % 50000)::BIGINT AS cents
-        FROM range({rows}) AS numbers(n)"""
+    """Writes each layout as a table of DuckDB and as files, and the tenfold table as files, unless an earlier run has."""
+    if not (folder / TENFOLD).exists():
+        (folder / TENFOLD).mkdir()
+        for first in range(0, 10 * rows, FILE_ROWS):
+            duck.execute(f"COPY ({orders(10 * rows, first, first + FILE_ROWS)}) TO '{folder / TENFOLD}/{first:012}.parquet'")
     for table, order in LAYOUTS.items():
         if not (folder / table).exists():
-            duck.execute(f"CREATE OR REPLACE TABLE {table} AS {orders} ORDER BY {order}; CHECKPOINT")
+            duck.execute(f"CREATE OR REPLACE TABLE {table} AS {orders(rows, 0, rows)} ORDER BY {order}; CHECKPOINT")
             (folder / table).mkdir()
             for first in range(0, rows, FILE_ROWS):
                 duck.execute(f"COPY (FROM {table} WHERE rowid >= {first} AND rowid < {first + FILE_ROWS}) TO '{folder / table}/{first:012}.parquet'")
@@ -73,7 +86,7 @@ def requests(template: str, table: str, rows: int) -> Iterator[Request]:
 def serving(program: str, folder: pathlib.Path, capacity: str) -> Iterator[tuple[Side, dict[str, str]]]:
     """Yields a new server, and its addresses."""
     config = folder / "server.toml"
-    config.write_text("[tables]\n" + "".join(f'{table} = "file://{folder / table}/"\n' for table in LAYOUTS))
+    config.write_text("[tables]\n" + "".join(f'{table} = "file://{folder / table}/"\n' for table in [*LAYOUTS, TENFOLD]))
     ports = [word for port in ("listen", "admin", "postgres") for word in (f"--{port}", "127.0.0.1:0")]
     command = [program, "--source", f"file://{folder}/", "--config", str(config), "--capacity", capacity, *ports]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:
@@ -104,7 +117,7 @@ def clickhouse(folder: pathlib.Path) -> Iterator[Side]:
             text = re.sub(r"\$(\d)", lambda found: f"'{values[int(found[1]) - 1]}'", re.sub("|".join(LAYOUTS), "orders", sql))
             return [json.loads(line) for line in connection.query(text, "JSONCompactEachRow").bytes().splitlines()]
 
-        yield Side(run, time.process_time)
+        yield Side(run, time.process_time, PEER_SECONDS)
 
 
 def settle(side: Side) -> None:
@@ -116,9 +129,9 @@ def settle(side: Side) -> None:
             return
 
 
-def warm(side: Side) -> None:
+def warm(side: Side, tables: Iterable[str]) -> None:
     """Reads every column twice, after which a server encodes it."""
-    for table in LAYOUTS:
+    for table in tables:
         for least in range(2):
             side.run(f"SELECT min(tenant), min(placed), min(number), min(item) FROM {table} WHERE cents > $1", [least + 100])
     settle(side)
@@ -130,11 +143,12 @@ def measure(sides: dict[str, Side], asked: list[Request]) -> dict[str, float]:
     for name, side in sides.items():
         settle(side)
         began = side.cpu_seconds()
-        found = [side.run(*request) for request in asked]
-        costs[name] = (side.cpu_seconds() - began) * 1e3 / len(asked)
+        found = [side.run(*request) for request in asked if side.cpu_seconds() - began < side.max_seconds]
+        costs[name] = (side.cpu_seconds() - began) * 1e3 / len(found)
         answers[name] = [[tuple(map(str, row)) for row in rows] for rows in found]
-    if differing := [name for name in sides if answers[name] != answers["DuckDB"]]:
-        raise SystemExit(f"the rows of {differing} are not DuckDB's: {asked[0][0]}")
+    for one, other in itertools.combinations(sides, 2):
+        if any(own != theirs for own, theirs in zip(answers[one], answers[other], strict=False)):
+            raise SystemExit(f"the rows of {one} and {other} differ: {asked[0][0]}")
     return costs
 
 
@@ -163,7 +177,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", nargs="+", metavar="NAME=PATH", help="builds of flightcache-server; the first is compared with the peers")
     parser.add_argument("--folder", type=pathlib.Path, help="keeps the data for later runs")
-    parser.add_argument("--capacity", default="4GiB")
+    parser.add_argument("--capacity", default="12GiB")
     parser.add_argument("--only", default="", help="a part of the names of the statements to run")
     for name, default in {"rows": 12_000_000, "warm-up": 200, "statements": 200, "rate": 200}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
@@ -178,10 +192,13 @@ def main() -> None:
         generate(duck, folder, options.rows)
         programs = dict(program.split("=", 1) for program in options.programs)
         servers = {name: stack.enter_context(serving(path, folder, options.capacity)) for name, path in programs.items()}
-        peers = {"DuckDB": Side(lambda sql, values: duck.execute(sql, values).fetchall(), time.process_time), "chdb": stack.enter_context(clickhouse(folder))}
+        peers = {
+            "DuckDB": Side(lambda sql, values: duck.execute(sql, values).fetchall(), time.process_time, PEER_SECONDS),
+            "chdb": stack.enter_context(clickhouse(folder)),
+        }
         sides = {name: side for name, (side, _) in servers.items()} | peers
         for side in sides.values():
-            warm(side)
+            warm(side, LAYOUTS)
         first = next(iter(servers))
         streams = {(table, name): requests(sql, table, options.rows) for table in LAYOUTS for name, sql in STATEMENTS.items() if options.only in name}
 
@@ -203,6 +220,13 @@ def main() -> None:
             achieved, slowest = asyncio.run(at_rate(addresses["postgres"], mixed, rate))
             outcome = f"at a fixed rate, with a 99th percentile of {slowest:.0f} ms" if rate == options.rate else "at most"
             print(f"{CONNECTIONS} connections: {achieved:.0f} statements a second {outcome}.")
+
+        warm(sides[first], [TENFOLD])
+        stream = requests(STATEMENTS["one order by its number"], TENFOLD, 10 * options.rows)
+        if any(len(sides[first].run(*next(stream))) != 1 for _ in range(options.warm_up)):
+            raise SystemExit("an order of the tenfold table was not found")
+        costs = measure({first: sides[first]}, [next(stream) for _ in range(options.statements)])
+        print(f"One order by its number, among ten times as many, takes {costs[first]:.1f} ms.")
 
 
 if __name__ == "__main__":

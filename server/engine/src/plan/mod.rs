@@ -281,7 +281,7 @@ impl Catalog {
         }
     }
 
-    fn count_pruned(&self, row_groups: u64, meter: &ScanMeter) {
+    pub(crate) fn count_pruned(&self, row_groups: u64, meter: &ScanMeter) {
         self.metrics.row_groups_pruned.inc_by(row_groups);
         meter.row_groups_pruned.fetch_add(row_groups, std::sync::atomic::Ordering::Relaxed);
     }

@@ -137,23 +137,20 @@ impl UnitReader {
     pub(super) fn possible_units(&self) -> Vec<Unit> {
         let Self { scanner, plan, meter, .. } = self;
         let mut units = Vec::new();
-        let mut count = 0;
-        let mut bytes = 0;
+        let mut ruled_out = Vec::new();
         for of_object in plan.units().collect::<Vec<_>>().chunk_by(|a, b| a.object == b.object) {
             let lookups = scanner.lookups_in(plan, &plan.objects[of_object[0].object]);
             for &unit in of_object {
-                if let Some(kept) = lookups.ruling_out(unit.row_group, self.request) {
-                    count += 1;
-                    bytes += kept.index.weight_bytes();
-                    scanner.count_no_match(meter);
-                    self.count_unopened(unit, &kept.demand);
-                } else {
-                    units.push(unit);
+                match lookups.ruling_out(unit.row_group, self.request) {
+                    Some(kept) => ruled_out.push((unit, kept)),
+                    None => units.push(unit),
                 }
             }
         }
-        if count > 0 {
-            scanner.count_indexes(count, bytes, meter);
+        if let count @ 1.. = ruled_out.len() as u64 {
+            scanner.catalog.count_pruned(count, meter);
+            scanner.count_indexes(count, ruled_out.iter().map(|(_, kept)| kept.index.weight_bytes()).sum(), meter);
+            scanner.store.count_unopened(meter, ruled_out.iter().map(|(unit, kept)| (self.line(*unit), &kept.demand)));
         }
         units
     }

@@ -84,7 +84,7 @@ impl Scanner {
             selected.rows = mask.map_or_else(|| Selection::all(group.rows()), Selection::matching);
         }
         if selected.rows.is_empty() {
-            self.count_no_match(&group.meter);
+            self.catalog.count_pruned(1, &group.meter);
         }
         group.keep_only(&unit.object.file_columns(&unit.plan.output));
         Ok(selected)
@@ -106,7 +106,7 @@ impl Scanner {
         let mask = self.results.get::<KeptMask>(&key, request).filter(|mask| mask.0.is_empty())?;
         self.count_mask(unit, &mask, meter);
         meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        self.count_no_match(meter);
+        self.catalog.count_pruned(1, meter);
         Some(mask)
     }
 
@@ -177,10 +177,5 @@ impl Scanner {
         let keyed = unit.conjuncts().filter(|conjunct| conjunct.canonical().is_some());
         let columns: Vec<usize> = keyed.flat_map(|conjunct| conjunct.columns()).chain(columns).copied().collect();
         self.store.settle_resident(&unit.object.footer, unit.row_group.number, &unit.object.file_columns(&columns));
-    }
-
-    pub(super) fn count_no_match(&self, meter: &ScanMeter) {
-        self.metrics.row_groups_pruned.inc();
-        meter.row_groups_pruned.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -14,7 +14,7 @@ use super::Scanner;
 use super::families::{Published, Rollup};
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
-use crate::store::{Demand, RowGroupRef, Run, Tally};
+use crate::store::{Demand, RowGroupRef, Run};
 
 /// Units that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;
@@ -104,7 +104,7 @@ impl UnitReader {
         BegunUnit { record: self.line(unit), run: None }
     }
 
-    fn line(&self, unit: Unit) -> Option<Arc<RowGroupRecord>> {
+    pub(super) fn line(&self, unit: Unit) -> Option<Arc<RowGroupRecord>> {
         self.record.as_ref().map(|record| record.row_group(&self.plan.objects[unit.object].footer.traced(unit.row_group)))
     }
 
@@ -149,7 +149,7 @@ impl UnitReader {
 
     /// Counts the reads that a reused result has saved a unit.
     pub(super) fn count_unopened(&self, unit: Unit, demand: &Demand) {
-        self.scanner.store.count_reuse(&Tally::new(&self.meter), self.line(unit).as_deref(), demand);
+        self.scanner.store.count_unopened(&self.meter, std::iter::once((self.line(unit), demand)));
     }
 
     pub(super) fn planned(&self, unit: Unit) -> PlannedUnit<'_> {

@@ -161,6 +161,27 @@ impl Store {
         }
     }
 
+    /// The same for row groups that a request does not open, each with its line in the trace.
+    pub(crate) fn count_unopened<'a>(
+        &self,
+        meter: &ScanMeter,
+        groups: impl Iterator<Item = (Option<Arc<RowGroupRecord>>, &'a Demand)>,
+    ) {
+        let mut reads = StoreReads::default();
+        let mut traced = Vec::new();
+        for (record, demand) in groups {
+            reads += demand.reads;
+            traced.extend(demand.traced.iter().map(|read| Arc::clone(read) as _));
+            if let Some(record) = record {
+                demand.traced.iter().for_each(|read| self.trace(&record, read));
+            }
+        }
+        meter.add_demand(reads, traced);
+        meter.add_needed(reads, reads.bytes);
+        count_needed(&self.metrics, reads, reads.bytes);
+        self.reused_bytes.fetch_add(reads.bytes, Ordering::Relaxed);
+    }
+
     /// Counts the reads that a reused answer stands for, on all nodes.
     pub(crate) fn count_answer(&self, meter: &Arc<ScanMeter>, record: Option<&Arc<RequestRecord>>, demand: &RequestDemand) {
         let (saved, traced) = meter.raise_demand(demand);

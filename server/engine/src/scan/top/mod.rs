@@ -15,7 +15,6 @@ mod unit;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use arrow::compute::concat_batches;
 use flightcache_base::eager_task;
@@ -164,8 +163,7 @@ impl TopScan {
         for (visited, ((bound, at), unit)) in queue.iter().enumerate() {
             // This also drops the errors of later units that were begun, so that timing does not decide whether the scan fails.
             if !leaders.admits(bound, *at, 0) {
-                scanner.metrics.row_groups_pruned.inc_by((queue.len() - visited - running.len()) as u64);
-                meter.row_groups_pruned.fetch_add((queue.len() - visited - running.len()) as u64, Ordering::Relaxed);
+                scanner.catalog.count_pruned((queue.len() - visited - running.len()) as u64, meter);
                 break;
             }
             // The first units may be enough, so few are begun at first. A unit without a bound is needed in any case.

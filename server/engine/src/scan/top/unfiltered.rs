@@ -35,7 +35,8 @@ impl TopScan {
         let exact = planned.exact_conjuncts();
         // The cache's state must not decide whether a filter meets the row that it fails on.
         let is_filtered_safely = !exact.is_empty() && exact.iter().all(|conjunct| !conjunct.shape().can_fail());
-        (is_filtered_safely && leaders.is_full() && planned.row_group.rows >= MIN_ROWS).then_some(())?;
+        let is_costly = planned.row_group.rows >= MIN_ROWS && !planned.has_few_candidates();
+        (is_filtered_safely && is_costly && leaders.is_full()).then_some(())?;
         let (_, order) = self.sizes.last()?;
         // A filter that comes again gets a result of its own.
         planned.top_key(order, &self.columns).filter(|own| !results.sightings().note(own))?;
