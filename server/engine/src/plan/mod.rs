@@ -65,6 +65,7 @@ pub use self::packed::{FooterSummary, PackedFooter};
 pub(crate) use self::page_index::{MIN_PAGED_BYTES, PageIndex};
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
+pub use self::predicate::only_compares;
 pub(crate) use self::predicate::{Conjunct, Predicate, Shape, of_expression, on_deep_stack};
 use self::scan_plan::DescriptionCache;
 pub use self::scan_plan::ScanPlan;

@@ -48,6 +48,7 @@ pub(crate) use self::planner::{Planner, on_deep_stack};
 use self::planner::{check_size, read_parts};
 pub(super) use self::pruning::{NanMatches, Pruning};
 pub(crate) use self::shape::Shape;
+pub use self::shape::only_compares;
 use super::open_ended::is_open_ended;
 use crate::guard;
 use crate::scan::Family;

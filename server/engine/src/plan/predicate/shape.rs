@@ -8,6 +8,8 @@ use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::utils::split_binary;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use flightcache_datafusion::predicate::key_set_of;
+use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_frontend::markers::Marker;
 use flightcache_piece::{Comparison, KeySet, SoughtValues, is_integer_like};
 use flightcache_pipeline::barrier::is_harmless;
 
@@ -34,8 +36,8 @@ pub(crate) enum Shape {
     /// A function of its column that keeps the order of values, compared with a value: `date_trunc('day', ts) >= …`. It is true for all
     /// values between two for which it is true.
     Monotone,
-    /// Another expression that cannot fail, such as a comparison of floats or an `OR` of comparisons.
-    Harmless,
+    /// Another expression that [only compares](only_compares), such as one of floats or an `OR`.
+    Comparisons,
     /// Any other expression.
     General,
 }
@@ -51,7 +53,7 @@ impl Shape {
             }
             _ => None,
         };
-        shape.unwrap_or_else(|| if is_harmless(expr, schema) { Self::Harmless } else { Self::General })
+        shape.unwrap_or_else(|| if only_compares(expr, schema) { Self::Comparisons } else { Self::General })
     }
 
     /// Whether evaluating it can fail for some values, as a division or a cast can.
@@ -99,6 +101,13 @@ impl Shape {
         let (Expr::Column(left), Expr::Column(_)) = (&**left, &**right) else { return None };
         comparison(if left.name == first { *op } else { op.swap()? }).map(Self::Columns)
     }
+}
+
+/// Whether a condition cannot fail, and has no pattern and no function of text, which may be costly. A scan evaluates such
+/// conditions first, wherever they are written.
+pub fn only_compares(expr: &Expr, schema: &DFSchema) -> bool {
+    let is_costly = |part: &Expr| matches!(part, Expr::Like(_) | Expr::ScalarFunction(_)) && Marker::of(part).is_none();
+    is_harmless(expr, schema) && expr.exists_dyn(|part| Ok(is_costly(part))).is_ok_and(|is_found| !is_found)
 }
 
 /// The values of `=`, `IN` or a key set on a column of this type.

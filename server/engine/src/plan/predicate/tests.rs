@@ -99,6 +99,13 @@ fn long_filters_work_or_are_refused() {
 }
 
 #[test]
+fn comparisons_come_before_a_division_and_costly_text_keeps_its_place() {
+    let keeps_its_place = |sql: &str| parse(sql).unwrap().conjuncts()[0].shape().can_fail();
+    assert_eq!(["a > 1 OR s = 'x'", "a IS NULL"].map(keeps_its_place), [false; 2]);
+    assert_eq!(["7 % a = 1", "upper(s) = 'X'", "s ILIKE '%a%b'"].map(keeps_its_place), [true; 3]);
+}
+
+#[test]
 fn mistakes_are_typed() {
     let kind = |sql: &str| parse(sql).map(|_| ()).unwrap_err().kind;
     assert_eq!(kind("b = 1"), ErrorKind::NotFound);

@@ -35,7 +35,9 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32) -> Vec<Step> {
     ranked.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     let mut steps: Vec<Step> = Vec::new();
     for (_, conjunct) in ranked {
-        let may_share = |conjunct: &Conjunct| cost(conjunct) < DECODED_COST && !conjunct.is_hint();
+        let may_share = |conjunct: &Conjunct| {
+            !conjunct.shape().can_fail() && !matches!(conjunct.shape(), Shape::Comparisons) && !conjunct.is_hint()
+        };
         let shares = |step: &&mut Step| may_share(conjunct) && may_share(&step[0]) && step[0].columns() == conjunct.columns();
         match steps.iter_mut().find(shares) {
             Some(step) => step.push(Arc::clone(conjunct)),
@@ -72,7 +74,7 @@ fn rank(conjunct: &Conjunct) -> f64 {
 fn cost(conjunct: &Conjunct) -> f64 {
     match conjunct.shape() {
         shape if shape.can_fail() => f64::INFINITY,
-        Shape::Harmless => DECODED_COST,
+        Shape::Comparisons => DECODED_COST,
         Shape::Compare(Comparison::Like | Comparison::NotLike, _) => SEARCH_COST,
         _ if conjunct.schema().fields().iter().any(|field| field.data_type().primitive_width().is_none()) => TEXT_COST,
         Shape::Columns(_) | Shape::InSet(_) => 1.5,

@@ -16,7 +16,8 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Filter, LogicalPlan, TableScan, Volatility, binary_expr, lit};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
-use flightcache_pipeline::barrier::{is_barrier, is_harmless};
+use flightcache_engine::plan::only_compares;
+use flightcache_pipeline::barrier::is_barrier;
 
 use crate::plan::comparison::{Comparison, unnamed};
 use crate::plan::key::{may_be_in_constant, volatility};
@@ -89,7 +90,7 @@ impl Split {
             let filter = LogicalPlan::Filter(Filter::try_new(others, Arc::new(self.scan.clone())).ok()?);
             let LogicalPlan::Filter(filter) = state.optimizer().optimize(filter, state, |_, _| {}).ok()? else { return None };
             // They have passed the barriers of granted views.
-            (matches!(*filter.input, LogicalPlan::TableScan(_)) && is_harmless(&filter.predicate, schema)).then_some(())?;
+            (matches!(*filter.input, LogicalPlan::TableScan(_)) && only_compares(&filter.predicate, schema)).then_some(())?;
             filters.push(filter.predicate);
         }
         let context = PhysicalPlanningContext::default();
