@@ -93,16 +93,21 @@ def test_a_window_slides_and_a_smaller_limit_of_other_columns_follows(on):
 
 def test_new_filters_test_only_the_unfiltered_first_rows(tmp_path):
     chance = np.random.default_rng(5)
-    rows = 16 * 17_000
+    rows = 24 * 17_000
     values = np.where(chance.random(rows) < 2e-5, np.nan, chance.exponential(3, rows).round())
     columns = {"id": np.arange(rows), "kind": chance.integers(0, 10_000, rows), "value": pa.array(values, mask=np.arange(rows) % 17_000 == 77)}
     sql = "SELECT id FROM t WHERE {} ORDER BY value DESC NULLS FIRST, id DESC LIMIT 20"
+    # Integers with a NULL have no bound, whereas floats get one whenever their chunk is encoded.
+    columns["whole"] = pa.array(chance.integers(0, 1_000, rows), mask=np.arange(rows) % 17_000 == 77)
+    by_integer = sql.replace("value", "whole")
     with pair(tmp_path, {"t": pa.table(columns)}, 1, ["--capacity", "256MiB"], 17_000) as both:
         for kind in (500, 600):
-            both.check(sql.format(f"kind < {kind}"), ordered=True)
-        # A NULL keeps each row group from being skipped. Up to eight are begun before any has returned rows.
-        until(lambda: published(both.servers[0]) >= 2 * 16 + 8, "the unfiltered rows are computed")
-        assert int(re.search(r"top_rows_reused=(\d+)", analyzed(both, sql.format("kind < 700")))[1]) >= 4
+            both.check(by_integer.format(f"kind < {kind}"), ordered=True)
+        # Each filter begins some eight of the 24 row groups before any has returned rows. At least eight others are wanted twice.
+        until(lambda: published(both.servers[0]) >= 2 * 24 + 8, "the unfiltered rows are computed")
+        both.check(f"{sql.format('true')} OFFSET 900", ordered=True)
+        for ordered in (by_integer, sql):
+            assert int(re.search(r"top_rows_reused=(\d+)", analyzed(both, ordered.format("kind < 700")))[1]) >= 8
         for condition in ["kind < 3", "kind < 40", "kind > 5", "kind < 900 AND id > 40000", "value < 15 OR kind = 7", "kind % 7 = 1"]:
             for offset in (0, 9, 300):
                 both.check(f"{sql.format(condition)} OFFSET {offset}", ordered=True)
