@@ -1,4 +1,4 @@
-//! Parquet's Bloom filters rule out row groups. They are probed where they are cached, so their size does not matter to a look-up.
+//! Parquet's Bloom filters rule out row groups. A probe reads one block of a cached filter, however large that filter is.
 //!
 //! Tests: `server/tests/it/pushdown.rs`, `ci/tests/test_store.py`.
 
