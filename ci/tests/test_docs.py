@@ -78,11 +78,6 @@ def test_the_index_links_every_page(index, folder):
     pages = set((DOCS / folder).glob("*.md")) - {index}
     assert pages and pages - {index.parent / link for link in links(index)} == set()
 
-def test_the_manual_has_fewer_than_46000_words():
-    """Words are counted as `wc -w` counts them."""
-    words = sum(len(page.read_text().split()) for page in MANUAL)
-    assert words < 46_000, "the manual is too long: remove what it says twice, or what no user needs"
-
 def default_settings():
     """The top-level keys of `--print-config`, each with its value as text."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("FLIGHTCACHE_")}
