@@ -1,11 +1,11 @@
-//! What the files of manifests and shards share. Both begin with a *record*, which is one line:
+//! File handling that is common to manifests and shards. Both kinds of file begin with a *record*, which is one line:
 //!
 //! ```text
 //! flightcache-scratch VERSION CHECKSUM JSON
 //! ```
 //!
-//! The checksum is the XXH3 of the JSON, seeded with the version, in hexadecimal. So damage is not taken for a newer version.
-//! A file is written with the extension `.tmp`, synced, and renamed.
+//! The checksum is the XXH3 of the JSON in hexadecimal. It is seeded with the version, so that a damaged version number is
+//! not mistaken for a newer format. A file is written with the extension `.tmp`, synced, and renamed.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -27,7 +27,9 @@ pub(crate) fn record(value: &impl Serialize) -> Result<Vec<u8>> {
     Ok(format!("{MAGIC} {VERSION} {:016x} {json}\n", xxh3_64_with_seed(json.as_bytes(), VERSION)).into_bytes())
 }
 
-/// The record that a file begins with, and its length; `None` if it is damaged. Another version is an error.
+/// Reads the record at the start of a file, and returns its value and its length in bytes.
+///
+/// Returns `None` if the record is damaged, and an error if it has a different format version.
 pub(crate) fn read_record<T: DeserializeOwned>(path: &Path) -> Result<Option<(T, u64)>> {
     let file = File::open(path).map_err(|e| failed(path, &e))?;
     let mut line = Vec::new();
@@ -50,7 +52,8 @@ fn split_record(line: &[u8]) -> Option<(u64, &str)> {
     fields.next().filter(|json| xxh3_64_with_seed(json.as_bytes(), version) == checksum).map(|json| (version, json))
 }
 
-/// Creates a directory if needed, removes its unfinished files, and returns those with an extension.
+/// Creates `directory` if needed, removes leftover temporary files, and returns the paths of the files that have
+/// `extension`.
 pub(crate) fn open_directory(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let list = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -72,7 +75,7 @@ pub(crate) fn temporary(path: &Path) -> PathBuf {
     path.with_extension(TEMPORARY)
 }
 
-/// Gives the temporary file of a path its name, durably. After an error, the path is unchanged.
+/// Syncs `file`, which is the temporary file of `path`, and renames it to `path` durably. On error, `path` is unchanged.
 pub(crate) fn finish(file: &File, path: &Path) -> io::Result<()> {
     let directory = File::open(path.parent().unwrap_or(path))?;
     file.sync_data()?;
@@ -93,7 +96,7 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     write().map_err(|e| failed(path, &e))
 }
 
-/// The free bytes of a directory's file system. Fails unless a file can be written there.
+/// Returns the free bytes of the file system that contains `directory`. Fails if a file cannot be written in the directory.
 pub(crate) fn room_in(directory: &Path) -> Result<u64> {
     let path = temporary(&directory.join("probe"));
     let probe = || {
@@ -107,7 +110,7 @@ pub(crate) fn room_in(directory: &Path) -> Result<u64> {
     room
 }
 
-/// A file that stays is removed after the next start.
+/// Removes a file, and only logs a failure. A file that is left behind is removed after the next restart.
 pub(crate) fn remove(path: &Path) {
     if let Some(error) = fs::remove_file(path).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
         tracing::warn!(path = %path.display(), %error, "cannot remove a scratch file");

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 const RANDOM_BITS: u32 = 80;
 const DIGITS: usize = 32;
 
-/// Milliseconds since 1970 in the upper 48 bits, and random bits below.
+/// A 128-bit id. The upper 48 bits are milliseconds since the Unix epoch, and the lower 80 bits are random.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub(crate) struct Id(u128);
 
 impl Id {
-    /// A new id that is greater than this one, even if the clock is behind it.
+    /// Returns a new id that is greater than `self`, even if `now_ms` is earlier than the time in `self`.
     pub(crate) fn successor(self, now_ms: u64, random: &mut impl Rng) -> Self {
         let by_clock = u128::from(now_ms) << RANDOM_BITS | random.random::<u128>() >> (u128::BITS - RANDOM_BITS);
         Self(by_clock.max(self.0.saturating_add(1 + u128::from(random.random::<u64>()))))
@@ -28,7 +28,7 @@ impl Id {
         self.0 as u64
     }
 
-    /// Reads the one spelling that [`fmt::Display`] writes.
+    /// Parses an id. Accepts only the form that [`fmt::Display`] writes: 32 lowercase hexadecimal digits.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let is_canonical = text.len() == DIGITS && text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
         u128::from_str_radix(text, 16).ok().filter(|_| is_canonical).map(Self)

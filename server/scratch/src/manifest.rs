@@ -25,59 +25,64 @@ use crate::id::Id;
 use crate::name::DatasetName;
 use crate::stripe::Geometry;
 
-/// Far above any quota. Keeps sums of sizes from overflowing.
+/// Maximum size of a part in bytes. It is far above any quota, and keeps sums of part sizes from overflowing.
 const MAX_PART_BYTES: u64 = 1 << 46;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) name: DatasetName,
-    /// Parts with lower ids were replaced or deleted.
+    /// The lowest id that a current part may have. Parts with lower ids were replaced or deleted.
     pub(crate) floor: Id,
-    /// By this time every part below the floor has expired on every node, so the tombstone can go.
+    /// Unix time in milliseconds until which a tombstone is kept. By then, every part below `floor` has expired on every
+    /// node.
     pub(crate) keep_until_ms: u64,
-    /// Sorted by id.
+    /// The parts of the dataset, sorted by id.
     pub(crate) parts: Vec<Part>,
 }
 
-/// The bytes of one put.
+/// An immutable part of a dataset: describes the bytes that one put wrote, and where they are stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
-    /// Chosen at the commit.
+    /// The id that orders this part among the dataset's writes. It is assigned when the put commits.
     pub(crate) id: Id,
-    /// Chosen before the first shard is written. Shards refer to their part by it.
+    /// The id by which shards refer to this part. Unlike `id`, it is assigned before the first shard is written.
     pub(crate) content: Id,
     pub(crate) size_bytes: u64,
     pub(crate) rows: u64,
     pub(crate) owner: String,
-    /// A dataset expires as a whole, at the latest time that one of its parts states.
+    /// The expiry of this part, as Unix time in milliseconds. A dataset expires as a whole, at the latest expiry among its
+    /// parts.
     pub(crate) expires_ms: u64,
     pub(crate) schema_tag: u64,
-    /// A hash of the append's token.
+    /// A hash of the put's idempotency token, if it had one. It is used to detect a retried append.
     pub(crate) token: Option<String>,
-    /// The writer named no redundancy, so repair may choose another.
+    /// Whether the writer left the redundancy unspecified, which allows repair to re-encode the part with a different
+    /// redundancy.
     pub(crate) is_adaptive: bool,
     pub(crate) layout: Layout,
 }
 
-/// One encoding of a part.
+/// One encoding of a part: its redundancy scheme and the location of each shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Layout {
     pub(crate) id: Id,
     pub(crate) redundancy: Redundancy,
-    /// Data shards, then parity shards.
+    /// The placement of each shard. Data shards come first, followed by parity shards.
     pub(crate) shards: Vec<Placement>,
 }
 
-/// Where a shard is. The greater of two placements wins a merge, so the order of the fields matters.
+/// The location of one shard.
+///
+/// When manifests merge, the greater of two placements wins. `Ord` is derived, so the order of the fields matters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Placement {
     pub(crate) stamp: Id,
-    /// The holder found it missing or damaged.
+    /// Whether the node that holds the shard has found it missing or damaged.
     pub(crate) is_lost: bool,
     pub(crate) holder: String,
-    /// Each stored instance of a shard has its own id.
+    /// The id of the stored shard. A shard that is rebuilt or moved gets a new id.
     pub(crate) shard: Id,
-    /// Of the checksums of its blocks.
+    /// The checksum of the whole shard, computed from the checksums of its blocks.
     pub(crate) checksum: u64,
 }
 
@@ -86,7 +91,8 @@ impl Manifest {
         Self { name, floor: Id::default(), keep_until_ms: 0, parts: Vec::new() }
     }
 
-    /// Checks what other code relies on, for a manifest from a file or a peer.
+    /// Validates the invariants that other code relies on. Call this on every manifest read from a file or received from a
+    /// peer.
     pub(crate) fn check(&self) -> Result<()> {
         let is_valid =
             |part: &Part| part.layout.shards.len() == part.layout.redundancy.shards() && part.size_bytes <= MAX_PART_BYTES;
@@ -96,12 +102,12 @@ impl Manifest {
         Err(self.name.error(ErrorKind::Corrupt, "its manifest is inconsistent"))
     }
 
-    /// The id of the last write.
+    /// Returns the id of the most recent write, which may be a delete.
     pub(crate) fn latest(&self) -> Id {
         self.parts.last().map_or(self.floor, |part| part.id)
     }
 
-    /// `None` for a tombstone.
+    /// Returns when the dataset expires, as Unix time in milliseconds, or `None` if the manifest is a tombstone.
     pub(crate) fn expires_ms(&self) -> Option<u64> {
         self.parts.iter().map(|part| part.expires_ms).max()
     }
@@ -114,7 +120,10 @@ impl Manifest {
         self.parts.iter().rfind(|part| part.content == content)
     }
 
-    /// The parts that readers see. An append that was retried across a partition has two, and the first counts.
+    /// Returns the parts that readers see.
+    ///
+    /// An append that was retried across a network partition can add two parts with the same token. Only the first is
+    /// visible.
     pub(crate) fn visible_parts(&self) -> impl Iterator<Item = &Part> {
         let mut tokens = HashSet::new();
         self.parts.iter().filter(move |part| part.token.as_deref().is_none_or(|token| tokens.insert(token)))
@@ -130,16 +139,18 @@ impl Manifest {
         self.parts = parts.split_off(&self.floor).into_values().collect();
     }
 
-    /// Changes nothing if the part is gone.
+    /// Merges `layout` into the layout of the given part. Does nothing if the manifest no longer has that part.
     pub(crate) fn merge_layout(&mut self, part: Id, layout: &Layout) {
         if let Ok(at) = self.parts.binary_search_by_key(&part, |part| part.id) {
             self.parts[at].layout.merge(layout);
         }
     }
 
-    /// Removes the parts that have expired: now, or before a later append began the dataset anew.
+    /// Removes expired parts: all parts if the dataset has expired by `now_ms`, and otherwise the parts that had expired
+    /// before a later append created the dataset again.
     ///
-    /// The floor stays. A node that missed an append with a longer TTL must not delete the dataset for the others.
+    /// The floor is not raised, because a node that missed an append with a longer TTL must not delete the dataset on other
+    /// nodes.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         let mut deadline_ms = 0;
         let mut expired = 0;
@@ -170,7 +181,7 @@ impl Layout {
         }
     }
 
-    /// The number of intact shards on a node.
+    /// Returns the number of shards that are placed on `node` and not marked as lost.
     pub(crate) fn held_by(&self, node: &str) -> usize {
         self.shards.iter().filter(|placement| !placement.is_lost && placement.holder == node).count()
     }

@@ -12,17 +12,17 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::id::Id;
 
 const MAX_NAME_BYTES: usize = 255;
-/// Readers would take them for a glob, an escape or a partition value.
+/// Characters that a dataset name must not contain. Readers would interpret them as a glob, an escape or a partition value.
 const RESERVED: &str = r"*?[]{}\%=";
 const PART_EXTENSION: &str = ".parquet";
 
-/// The `NAME` of `scratch://NAME`: segments with `/` between them.
+/// A validated dataset name: the `NAME` of `scratch://NAME`. It consists of segments separated by `/`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct DatasetName(Arc<str>);
 
 impl DatasetName {
-    /// Checks a name.
+    /// Validates `name`, and returns an error that gives the reason if it is not a valid dataset name.
     pub fn new(name: &str) -> Result<Self> {
         if name.len() > MAX_NAME_BYTES {
             return Err(Error::invalid(format!("a dataset's name has {} bytes; the limit is {MAX_NAME_BYTES}", name.len())));
@@ -43,23 +43,23 @@ impl DatasetName {
         Err(Error::invalid(format!("{name:?} is not a valid name for a dataset: {fault}")))
     }
 
-    /// Reads `scratch://NAME`, with or without a closing slash.
+    /// Parses a URL of the form `scratch://NAME`, with or without a trailing slash.
     pub fn from_url(url: &str) -> Result<Self> {
         let name = url.strip_prefix(SCRATCH_ROOT).ok_or_else(|| Error::invalid("a dataset's URL begins with scratch://"))?;
         Self::new(name.strip_suffix('/').unwrap_or(name))
     }
 
-    /// The name without the scheme.
+    /// Returns the name without the `scratch://` scheme.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// `scratch://NAME`.
+    /// Returns the URL of the dataset, `scratch://NAME`.
     pub fn url(&self) -> String {
         format!("{SCRATCH_ROOT}{self}")
     }
 
-    /// Names the manifest's file, so it must not change.
+    /// Returns a hash of the name. The manifest's file is named after this hash, so it must not change between releases.
     pub(crate) fn stable_hash(&self) -> u128 {
         xxh3_128(self.0.as_bytes())
     }

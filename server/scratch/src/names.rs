@@ -1,7 +1,8 @@
-//! All manifests that a node knows: in memory, and in one file each if there is a directory.
+//! All manifests that a node knows. They are kept in memory and, if the node has a directory, also in one file each.
 //!
-//! A change holds one of the `changing` locks from reading a manifest until it has stored and published the new one and told the shards. It
-//! runs on a blocking thread, so a cancelled caller does not interrupt it. `index` is locked within, and never during I/O.
+//! A change holds one of the `changing` locks from the time it reads a manifest until it has stored and published the new
+//! manifest and reconciled the local shards with it. The change runs on a blocking thread, so cancelling the caller does not
+//! interrupt it. `index` may be locked while a `changing` lock is held, and is never held during I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
@@ -15,7 +16,8 @@ use crate::manifest::Manifest;
 use crate::name::DatasetName;
 use crate::{files, lock};
 
-/// Nodes compare their names in so many groups.
+/// Number of hash buckets into which manifests are grouped. Nodes find differing manifests by comparing a digest of each
+/// bucket.
 const BUCKETS: usize = 512;
 const EXTENSION: &str = "manifest";
 
@@ -27,21 +29,21 @@ pub(crate) struct Names {
 
 #[derive(Default)]
 struct Index {
-    /// Manifests with parts, and when they expire.
+    /// The manifests that are not tombstones, each with its expiry as Unix time in milliseconds.
     datasets: BTreeMap<DatasetName, (Arc<Manifest>, u64)>,
-    /// All manifests.
+    /// All manifests, including tombstones, grouped by the hash of the dataset name.
     buckets: Vec<Bucket>,
-    /// When each dataset expires, and when each tombstone can go.
+    /// The Unix time in milliseconds at which each dataset expires, or at which each tombstone can be removed.
     deadlines: BTreeSet<(u64, DatasetName)>,
-    /// Files that could not be read, and were not written since.
+    /// Manifest files that could not be read at startup and have not been rewritten since.
     damaged: HashSet<PathBuf>,
 }
 
 #[derive(Clone, Default)]
 struct Bucket {
-    /// Each with its digest.
+    /// The manifests in this bucket, each with its digest.
     manifests: HashMap<DatasetName, (Arc<Manifest>, u64)>,
-    /// The XOR of those.
+    /// The XOR of the digests of all manifests in this bucket.
     digest: u64,
 }
 
@@ -53,7 +55,7 @@ fn deadline(manifest: &Manifest) -> (u64, DatasetName) {
     (manifest.expires_ms().unwrap_or(manifest.keep_until_ms), manifest.name.clone())
 }
 
-/// One digest of all buckets.
+/// Combines the digests of all buckets into one digest, by XOR.
 pub(crate) fn combined(digests: &[u64]) -> u64 {
     digests.iter().fold(0, |all, digest| all ^ digest)
 }
@@ -97,7 +99,7 @@ impl Names {
         lock(&self.changing[bucket_of(name)])
     }
 
-    /// Writes a manifest's record durably.
+    /// Writes a manifest's serialized record to its file durably. Does nothing if the node has no directory.
     pub(crate) fn store(&self, name: &DatasetName, record: &[u8]) -> Result<()> {
         let Some(path) = self.path(name) else { return Ok(()) };
         files::write(&path, record)?;
@@ -126,7 +128,7 @@ impl Names {
         }
     }
 
-    /// A name's manifest, which may be a tombstone or have expired, and its digest.
+    /// Returns the manifest of `name` and its digest. The manifest may be a tombstone or may have expired.
     pub(crate) fn get(&self, name: &DatasetName) -> Option<(Arc<Manifest>, u64)> {
         lock(&self.index).buckets[bucket_of(name)].manifests.get(name).cloned()
     }
@@ -140,7 +142,7 @@ impl Names {
         index.datasets.get(name).filter(|(_, expires_ms)| now_ms < *expires_ms).map(|(manifest, _)| Arc::clone(manifest))
     }
 
-    /// Sorted by name.
+    /// Returns the manifests of the unexpired datasets whose names start with `prefix`, sorted by name.
     pub(crate) fn all_live(&self, prefix: &str, now_ms: u64) -> Vec<Arc<Manifest>> {
         let index = lock(&self.index);
         let from = index.datasets.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
@@ -156,12 +158,13 @@ impl Names {
         self.path(name).is_some_and(|path| lock(&self.index).damaged.contains(&path))
     }
 
-    /// Datasets and tombstones.
+    /// Returns the number of manifests, including tombstones.
     pub(crate) fn count(&self) -> usize {
         lock(&self.index).deadlines.len()
     }
 
-    /// The names whose deadline has passed. Looks at no others.
+    /// Returns the names of the datasets that have expired and of the tombstones that can be removed, without scanning other
+    /// names.
     pub(crate) fn due(&self, now_ms: u64) -> Vec<DatasetName> {
         lock(&self.index).deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, name)| name.clone()).collect()
     }

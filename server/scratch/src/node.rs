@@ -50,70 +50,73 @@ use crate::shards::Shards;
 
 /// How often a node looks for expired datasets and for changes of the membership.
 const TICK: Duration = Duration::from_millis(250);
-/// How often it compares manifests with a peer, and looks at shards that no manifest lists.
+/// Interval at which a node compares manifests with a peer, and checks the shards that no manifest lists.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// How long a node that counts as silent may take to show that it no longer is.
+/// How long to wait for a node that is marked as silent to respond to a probe, before a call to that node fails.
 const SILENT_GRACE: Duration = Duration::from_millis(200);
 
 const MANIFESTS: &str = "manifests";
 const SHARDS: &str = "shards";
 
-/// What a node needs of the server that it runs in.
+/// The services that a node needs from the server that it runs in: membership, calls to other nodes, and a clock.
 pub trait Host: Send + Sync + 'static {
-    /// The live nodes with scratch space, this one included.
+    /// Returns the live nodes that have scratch space, including this node.
     fn members(&self) -> Vec<Node>;
 
-    /// The zones of the members that have one, by id.
+    /// Returns the zone of each member that has a zone, keyed by node id.
     #[doc(hidden)]
     fn zones(&self) -> BTreeMap<String, String> {
         BTreeMap::new()
     }
 
-    /// Has another member run [`Scratch::answer`]. Fails if that takes longer than `timeout`.
+    /// Sends `request` to the member `node`, which handles it with [`Scratch::answer`], and returns the response. Fails if
+    /// that takes longer than `timeout`.
     fn call<'a>(&'a self, node: &'a str, request: Vec<u8>, timeout: Duration) -> BoxFuture<'a, Result<Bytes>>;
 
-    /// Whether a member is well enough for new shards. Finding that out may take seconds.
+    /// Returns whether a member is healthy enough to receive new shards. The check may take seconds.
     #[doc(hidden)]
     fn vet<'a>(&'a self, _node: &'a str) -> BoxFuture<'a, bool> {
         futures::future::ready(true).boxed()
     }
 
-    /// Returns once a member is set aside as `is_sick` asks, with the error that says so.
+    /// Waits until the member is marked unhealthy for a reason that `is_sick` accepts, and returns an error that describes
+    /// it.
     #[doc(hidden)]
     fn until_sick<'a>(&'a self, _node: &'a str, _is_sick: fn(Sickness) -> bool) -> BoxFuture<'a, Error> {
         futures::future::pending().boxed()
     }
 
-    /// Milliseconds since 1970.
+    /// Returns the current time in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
 
-    /// The part at this URL is gone, so caches can evict it. Must not block.
+    /// Notifies the host that the part at `url` was removed, so that caches can evict it. Must not block.
     fn part_removed(&self, url: String);
 }
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its id among the members. It has to last as long as the directory.
+    /// This node's id in the cluster. It must stay the same for as long as `directory` is in use.
     pub node: String,
-    /// Where shards and manifests are stored. Without it, they are in memory.
+    /// The directory in which shards and manifests are stored. If `None`, they are kept in memory.
     pub directory: Option<PathBuf>,
-    /// The quota of its shards.
+    /// Maximum number of bytes of shards that this node stores.
     pub capacity_bytes: u64,
-    /// The TTL of a put that states none, unless the maximum is lower.
+    /// The TTL of a put that does not specify a TTL. It is capped at `max_ttl`.
     pub default_ttl: Duration,
-    /// The longest TTL. Tombstones are kept this long, so it has to be the same on all nodes.
+    /// The longest TTL that a put may specify. Tombstones are kept this long, so the value must be the same on all nodes.
     pub max_ttl: Duration,
-    /// How long a holder may be away before its shards are rebuilt.
+    /// How long a node may be absent from the cluster before its shards are rebuilt on other nodes.
     pub repair_delay: Duration,
-    /// Bounds what this node reads for repairs.
+    /// Maximum rate at which this node reads for repairs and scrubbing, in bytes per second.
     pub repair_bytes_per_second: u64,
-    /// Seeds the ids. It has to differ between nodes, and between the runs of one.
+    /// Seed for the random bits of ids. It must differ between nodes, and between restarts of the same node.
     pub seed: u64,
 }
 
-/// A node of the store. It serves reads and writes once [`Scratch::join`] was called, while [`Scratch::run`] is polled.
+/// A node of the store. It serves reads and writes after [`Scratch::join`] has been called, as long as [`Scratch::run`] is
+/// polled.
 pub struct Scratch {
     config: Config,
     host: Arc<dyn Host>,
@@ -125,14 +128,14 @@ pub struct Scratch {
     sync: SyncState,
     repair: RepairState,
     counters: Counters,
-    /// The shards that this node is uploading or committing.
+    /// The ids of the shards that this node is currently uploading or committing.
     uploads: Mutex<HashSet<Id>>,
-    /// Datasets whose manifests may place a shard here that is missing or damaged.
+    /// Datasets that may have a missing or damaged shard on this node which their manifest does not yet mark as lost.
     unreported_losses: Mutex<BTreeSet<DatasetName>>,
     random: Mutex<StdRng>,
 }
 
-/// The members at one moment.
+/// A snapshot of the cluster's members and their zones.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Members {
     nodes: Vec<Node>,
@@ -148,7 +151,7 @@ impl Members {
         self.ids().any(|id| id == node)
     }
 
-    /// The members that take new shards.
+    /// Returns the ids of the members that accept new shards, which are the members that are not draining.
     fn active(&self) -> impl Iterator<Item = &str> {
         self.nodes.iter().filter(|node| node.state != NodeState::Draining).map(|node| node.id.as_str())
     }
@@ -163,7 +166,9 @@ impl Members {
 }
 
 impl Scratch {
-    /// Restores what the directory has. Blocks. Fails on files of a newer format, which stay as they are.
+    /// Opens a node, and restores the manifests and shards in its directory. Blocks on file I/O.
+    ///
+    /// Fails if a file has a newer format, and leaves that file unchanged.
     pub fn open(config: Config, host: Arc<dyn Host>) -> Result<Arc<Self>> {
         let below = |name: &str| config.directory.as_ref().map(|directory| directory.join(name));
         let scratch = Self {
@@ -188,14 +193,15 @@ impl Scratch {
         Ok(Arc::new(scratch))
     }
 
-    /// Replicates, expires, repairs and scrubs, for as long as it is polled.
+    /// Returns a future that runs the background work (replication, expiry, repair and scrubbing) for as long as it is
+    /// polled.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         self.run_rounds().boxed()
     }
 
     async fn run_rounds(self: Arc<Self>) {
         let upkeep = async {
-            // The stored manifests may be outdated.
+            // The stored manifests may be outdated, so catch up with the other members before acting on them.
             while self.caught_up().await.is_err() {
                 tokio::time::sleep(TICK).await;
             }
@@ -215,7 +221,7 @@ impl Scratch {
         Members { nodes: self.host.members(), zones: self.host.zones() }
     }
 
-    /// The result of calls to a node, unless that is set aside as `is_sick` asks.
+    /// Awaits `calls` to `node`, but fails early if the node is marked unhealthy for a reason that `is_sick` accepts.
     async fn unless_sick<T>(
         &self,
         node: &str,
@@ -229,10 +235,12 @@ impl Scratch {
         }
     }
 
-    /// Ends calls to a silent node early, which would time out. A slow node still takes part in each commit.
+    /// Awaits `calls` to `node`, but fails early instead of timing out if the node is marked as silent (unresponsive). A
+    /// node that is merely slow still takes part in every commit.
     async fn unless_silent<T>(self: &Arc<Self>, node: &str, calls: impl Future<Output = Result<T>>) -> Result<T> {
         let Some(error) = self.silence_of(node) else { return self.unless_sick(node, is_silent, calls).await };
-        // The verdict outlives a cure by seconds, and a node that responds must not miss a commit.
+        // A node stays marked as silent for seconds after it recovers. Probe it, as a node that responds must not miss a
+        // commit.
         tokio::time::timeout(SILENT_GRACE, self.call::<u64>(node, Request::FreeBytes)).await.map(drop).map_err(|_| error)?;
         calls.await
     }
@@ -241,7 +249,7 @@ impl Scratch {
         self.host.until_sick(node, is_silent).now_or_never().filter(|_| node != self.config.node)
     }
 
-    /// The members but for the silent ones. To a commit, those are as good as down.
+    /// Returns the members that are not marked as silent. A commit treats a silent member as if it were down.
     fn responsive_members(&self) -> Members {
         let mut members = self.members();
         members.nodes.retain(|node| self.silence_of(&node.id).is_none());
@@ -252,7 +260,8 @@ impl Scratch {
         earlier.successor(self.host.now_ms(), &mut *lock(&self.random))
     }
 
-    /// Runs work that may touch the disk. It ends even if the caller is cancelled.
+    /// Runs `work`, which may do disk I/O, on a blocking thread. The work runs to completion even if the caller is
+    /// cancelled.
     async fn blocking<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> Result<T> + Send + 'static) -> Result<T> {
         let scratch = Arc::clone(self);
         tokio::task::spawn_blocking(move || work(&scratch)).await.map_err(|e| Error::internal(format!("scratch storage: {e}")))?
@@ -263,7 +272,7 @@ fn is_silent(sickness: Sickness) -> bool {
     sickness == Sickness::Silent
 }
 
-/// A panic ends one round only.
+/// Runs `round` forever, sleeping for `pause` between rounds. A panic ends only the round in which it happens.
 async fn repeat<'a>(pause: Duration, round: impl Fn() -> BoxFuture<'a, ()>) {
     loop {
         let has_panicked = AssertUnwindSafe(round()).catch_unwind().await.is_err();

@@ -1,6 +1,6 @@
-//! The other members that a node remembers across a restart. They may know of deletes that it has missed.
+//! The other cluster members that a node remembers across a restart. They may know of deletes that this node has missed.
 //!
-//! The file `peers` is one record: a list of node ids. The lock is held while that is written, on a blocking thread.
+//! The file `peers` holds one record, a list of node ids. The lock is held while the file is written, on a blocking thread.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// A damaged file counts as naming a node.
+    /// Loads the remembered peers from `path`. A damaged file is treated as listing one unknown peer.
     pub(crate) fn open(path: Option<PathBuf>) -> Result<Self> {
         let stored = path.as_deref().filter(|path| path.exists()).map(files::read_record::<BTreeSet<String>>).transpose()?;
         let ids = stored.map(|record| record.map_or_else(|| ["unknown".to_owned()].into(), |(ids, _)| ids));
@@ -27,7 +27,10 @@ impl Peers {
         lock(&self.ids).is_empty()
     }
 
-    /// Remembers the active ones of these members. Without any, it keeps those that vanished and forgets those that drain. Blocks.
+    /// Remembers the members of `others` that are not draining. Blocks on file I/O.
+    ///
+    /// If there are no such members, keeps the remembered peers that have disappeared, and drops the peers that are
+    /// draining.
     pub(crate) fn note(&self, others: &[Node]) -> Result<()> {
         let active = others.iter().filter(|node| node.state != NodeState::Draining);
         let mut ids: BTreeSet<String> = active.map(|node| node.id.clone()).collect();
@@ -38,7 +41,7 @@ impl Peers {
         self.replace(ids)
     }
 
-    /// Blocks.
+    /// Replaces the remembered peers with `ids`, and writes the file if they changed. Blocks on file I/O.
     pub(crate) fn replace(&self, ids: BTreeSet<String>) -> Result<()> {
         let mut stored = lock(&self.ids);
         if let Some(path) = self.path.as_ref().filter(|_| *stored != ids) {

@@ -1,9 +1,10 @@
-//! The shards on this node, under its quota: in files, or in memory without a directory. Reads and writes block.
+//! Stores this node's shards within its quota: in files, or in memory if the node has no directory. Reads and writes block.
 //!
-//! A shard is appended to, and then *sealed*, which makes it durable and readable. Its file has a record with the [`ShardHeader`], and then
-//! the frames of `stripe.rs`.
+//! A shard is appended to, and then *sealed*, which makes it durable and readable. Its file has a record with the
+//! [`ShardHeader`], followed by the frames of `stripe.rs`.
 //!
-//! A shard's `content` is locked while it is appended to or removed. `index` may be locked within, and never during I/O.
+//! A shard's `content` is locked while the shard is appended to or removed. `index` may be locked while `content` is held,
+//! and is never held during I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -22,7 +23,7 @@ use crate::stripe::{FRAME_BYTES, Framing};
 use crate::{files, lock};
 
 const EXTENSION: &str = "shard";
-/// An empty file beside a shard says that it can go at the next start.
+/// Extension of an empty marker file next to a shard's file. A shard that has this marker is removed at the next startup.
 const RETIRED_EXTENSION: &str = "retired";
 
 pub(crate) type ShardKey = (DatasetName, Id);
@@ -34,31 +35,33 @@ pub(crate) struct ShardHeader {
     pub(crate) content: Id,
     pub(crate) layout: Id,
     pub(crate) index: usize,
-    /// A data shard, or the first copy.
+    /// Whether this is a data shard rather than a parity shard. Among plain copies, only the first counts as data.
     pub(crate) is_data: bool,
-    /// The node that uploaded it, and so knows whether it was committed.
+    /// The id of the node that uploaded the shard. That node knows whether the upload was committed.
     pub(crate) writer: String,
 }
 
 pub(crate) struct Shard {
     pub(crate) header: ShardHeader,
-    /// Where the frames begin in its file.
+    /// Length of the header record in bytes, which is also the offset of the first frame in the shard's file.
     header_bytes: u64,
     content: Mutex<Content>,
     is_sealed: AtomicBool,
     is_damaged: AtomicBool,
     is_retired: AtomicBool,
-    /// A manifest had its part. Once none has, the shard is garbage.
+    /// Whether a manifest has ever listed this shard's part. If so, the shard is garbage once no manifest lists the part.
     pub(crate) was_committed: AtomicBool,
-    /// When its writer was last heard of.
+    /// Unix time in milliseconds at which the writer last sent data or confirmed that it is still uploading.
     pub(crate) heard_ms: AtomicU64,
 }
 
 #[derive(Default)]
 struct Content {
-    /// Counted against the quota.
+    /// Bytes of this shard that are counted against the quota.
     bytes: u64,
-    /// Two buffers for each frame: allocators would round a block with its checksum up by a quarter. Empty if there is a file.
+    /// The shard's data if it is kept in memory, and empty if the shard has a file.
+    ///
+    /// Each frame is split into two buffers, because allocators would round a full block plus its checksum up by a quarter.
     frames: Vec<Bytes>,
     is_removed: bool,
 }
@@ -72,7 +75,7 @@ pub(crate) struct Shards {
 #[derive(Default)]
 struct Index {
     shards: BTreeMap<ShardKey, Arc<Shard>>,
-    /// The shards that no manifest places here.
+    /// The keys of the local shards that no manifest places on this node.
     unlisted: BTreeSet<ShardKey>,
     data_bytes: u64,
     stored_bytes: u64,
@@ -127,7 +130,7 @@ impl Index {
 }
 
 impl Shards {
-    /// Restores the sealed shards of a directory, even beyond the quota.
+    /// Opens the shard store, and restores all sealed shards in `directory`, even if they exceed the quota.
     pub(crate) fn open(directory: Option<PathBuf>, capacity_bytes: u64, now_ms: u64) -> Result<Self> {
         if let Some(directory) = &directory {
             for marker in files::open_directory(directory, RETIRED_EXTENSION)? {
@@ -157,7 +160,10 @@ impl Shards {
         Some(self.directory.as_ref()?.join(format!("{}.{EXTENSION}", header.id)))
     }
 
-    /// Appends frames to a shard, which begins at stripe 0. After an error the shard is of no use, and counts until it is removed.
+    /// Appends `frames`, which start at `stripe`, to a shard, and seals the shard if `seal` is set. The first append must be
+    /// at stripe 0.
+    ///
+    /// After an error the shard is unusable, but it counts against the quota until it is removed.
     pub(crate) fn append(&self, header: ShardHeader, stripe: u64, frames: &Bytes, seal: bool, now_ms: u64) -> Result<()> {
         let record = files::record(&header)?;
         let shard = lock(&self.index).get_or_insert(header, record.len() as u64, now_ms);
@@ -196,7 +202,8 @@ impl Shards {
         Ok(())
     }
 
-    /// Reads frames of a sealed shard, unchecked. A file that is cut off, unreadable or gone yields fewer bytes.
+    /// Reads frames of a sealed shard without verifying their checksums. Returns fewer than `bytes` bytes if the shard's
+    /// file is truncated, unreadable or missing.
     pub(crate) fn read(&self, shard: &Shard, stripe: u64, bytes: usize) -> Result<Bytes> {
         let mut frames = Vec::with_capacity(bytes);
         let Some(path) = self.path(&shard.header) else {
@@ -216,13 +223,16 @@ impl Shards {
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // Such as too many open files, which is no damage.
+            // Other errors, such as too many open files, do not mean that the shard is damaged.
             Err(error) => return Err(files::failed(&path, &error)),
         }
         Ok(frames.into())
     }
 
-    /// Notes that a shard's part was replaced. No manifest says so, and after a restart it would look like one of an unfinished commit.
+    /// Marks a shard as belonging to a replaced part, so that it is removed at the next startup.
+    ///
+    /// No manifest records this fact. Without the marker, the shard would look like part of an unfinished commit after a
+    /// restart.
     pub(crate) fn retire(&self, shard: &Shard) {
         if !shard.is_retired.swap(true, Ordering::Relaxed)
             && let Some(path) = self.path(&shard.header)
@@ -278,7 +288,7 @@ impl Shards {
         index.unlisted.iter().filter_map(|key| index.shards.get(key).cloned()).collect()
     }
 
-    /// The bytes of data shards and first copies, and of all shards.
+    /// Returns the bytes of the data shards (including first copies), and the bytes of all shards.
     pub(crate) fn usage(&self) -> (u64, u64) {
         let index = lock(&self.index);
         (index.data_bytes, index.stored_bytes)

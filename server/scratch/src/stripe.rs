@@ -18,11 +18,11 @@ use crate::id::Id;
 
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 const CHECKSUM_BYTES: usize = 8;
-/// A full block with its checksum.
+/// Size in bytes of a full *frame*, which is a block followed by its checksum.
 pub(crate) const FRAME_BYTES: usize = BLOCK_BYTES + CHECKSUM_BYTES;
-/// Blocks of one shard in a call.
+/// Maximum number of stripes in a window, and thus of blocks of one shard in a single request between nodes.
 pub(crate) const MAX_WINDOW_STRIPES: usize = 16;
-/// Data blocks of all shards in a window.
+/// Maximum number of data blocks in a window, summed over all shards.
 const MAX_WINDOW_BLOCKS: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
@@ -35,12 +35,13 @@ pub(crate) fn stripe_bytes(redundancy: Redundancy) -> usize {
     redundancy.data() * BLOCK_BYTES
 }
 
-/// The stripes that are read or written at a time: a *window*.
+/// Returns the number of stripes in a *window*, the batch of stripes that is read or written at a time.
 pub(crate) fn window_stripes(redundancy: Redundancy) -> usize {
     MAX_WINDOW_STRIPES.min(MAX_WINDOW_BLOCKS / redundancy.data())
 }
 
-/// The code works on symbols of two bytes.
+/// Returns the block size for a stripe of `stripe_bytes`. The size is even, because the Reed-Solomon code uses two-byte
+/// symbols.
 fn block_bytes(redundancy: Redundancy, stripe_bytes: usize) -> usize {
     stripe_bytes.div_ceil(redundancy.data()).next_multiple_of(2)
 }
@@ -50,7 +51,7 @@ impl Geometry {
         self.size_bytes.div_ceil(stripe_bytes(self.redundancy) as u64)
     }
 
-    /// The part's bytes that a data block has, with its padding.
+    /// Returns the byte range of the part that data block `index` of `stripe` covers. The range includes any padding.
     pub(crate) fn block_range(self, stripe: u64, index: usize) -> Range<u64> {
         let full_bytes = stripe_bytes(self.redundancy) as u64;
         let start = stripe * full_bytes;
@@ -58,7 +59,7 @@ impl Geometry {
         start + index as u64 * block_bytes..start + (index as u64 + 1) * block_bytes
     }
 
-    /// The bytes that some stripes take in one shard.
+    /// Returns the number of bytes that `stripes` occupy in one shard, including checksums.
     pub(crate) fn framed_bytes(self, stripes: &Range<u64>) -> u64 {
         if stripes.is_empty() {
             return 0;
@@ -75,13 +76,13 @@ impl Geometry {
         self.shard_bytes() * self.redundancy.shards() as u64
     }
 
-    /// The stripes that have some of the part's bytes.
+    /// Returns the range of stripes that overlap the given byte range of the part.
     pub(crate) fn stripes_of(self, bytes: &Range<u64>) -> Range<u64> {
         let full_bytes = stripe_bytes(self.redundancy) as u64;
         bytes.start / full_bytes..bytes.end.div_ceil(full_bytes)
     }
 
-    /// Cuts a range of the part's bytes so that no piece has more than a window of stripes.
+    /// Splits a byte range of the part into consecutive ranges that each span at most one window of stripes.
     pub(crate) fn windows(self, bytes: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let window_bytes = window_stripes(self.redundancy) * stripe_bytes(self.redundancy);
         let first = bytes.start - bytes.start % stripe_bytes(self.redundancy) as u64;
@@ -89,7 +90,7 @@ impl Geometry {
     }
 }
 
-/// All blocks of one stripe, which is not empty.
+/// Encodes one stripe, and returns its data blocks followed by its parity blocks. `stripe` must not be empty.
 pub(crate) fn encode(redundancy: Redundancy, mut stripe: Bytes) -> Result<Vec<Bytes>> {
     let block_bytes = block_bytes(redundancy, stripe.len());
     let padded_bytes = block_bytes * redundancy.data();
@@ -111,10 +112,12 @@ pub(crate) fn with_parity(redundancy: Redundancy, mut blocks: Vec<Bytes>) -> Res
     Ok(blocks)
 }
 
-/// Computes the missing data blocks of stripes, each of which has at least as many blocks as it has data blocks.
+/// Reconstructs the missing data blocks of `stripes` in place. Each stripe must have at least `redundancy.data()` blocks
+/// present.
 ///
-/// The decoder takes half a millisecond to start, whatever the size. So full stripes that lack the same blocks are decoded as one: the code
-/// treats every 64 bytes of a block by themselves.
+/// The decoder takes half a millisecond to start, regardless of the input size. Consecutive full stripes that lack the same
+/// blocks are therefore concatenated and decoded in one call. This is valid because the code treats every 64 bytes of a
+/// block independently.
 pub(crate) fn decode(redundancy: Redundancy, stripes: &mut [&mut Vec<Option<Bytes>>]) -> Result<()> {
     let length = |block: &Option<Bytes>| block.as_ref().map(Bytes::len);
     for alike in stripes.chunk_by_mut(|a, b| a.iter().map(length).eq(b.iter().map(length))) {
@@ -145,7 +148,8 @@ fn coding_failed(cause: impl std::fmt::Display) -> Error {
     Error::internal(format!("Reed-Solomon: {cause}"))
 }
 
-/// Checksums the blocks of one shard. A block of another layout, shard or stripe does not pass.
+/// Computes and verifies the checksums of one shard's blocks. The checksum is seeded with the block's position, so a block
+/// from another layout, shard or stripe fails verification.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Framing {
     pub(crate) layout: Id,
@@ -162,7 +166,7 @@ impl Framing {
         frames.extend_from_slice(&self.checksum(stripe, block));
     }
 
-    /// The blocks in consecutive frames; `None` for each damaged one.
+    /// Splits consecutive frames into blocks and verifies their checksums. Yields `None` for each damaged block.
     pub(crate) fn blocks(self, first_stripe: u64, frames: &Bytes) -> impl Iterator<Item = Option<Bytes>> {
         frames.chunks(FRAME_BYTES).zip(first_stripe..).map(move |(frame, stripe)| {
             let (block, checksum) = frame.split_last_chunk()?;
@@ -171,7 +175,7 @@ impl Framing {
     }
 }
 
-/// Continues the checksum of a whole shard, which begins as 0, with its next frames.
+/// Updates the running checksum of a whole shard with the shard's next `frames`. Pass 0 as `so_far` for the first frames.
 pub(crate) fn shard_checksum(so_far: u64, frames: &[u8]) -> u64 {
     let checksums = frames.chunks(FRAME_BYTES).filter_map(<[u8]>::last_chunk::<CHECKSUM_BYTES>);
     checksums.fold(so_far, |so_far, checksum| xxh3_64_with_seed(checksum, so_far))

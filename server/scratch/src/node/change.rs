@@ -1,7 +1,9 @@
-//! The one way in which a node's manifest changes, and what follows for its shards. Expiry is such a change.
+//! The single code path that changes a manifest on this node, and updates the local shards to match. Expiry also uses this
+//! path.
 //!
-//! The manifest is stored before any shard is removed, so a crash leaves extra shards at worst. The shards of deleted and expired parts go at
-//! once. Replaced parts are *retired*: they stay readable while reads continue, unless their space is needed.
+//! The manifest is stored before any shard is removed, so a crash leaves extra shards at worst. The shards of deleted and
+//! expired parts are removed immediately. Replaced parts are *retired*: they stay readable while reads continue, unless
+//! their space is needed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -18,21 +20,21 @@ use crate::name::DatasetName;
 use crate::{files, lock};
 
 const LOG_TARGET: &str = "flightcache_scratch::change";
-/// How long a replaced part stays after its last read.
+/// How long a replaced part stays readable after its last read, in milliseconds.
 const RETIRED_MS: u64 = 5_000;
 const EXPIRIES_AT_A_TIME: usize = 16;
 
-/// What becomes of a change that cannot be stored. The caller gets the error, unless it is ignored.
+/// What to do with a manifest change that cannot be written to disk. The caller gets the error, except with `Ignore`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum IfUnstored {
     Discard,
-    /// It holds on other nodes already, or it frees space.
+    /// Apply the change in memory anyway. Used for changes that are already in effect on other nodes, or that free space.
     Apply,
-    /// It applies, and other nodes have to store it.
+    /// Apply the change in memory and report success. Other nodes are responsible for storing it.
     Ignore,
 }
 
-/// The replaced versions of each dataset, with the time at which each goes.
+/// The replaced versions of each dataset that are still readable, each with the time at which it will be removed.
 #[derive(Default)]
 pub(super) struct Retired(Mutex<HashMap<DatasetName, Vec<RetiredVersion>>>);
 
@@ -42,7 +44,7 @@ struct RetiredVersion {
 }
 
 impl Retired {
-    /// Finds a part, and keeps its version for longer.
+    /// Returns the first retired part of `name` that matches `is_wanted`, and postpones the removal of that part's version.
     pub(super) fn read(&self, name: &DatasetName, now_ms: u64, is_wanted: impl Fn(&Part) -> bool) -> Option<Part> {
         lock(&self.0).get_mut(name)?.iter_mut().find_map(|version| {
             let part = version.parts.iter().find(|part| is_wanted(part))?;
@@ -57,7 +59,8 @@ impl Retired {
 }
 
 impl Scratch {
-    /// Edits a name's manifest, and then removes its expired parts. Nothing changes if `edit` fails.
+    /// Applies `edit` to the manifest of `name`, removes expired parts, and stores the result. Nothing changes if `edit`
+    /// fails.
     pub(super) async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         name: &DatasetName,
@@ -109,7 +112,8 @@ impl Scratch {
         if if_unstored == IfUnstored::Ignore { Ok(()) } else { stored }
     }
 
-    /// Compares a name's shards with its manifest. Requires the name's lock.
+    /// Brings the local shards of `name` in line with its manifest: retires or removes the shards of parts that are gone,
+    /// and records missing shards to be reported as lost. The caller must hold the change lock of `name`.
     pub(super) fn reconcile_shards(&self, name: &DatasetName) {
         let manifest = self.names.get(name);
         let parts = manifest.as_ref().map_or(&[][..], |(manifest, _)| &manifest.parts);
@@ -139,7 +143,7 @@ impl Scratch {
         }
     }
 
-    /// Removes the retired versions that go by this time. Blocks.
+    /// Removes the retired versions whose deadline is at or before `by_ms`. Blocks on file I/O.
     pub(super) fn remove_retired(&self, by_ms: u64) {
         let mut due = Vec::new();
         lock(&self.retired.0).retain(|name, versions| {
@@ -153,7 +157,8 @@ impl Scratch {
         }
     }
 
-    /// Removes the datasets, tombstones and retired versions whose time has come. Failures are logged where they happen.
+    /// Removes the datasets, tombstones and retired versions whose deadline has passed. Failures are logged where they
+    /// happen.
     pub(super) async fn expire(self: &Arc<Self>) {
         // An outdated manifest may lack an append that extended the TTL.
         self.catch_up().await;

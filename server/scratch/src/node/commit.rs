@@ -1,13 +1,15 @@
-//! How the commits of one name take turns.
+//! Serializes the commits to one dataset name.
 //!
-//! 1. The writer claims the name at its *arbiter*: the first member that responds, in the name's rendezvous order.
-//! 2. It merges the arbiter's manifest, edits its own, and stores it.
-//! 3. It sends the result to all members, and releases the claim once the arbiter has it.
+//! 1. The writer acquires a *claim*, an exclusive lock on the name, from the name's *arbiter*. The arbiter is the first
+//!    member that responds, in the name's rendezvous order.
+//! 2. The writer merges the arbiter's manifest into its own, edits the result, and stores it.
+//! 3. The writer sends the manifest to all members, and releases the claim once the arbiter has the manifest.
 //!
-//! So while nodes see the same members, one of several `create`s wins, and writes are ordered whatever the clocks say. Each side of a partition
-//! has its own arbiter. Nothing else depends on claims, as manifests merge.
+//! As long as all nodes see the same members, exactly one of several concurrent `create`s wins, and writes are ordered
+//! regardless of clock skew. Each side of a network partition has its own arbiter. Nothing else depends on claims, because
+//! manifests merge.
 //!
-//! A commit runs in a task of its own, which outlives a cancelled caller. The claim of a writer that dies or panics lapses.
+//! A commit runs in its own task, which outlives a cancelled caller. If a writer dies or panics, its claim expires.
 //!
 //! Tests: `server/scratch/tests/cluster/writes.rs`, `server/scratch/tests/cluster/faults.rs`.
 
@@ -31,14 +33,14 @@ use crate::manifest::Manifest;
 use crate::name::DatasetName;
 
 const LOG_TARGET: &str = "flightcache_scratch::commit";
-/// How long a claim lasts that is not released.
+/// Time after which a claim expires if its writer has not released it.
 const CLAIM_TIME: Duration = Duration::from_secs(15);
-/// How long one call waits for a claim.
+/// Maximum time that one `Claim` request waits at the arbiter for another writer to release the name.
 const CLAIM_WAIT: Duration = Duration::from_secs(2);
-/// How many such calls a commit makes.
+/// Maximum number of `Claim` requests that a commit sends to an arbiter before it fails.
 const CLAIM_ATTEMPTS: usize = 30;
 
-/// The claims that this node has granted, with the times at which they lapse.
+/// The claims (exclusive locks on dataset names) that this node has granted as an arbiter, each with its expiry time.
 #[derive(Default)]
 pub(super) struct Claims {
     granted: Mutex<HashMap<DatasetName, (Id, Instant)>>,
@@ -74,14 +76,15 @@ impl Claims {
 
 struct Edited<T> {
     result: T,
-    /// The manifest has the upload's part.
+    /// Whether the edited manifest contains the uploaded part.
     has_added: bool,
-    /// The nodes that have to store the manifest before the acknowledgement.
+    /// The nodes that must store the manifest before the commit is acknowledged.
     holders: BTreeSet<String>,
 }
 
 impl Scratch {
-    /// Edits a manifest on all nodes. The upload's shards are discarded unless the edit adds their part.
+    /// Applies `edit` to the manifest of `name` under a claim, and replicates the result to all nodes. The shards of
+    /// `upload` are discarded unless the edit adds their part.
     pub(super) async fn commit<T: Send + 'static>(
         self: &Arc<Self>,
         name: DatasetName,
@@ -95,7 +98,8 @@ impl Scratch {
             let expires_ms = manifest.expires_ms();
             let result = edit(scratch, manifest)?;
             let added = content.and_then(|content| manifest.part_with(content));
-            // A duplicate acknowledges an earlier part, and a later expiry concerns all parts.
+            // The holders of earlier parts need the manifest too if this is a duplicate append, which acknowledges an
+            // earlier part, or if the expiry was extended, which affects all parts.
             let earlier = if added.is_none() || manifest.expires_ms() > expires_ms { &manifest.parts[..] } else { &[] };
             let members = scratch.responsive_members();
             let live = earlier.iter().flat_map(|part| &part.layout.shards).filter(|placement| members.can_serve(placement));
@@ -109,7 +113,7 @@ impl Scratch {
         let commit = async move {
             let claim = scratch.id_after(Id::default());
             let arbiter = scratch.claim(&name, claim).await?;
-            // The change may complete although this task is dropped with its runtime.
+            // Keep the shards from here on, because the change may complete even if this task is dropped with its runtime.
             upload.iter_mut().for_each(Upload::keep);
             let edited = scratch.change(&name, if_unstored, edit).await;
             let unused = upload.take_if(|_| !edited.as_ref().is_ok_and(|edited| edited.has_added));
@@ -123,7 +127,8 @@ impl Scratch {
         tokio::spawn(commit).await.map_err(|e| Error::internal(format!("committing a scratch dataset: {e}")))?
     }
 
-    /// Returns the arbiter, whose manifest was merged.
+    /// Acquires the claim on `name`, merges the arbiter's manifest into the local manifest, and returns the arbiter's node
+    /// id.
     async fn claim(self: &Arc<Self>, name: &DatasetName, claim: Id) -> Result<String> {
         let mut arbiters: Vec<String> = self.members().ids().map(str::to_owned).collect();
         arbiters.sort_by_key(|node| xxh3_64_with_seed(node.as_bytes(), name.stable_hash() as u64));
@@ -152,7 +157,7 @@ impl Scratch {
         Ok(false)
     }
 
-    /// Step 3. Fails if one of the holders may lack the manifest.
+    /// Sends the manifest to all members and releases the claim. Fails if one of `holders` may not have stored the manifest.
     async fn replicate(self: &Arc<Self>, name: &DatasetName, holders: &BTreeSet<String>, arbiter: &str, claim: Id) -> Result<()> {
         let mut nodes = holders.clone();
         nodes.extend(self.members().ids().chain([arbiter]).map(str::to_owned));

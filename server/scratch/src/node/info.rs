@@ -1,4 +1,4 @@
-//! What a node reports of the datasets and of itself. Nothing here makes a call or checks rights.
+//! Reports on the datasets and on this node's usage. Nothing in this module calls another node or checks access rights.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,23 +9,23 @@ use super::{Members, Scratch};
 use crate::manifest::{Layout, Manifest, Part};
 use crate::name::DatasetName;
 
-/// The share of the quotas that datasets should fill at most. The rest is for puts and repairs.
+/// The fraction of the nodes' quotas that datasets should fill at most. The rest is headroom for puts and repairs.
 const TARGET_FILL: f64 = 0.7;
 
-/// The shards of one node, and its counts since it started.
+/// The storage that one node's shards use, and the node's counters since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The quota.
+    /// Maximum number of bytes of shards that the node stores.
     pub capacity_bytes: u64,
-    /// Data shards and first copies.
+    /// Bytes of data shards, which excludes parity. For a part that is stored as copies, only the first copy counts.
     pub data_bytes: u64,
-    /// All shards, unfinished ones too.
+    /// Bytes of all shards, including unfinished uploads.
     pub stored_bytes: u64,
-    /// Shards that it rebuilt or moved.
+    /// Bytes of shards that this node has rebuilt or moved.
     pub repaired_bytes: u64,
-    /// Its shards that it found damaged or missing.
+    /// Number of its own shards that this node has found damaged or missing.
     pub damaged_shards: u64,
-    /// Stripes of which it had to compute a block.
+    /// Number of stripes in which this node had to reconstruct a block with Reed-Solomon decoding.
     pub decoded_stripes: u64,
 }
 
@@ -37,18 +37,18 @@ pub(super) struct Counters {
 }
 
 impl Scratch {
-    /// `None` if it does not exist.
+    /// Returns a description of the dataset, or `None` if it does not exist.
     pub fn dataset(&self, name: &DatasetName) -> Option<DatasetInfo> {
         describe(&*self.names.live(name, self.host.now_ms()).filter(|_| !self.awaits_peer())?, &self.members())
     }
 
-    /// The datasets whose names begin so, sorted.
+    /// Returns descriptions of the datasets whose names start with `name_prefix`, sorted by name.
     pub fn datasets(&self, name_prefix: &str) -> Vec<DatasetInfo> {
         let members = self.members();
         self.listed(name_prefix).iter().filter_map(|manifest| describe(manifest, &members)).collect()
     }
 
-    /// The names that begin so, sorted.
+    /// Returns the names of the datasets that start with `name_prefix`, sorted.
     pub fn names(&self, name_prefix: &str) -> Vec<DatasetName> {
         self.listed(name_prefix).iter().map(|manifest| manifest.name.clone()).collect()
     }
@@ -57,12 +57,13 @@ impl Scratch {
         if self.awaits_peer() { Vec::new() } else { self.names.all_live(name_prefix, self.host.now_ms()) }
     }
 
-    /// The [`crate::PutOptions::schema_tag`] that an append needs; `None` if the dataset does not exist.
+    /// Returns the [`crate::PutOptions::schema_tag`] that an append to the dataset must have, or `None` if the dataset does
+    /// not exist.
     pub fn schema_tag(&self, name: &DatasetName) -> Option<u64> {
         Some(self.names.live(name, self.host.now_ms())?.parts.first()?.schema_tag)
     }
 
-    /// This node's bytes and counts.
+    /// Returns this node's storage usage and counters.
     pub fn usage(&self) -> Usage {
         let (data_bytes, stored_bytes) = self.shards.usage();
         Usage {
@@ -75,7 +76,8 @@ impl Scratch {
         }
     }
 
-    /// The fewest nodes with this one's quota that hold all datasets with their redundancy. 0 without datasets.
+    /// Returns the minimum number of nodes needed to store all datasets with their redundancy, assuming that every node has
+    /// this node's quota. Returns 0 if there are no datasets.
     pub fn nodes_needed(&self) -> usize {
         let manifests = self.names.all_live("", self.host.now_ms());
         let mut fewest = 0;
@@ -91,7 +93,8 @@ impl Scratch {
             }
         }
         let nodes = ((fixed_bytes + adaptive_bytes) / (self.config.capacity_bytes.max(1) as f64 * TARGET_FILL)).ceil() as usize;
-        // However narrow the adaptive codes become, their parity fits one more node.
+        // Adaptive parts have one parity shard however few nodes they are spread over, so one extra node holds all their
+        // parity.
         fewest.max(nodes.saturating_add(usize::from(adaptive_bytes > 0.0)))
     }
 }

@@ -1,5 +1,6 @@
-//! The calls between nodes. A request is a version byte, a line of JSON, and the frames of a write. A response is JSON, or the frames of a
-//! read. A node that answers a call makes none, so calls cannot cycle.
+//! The calls between nodes. A request consists of a version byte, a line of JSON and, for a write, the frames. A response is
+//! JSON or, for a read, the frames. A node never calls another node while it handles a request, so calls cannot form a
+//! cycle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,39 +21,40 @@ use crate::{files, lock};
 
 const VERSION: u8 = 1;
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Sealing a shard waits until the disk has all of it.
+/// Timeout of a `Write` request. It is long because sealing a shard waits until the whole shard is synced to disk.
 const WRITE_TIMEOUT: Duration = Duration::from_mins(2);
 const MAX_FRAMES_BYTES: usize = MAX_WINDOW_STRIPES * FRAME_BYTES;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
-    /// → the free bytes of the quota and the disk. Fails if the node cannot write.
+    /// Returns the node's free bytes, limited by both its quota and its disk. Fails if the node cannot write.
     FreeBytes,
     Write {
         header: ShardHeader,
         stripe: u64,
         seal: bool,
     },
-    /// → frames, which the caller has to check.
+    /// Returns frames of a shard. They may be damaged, so the caller must verify their checksums.
     Read {
         key: ShardKey,
         stripe: u64,
         bytes: usize,
     },
-    /// Removes a shard whose upload was given up.
+    /// Removes a shard whose upload was abandoned.
     Discard {
         key: ShardKey,
     },
-    /// → whether the shard is there and intact.
+    /// Returns whether the node has the shard, sealed and not known to be damaged.
     Holds {
         key: ShardKey,
     },
-    /// → whether the node may still publish this shard.
+    /// Returns whether the node is still uploading or committing this shard, and so may still publish it.
     IsUploading {
         shard: Id,
     },
-    /// → `None` while another commit has the name, or else the digest of its manifest.
+    /// Tries to lock `name` for a commit. Returns the digest of the name's manifest, or `None` if another commit holds the
+    /// lock.
     Claim {
         name: DatasetName,
         claim: Id,
@@ -64,23 +66,23 @@ pub(super) enum Request {
     Merge {
         manifest: Arc<Manifest>,
     },
-    /// → the manifest, unless it has this digest.
+    /// Returns the manifest of `name`, or `None` if there is no manifest or its digest equals `unless`.
     Manifest {
         name: DatasetName,
         unless: Option<u64>,
     },
-    /// → the digests of all buckets, unless this is their XOR.
+    /// Returns the digests of all buckets of manifests, or `None` if their XOR equals `unless`.
     BucketDigests {
         unless: u64,
     },
-    /// → the bucket's names, with their digests.
+    /// Returns the name and the digest of each manifest in the bucket.
     Bucket {
         bucket: usize,
     },
 }
 
 impl Scratch {
-    /// Answers a request that another node sent by [`crate::Host::call`]. The host has to authenticate that node.
+    /// Handles a request that another node sent with [`crate::Host::call`]. The host must authenticate that node first.
     pub async fn answer(self: &Arc<Self>, request: Bytes) -> Result<Bytes> {
         let Some((&VERSION, rest)) = request.split_first() else {
             return Err(Error::new(ErrorKind::Unsupported, format!("this node reads scratch requests of version {VERSION}")));
@@ -91,7 +93,8 @@ impl Scratch {
         self.handle(parsed, request.slice_ref(halves.next().unwrap_or_default())).await
     }
 
-    /// Calls a node, which may be this one. Errors name it.
+    /// Sends `request` and `frames` to `node`, which may be this node, and returns the raw response. Errors include the
+    /// node's id.
     pub(super) async fn call_with(self: &Arc<Self>, node: &str, request: Request, frames: Bytes) -> Result<Bytes> {
         let response = if node == self.config.node {
             self.handle(request, frames).await
@@ -101,7 +104,7 @@ impl Scratch {
             drop(frames);
             self.host.call(node, message, timeout).await
         };
-        // To a user, a node that refuses this one's credentials or requests is as good as down.
+        // For a user, a node that rejects this node's credentials or requests is simply unavailable.
         response.map_err(|error| {
             let kind = if error.kind == ErrorKind::ResourceExhausted { error.kind } else { ErrorKind::Unavailable };
             Error::new(kind, format!("node {node}: {error}"))
@@ -151,7 +154,7 @@ impl Scratch {
         [MANIFESTS, SHARDS].iter().try_fold(quota, |free, name| Ok(free.min(files::room_in(&directory.join(name))?)))
     }
 
-    /// Removes retired versions if fewer bytes are free. Returns the free bytes.
+    /// Removes all retired versions if fewer than `bytes` bytes of the quota are free. Returns the free bytes afterwards.
     fn make_room(&self, bytes: usize) -> u64 {
         if self.shards.free_bytes() < bytes as u64 {
             self.remove_retired(u64::MAX);
@@ -159,7 +162,9 @@ impl Scratch {
         self.shards.free_bytes()
     }
 
-    /// Damaged frames are returned too: the others are of use. A missing shard has none.
+    /// Reads frames of a local shard, and marks the shard as damaged if any frame fails verification.
+    ///
+    /// The frames are returned even then, because the intact frames are still useful. A missing shard yields no bytes.
     fn read_shard(&self, key: &ShardKey, stripe: u64, bytes: usize) -> Result<Bytes> {
         if bytes > MAX_FRAMES_BYTES {
             return Err(Error::invalid(format!("a read of {bytes} bytes; the limit is {MAX_FRAMES_BYTES}")));

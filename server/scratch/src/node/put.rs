@@ -17,29 +17,33 @@ use crate::id::Id;
 use crate::manifest::{Manifest, Part};
 use crate::name::DatasetName;
 
-/// Every node keeps all manifests in memory.
+/// Maximum number of datasets and tombstones. The limit exists because every node keeps all manifests in memory.
 const MAX_NAMES: usize = 500_000;
-/// These three keep a manifest within one call between nodes.
+/// Maximum number of parts in a dataset. This limit and the next two keep a manifest small enough for one request between
+/// nodes.
 const MAX_PARTS: usize = 10_000;
 const MAX_SHARDS: usize = 40_000;
 const MAX_OWNER_BYTES: usize = 200;
-/// Tombstones outlive the data by this much, for clocks that differ.
+/// Milliseconds for which a tombstone is kept beyond the maximum TTL, to allow for clock skew between nodes.
 const TOMBSTONE_MARGIN_MS: u64 = 3_600_000;
 
-/// How a put is stored.
+/// Options that control how a put is stored.
 #[derive(Clone, Debug, Default)]
 pub struct PutOptions {
     /// What to do if the dataset exists.
     pub mode: PutMode,
-    /// Counts from the commit. An append can only extend the dataset's life, and keeps it without a TTL.
+    /// Time to live, counted from the commit. An append can only extend the dataset's lifetime. With `None`, an append
+    /// leaves the expiry unchanged, and a new dataset gets the default TTL.
     pub ttl: Option<Duration>,
-    /// Without it, an append is stored as the dataset's first part is. Otherwise the put survives one lost node, if there are two.
+    /// The redundancy of the new part. With `None`, an append uses the redundancy that was specified for the dataset's first
+    /// part. If there is none, the redundancy is chosen to survive the loss of one node, provided that there are two nodes.
     pub redundancy: Option<Redundancy>,
-    /// An append adds nothing if the dataset has a part with this token.
+    /// An idempotency token. An append adds nothing if the dataset already has a part with this token.
     pub token: Option<String>,
-    /// The caller's name.
+    /// The name of the caller, which is recorded as the owner of the part.
     pub owner: String,
-    /// An append fails unless the dataset has this tag, or is missing.
+    /// A tag that identifies the schema of the data. An append to an existing dataset fails if the dataset has a different
+    /// tag.
     pub schema_tag: u64,
 }
 
@@ -48,7 +52,7 @@ impl PutOptions {
         self.token.as_ref().map(|token| format!("{:032x}", xxh3_128(token.as_bytes())))
     }
 
-    /// The part of an append with the same token.
+    /// Returns the part that an earlier attempt of this append added, which is identified by having the same token.
     fn earlier_attempt<'a>(&self, manifest: &'a Manifest) -> Option<&'a Part> {
         let hash = self.token_hash().filter(|_| self.mode == PutMode::Append)?;
         manifest.parts.iter().find(|part| part.token.as_ref() == Some(&hash))
@@ -65,7 +69,7 @@ pub struct Put {
 }
 
 enum Stage {
-    /// The part may still turn out tiny, which decides its default redundancy.
+    /// The first bytes are buffered in memory, because the default redundancy depends on whether the part stays tiny.
     Buffering(Vec<u8>),
     Uploading(Upload),
     /// A write failed or was cancelled.
@@ -77,7 +81,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Scratch {
-    /// Begins a put. Refuses at once what its commit would refuse now.
+    /// Begins a put. Fails early if the commit would be rejected in the current state of the dataset and the cluster.
     pub async fn put(self: &Arc<Self>, name: DatasetName, mut options: PutOptions) -> Result<Put> {
         if let Some(ttl) = options.ttl.filter(|ttl| *ttl > self.config.max_ttl) {
             let max = format_duration(self.config.max_ttl);
@@ -116,7 +120,10 @@ impl Scratch {
         })
     }
 
-    /// The id of the next write. The manifest is expired up to its time, and will outlive all earlier writes.
+    /// Returns the id for the next write to `manifest`.
+    ///
+    /// Also removes the parts that have expired by the time of that id, and extends `keep_until_ms` so that the manifest
+    /// outlives all earlier writes.
     fn begin_write(&self, manifest: &mut Manifest) -> Id {
         let id = self.id_after(manifest.latest());
         manifest.expire(id.time_ms());
@@ -156,7 +163,8 @@ impl Scratch {
         Ok(())
     }
 
-    /// Adds a part, and sets its id and expiry.
+    /// Assigns `part` its id and expiry, and adds it to `manifest`. A retried append adds nothing, and is reported as a
+    /// duplicate.
     fn add_part(&self, manifest: &mut Manifest, mut part: Part, options: &PutOptions) -> Result<Written> {
         part.id = self.begin_write(manifest);
         let written = |manifest: &Manifest, part: &Part| Written {
@@ -179,7 +187,7 @@ impl Scratch {
         let after = |ttl: Duration| part.id.time_ms().saturating_add(millis(ttl));
         let stated_ms = options.ttl.map(after).or(manifest.expires_ms());
         part.expires_ms = stated_ms.unwrap_or_else(|| after(self.config.default_ttl.min(self.config.max_ttl)));
-        // Holders that are cut off would remove their shards at the old time.
+        // Unreachable holders would miss a TTL extension, and would remove their shards at the old expiry time.
         let members = self.responsive_members();
         let is_unavailable = |earlier: &Part| health(&earlier.layout, &members) == DatasetHealth::Unavailable;
         if Some(part.expires_ms) > manifest.expires_ms() && manifest.parts.iter().any(is_unavailable) {
@@ -205,7 +213,8 @@ fn check_nodes(name: &DatasetName, redundancy: Redundancy, nodes: usize) -> Resu
 }
 
 impl Put {
-    /// Takes the next bytes. Holds at most 4 MiB of them, and waits for the holders.
+    /// Writes the next bytes of the part. Buffers at most 4 MiB, and waits for the nodes that store the shards to accept the
+    /// rest.
     pub async fn write(&mut self, bytes: Bytes) -> Result<()> {
         self.size_bytes += bytes.len() as u64;
         match &mut self.stage {
@@ -222,8 +231,11 @@ impl Put {
         Ok(())
     }
 
-    /// Makes the bytes a part of the dataset. Returns once distinct nodes have all shards and the manifest, and all other members that
-    /// respond have the manifest. If the future is dropped, the put happens whole or not at all.
+    /// Commits the written bytes as a part of the dataset.
+    ///
+    /// Returns once every shard and the manifest are stored on the shard's holder, with a distinct node for each shard, and
+    /// all other members that respond have the manifest. If the future is dropped, the put takes effect either completely or
+    /// not at all.
     pub async fn commit(mut self, rows: u64) -> Result<Written> {
         let unwritten = |error: Error| Error::new(error.kind, format!("{error}; nothing was written"));
         let mut upload = self.take_upload().await.map_err(unwritten)?;
@@ -249,7 +261,9 @@ impl Put {
         scratch.commit(name, Some(upload), if is_holder { IfUnstored::Discard } else { IfUnstored::Ignore }, edit).await
     }
 
-    /// Chooses the holders, the first time. Leaves the put broken.
+    /// Takes the upload out of this put. On the first call, chooses the redundancy and the holders, and starts the upload.
+    ///
+    /// Leaves the put in `Stage::Broken`, so the caller must put the upload back in order to continue.
     async fn take_upload(&mut self) -> Result<Upload> {
         let buffer = match std::mem::replace(&mut self.stage, Stage::Broken) {
             Stage::Buffering(buffer) => buffer,
@@ -258,19 +272,21 @@ impl Put {
         };
         let needed = self.options.redundancy.map_or(2, Redundancy::shards);
         let (mut candidates, failure) = self.scratch.vetted_candidates(needed).await;
-        // The final size is unknown, and the fullest holder limits it. So the default leaves out nodes with far less room than two others.
+        // The final size is unknown, and the fullest holder limits it. The default redundancy therefore excludes nodes with
+        // less than a quarter of the free space of the second emptiest node.
         if let Some(second) = candidates.get(1).filter(|_| self.options.redundancy.is_none()) {
             let least_bytes = second.free_bytes / 4;
             candidates.retain(|candidate| candidate.free_bytes >= least_bytes);
         }
         let redundancy = self.options.redundancy.or_else(|| default_redundancy(self.size_bytes, &candidates));
-        // Other nodes that are full or silent fail the put. They do not reduce it to one copy.
+        // If the other nodes are full or unresponsive, the put fails instead of falling back to a single copy.
         let redundancy = redundancy.unwrap_or_else(|| Redundancy::cheapest_for(self.scratch.members().active().count().min(2)));
         check_nodes(&self.name, redundancy, candidates.len()).map_err(|error| match failure {
             Some(cause) => Error::new(cause.kind, format!("{error} ({cause})")),
             None => error,
         })?;
-        // Zones count more than room, unless a node has far less of it than the emptiest ones would have.
+        // Spreading over zones takes priority over free space, except for nodes with far less space than the emptiest nodes
+        // have.
         let least_bytes = candidates[redundancy.shards() - 1].free_bytes / 4;
         self.scratch.members().alternate_zones(&mut candidates, least_bytes);
         let content = self.scratch.id_after(Id::default());

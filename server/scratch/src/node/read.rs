@@ -1,11 +1,12 @@
-//! Reading a part from its holders.
+//! Reads a part from the nodes that hold its shards.
 //!
-//! 1. Each shard that has wanted blocks is asked for just those. If all arrive intact, nothing is decoded.
-//! 2. For stripes that lack one, further shards are asked, until each stripe has as many blocks as it has data blocks.
-//! 3. The missing blocks are computed from those.
+//! 1. The wanted blocks are requested from the shards that contain them. If all blocks arrive intact, nothing is decoded.
+//! 2. For stripes that still lack a wanted block, further shards are read until each stripe has enough blocks to be decoded.
+//! 3. The missing blocks are reconstructed from the blocks that were read.
 //!
-//! A read begins at step 2 if a wanted shard is known to be unavailable, and for copies, of which the nearest will do. Blocks count one by one,
-//! so two shards that are damaged in different stripes still serve.
+//! A read starts at step 2 if a wanted shard is known to be unavailable. It also does so for a part that is stored as
+//! copies, because the nearest copy is enough. Each block is verified separately, so two shards that are damaged in
+//! different stripes are both still useful.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::manifest::Part;
 use crate::name::DatasetName;
 use crate::stripe::{self, Framing};
 
-/// For each stripe, the blocks that are there, by the index of their shard.
+/// The blocks of a window, indexed by stripe and then by shard. A block that was not read is `None`.
 pub(super) type Blocks = Vec<Vec<Option<Bytes>>>;
 
 struct WindowRead<'a> {
@@ -33,20 +34,24 @@ struct WindowRead<'a> {
     part: &'a Part,
     stripes: Range<u64>,
     blocks: Blocks,
-    /// The shards whose holders failed, with the causes.
+    /// The index of each shard whose read failed, with the error.
     failures: Vec<(usize, Error)>,
-    /// By shard: whether others can replace it, should its holder begin to lag. One that lags already is the last resort.
+    /// For each shard, whether its read may be abandoned if its holder starts to lag, because other shards can replace it.
+    /// This is false for a holder that already lags, because such a holder is only read as a last resort.
     may_give_up: Vec<bool>,
 }
 
-/// The smallest range that has all of some ascending stripes.
+/// Returns the smallest range that contains all of `stripes`, which must be ascending, or `None` if there are none.
 fn span(mut stripes: impl Iterator<Item = u64>) -> Option<Range<u64>> {
     let first = stripes.next()?;
     Some(first..stripes.last().unwrap_or(first) + 1)
 }
 
 impl Scratch {
-    /// A current or retired part. Another node may have planned a read of a part whose manifest is still on its way here.
+    /// Returns the current or retired part with this id.
+    ///
+    /// If the part is unknown, fetches the manifest from the other members first. Another node may have planned a read of a
+    /// part whose manifest has not reached this node yet.
     pub(super) async fn find_part(self: &Arc<Self>, name: &DatasetName, id: Id) -> Result<Part> {
         if let Some(part) = self.known_part(name, id) {
             return Ok(part);
@@ -62,7 +67,7 @@ impl Scratch {
         self.names.live(name, now_ms)?.part(id).cloned().or_else(|| self.retired.read(name, now_ms, |part| part.id == id))
     }
 
-    /// Some bytes of a part, wherever its shards are by now.
+    /// Reads a byte range of a part. If the read fails and the part's shards have moved, retries at their new locations.
     pub(super) async fn read_part(self: &Arc<Self>, name: &DatasetName, id: Id, range: Range<u64>) -> Result<Vec<Bytes>> {
         let mut part = self.find_part(name, id).await?;
         loop {
@@ -82,7 +87,7 @@ impl Scratch {
 
     pub(super) async fn read_bytes(self: &Arc<Self>, name: &DatasetName, part: &Part, range: Range<u64>) -> Result<Vec<Bytes>> {
         let geometry = part.geometry();
-        // Where the range lies within a data block.
+        // Returns the portion of a data block that `range` covers, as offsets within the block.
         let overlap = |stripe, index| {
             let block = geometry.block_range(stripe, index);
             let start = range.start.max(block.start);
@@ -103,7 +108,8 @@ impl Scratch {
         Ok(bytes)
     }
 
-    /// At least the wanted blocks of a window, by stripe and shard.
+    /// Reads the blocks of `stripes` for which `is_wanted(stripe, shard index)` is true, and reconstructs any that are
+    /// unavailable. The result may also contain blocks that were not wanted.
     pub(super) async fn read_blocks(
         self: &Arc<Self>,
         name: &DatasetName,
@@ -182,7 +188,8 @@ impl WindowRead<'_> {
         &self.blocks[(stripe - self.stripes.start) as usize]
     }
 
-    /// Asks some shards for some stripes each, and keeps the intact blocks.
+    /// Reads the given stripes of each given shard concurrently, and stores the blocks that pass their checksum in
+    /// `self.blocks`.
     async fn fetch(&mut self, reads: Vec<(usize, Range<u64>)>) {
         let layout = &self.part.layout;
         let geometry = self.part.geometry();
@@ -209,7 +216,8 @@ impl WindowRead<'_> {
         }
     }
 
-    /// A holder that did not respond may return. Otherwise the data is lost.
+    /// Returns the error for a read that found too few blocks. It is `Unavailable` if a holder failed to respond, because
+    /// that holder may return. Otherwise the data is lost, and the error is `Corrupt`.
     fn failure(&self) -> Error {
         let redundancy = self.part.layout.redundancy;
         let too_few = format!("too few shards are left (redundancy {redundancy} needs {})", redundancy.data());

@@ -1,7 +1,8 @@
-//! Rebuilding lost shards, and handing a draining node's over.
+//! Rebuilds lost shards, and moves the shards of a draining node to other nodes.
 //!
-//! A dataset is inspected when its manifest or the membership changes. `plan.rs` decides what to do. New shards are sealed before their
-//! placements are published, and repair removes nothing: `sweep.rs` does. A repair that fails or is cancelled discards its upload.
+//! A dataset is inspected when its manifest or the membership changes. `plan.rs` decides what to do. New shards are sealed
+//! before their placements are published. Repair never removes the old shards: `sweep.rs` does that. A repair that fails or
+//! is cancelled discards its upload.
 
 mod plan;
 
@@ -26,22 +27,24 @@ use crate::stripe::Geometry;
 
 const LOG_TARGET: &str = "flightcache_scratch::repair";
 const DATASETS_AT_A_TIME: usize = 4;
-/// A manifest is published whole, so the repairs of small parts are published together, after this long at the latest.
+/// Interval at which the finished repairs of one dataset are published. Publishing sends the whole manifest, so the repairs
+/// of small parts are batched.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
-/// A failed repair is tried again after 1, 2, 4 … seconds, up to this power of two.
+/// A failed repair is retried after 1, 2, 4 … seconds. The longest delay is 2 to the power of this exponent, in seconds.
 const MAX_BACKOFF_EXPONENT: u32 = 6;
-/// A hand-over gives a dataset up after so many failures.
+/// Number of failed attempts after which a draining node stops waiting for a dataset's shards to move to other nodes.
 const HAND_OVER_ATTEMPTS: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct RepairState {
     queue: Mutex<BTreeMap<DatasetName, Inspection>>,
-    /// As of the last round.
+    /// The members that the previous repair round saw, used to detect membership changes.
     members: Mutex<Members>,
     absent_since: Mutex<HashMap<String, Instant>>,
-    /// When the bytes that were read so far are within the rate.
+    /// State of the rate limiter: the earliest time at which the next read for a repair or scrub may start.
     paced_until: Mutex<Option<Instant>>,
-    /// Set after a round in which this node was draining and had nothing more to try: the number of datasets that it could not hand over.
+    /// The number of datasets whose shards this draining node failed to move to other nodes. It is `Some` after a repair
+    /// round in which no dataset had attempts left.
     handed_over: watch::Sender<Option<usize>>,
 }
 
@@ -58,8 +61,8 @@ impl RepairState {
 }
 
 impl Scratch {
-    /// Returns once this draining node's shards are on other nodes, with the number of datasets for which that failed. Returns at once if no
-    /// other node is active.
+    /// Waits until this draining node's shards have moved to other nodes, and returns the number of datasets for which that
+    /// failed. Returns 0 immediately if no other node is active.
     pub async fn hand_over(&self) -> usize {
         if self.shards.usage().1 == 0 || self.members().active().all(|node| node == self.config.node) {
             return 0;
@@ -100,7 +103,8 @@ impl Scratch {
         }
     }
 
-    /// `None` while a dataset has attempts left.
+    /// Returns the number of datasets that this draining node failed to hand over, or `None` while any dataset has attempts
+    /// left.
     fn failed_hand_overs(&self, members: &Members) -> Option<usize> {
         let queue = lock(&self.repair.queue).clone();
         let has_work = |part: &Part| matches!(plan::need(part, &self.config.node, members, |_| false), Need::Work(_));
@@ -110,7 +114,8 @@ impl Scratch {
         left.try_fold(0, |failed, (_, inspection)| (inspection.failures >= HAND_OVER_ATTEMPTS).then_some(failed + 1))
     }
 
-    /// Returns whether a part waits for a holder. One part's failure does not stop the others' repair.
+    /// Repairs the parts of a dataset that this node is responsible for, and returns whether a part is waiting for an absent
+    /// holder to return. A failure of one part does not stop the repair of the other parts.
     async fn repair_dataset(self: &Arc<Self>, name: &DatasetName) -> Result<bool> {
         let Some(manifest) = self.names.live(name, self.host.now_ms()) else { return Ok(false) };
         let mut members = self.members();
@@ -124,7 +129,8 @@ impl Scratch {
                 Need::Work(indexes) => {
                     match self.repair_part(name, part, &indexes, !members.is_active(&self.config.node)).await {
                         Ok(upload) => sealed.push((part.id, upload)),
-                        // Only a change of the manifest or the members can help.
+                        // A retry cannot help until the manifest or the membership changes, and either change triggers a new
+                        // inspection.
                         Err(error) if error.kind == ErrorKind::Corrupt => {
                             tracing::error!(target: LOG_TARGET, %error, "cannot repair a scratch dataset");
                         }
@@ -180,7 +186,8 @@ impl Scratch {
         Ok(upload)
     }
 
-    /// Copies the shards that are still there, and computes the others.
+    /// Uploads the shards listed in `holders` to their new nodes. Shards that are still readable are copied, and lost shards
+    /// are reconstructed.
     async fn rebuild(self: &Arc<Self>, name: &DatasetName, part: &Part, holders: &[(usize, String)]) -> Result<Upload> {
         let geometry = part.geometry();
         let mut upload = Upload::of_shards(self, name, part.content, part.layout.clone(), holders);
@@ -207,14 +214,15 @@ impl Scratch {
         Ok(upload)
     }
 
-    /// A draining node has a deadline, and no rate.
+    /// Applies the repair rate limit to a read of `bytes`. A draining node is exempt, because it has to finish before a
+    /// deadline.
     async fn pace_repair(&self, bytes: u64) {
         if self.members().is_active(&self.config.node) {
             self.pace(bytes).await;
         }
     }
 
-    /// Counts bytes against the rate, and waits until those that were counted before are within it.
+    /// Charges `bytes` to the repair rate limit, and waits until the bytes that were charged earlier are within that rate.
     pub(super) async fn pace(&self, bytes: u64) {
         let cost = Duration::from_secs_f64(bytes as f64 / self.config.repair_bytes_per_second.max(1) as f64);
         let start = {

@@ -1,4 +1,5 @@
-//! Finding this node's damaged and missing shards, and marking them as lost in their manifests. Reads find some, but seldom touch parity.
+//! Finds this node's damaged and missing shards, and marks them as lost in their manifests. Ordinary reads detect some
+//! damage too, but they seldom touch parity shards.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +23,8 @@ const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 
 impl Scratch {
-    /// The shard stays until it has a replacement, as most of its blocks may be intact.
+    /// Marks a shard as damaged, and queues its loss to be reported. The shard is kept until it has a replacement, because
+    /// most of its blocks may be intact.
     pub(super) fn note_damage(&self, shard: &Shard) {
         shard.mark_damaged();
         lock(&self.unreported_losses).insert(shard.header.name.clone());
@@ -52,7 +54,8 @@ impl Scratch {
         placement.holder == self.config.node && !placement.is_lost
     }
 
-    /// Reads all shards in files once, at the rate of repairs, and pauses.
+    /// Verifies every shard that this node stores on disk once, within the repair rate limit, and then sleeps until the next
+    /// pass.
     pub(super) async fn scrub(self: &Arc<Self>) {
         if self.config.directory.is_none() {
             return;

@@ -1,7 +1,8 @@
-//! The datasets as an [`ObjectStore`], for reading. A dataset is a directory, and each part an object whose entity tag is its id.
+//! Exposes the datasets as a read-only [`ObjectStore`]. A dataset is a directory, and each part is an object whose entity
+//! tag is the part's id.
 //!
-//! Unlike other stores, it lists no subdirectories: `a/b` is a dataset of its own, and no part of `a`. Each error has a
-//! [`flightcache_proto::Error`] as its source.
+//! Unlike other stores, this store lists no subdirectories: `a/b` is a dataset of its own, and does not belong to `a`. Each
+//! error has a [`flightcache_proto::Error`] as its source.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,14 +30,14 @@ const WINDOWS_AT_A_TIME: usize = 2;
 struct ScratchStore(Arc<Scratch>);
 
 impl Scratch {
-    /// Reads the datasets. Its paths are the URLs after `scratch://`.
+    /// Returns a read-only object store over the datasets. An object's path is its URL without the `scratch://` prefix.
     pub fn object_store(self: &Arc<Self>) -> Arc<dyn ObjectStore> {
         Arc::new(ScratchStore(Arc::clone(self)))
     }
 }
 
 impl ScratchStore {
-    /// The parts of one version.
+    /// Lists the visible parts of the dataset at `directory`. All parts come from one version of the manifest.
     async fn parts(self, directory: Path) -> Result<Vec<ObjectMeta>> {
         let failed = |error| store_error(&directory, error);
         if directory.as_ref().is_empty() {

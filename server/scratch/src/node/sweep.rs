@@ -1,12 +1,17 @@
-//! What becomes of shards that no manifest places on this node. The membership alone never removes a sealed one.
+//! Garbage collection of the shards that no manifest places on this node. A membership change alone never removes a sealed
+//! shard.
 //!
 //! | shard | is removed when |
 //! |---|---|
-//! | unfinished | its writer says that it gave up, or has not responded for 10 seconds |
-//! | sealed, never published | its writer says that it gave up. The writer may have committed it, so otherwise it stays for the longest TTL |
-//! | superseded by a repair | the holders of its replacement confirm that they have that. If they cannot, it takes its place again |
+//! | unfinished | its writer reports that it abandoned the upload, or has not responded for 10 seconds |
+//! | sealed, never published | its writer reports that it abandoned the upload, or has not responded for the maximum TTL |
+//! | superseded by a repair | the holders of its replacement confirm that they have the replacement |
 //!
-//! Two nodes cannot each remove a shard for the other's: a shard yields only to a later placement, and only this sweep can place it again.
+//! A sealed shard is kept that long because its writer may have committed it. If the replacement of a superseded shard is
+//! unavailable, the superseded shard is put back into the manifest.
+//!
+//! Two nodes cannot each remove their shard in favor of the other's. A shard is only removed in favor of a later placement,
+//! and only this sweep can put a shard back into the manifest.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,16 +25,16 @@ use crate::manifest::{Part, Placement};
 use crate::shards::{Shard, ShardHeader, ShardKey};
 
 const LOG_TARGET: &str = "flightcache_scratch::sweep";
-/// A writer that has sent nothing for so long is asked.
+/// Milliseconds without data from a shard's writer after which the sweep asks the writer whether it is still uploading.
 const IDLE_MS: u64 = 1_000;
 const SILENT_WRITER_MS: u64 = 10_000;
 const SHARDS_AT_A_TIME: usize = 8;
 
-/// Where a shard stands in its dataset's manifest.
+/// The status of a local shard according to its dataset's manifest.
 enum Standing {
     Listed,
     Superseded(Box<Part>),
-    /// Its part was replaced. `change.rs` removes it.
+    /// The shard's part was replaced. `change.rs` removes the shard.
     Retired,
     Unpublished,
 }
@@ -66,7 +71,7 @@ impl Scratch {
         };
         let is_superseded = match placement_of(header, part) {
             Some(placement) if placement.shard == header.id && placement.holder == self.config.node => return Standing::Listed,
-            // Equal if this node's id has changed.
+            // The two are equal if the manifest lists this very shard under a previous id of this node.
             Some(placement) => placement.stamp >= header.id,
             None => part.layout.id > header.layout,
         };
@@ -85,7 +90,8 @@ impl Scratch {
                 shard.heard_ms.store(now_ms, Ordering::Relaxed);
                 return false;
             }
-            // A writer publishes before it ends its upload.
+            // A writer publishes the manifest before it ends its upload, so its manifest shows whether the shard was
+            // committed.
             Ok(false) => self.fetch_manifest(writer, name).await.is_ok() && !self.names.is_damaged(name),
             Err(_) => false,
         };
@@ -93,7 +99,10 @@ impl Scratch {
         (has_given_up || u128::from(silent_ms) >= patience_ms) && matches!(self.standing(shard), Standing::Unpublished)
     }
 
-    /// Returns whether a superseded shard can go. Places it again if that is better than its replacement.
+    /// Returns whether a shard that a repair has superseded can be removed.
+    ///
+    /// If the shard is intact, and its replacement is unavailable or shares a node with another shard of the part, this may
+    /// put the shard back into the manifest instead.
     async fn yield_or_return(self: &Arc<Self>, shard: &Shard, mut part: Part) -> bool {
         let header = &shard.header;
         let me = &self.config.node;
@@ -119,7 +128,7 @@ impl Scratch {
     }
 }
 
-/// `None` if the part has another layout.
+/// Returns the placement in `part` at this shard's index, or `None` if the part now has a different layout than the shard.
 fn placement_of<'a>(header: &ShardHeader, part: &'a Part) -> Option<&'a Placement> {
     part.layout.shards.get(header.index).filter(|_| part.layout.id == header.layout)
 }

@@ -1,11 +1,14 @@
-//! How manifests reach all nodes.
+//! Replicates manifests to all nodes.
 //!
 //! 1. The node that changes a manifest sends it to all members.
-//! 2. A node that sees a member appear fetches the manifests in which the two differ, and its reads and writes wait for that. So a node that
-//!    was down or cut off learns of deletes before it serves. A node that stood still does it with all members.
-//! 3. It does the same with one member every second, which makes up for lost calls. Equal nodes exchange one digest.
+//! 2. When a node sees a member appear, it fetches the manifests in which the two nodes differ, and its reads and writes
+//!    wait for that. A node that was down or partitioned therefore learns of deletes before it serves requests. A node whose
+//!    process was paused does this with all members.
+//! 3. Every second, a node also compares its manifests with one member, which makes up for lost requests. Nodes that agree
+//!    exchange only one digest.
 //!
-//! A node that restarts with datasets and remembers other members (`peers.rs`) serves none until step 2 has succeeded with one member.
+//! A node that restarts with datasets and remembers other members (`peers.rs`) serves no dataset until step 2 has succeeded
+//! with at least one member.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -27,9 +30,9 @@ use crate::name::DatasetName;
 use crate::names::combined;
 
 const LOG_TARGET: &str = "flightcache_scratch::sync";
-/// How long a request waits for step 2.
+/// Maximum time that a request waits for this node to fetch the manifests of new members.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
-/// A node that has not looked at the members for so long was paused, and others may have written without it.
+/// If a node has not checked the membership for this long, it assumes that it was paused and may have missed writes.
 const STANDSTILL: Duration = Duration::from_secs(1);
 const BUCKETS_AT_A_TIME: usize = 16;
 
@@ -39,21 +42,21 @@ type NodeRun = (String, u64);
 #[derive(Default)]
 pub(super) struct SyncState {
     has_joined: AtomicBool,
-    /// It had other members before its restart, and has met none since.
+    /// Whether this node had peers before its restart, and has not synchronized with any member since.
     pub(super) awaits_peer: AtomicBool,
     met: watch::Sender<Met>,
-    /// A request waits for a member to be met.
+    /// Wakes `meet_members` early when a request is waiting for the manifests of a new member.
     wanted: Notify,
     rounds: AtomicUsize,
 }
 
-/// The members whose manifests were fetched, or could not be.
+/// The members with which this node has synchronized its manifests, or has tried to and failed.
 #[derive(Default)]
 struct Met {
     runs: HashSet<NodeRun>,
-    /// The other members as `peers.rs` last noted them.
+    /// The other members at the time when they were last recorded in `peers.rs`.
     noted: Vec<Node>,
-    /// `None` until this node has joined.
+    /// When the membership was last checked, or `None` until this node has joined.
     as_of: Option<Instant>,
 }
 
@@ -72,30 +75,32 @@ fn run_of(node: &Node) -> NodeRun {
 }
 
 impl Scratch {
-    /// Says that the host has found the other members, or that there are none.
+    /// Signals that the host has discovered the other members, or has found that there are none.
     pub fn join(&self) {
         self.sync.has_joined.store(true, Ordering::Relaxed);
         self.sync.wanted.notify_one();
     }
 
-    /// Says that the members from before this node's restart are gone. Blocks.
+    /// Declares that the peers from before this node's restart are gone, so that it stops waiting for them. Blocks on file
+    /// I/O.
     pub fn forget_peers(&self) -> Result<()> {
         self.sync.awaits_peer.store(false, Ordering::Relaxed);
         self.peers.replace(BTreeSet::new())
     }
 
-    /// Whether its manifests may lack deletes that other nodes have acknowledged.
+    /// Returns whether this node has restarted and not yet reached a peer. Its manifests may then lack acknowledged deletes.
     pub(super) fn awaits_peer(&self) -> bool {
         self.sync.awaits_peer.load(Ordering::Relaxed)
     }
 
-    /// Returns once this node has the manifests of members that have just appeared, or after 30 seconds. Usually there are none.
+    /// Waits until this node has fetched the manifests of all newly appeared members, for at most 30 seconds. Usually there
+    /// are no such members, and this returns immediately.
     pub async fn catch_up(&self) {
-        // Reads and writes wait again, and report the failure.
+        // The error can be ignored here, because reads and writes wait again and report it.
         _ = self.caught_up().await;
     }
 
-    /// Like [`Scratch::catch_up`]. Fails unless this node may serve datasets then.
+    /// Like [`Scratch::catch_up`], but returns an error if this node still must not serve datasets after the wait.
     pub async fn caught_up(&self) -> Result<()> {
         self.meet_all().await?;
         if !self.awaits_peer() {
@@ -129,7 +134,7 @@ impl Scratch {
         let meetings: Vec<_> = members.iter().filter(is_new).map(|(node, _)| self.meet(node)).collect();
         let is_current = self.sync.met.borrow().is_current();
         let results = join_all(meetings).await;
-        // After a start or a standstill, at least one member has to respond.
+        // After a startup or a pause, at least one member has to respond before this node counts as caught up.
         if (!is_current || self.awaits_peer()) && !results.is_empty() && !results.contains(&true) {
             return;
         }
@@ -137,7 +142,8 @@ impl Scratch {
         self.sync.met.send_replace(Met { runs: members.into_iter().collect(), noted, as_of: Some(Instant::now()) });
     }
 
-    /// Remembers the other members, and returns them. A node that drains forgets none: the whole cluster may be stopping.
+    /// Records the other members in the `peers` file, and returns them. A draining node leaves the file unchanged, because
+    /// the whole cluster may be stopping.
     async fn note_peers(self: &Arc<Self>, nodes: Vec<Node>) -> Vec<Node> {
         if self.awaits_peer() && !self.names.has_live(self.host.now_ms()) {
             self.sync.awaits_peer.store(false, Ordering::Relaxed);
@@ -153,7 +159,8 @@ impl Scratch {
         others
     }
 
-    /// Tries twice, as a connection that broke during a partition fails once.
+    /// Fetches the differing manifests from `node`, and returns whether that succeeded. Tries twice, because a connection
+    /// that broke during a network partition fails on its first use.
     async fn meet(self: &Arc<Self>, node: &str) -> bool {
         if self.sync_with(node).await.is_ok() {
             return true;
@@ -196,18 +203,18 @@ impl Scratch {
         futures::stream::iter(differing).map(Ok).try_for_each_concurrent(BUCKETS_AT_A_TIME, fetch).await
     }
 
-    /// Merges a node's manifest of a name.
+    /// Fetches the manifest of `name` from `node`, and merges it into the local manifest.
     pub(super) async fn fetch_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
         let request = Request::Manifest { name: name.clone(), unless: self.names.digest(name) };
         if let Some(manifest) = self.call::<Option<Arc<Manifest>>>(node, request).await? {
             manifest.check()?;
-            // One that cannot be stored applies all the same, and that is logged.
+            // A manifest that cannot be stored is still applied in memory, and the failure is logged.
             _ = self.merge(manifest).await;
         }
         Ok(())
     }
 
-    /// Merges the manifests of a name from all members that respond.
+    /// Fetches the manifest of `name` from all members that respond, and merges the responses into the local manifest.
     pub(super) async fn refresh(self: &Arc<Self>, name: &DatasetName) {
         let others = self.other_members();
         join_all(others.iter().map(|node| self.unless_silent(node, self.fetch_manifest(node, name)))).await;
@@ -229,7 +236,8 @@ impl Scratch {
         }
     }
 
-    /// Merges the layouts of some parts, here and on all members. Nodes that fail get them by step 3.
+    /// Merges new layouts of parts into the local manifest, and sends the manifest to all members. A member that misses the
+    /// update gets it from the periodic comparison of manifests.
     pub(super) async fn publish_layouts(self: &Arc<Self>, name: &DatasetName, layouts: Vec<(Id, Layout)>) {
         if layouts.is_empty() {
             return;

@@ -17,7 +17,8 @@ use crate::name::DatasetName;
 use crate::shards::{ShardHeader, ShardKey};
 use crate::stripe::{self, BLOCK_BYTES, Geometry};
 
-/// Up to this size, the default is copies: a read then needs one node, and the bytes do not matter.
+/// Parts up to this many bytes are stored as plain copies by default. A read then needs only one node, and the extra space
+/// is negligible.
 pub(super) const TINY_BYTES: u64 = BLOCK_BYTES as u64;
 
 /// A member that can take a shard.
@@ -26,23 +27,26 @@ pub(super) struct Candidate {
     pub(super) free_bytes: u64,
 }
 
-/// Some shards of one layout on their way. Dropping it discards them, unless they were [kept](Upload::keep). If this node dies, the holders'
-/// sweep does that.
+/// An upload in progress of some or all shards of one layout.
+///
+/// Dropping the upload discards its shards, unless they were [kept](Upload::keep). If this node dies, the sweep on each
+/// holder removes them.
 pub(super) struct Upload {
     scratch: Arc<Scratch>,
     name: DatasetName,
     pub(super) content: Id,
-    /// With the new shards in their places.
+    /// The part's layout, including the placements of the shards that are being uploaded.
     pub(super) layout: Layout,
-    /// The indexes of the new shards.
+    /// The indexes in `layout` of the shards that are being uploaded.
     indexes: Vec<usize>,
     next_stripe: u64,
-    /// Less than a window of bytes.
+    /// Bytes that were written but not yet sent. They are sent as soon as they fill a window.
     pending: BytesMut,
     discards_on_drop: bool,
 }
 
-/// The widest code with one parity shard for which enough candidates have room. `None` if not even two copies fit.
+/// Returns the redundancy with one parity shard and the most data shards for which enough candidates have free space, or
+/// `None` if not even two copies fit. `candidates` must be sorted by free space, descending.
 pub(super) fn default_redundancy(size_bytes: u64, candidates: &[Candidate]) -> Option<Redundancy> {
     let widest = candidates.len().min(if size_bytes <= TINY_BYTES { 2 } else { Redundancy::MAX_SHARDS });
     let fits = |&redundancy: &Redundancy| {
@@ -52,12 +56,13 @@ pub(super) fn default_redundancy(size_bytes: u64, candidates: &[Candidate]) -> O
 }
 
 impl Scratch {
-    /// The active members that respond and can write, the emptiest first; and why another one cannot.
+    /// Returns the active members that respond and can write, sorted by free space, descending. If a member failed, also
+    /// returns the error of one such member.
     pub(super) async fn candidates(self: &Arc<Self>) -> (Vec<Candidate>, Option<Error>) {
         self.candidates_among(self.members().active().map(str::to_owned).collect()).await
     }
 
-    /// Like [`Scratch::candidates`], without the members that are set aside, if so many others are left.
+    /// Like [`Scratch::candidates`], but excludes unhealthy members as long as at least `needed` candidates remain.
     pub(super) async fn vetted_candidates(self: &Arc<Self>, needed: usize) -> (Vec<Candidate>, Option<Error>) {
         let members = self.members();
         let is_well = join_all(members.active().map(|node| self.host.vet(node)).collect::<Vec<_>>()).await;
@@ -78,21 +83,24 @@ impl Scratch {
         (candidates, failure)
     }
 
-    /// A place for a new shard, which wins against one with the stamp `after`.
+    /// Creates the placement of a new shard on `holder`, and registers the shard as being uploaded. In a merge, the new
+    /// placement wins over a placement whose stamp is `after`.
     fn new_placement(&self, holder: &str, after: Id) -> Placement {
         let id = self.id_after(after);
         lock(&self.uploads).insert(id);
         Placement { stamp: id, is_lost: false, holder: holder.to_owned(), shard: id, checksum: 0 }
     }
 
-    /// Holders that do not respond find out by their sweep.
+    /// Requests that each holder remove its shard. A holder that does not respond removes the shard later, in its sweep.
     async fn discard(self: Arc<Self>, shards: Vec<(String, ShardKey)>) {
         join_all(shards.iter().map(|(holder, key)| self.call::<()>(holder, Request::Discard { key: key.clone() }))).await;
     }
 }
 
 impl Upload {
-    /// A whole new layout on the first candidates, of which there have to be enough. It wins against the layout `after`.
+    /// Starts an upload of all shards of a new layout, which wins a merge over the layout whose id is `after`.
+    ///
+    /// The shards go to the first nodes of `candidates`, which must contain at least one node for each shard.
     pub(super) fn of_layout(
         scratch: &Arc<Scratch>,
         name: &DatasetName,
@@ -104,12 +112,13 @@ impl Upload {
         let id = scratch.id_after(after);
         let mut shards: Vec<Placement> =
             candidates[..redundancy.shards()].iter().map(|candidate| scratch.new_placement(&candidate.node, id)).collect();
-        // Parity is seldom read, so it must not always be on the same nodes.
+        // Parity shards are seldom read, so rotate the holders to spread the read load over all nodes.
         shards.rotate_left(id.low_bits() as usize % redundancy.shards());
         Self::new(scratch, name, content, Layout { id, redundancy, shards }, (0..redundancy.shards()).collect())
     }
 
-    /// New holders for the shards with some indexes.
+    /// Starts an upload that replaces some shards of an existing layout. `holders` gives each shard's index and its new
+    /// node.
     pub(super) fn of_shards(
         scratch: &Arc<Scratch>,
         name: &DatasetName,
@@ -137,7 +146,7 @@ impl Upload {
         }
     }
 
-    /// Takes the part's next bytes, and sends each window that they complete.
+    /// Buffers the next bytes of the part, and sends each complete window to the holders.
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         let window_bytes = stripe::window_stripes(self.layout.redundancy) * stripe::stripe_bytes(self.layout.redundancy);
         while let Some((head, rest)) = bytes.split_at_checked(window_bytes - self.pending.len()) {
@@ -149,7 +158,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Sends the rest, and returns once all holders have their shards durably.
+    /// Sends the remaining bytes, and returns once all holders have stored their shards durably.
     pub(super) async fn seal(&mut self) -> Result<()> {
         self.flush(true).await
     }
@@ -162,7 +171,8 @@ impl Upload {
         self.send(&stripes, seal).await
     }
 
-    /// Sends the blocks of the next stripes. Each stripe has to have those of the new shards.
+    /// Sends the blocks of the next stripes to the holders. Each stripe must contain a block for every shard that is being
+    /// uploaded.
     pub(super) async fn send(&mut self, stripes: &[Vec<Option<Bytes>>], seal: bool) -> Result<()> {
         let first = self.next_stripe;
         self.next_stripe += stripes.len() as u64;
@@ -194,12 +204,12 @@ impl Upload {
         failure.map_or(Ok(()), |error| Err(self.name.error(error.kind, error)))
     }
 
-    /// The shards may be published from now on. Drop the upload once they are.
+    /// Keeps the shards when the upload is dropped, so that they can be published. Drop the upload once they are published.
     pub(super) fn keep(&mut self) {
         self.discards_on_drop = false;
     }
 
-    /// Returns once the holders have freed the space.
+    /// Discards the uploaded shards, and returns once the holders have freed the space.
     pub(super) async fn discard(mut self) {
         Arc::clone(&self.scratch).discard(self.new_shards()).await;
         self.discards_on_drop = false;

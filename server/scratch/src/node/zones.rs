@@ -1,4 +1,5 @@
-//! Spreading a part's shards over zones. No I/O. Nodes without a zone count as one zone, so nothing changes in a cluster without any.
+//! Spreads a part's shards over zones. This module does no I/O. All nodes without a zone count as one zone, so a cluster
+//! without zones is unaffected.
 
 use std::collections::HashMap;
 
@@ -11,12 +12,12 @@ impl Members {
         self.zones.get(node).map(String::as_str)
     }
 
-    /// How many of these holders are in the zone of `node`.
+    /// Returns how many of `holders` are in the same zone as `node`.
     pub(super) fn in_zone_of(&self, node: &str, holders: &[&str]) -> usize {
         holders.iter().filter(|holder| self.zone_of(holder) == self.zone_of(node)).count()
     }
 
-    /// Orders candidates so that the zones take turns. Those with less room than `least_bytes` come last.
+    /// Reorders `candidates` round-robin by zone. Candidates with fewer than `least_bytes` free bytes come last.
     pub(super) fn alternate_zones(&self, candidates: &mut [Candidate], least_bytes: u64) {
         let mut counts = HashMap::new();
         let mut turns = HashMap::new();
@@ -26,7 +27,10 @@ impl Members {
         candidates.sort_by_key(|candidate| (candidate.free_bytes < least_bytes, turns[&candidate.node]));
     }
 
-    /// A shard in a zone whose loss the part would not survive, with the nodes that would spread the part better by taking it.
+    /// Finds a zone that holds so many shards that the part would not survive the loss of the zone.
+    ///
+    /// Returns the index of one shard in that zone, and the nodes to which moving the shard would improve the spread.
+    /// Returns `None` if there is no such zone or no such node, or if any shard is unavailable.
     pub(super) fn crowded_shard(&self, layout: &Layout) -> Option<(usize, Vec<&str>)> {
         if self.zones.is_empty() || !layout.shards.iter().all(|shard| self.can_serve(shard)) {
             return None;

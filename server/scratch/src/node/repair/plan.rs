@@ -1,7 +1,7 @@
-//! What one node should do about one part. No I/O.
+//! Decides which repairs of a part this node should do. This module does no I/O.
 //!
-//! A draining node moves its own shards. All other work falls to the first active holder. If two nodes disagree on that,
-//! both do the work, and the later placement wins.
+//! A draining node moves its own shards. The first active holder of the part does all other work. If two nodes disagree
+//! about which node that is, both do the work, and the later placement wins.
 
 use flightcache_proto::write::{DatasetHealth, Redundancy};
 
@@ -11,21 +11,22 @@ use crate::node::info::health;
 use crate::node::upload::{Candidate, TINY_BYTES, default_redundancy};
 
 pub(super) enum Need {
-    /// Nothing, until the manifest or the membership changes.
+    /// This node has nothing to do until the manifest or the membership changes.
     Nothing,
-    /// A holder may still return.
+    /// The part is degraded, but an absent holder may still return, so the part must be checked again later.
     Wait,
-    /// New holders for the shards with these indexes. Without any, another code.
+    /// The shards with these indexes need new holders. An empty list means that the part needs a different redundancy.
     Work(Vec<usize>),
 }
 
 pub(super) enum Plan {
-    /// The indexes of shards, with their new holders.
+    /// Upload each listed shard, given by its index, to the new holder that is paired with it.
     Place(Vec<(usize, String)>),
     Recode(Redundancy),
 }
 
-/// `is_overdue` says whether an absent node has been away for the repair delay.
+/// Returns what the node `me` has to do for `part`. `is_overdue` returns whether an absent node has been gone for at least
+/// the repair delay.
 pub(super) fn need(part: &Part, me: &str, members: &Members, is_overdue: impl Fn(&str) -> bool) -> Need {
     let layout = &part.layout;
     let shards = &layout.shards;
@@ -37,7 +38,7 @@ pub(super) fn need(part: &Part, me: &str, members: &Members, is_overdue: impl Fn
         let is_everywhere = layout.redundancy.is_copies() && !has_room;
         return if own.is_empty() || active == 0 || is_everywhere { Need::Nothing } else { Need::Work(own) };
     }
-    // Damaged shards may still have enough intact blocks between them.
+    // Shards that are marked as lost count too, because their intact blocks may together be enough to rebuild the part.
     let present = shards.iter().filter(|placement| members.contains(&placement.holder)).count();
     if first_active.is_none_or(|first| first.holder != me) || present < layout.redundancy.data() || !has_room {
         return Need::Nothing;
@@ -47,7 +48,7 @@ pub(super) fn need(part: &Part, me: &str, members: &Members, is_overdue: impl Fn
         members.can_serve(&shards[*at]) && shards[..*at].iter().any(|other| !other.is_lost && other.holder == shards[*at].holder)
     };
     let indexes: Vec<usize> = (0..shards.len()).filter(is_gone).chain((0..shards.len()).filter(shares_node)).collect();
-    // A wider code is not worth rewriting everything whenever the cluster grows. Leaving copies is.
+    // Re-encoding every part with more shards whenever the cluster grows is not worth the cost. Replacing plain copies is.
     let has_outgrown_copies =
         layout.redundancy.is_copies() && active > shards.len() && (shards.len() == 1 || part.size_bytes > TINY_BYTES);
     if !indexes.is_empty() || part.is_adaptive && has_outgrown_copies {
@@ -61,13 +62,13 @@ pub(super) fn need(part: &Part, me: &str, members: &Members, is_overdue: impl Fn
     }
 }
 
-/// In this order:
+/// Chooses how to repair the shards of `part` at `indexes`. In order of preference:
 ///
-/// 1. Each shard goes to a node that has none of the part.
-/// 2. If there are too few of those, an adaptive part gets the code that fits the nodes.
-/// 3. Otherwise a draining node's shards join others, so that no more are lost with it.
+/// 1. Each shard goes to a node that holds no shard of the part.
+/// 2. If there are too few such nodes, an adaptive part is re-encoded with a redundancy that fits the available nodes.
+/// 3. Otherwise, a draining node's shards go to nodes that already hold a shard, so that they are not lost when it stops.
 ///
-/// In steps 1 and 3, the zone with the fewest shards is preferred. `None` if no node has room.
+/// In steps 1 and 3, the zone with the fewest shards is preferred. Returns `None` if no node has enough free space.
 pub(super) fn plan(
     part: &Part,
     indexes: &[usize],
