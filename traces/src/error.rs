@@ -1,22 +1,22 @@
-//! How reading, writing and generating traces fails.
+//! The errors that reading, writing and generating traces can return.
 
 use std::io;
 
 /// An error of this crate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The input or the output failed.
+    /// Reading the input or writing the output failed.
     #[error("trace: {0}")]
     Io(#[from] io::Error),
-    /// A line is not what it should be.
+    /// A line of the trace is invalid.
     #[error("trace line {line}: {problem}")]
     Line {
-        /// Counted from 1, headers and empty lines included.
+        /// The line number, starting at 1. Headers and empty lines are counted too.
         line: u64,
-        /// What is wrong with it.
+        /// The reason why the line is invalid.
         problem: Problem,
     },
-    /// A generator or an importer was given a parameter it cannot work with.
+    /// A generator or an importer was given an invalid parameter.
     #[error("{0}")]
     Parameter(String),
 }
@@ -30,89 +30,89 @@ impl Error {
     }
 }
 
-/// What is wrong with a line.
+/// The reason why a line of a trace is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    /// Longer than a MiB.
+    /// The line is longer than 1 MiB.
     #[error("longer than 1 MiB")]
     TooLong,
-    /// Not text.
+    /// The line is not valid UTF-8.
     #[error("not UTF-8: save the file as UTF-8")]
     NotUtf8,
-    /// Not the JSON form of an access.
+    /// The line cannot be parsed as the JSON form of an access.
     #[error("not an access: {0}")]
     Json(String),
-    /// A list that goes by column has another length than the columns.
+    /// A field that must have one entry for each column has a different number of entries.
     #[error("{columns} columns, but {len} entries in `{field}`")]
     Length {
-        /// How many columns the access has.
+        /// Number of columns in the access.
         columns: usize,
-        /// The list.
+        /// The name of the field that has the wrong length.
         field: &'static str,
-        /// Its length.
+        /// Number of entries in that field.
         len: usize,
     },
-    /// An access without a row group has other columns than [`crate::WHOLE_OBJECT`].
+    /// An access without a row group has columns other than [`crate::WHOLE_OBJECT`].
     #[error("without a row group, `columns` must be [\"*\"]")]
     WholeObject,
-    /// Times run backwards.
+    /// The line's time is before a start time that an earlier line gave.
     #[error("time {at_us} µs is before {start_us} µs, the start that an earlier line states")]
     Time {
-        /// The line's time.
+        /// The time of this line, in microseconds.
         at_us: u64,
-        /// What it should not precede.
+        /// The earliest time that this line may have, in microseconds.
         start_us: u64,
     },
-    /// The first line is not the header.
+    /// The first line is not the expected header. The value is that header.
     #[error("expected the header `{0}`")]
     Header(&'static str),
     /// A field is missing or malformed.
     #[error("column {column} is not {expected}")]
     Field {
-        /// Counted from 1.
+        /// The position of the field's column, starting at 1.
         column: usize,
-        /// What it should hold.
+        /// A description of what the field should contain.
         expected: &'static str,
     },
     /// The trace names a file whose size is not known.
     #[error("no size is known for file {0}")]
     UnknownFile(u64),
-    /// The file is not text; the value says what it is.
+    /// The file is binary rather than text. The value describes the detected format, such as a workbook.
     #[error("this is {0}, not text: unpack it, or save it as CSV")]
     Binary(&'static str),
-    /// The first line of what should be JSON Lines is no JSON object.
+    /// JSON Lines were expected, but the first line is not a JSON object.
     #[error("not JSON Lines: convert a CSV trace with `flightcache-bench import` first")]
     NotJsonLines,
     /// The file is empty, or has only a header.
     #[error("the file has no requests")]
     NoRequests,
-    /// A row of text stands where a request should.
+    /// A row that should be a request contains no number, as in a title or a note.
     #[error("no cell is a number: remove titles, units and notes; libcachesim skips one header with `has-header=true`")]
     NoNumbers,
-    /// The header's names contradict the default columns, and do not name all of them.
+    /// The header's names contradict the default column order, but do not identify every required column.
     #[error("the header is not in the order time, object, size: set `time-col`, `obj-id-col` and `obj-size-col`")]
     ColumnOrder,
-    /// A quoted cell reaches the end of the file, or is longer than a MiB.
+    /// A quoted cell is not closed before the end of the file, or within 1 MiB.
     #[error("a quote is never closed")]
     OpenQuote,
-    /// A comma within a value seems to have split its cell.
+    /// An unquoted comma within a value seems to have split the value into several cells.
     #[error("{cells} cells instead of {expected}: put quotes around a value that contains a comma, such as \"1,024\"")]
     SplitCell {
-        /// Cells of this row.
+        /// Number of cells in this row.
         cells: usize,
-        /// Cells of the header or of another row.
+        /// Number of cells expected, based on the header or on another row.
         expected: usize,
     },
-    /// A number such as `1.024`, in a file that does not show which decimal mark it uses.
+    /// A number such as `1.024` is ambiguous, because nothing else in the file shows which decimal mark it uses.
     #[error("column {column} is ambiguous, its mark may separate thousands or decimals: save numbers without thousands marks")]
     Ambiguous {
-        /// Counted from 1.
+        /// The position of the number's column, starting at 1.
         column: usize,
     },
     /// A number such as `1.63305E+12`, whose last digits a spreadsheet has dropped.
     #[error("column {column} was rounded to scientific notation: format the column as a number or as text, and save it again")]
     Rounded {
-        /// Counted from 1.
+        /// The position of the number's column, starting at 1.
         column: usize,
     },
 }

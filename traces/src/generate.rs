@@ -10,65 +10,68 @@ use crate::trace::{Access, Trace};
 
 const ROW_BYTES: u64 = 20 * 8;
 
-/// How much is asked, and how often.
+/// The number and the arrival rate of the requests in a generated trace.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RequestLoad {
-    /// Makes it repeatable.
+    /// Seed of the random number generator. The same seed gives the same trace.
     pub seed: u64,
-    /// Requests in all.
+    /// Total number of requests.
     pub requests: u64,
     /// Mean requests per second. The gaps between them are exponential: Poisson arrivals.
     pub rate_per_s: f64,
 }
 
-/// Objects that are asked for by Zipf's law: the one of rank k with a probability proportional to 1 / k^exponent.
+/// A set of objects whose popularity follows Zipf's law: the object of rank k is requested with a probability proportional
+/// to 1 / k^exponent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct HotObjects {
-    /// How many, named `1.parquet` (the most popular) and so on.
+    /// Number of objects. They are named by rank, starting with `1.parquet` for the most popular.
     pub objects: u64,
-    /// How uneven: with 0 all are alike.
+    /// The Zipf exponent. A higher value skews requests towards popular objects, and 0 makes all objects equally popular.
     pub exponent: f64,
-    /// Decoded bytes of each.
+    /// Decoded size of each object in bytes.
     pub object_bytes: u64,
 }
 
-/// A table that is read in sequence: each scan goes on where the last one ended, and starts over at the table's end.
+/// Sequential scans over a table. Each scan continues where the previous scan ended, and wraps around at the end of the
+/// table.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct SequentialScans {
-    /// Share of the requests that belong to scans, 0 to 1.
+    /// Fraction of all requests that belong to scans, from 0 to 1.
     pub share: f64,
-    /// Requests of one scan; they follow each other, one for each object.
+    /// Number of consecutive requests in one scan. Each request reads one object.
     pub length: u64,
-    /// Objects of the table, named `scan-1.parquet` and so on.
+    /// Number of objects in the table. They are named `scan-1.parquet`, `scan-2.parquet` and so on.
     pub objects: u64,
-    /// Decoded bytes of each.
+    /// Decoded size of each object in bytes.
     pub object_bytes: u64,
 }
 
-/// Arrivals that pause, an interrupted Poisson process (Kuczura, Bell System Technical Journal 52, 1973): on and off times
-/// are exponential.
+/// Bursty arrivals, modelled as an interrupted Poisson process (Kuczura, Bell System Technical Journal 52, 1973). The
+/// durations of bursts and pauses are exponentially distributed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct OnOff {
-    /// Mean seconds of a burst; requests arrive at the load's rate.
+    /// Mean duration of a burst in seconds. During a burst, requests arrive at the rate of the `RequestLoad`.
     pub mean_on_s: f64,
-    /// Mean seconds between bursts; nothing arrives.
+    /// Mean duration of the pause between bursts in seconds. No requests arrive during a pause.
     pub mean_off_s: f64,
 }
 
-/// Requests for hot objects.
+/// Generates a trace of requests for objects with Zipf-distributed popularity.
 pub fn zipf(load: RequestLoad, hot: HotObjects) -> Result<Trace> {
     let hot = hot.sampler()?;
     Ok(load.trace(load.gaps()?, hot))
 }
 
-/// Requests for hot objects, interrupted by scans.
+/// Generates a trace of requests for objects with Zipf-distributed popularity, interrupted by sequential scans.
 pub fn scan_mix(load: RequestLoad, hot: HotObjects, scans: SequentialScans) -> Result<Trace> {
     let SequentialScans { share, length, objects, object_bytes } = scans;
     if !(0.0..=1.0).contains(&share) || length == 0 || objects == 0 {
         return Err(Error::parameter("scans: the share must be 0 to 1, length and objects at least 1"));
     }
     let mut hot = hot.sampler()?;
-    // With this chance that a scan starts where none runs, `share` of the requests belong to scans in the mean.
+    // The probability of starting a scan when none is running, chosen so that on average `share` of the requests belong to
+    // scans.
     let start = share / (length as f64 * (1.0 - share) + share);
     let (mut left, mut next) = (0, 0);
     Ok(load.trace(load.gaps()?, move |random: &mut StdRng| {
@@ -85,13 +88,13 @@ pub fn scan_mix(load: RequestLoad, hot: HotObjects, scans: SequentialScans) -> R
     }))
 }
 
-/// Requests for hot objects, in bursts.
+/// Generates a trace of requests for objects with Zipf-distributed popularity, which arrive in bursts.
 pub fn bursts(load: RequestLoad, hot: HotObjects, on_off: OnOff) -> Result<Trace> {
     let hot = hot.sampler()?;
     let OnOff { mean_on_s, mean_off_s } = on_off;
     let (mean_on_s, mean_off_s) = (positive("mean_on_s", mean_on_s)?, positive("mean_off_s", mean_off_s)?);
     let mut gaps = load.gaps()?;
-    // The first burst lasts its mean time.
+    // The first burst lasts exactly the mean duration.
     let mut on_s = mean_on_s;
     let with_pauses = move |random: &mut StdRng| {
         let on_until_next_s = gaps(random);
@@ -107,13 +110,14 @@ pub fn bursts(load: RequestLoad, hot: HotObjects, on_off: OnOff) -> Result<Trace
 }
 
 impl RequestLoad {
-    /// Seconds between arrivals.
+    /// Returns a function that samples the time between two arrivals, in seconds.
     fn gaps(self) -> Result<impl FnMut(&mut StdRng) -> f64> {
         let mean_s = 1.0 / positive("rate_per_s", self.rate_per_s)?;
         Ok(move |random: &mut StdRng| exponential(mean_s, random))
     }
 
-    /// Alternates between `gap_s` and `object`, which gives a name and bytes.
+    /// Builds the trace. For each request, `gap_s` gives the seconds since the previous request, and `object` gives the name
+    /// and the size in bytes of the object to read.
     fn trace(self, mut gap_s: impl FnMut(&mut StdRng) -> f64, mut object: impl FnMut(&mut StdRng) -> (String, u64)) -> Trace {
         let mut random = StdRng::seed_from_u64(self.seed);
         let mut at_s = 0.0;

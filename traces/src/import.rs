@@ -1,12 +1,13 @@
-//! Traces of others: the two-column CSV of ISTZIIO, and CSV as libCacheSim reads it.
+//! Imports traces in third-party formats: the two-column CSV of ISTZIIO, and CSV as libCacheSim reads it.
 //!
 //! Each row becomes a request for a whole object named `{id}.parquet`. Times are shifted so that the first is 0.
 //!
-//! A file that a spreadsheet has saved gives the same trace as the plain one, or an error with the line and the cause:
+//! A file that a spreadsheet has saved gives the same trace as the plain file, or an error with the line and the cause:
 //!
 //! 1. `rows` finds the delimiter and splits the text into cells.
-//! 2. `columns` tells the header from a request, and finds the columns.
-//! 3. `number` reads each number, with a decimal point and with a decimal comma. At the end of the file one of them is chosen.
+//! 2. `columns` distinguishes the header from a request, and finds the columns.
+//! 3. `number` parses each number twice, with a decimal point and with a decimal comma. One of the two is chosen at the end
+//!    of the file.
 
 use std::io::BufRead;
 use std::str::FromStr;
@@ -25,17 +26,18 @@ use rows::{Row, Rows};
 /// The header of ISTZIIO's traces.
 pub const TWO_COLUMN_HEADER: &str = "timestamp,file_index";
 
-/// Size of an object.
+/// The size of an object, in bytes and in rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectSize {
-    /// Decoded bytes.
+    /// Size of the decoded data in bytes.
     pub bytes: u64,
-    /// Rows.
+    /// Number of rows.
     pub rows: u64,
 }
 
-/// Reads [`TWO_COLUMN_HEADER`] and lines of milliseconds and file index; `size_of` tells how large a file is. The first column may
-/// be called `timestamp_ms`.
+/// Reads a CSV trace with the header [`TWO_COLUMN_HEADER`], in which each row has a time in milliseconds and a file index.
+///
+/// `size_of` returns the size of the file with a given index. The first column may also be called `timestamp_ms`.
 pub fn two_column(input: impl BufRead, size_of: impl Fn(u64) -> Option<ObjectSize>) -> Result<Trace> {
     let format = Format {
         names: &TWO_COLUMN_NAMES,
@@ -52,21 +54,22 @@ pub fn two_column(input: impl BufRead, size_of: impl Fn(u64) -> Option<ObjectSiz
     })
 }
 
-/// Where a CSV has what; columns are counted from 1, as libCacheSim counts them.
+/// The column positions and the delimiter of a libCacheSim CSV trace. Columns are counted from 1, as in libCacheSim.
 ///
-/// Parsed from libCacheSim's `--trace-type-params`: `time-col=2, obj-id-col=5, obj-size-col=4, delimiter=;, has-header=true`.
-/// What is not given is as in [`LibCacheSim::default`]. The default columns yield to a header's names, such as `size,key,time`.
+/// Parsed from libCacheSim's `--trace-type-params`: `time-col=2, obj-id-col=5, obj-size-col=4, delimiter=;,
+/// has-header=true`. Omitted parameters take their values from [`LibCacheSim::default`]. A header with known names, such as
+/// `size,key,time`, overrides the default column positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LibCacheSim {
-    /// Seconds, whole or fractional, since any epoch.
+    /// The column that holds the request's time, in whole or fractional seconds since any epoch.
     pub time_col: usize,
-    /// The object's name; any text.
+    /// The column that holds the object's name, which may be any text.
     pub obj_id_col: usize,
-    /// Bytes.
+    /// The column that holds the object's size in bytes.
     pub obj_size_col: usize,
-    /// Between fields. A tab, `;`, `|` or `,` is used instead if it fits the first line better.
+    /// The field delimiter. A tab, `;`, `|` or `,` is used instead if it fits the first line better.
     pub delimiter: char,
-    /// Whether the first line is skipped. A header with known names is skipped anyway.
+    /// Whether the first line is a header and must be skipped. A header with known column names is skipped regardless.
     pub has_header: bool,
 }
 
@@ -81,7 +84,7 @@ impl FromStr for LibCacheSim {
 
     fn from_str(text: &str) -> Result<Self> {
         let mut layout = Self::default();
-        // `delimiter=,` would be split in two; the part after it is empty.
+        // Splitting at commas turns `delimiter=,` into `delimiter=` and an empty part, which is skipped.
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let refused = || Error::parameter(format!("trace parameters: cannot use `{part}`"));
             let (name, value) = part.split_once('=').ok_or_else(refused)?;
@@ -94,7 +97,7 @@ impl FromStr for LibCacheSim {
                 "delimiter" if value == "\\t" => layout.delimiter = '\t',
                 "delimiter" => layout.delimiter = value.parse().map_err(|_| refused())?,
                 "has-header" => layout.has_header = value.parse().map_err(|_| refused())?,
-                // Ids are text here, whatever they look like.
+                // Accepted but ignored, because object ids are always treated as text.
                 "obj-id-is-num" => {}
                 _ => return Err(refused()),
             }
@@ -108,12 +111,12 @@ impl LibCacheSim {
         Columns { time: self.time_col, object: self.obj_id_col, size: Some(self.obj_size_col) }
     }
 
-    /// The columns, if the first row is a header.
+    /// Returns the column positions to use if `row`, the first row of the file, is a header, and `None` if it is a request.
     fn header(&self, row: &Row<'_>) -> Result<Option<Columns>, Problem> {
         let columns = self.columns();
         let named = LIB_CACHE_SIM_NAMES.find(&row.cells);
         let has_numbers = columns.numbers_in(&row.cells) > 0;
-        // Where the first line is empty, `has_header` has skipped that.
+        // If line 1 is empty, `has_header` refers to that line, so a later row with numbers is a request.
         let is_header = if has_numbers { self.has_header && row.line == 1 } else { self.has_header || named.is_some() };
         match named {
             _ if !is_header => Ok(None),
@@ -124,7 +127,7 @@ impl LibCacheSim {
     }
 }
 
-/// Reads a CSV of `layout`. The rows of the answers are not known: 0.
+/// Reads a libCacheSim CSV trace with the given `layout`. The format has no row counts, so `rows` is 0 in every access.
 pub fn lib_cache_sim(input: impl BufRead, layout: &LibCacheSim) -> Result<Trace> {
     let format = Format {
         names: &LIB_CACHE_SIM_NAMES,
@@ -146,31 +149,33 @@ pub fn lib_cache_sim(input: impl BufRead, layout: &LibCacheSim) -> Result<Trace>
 
 const SECOND_US: u64 = 1_000_000;
 
-/// What distinguishes the two formats.
+/// The properties in which the two-column format and the libCacheSim format differ.
 struct Format {
     names: &'static Names,
-    /// Where there is no header.
+    /// The column positions to use if the file has no header.
     columns: Columns,
     /// The delimiter that the user gave.
     delimiter: Option<char>,
     time_unit: &'static str,
     time_unit_us: u64,
-    /// What the column of whole numbers holds.
+    /// Describes the content of the integer column for error messages, such as "a file index".
     integer: &'static str,
 }
 
-/// A row whose numbers wait for the file's decimal mark.
+/// A parsed row whose numbers may still be ambiguous, until the file's decimal mark is known.
 struct ParsedRow {
     line: u64,
     time: Readings,
-    /// Empty where the object is a file index.
+    /// The object's id. Empty if the format identifies objects by a file index.
     id: String,
     integer: Readings,
 }
 
 impl Format {
-    /// One request for each row. `header` returns the columns if the first row is a header. `object` makes a name and a size of a
-    /// row's id and whole number.
+    /// Reads a CSV file into a trace with one request for each row.
+    ///
+    /// `header` returns the column positions if the first row is a header. `object` returns the object's name and size,
+    /// given a row's id and the value of its integer column.
     fn read(
         &self,
         input: impl BufRead,
@@ -205,7 +210,7 @@ impl Format {
             return Err(Problem::NoRequests.at(first_line.unwrap_or(1)));
         }
 
-        // Semicolons come from the locales with a decimal comma.
+        // Files with semicolons usually come from locales that use a decimal comma.
         let assume_whole = if delimiter == ';' { Assume::Nothing } else { Assume::CommaIsThousands };
         let has_fractions = self.time_unit_us == SECOND_US && (delimiter != ';' || self.delimiter == Some(';'));
         let assume_time = if has_fractions { Assume::PointIsDecimal } else { assume_whole };

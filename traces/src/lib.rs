@@ -1,4 +1,4 @@
-//! Access traces: what was asked of a cache, when, and how much of it any cache of a given size could have held.
+//! Access traces, which record what was requested from a cache and when, and a simulator that computes their hit rates.
 //!
 //! ```text
 //!  original (embedded CSV) --\
@@ -7,10 +7,10 @@
 //!                                simulate (Lru | Belady | any Policy) --> HitRates
 //! ```
 //!
-//! Nothing here opens a file or a socket, and no clock is read.
+//! This crate opens no files or sockets, and does not read the clock.
 //!
-//! Reading order: [`trace`] (the format), [`original`] and [`import`] (traces of others), [`generate`] (synthetic ones),
-//! [`mod@simulate`] (what hit rate was possible), [`error`] (how reading fails).
+//! Reading order: [`trace`] (the format), [`original`] and [`import`] (third-party traces), [`generate`] (synthetic traces),
+//! [`mod@simulate`] (achievable hit rates), [`error`] (the error types).
 
 pub mod error;
 pub mod generate;

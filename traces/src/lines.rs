@@ -1,5 +1,5 @@
-//! Numbered lines of bounded length, from text as editors and spreadsheets save it: UTF-8 or UTF-16, with or without a byte
-//! order mark, with LF, CRLF or CR.
+//! Reads numbered lines of bounded length from text as editors and spreadsheets save it: UTF-8 or UTF-16, with or without a
+//! byte order mark, and with LF, CRLF or CR line endings.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read as _};
 
@@ -7,19 +7,19 @@ use flightcache_proto::saved::SavedText;
 
 use crate::error::{Error, Problem, Result};
 
-/// Longer lines are refused.
+/// Maximum length of a line in bytes. A longer line is an error.
 pub(crate) const MAX_LINE_BYTES: usize = 1 << 20;
 
-/// Reads one line at a time.
+/// A reader that returns one line at a time, with its line number.
 pub(crate) struct Lines<'a> {
-    /// UTF-8, without a byte order mark.
+    /// The input, converted to UTF-8 and without a byte order mark.
     input: Box<dyn BufRead + 'a>,
     line: Vec<u8>,
     next_number: u64,
 }
 
 impl<'a> Lines<'a> {
-    /// Finds the encoding by the first bytes.
+    /// Creates a reader, and detects the encoding from the first bytes of `input`. Fails on workbooks and compressed files.
     pub(crate) fn new(mut input: impl BufRead + 'a) -> Result<Self> {
         let mut start = Vec::new();
         input.by_ref().take(4).read_to_end(&mut start)?;
@@ -37,7 +37,8 @@ impl<'a> Lines<'a> {
         Ok(Self { input, line: Vec::new(), next_number: 1 })
     }
 
-    /// The next line's number, counted from 1, and its text without the line end.
+    /// Returns the next line's number, starting at 1, and its text without the line ending. Returns `None` at the end of the
+    /// input.
     pub(crate) fn read(&mut self) -> Result<Option<(u64, &str)>> {
         let number = self.next_number;
         self.line.clear();
@@ -74,7 +75,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// Consumes the next byte if it is `byte`.
+    /// Consumes the next byte if it equals `byte`, and returns whether it did.
     fn skip(&mut self, byte: u8) -> Result<bool> {
         let is_next = self.peek()? == Some(byte);
         self.input.consume(usize::from(is_next));
@@ -86,7 +87,8 @@ fn is_line_end(byte: u8) -> bool {
     matches!(byte, b'\n' | b'\r')
 }
 
-/// Calls `each` with every line and its number, counted from 1. What it refuses becomes an error with that number.
+/// Calls `each` with the number, starting at 1, and the text of every line. Stops at the first problem that `each` returns,
+/// and reports it with the line number.
 pub(crate) fn for_each_line(input: impl BufRead, mut each: impl FnMut(u64, &str) -> Result<(), Problem>) -> Result<()> {
     let mut lines = Lines::new(input)?;
     while let Some((number, text)) = lines.read()? {

@@ -1,4 +1,5 @@
-//! The traces Flightcache is compared with its predecessor on; `original/README.md` says where they come from.
+//! The embedded traces on which Flightcache is compared with its predecessor. `original/README.md` says where they come
+//! from.
 
 use crate::import::{ObjectSize, two_column};
 use crate::trace::Trace;
@@ -11,10 +12,10 @@ const FILES: [(&str, &str); 5] = [
     ("repeat", include_str!("../original/trace_repeat.csv")),
 ];
 
-/// Float64 columns of each file, named `0` to `19`.
+/// Number of Float64 columns in each file of the original traces. The columns are named `0` to `19`.
 pub const COLUMNS: u64 = 20;
 
-/// The original traces by name. Objects are called `{index}.parquet`.
+/// Returns the original traces with their names. Their objects are named `{index}.parquet`.
 ///
 /// # Panics
 /// Never: the files are part of this crate, and a test reads them all.
@@ -22,7 +23,7 @@ pub fn all() -> [(&'static str, Trace); 5] {
     FILES.map(|(name, csv)| (name, two_column(csv.as_bytes(), object_size).expect("the embedded traces are well-formed")))
 }
 
-/// Size of the file with this index; `None` if the traces have no such file.
+/// Returns the size of the file with this index, or `None` if the original traces have no such file.
 pub fn object_size(file: u64) -> Option<ObjectSize> {
     let rows = match file {
         1..=9 => 5_500,

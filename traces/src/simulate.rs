@@ -1,11 +1,11 @@
-//! Offline cache simulation: what hit rate a policy reaches on a trace, in no time and without any data.
+//! Offline cache simulation: computes the hit rate of a policy on a trace, without waiting and without reading any data.
 //!
 //! ```text
 //!  Trace --intern--> items in order --next use--> Policy::access(key, bytes, request, next_use) --hit?--> HitRates
 //! ```
 //!
-//! An item is what a cache holds or does not: one column of one row group, or a whole object. Every access loads what is
-//! missing at once, so two requests never wait for the same load; first accesses count as misses like all others.
+//! An *item* is the unit of caching: one column of one row group, or a whole object. A miss loads the item instantly, so two
+//! requests never wait for the same load. The first access to an item counts as an ordinary miss.
 
 mod belady;
 mod lru;
@@ -19,46 +19,49 @@ pub use lru::Lru;
 
 use crate::trace::Trace;
 
-/// A column of a row group of an object, numbered from 0 in the order of first access.
+/// Identifies a cache item: one column of one row group, or a whole object. Items are numbered from 0 in order of first
+/// access.
 pub type ItemKey = u32;
 
-/// What decides which items are resident.
+/// A cache admission and eviction policy, which decides which items are cached during a simulation.
 pub trait Policy {
-    /// Tells of an access to an item of `bytes` by the request with this number, and returns whether the item was resident.
-    /// An item always has the same size. `next_use` is when it is accessed again, as a count of the accesses before that,
-    /// and is meant for policies that may look into the future.
+    /// Records that request number `request` accesses the item `key`, of size `bytes`, and returns whether that was a cache
+    /// hit.
+    ///
+    /// An item has the same size in every call. `next_use` is the zero-based position of the item's next access among all
+    /// accesses, or `None` if there is none. It is meant for offline policies, which may look into the future.
     fn access(&mut self, key: ItemKey, bytes: u64, request: u64, next_use: Option<u64>) -> bool;
 }
 
-/// How much was found resident.
+/// The accesses and cache hits of a simulation, counted by requests, by items and by bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HitRates {
-    /// Requests.
+    /// Total number of requests.
     pub requests: u64,
-    /// Requests that found all of their items; a request for none counts.
+    /// Number of requests whose items were all cached. A request that accesses no items counts as a hit.
     pub request_hits: u64,
-    /// Accesses to items.
+    /// Total number of item accesses.
     pub items: u64,
-    /// Accesses that found the item.
+    /// Number of item accesses that were cache hits.
     pub item_hits: u64,
-    /// Bytes of the accessed items.
+    /// Total bytes of all item accesses.
     pub bytes: u64,
-    /// Bytes of the accessed items that were found.
+    /// Bytes of the item accesses that were cache hits.
     pub byte_hits: u64,
 }
 
 impl HitRates {
-    /// Share of the requests that missed nothing, 0 to 1.
+    /// Returns the fraction of requests that had no cache miss, from 0 to 1.
     pub fn by_requests(&self) -> f64 {
         share(self.request_hits, self.requests)
     }
 
-    /// Share of the accesses to items that were hits, 0 to 1.
+    /// Returns the fraction of item accesses that were cache hits, from 0 to 1.
     pub fn by_items(&self) -> f64 {
         share(self.item_hits, self.items)
     }
 
-    /// Share of the bytes that were found, 0 to 1.
+    /// Returns the fraction of accessed bytes that were cache hits, from 0 to 1.
     pub fn by_bytes(&self) -> f64 {
         share(self.byte_hits, self.bytes)
     }
@@ -68,7 +71,7 @@ fn share(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-/// Runs `trace` against `policy`, which brings its own capacity and should be empty.
+/// Replays `trace` against `policy`, and returns the hit counts. The policy determines the capacity, and should start empty.
 ///
 /// # Panics
 /// If the trace has more than 2³² different items.
@@ -94,17 +97,17 @@ pub fn simulate(trace: &Trace, policy: &mut impl Policy) -> HitRates {
     rates
 }
 
-/// Bytes of all items together: with this capacity nothing is evicted.
+/// Returns the total size in bytes of the distinct items in `trace`. A cache of this capacity never has to evict.
 pub fn footprint_bytes(trace: &Trace) -> u64 {
     Items::of(trace).bytes.into_iter().fold(0, u64::saturating_add)
 }
 
-/// The items of a trace.
+/// The items that a trace accesses, with their keys and sizes.
 struct Items {
-    /// By access.
+    /// The key of the item for each access, in the order of the trace.
     keys: Vec<ItemKey>,
-    /// By item: its size when it was last found resident, or more if a later access says so. Encoding changes the size of a
-    /// chunk.
+    /// The size in bytes of each item, indexed by key. A chunk's size changes when it is encoded, so this is the size at the
+    /// item's last recorded hit, or the largest size of any later access if that is greater.
     bytes: Vec<u64>,
 }
 
@@ -127,7 +130,8 @@ impl Items {
     }
 }
 
-/// For each access, the position of the next one to the same of `items` items; found in one pass from the end.
+/// Returns, for each access in `keys`, the position of the next access to the same item. `items` is the number of distinct
+/// items.
 fn next_uses(keys: &[ItemKey], items: usize) -> Vec<Option<u64>> {
     let mut upcoming = vec![None; items];
     let mut next_uses: Vec<_> =

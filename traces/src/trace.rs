@@ -1,21 +1,21 @@
-//! The format: JSON Lines, one line for each row group that a request reads.
+//! The trace format: JSON Lines, with one line for each row group that a request reads.
 //!
 //! ```json
 //! {"at_us":0,"request":1,"url":"s3://lake/t.parquet","row_group":0,"columns":["a","b"],"bytes":[48000,1200],"rows":6000,"hit":[true,false]}
 //! {"at_us":8000,"request":2,"url":"11.parquet","row_group":null,"columns":["*"],"bytes":[96000000],"rows":600000}
 //! ```
 //!
-//! Lines with the same number belong to one request, which starts when the first of them says; none of its lines is earlier.
-//! Whoever records writes a request when it ends, or in pieces while it goes on. So a file may be in any order apart from
-//! that: [`Trace::read`] puts requests in the order of their starts, and makes the lines of each follow each other.
+//! Lines with the same `request` number belong to one request. Its first line gives its start time, and none of its other lines
+//! may have an earlier time. A server writes a request's lines when the request ends, or in batches while it runs, so the lines
+//! of a file may otherwise be in any order. [`Trace::read`] sorts the requests by start time, and groups the lines of each.
 //!
-//! A server marks each line that it records with the format's version, as that many tabs after the opening brace. Released readers
-//! refuse any other line or field, and JSON ignores tabs.
+//! A server marks each line that it records with the format version, written as that number of tabs after the opening brace.
+//! Tabs are used because JSON ignores them, whereas released readers reject any additional line or field.
 //!
 //! | tabs | a column's `bytes` |
 //! |---|---|
 //! | 2 | its size in memory. Reused results have lines too |
-//! | none | taken as they are: decoded bytes up to 0.1.2, as in version 2 in 0.1.3, or what a generator or an import stated |
+//! | none | used as given: decoded bytes up to 0.1.2, as in version 2 in 0.1.3, or what a generator or an import stated |
 
 use std::collections::{HashMap, HashSet};
 use std::io::{BufRead, Write};
@@ -30,70 +30,70 @@ mod shared;
 
 use shared::AccessInterner;
 
-/// The version of the lines that a server records. A change of any field's meaning raises it.
+/// The format version of the lines that a server records. Increment it whenever the meaning of a field changes.
 const VERSION: usize = 2;
 
-/// The one column of an access to a whole object.
+/// The column name that stands for all columns. It is the only column of an access to a whole object.
 pub const WHOLE_OBJECT: &str = "*";
 
-/// Names of columns, in order. Lines of a trace that is read share equal ones: there are many lines, and few names.
+/// An ordered list of column names. Accesses read from one trace share equal lists, as a trace has many lines but few names.
 pub type ColumnNames = Arc<[Arc<str>]>;
 
 static ALL_COLUMNS: LazyLock<ColumnNames> = LazyLock::new(|| Arc::new([Arc::from(WHOLE_OBJECT)]));
 
-/// What a request reads of one row group, or of an object as a whole.
+/// One line of a trace: a request's read of one row group, or of a whole object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Access {
     /// Microseconds since the trace's start.
     pub at_us: u64,
-    /// Number of the request; no other request of the trace has it.
+    /// The number of the request that this access belongs to. Each request of a trace has a different number.
     pub request: u64,
-    /// The object: a URL, or a name that the player puts a prefix in front of.
+    /// The object that is read: either a URL, or a relative name to which the replay adds a prefix.
     #[serde(with = "shared::text")]
     pub url: Arc<str>,
-    /// The row group; `None`: the whole object, and the only column is [`WHOLE_OBJECT`].
+    /// The index of the row group. `None` means the whole object, in which case the only column is [`WHOLE_OBJECT`].
     pub row_group: Option<u32>,
-    /// The columns read.
+    /// The names of the columns that are read.
     #[serde(with = "shared::list")]
     pub columns: ColumnNames,
-    /// What each column takes in the cache: its weight if it is resident, or else as it is loaded. Older servers recorded decoded
-    /// bytes.
+    /// For each column, its size in the cache in bytes: the cached size on a hit, and the size as loaded on a miss. Older
+    /// servers recorded the decoded size instead.
     pub bytes: Vec<u64>,
-    /// Rows of the answer that come from here; 0 if it is not known.
+    /// Number of rows that this access contributes to the response, or 0 if unknown.
     pub rows: u64,
-    /// Whether it was resident, by column, if the trace was recorded.
+    /// For each column, whether it was a cache hit. Only traces that a server recorded have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hit: Option<Vec<bool>>,
 }
 
 impl Access {
-    /// The reading of an object as a whole.
+    /// Creates an access that reads a whole object.
     pub fn whole_object(at_us: u64, request: u64, url: impl Into<Arc<str>>, bytes: u64, rows: u64) -> Self {
         let columns = Arc::clone(&ALL_COLUMNS);
         Self { at_us, request, url: url.into(), row_group: None, columns, bytes: vec![bytes], rows, hit: None }
     }
 
-    /// Reads a line, without its line feed.
+    /// Parses and validates one line of a trace, given without its line feed.
     pub fn from_line(line: &str) -> Result<Self, Problem> {
         let version = line.trim_start().strip_prefix('{').unwrap_or_default().bytes().take_while(|byte| *byte == b'\t').count();
         if version > VERSION {
             return Err(Problem::Json(format!("its version is {version}, and this program reads up to {VERSION}: upgrade it")));
         }
         let access: Self = serde_json::from_str(line).map_err(|e| {
-            // The position would name line 1, of one.
+            // Remove the position from the message: `serde_json` sees only this line, so it would always report line 1.
             Problem::Json(e.to_string().replace(&format!(" at line {} column {}", e.line(), e.column()), ""))
         })?;
         access.check()?;
         Ok(access)
     }
 
-    /// The line, without its line feed. What cannot be read back is not written.
+    /// Serializes the access as one line, without a line feed. Fails if the line could not be read back.
     pub fn to_line(&self) -> Result<String, Problem> {
         self.line_of_version(0)
     }
 
-    /// As [`Self::to_line`], with the version of what a server records.
+    /// Like [`Self::to_line`], but marks the line with the format version, as a server does when it records a trace.
     #[doc(hidden)]
     pub fn to_recorded_line(&self) -> Result<String, Problem> {
         self.line_of_version(VERSION)
@@ -119,14 +119,14 @@ impl Access {
     }
 }
 
-/// A request: lines with the same number, which follow each other in a [`Trace`].
+/// One request of a [`Trace`]: the consecutive accesses that have the same request number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// Its number in the trace.
+    /// The request's number, which is unique within the trace.
     pub number: u64,
-    /// Microseconds between the trace's start and the request's.
+    /// The start of the request, in microseconds since the start of the trace.
     pub at_us: u64,
-    /// What it reads; never empty.
+    /// The accesses that the request makes. Never empty.
     pub accesses: &'a [Access],
 }
 
@@ -135,13 +135,14 @@ impl<'a> Request<'a> {
         Self { number: accesses[0].request, at_us: accesses[0].at_us, accesses }
     }
 
-    /// The objects it reads, in the order of their first use.
+    /// Returns the distinct URLs of the objects that the request reads, in order of first access.
     pub fn urls(&self) -> Vec<&'a str> {
         distinct(self.accesses.iter().map(|access| &*access.url))
     }
 
-    /// The objects in that order, each with the columns it reads of it, in the order of their first use; [`WHOLE_OBJECT`] stands
-    /// for all.
+    /// Returns the URL of each object that the request reads, with the columns that it reads from that object.
+    ///
+    /// Objects and columns are in order of first access. [`WHOLE_OBJECT`] stands for all columns.
     pub fn objects(&self) -> Vec<(&'a str, Vec<&'a str>)> {
         let mut accesses: HashMap<&str, Vec<&Access>> = HashMap::new();
         for access in self.accesses {
@@ -157,16 +158,18 @@ fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     names.filter(|name| seen.insert(*name)).collect()
 }
 
-/// What was asked of a cache, in order.
+/// A sequence of requests to a cache, ordered by start time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
-    /// The lines.
+    /// The accesses, one for each line of the trace. The accesses of one request are adjacent.
     pub accesses: Vec<Access>,
 }
 
 impl Trace {
-    /// Reads JSON Lines, and sorts them by their requests' starts, then numbers. Lines of a request stay in the order of the
-    /// file, and must not be earlier than its first one.
+    /// Reads a trace in JSON Lines format, and sorts its requests by start time and then by number.
+    ///
+    /// The lines of one request keep their order from the file. Fails if a line has an earlier time than its request's first
+    /// line.
     pub fn read(input: impl BufRead) -> Result<Self> {
         let mut trace = Self::default();
         let mut shared = AccessInterner::default();
@@ -188,7 +191,7 @@ impl Trace {
         Ok(trace)
     }
 
-    /// Writes JSON Lines.
+    /// Writes the trace in JSON Lines format.
     pub fn write(&self, mut output: impl Write) -> Result<()> {
         for (line, access) in (1..).zip(&self.accesses) {
             let text = access.to_line().map_err(|problem| Error::Line { line, problem })?;
@@ -197,12 +200,13 @@ impl Trace {
         Ok(output.flush()?)
     }
 
-    /// The requests, in order.
+    /// Returns an iterator over the requests, in the order of the trace.
     pub fn requests(&self) -> impl Iterator<Item = Request<'_>> {
         self.accesses.chunk_by(|a, b| a.request == b.request).map(Request::new)
     }
 
-    /// The same accesses at `factor` times their times: 0.5 is twice as fast, 0 all at once.
+    /// Multiplies the time of every access by `factor`. With 0.5 the trace runs twice as fast, and with 0 all requests start
+    /// at once.
     #[must_use]
     pub fn scaled_time(mut self, factor: f64) -> Self {
         for access in &mut self.accesses {

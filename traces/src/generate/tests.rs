@@ -11,7 +11,7 @@ fn seconds(trace: &Trace) -> f64 {
     trace.accesses.last().unwrap().at_us as f64 / 1e6
 }
 
-/// The value is within `tolerance`, a share, of what is expected.
+/// Asserts that a value is within the relative `tolerance` of the expected value.
 fn assert_near(value: f64, expected: f64, tolerance: f64) {
     assert!((value / expected - 1.0).abs() < tolerance, "{value} is not near {expected}");
 }
@@ -68,7 +68,7 @@ fn scans_take_their_share_in_whole_sequences() {
         }
         let runs = trace.accesses.chunk_by(|a, b| a.url.starts_with("scan") == b.url.starts_with("scan"));
         let mut scans = runs.filter(|run| run[0].url.starts_with("scan")).map(<[Access]>::len);
-        // The trace may end within the last.
+        // The trace may end in the middle of the last scan.
         scans.next_back();
         assert!(scans.all(|run| (run as u64).is_multiple_of(SCANS.length)));
     }
@@ -78,7 +78,7 @@ fn scans_take_their_share_in_whole_sequences() {
 fn bursts_pause() {
     let steady = seconds(&zipf(LOAD, HOT).unwrap());
     let trace = bursts(LOAD, HOT, ON_OFF).unwrap();
-    // On for a fifth of the time.
+    // Bursts take up a fifth of the time.
     assert_near(seconds(&trace), 5.0 * steady, 0.3);
     let pauses = trace.accesses.windows(2).filter(|pair| pair[1].at_us - pair[0].at_us > 1_000_000).count();
     assert!((50..150).contains(&pauses), "{pauses} pauses in about 100 bursts");

@@ -1,10 +1,10 @@
-//! Which column holds what, by position or by the header's names, and whether a row's cells are still in their columns.
+//! Locates the time, object and size columns, by position or by header name, and detects rows whose cells have shifted.
 
 use super::number::{Readings, is_digits};
 use super::rows::Row;
 use crate::error::{Problem, Result};
 
-/// Names of a format's columns, in lower case and without spaces or punctuation.
+/// The header names that a format accepts for each column, in lower case and without spaces or punctuation.
 pub(super) struct Names {
     time: &'static [&'static str],
     object: &'static [&'static str],
@@ -21,7 +21,7 @@ pub(super) const LIB_CACHE_SIM_NAMES: Names = Names {
 };
 
 impl Names {
-    /// The columns of a header that names each of them once.
+    /// Returns the column positions if `header` names each required column exactly once.
     pub(super) fn find(&self, header: &[&str]) -> Option<Columns> {
         let only = |names: &[&str]| match positions(header, names)[..] {
             [column] => Some(column),
@@ -34,7 +34,7 @@ impl Names {
         Some(Columns { time: only(self.time)?, object: only(self.object)?, size })
     }
 
-    /// Whether the header gives one of these columns the name of another.
+    /// Returns whether `header` gives one of `columns` a name that belongs to another, such as `size` for the time column.
     pub(super) fn contradict(&self, header: &[&str], columns: Columns) -> bool {
         let roles =
             [(self.time, Some(columns.time)), (self.object, Some(columns.object)), (self.size.unwrap_or(&[]), columns.size)];
@@ -42,23 +42,23 @@ impl Names {
     }
 }
 
-/// The columns with one of these names, counted from 1.
+/// Returns the positions, starting at 1, of the cells in `header` that match one of `names`.
 fn positions(header: &[&str], names: &[&str]) -> Vec<usize> {
     let plain = |cell: &str| cell.chars().filter(|c| c.is_alphanumeric()).collect::<String>().to_lowercase();
     (1..).zip(header).filter(|(_, cell)| names.contains(&plain(cell).as_str())).map(|(column, _)| column).collect()
 }
 
-/// Positions, counted from 1.
+/// The positions of the time, object and size columns, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Columns {
     pub(super) time: usize,
     pub(super) object: usize,
-    /// `None` if the object is a file index, which implies the size.
+    /// The position of the size column, or `None` if the object column holds a file index, which implies the size.
     pub(super) size: Option<usize>,
 }
 
 impl Columns {
-    /// The column of whole numbers: the size, or the file index.
+    /// Returns the position of the column that holds integers: the size if there is one, and otherwise the file index.
     pub(super) fn integer(self) -> usize {
         self.size.unwrap_or(self.object)
     }
@@ -71,32 +71,34 @@ impl Columns {
         [self.time, self.object, self.integer()].contains(&column)
     }
 
-    /// How many of the two numeric columns hold a number.
+    /// Returns how many of the two numeric columns (the time, and the size or file index) hold a number in `cells`.
     pub(super) fn numbers_in(self, cells: &[&str]) -> usize {
         [self.time, self.integer()].into_iter().filter_map(|column| Readings::of(cell(cells, column))).count()
     }
 
-    /// How well a first line fits: it has a request's numbers or the known names (2), or at least enough cells (1).
+    /// Scores how well the cells of a file's first line fit the format. Returns 2 if they hold a request's numbers or the
+    /// known header names, 1 if there are at least enough cells, and 0 otherwise.
     pub(super) fn rank(self, names: &Names, cells: &[&str]) -> u8 {
         let is_wide_enough = cells.len() >= self.last();
         if (is_wide_enough && self.numbers_in(cells) == 2) || names.find(cells).is_some() { 2 } else { u8::from(is_wide_enough) }
     }
 }
 
-/// The cell of a column; empty if the row has none.
+/// Returns the cell at position `column`, starting at 1, or an empty string if the row has no such cell.
 pub(super) fn cell<'a>(cells: &[&'a str], column: usize) -> &'a str {
     column.checked_sub(1).and_then(|index| cells.get(index)).copied().unwrap_or("")
 }
 
-/// Notices commas that should have been quoted: `0,a,1,048,576` is not a request for 1 byte.
+/// Detects values that an unquoted comma has split into several cells. For example, `0,a,1,048,576` must not be read as a
+/// request for 1 byte.
 ///
-/// Such a comma makes its row wider than another, and pushes a value out of the last column that is read. Rows that only differ
-/// in the text after that column are accepted.
+/// Such a comma makes its row wider than other rows, and pushes a value out of the last column that is read. Rows that
+/// differ only in the text after that column are accepted.
 #[derive(Debug, Default)]
 pub(super) struct SplitCells {
-    /// Cells of the narrowest row so far.
+    /// Number of cells in the narrowest row so far.
     narrowest: Option<usize>,
-    /// Cells and line of the widest row that a comma may have shifted.
+    /// The cell count and the line number of the widest row whose cells an unquoted comma may have shifted.
     suspect: Option<(usize, u64)>,
     has_header: bool,
 }
@@ -121,7 +123,7 @@ impl SplitCells {
         }
         let narrowest = self.narrowest.map_or(width, |narrowest| narrowest.min(width));
         self.narrowest = Some(narrowest);
-        // Where all rows are equally wide, only a group such as `048` tells.
+        // If all rows are equally wide, the only evidence of a split is a digit group with a leading zero, such as `048`.
         let is_group = surplus.len() == 3 && surplus.starts_with('0') && is_digits(surplus);
         let is_split = is_group && !self.has_header && !is_last_text && cell(&row.cells, last).len() <= 3;
         match self.suspect {

@@ -1,11 +1,11 @@
-//! Numbers as spreadsheets write them: `1048576`, `1,048,576`, `1.048.576`, `1 048 576`, `0,5`, `1.048576E+06`.
+//! Parses numbers as spreadsheets write them: `1048576`, `1,048,576`, `1.048.576`, `1 048 576`, `0,5`, `1.048576E+06`.
 //!
-//! `1,024` is 1024 with a decimal point and 1.024 with a decimal comma. So a cell is read both ways, and [`DecimalMarks`]
-//! chooses once the whole file is known.
+//! `1,024` means 1024 in a file that uses a decimal point, and 1.024 in a file that uses a decimal comma. Each cell is
+//! therefore parsed both ways, and [`DecimalMarks`] chooses between the results once the whole file has been read.
 
-/// Separate thousands whatever the decimal mark: spaces of four widths, and apostrophes.
+/// Characters that are thousands separators with either decimal mark: spaces of four widths, and apostrophes.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{2009}', '\u{202f}', '\'', '\u{2019}'];
-/// Up to here, an `f64` holds every integer.
+/// The limit up to which an `f64` represents every integer exactly.
 const MAX_EXACT: f64 = (1_u64 << 53) as f64;
 
 /// A number that is not negative.
@@ -16,7 +16,7 @@ pub(super) enum Number {
 }
 
 impl Number {
-    /// `None` if it has a fraction, or is not exact.
+    /// Returns the number as an integer, or `None` if it has a fractional part or is too large for an `f64` to be exact.
     pub(super) fn whole(self) -> Option<u64> {
         match self {
             Self::Integer(value) => Some(value),
@@ -24,7 +24,7 @@ impl Number {
         }
     }
 
-    /// The product, rounded; `None` if it overflows.
+    /// Multiplies the number by `factor` and rounds to the nearest integer. Returns `None` on overflow.
     pub(super) fn times(self, factor: u64) -> Option<u64> {
         match self {
             Self::Integer(value) => value.checked_mul(factor),
@@ -36,7 +36,7 @@ impl Number {
     }
 }
 
-/// What a cell means with a decimal point, and with a decimal comma. At least one of them is a number.
+/// The two possible values of a cell: parsed with a decimal point, and parsed with a decimal comma. At least one is `Some`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Readings {
     with_point: Option<Number>,
@@ -53,21 +53,21 @@ impl Readings {
     }
 }
 
-/// The decimal marks that a file's unambiguous numbers use or imply.
+/// Records which decimal marks the unambiguous numbers of a file use or imply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DecimalMarks {
     has_point: bool,
     has_comma: bool,
 }
 
-/// How to read an ambiguous cell in a file that does not show its decimal mark.
+/// How to interpret an ambiguous number if no other number in the file shows the decimal mark.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Assume {
-    /// `1.024` has a fraction; `1,024` is refused.
+    /// `1.024` is read as a decimal fraction, and `1,024` is rejected.
     PointIsDecimal,
-    /// `1,024` is 1024; `1.024` is refused.
+    /// `1,024` is read as 1024, and `1.024` is rejected.
     CommaIsThousands,
-    /// Both are refused.
+    /// Both `1.024` and `1,024` are rejected.
     Nothing,
 }
 
@@ -77,7 +77,7 @@ impl DecimalMarks {
         self.has_comma |= readings.with_point.is_none();
     }
 
-    /// The cell's value; `None` if it is ambiguous.
+    /// Returns the value of a cell according to the decimal marks seen in the file, or `None` if the cell remains ambiguous.
     pub(super) fn choose(self, readings: Readings, assume: Assume) -> Option<Number> {
         let (Some(with_point), Some(with_comma)) = (readings.with_point, readings.with_comma) else {
             return readings.with_point.or(readings.with_comma);
@@ -93,8 +93,8 @@ impl DecimalMarks {
     }
 }
 
-/// Whether a spreadsheet has cut digits off this number. Its *General* format does so from 12 digits on (`1.63305E+12`), and
-/// its *Scientific* format keeps two decimals (`1.05E+06`).
+/// Returns whether a spreadsheet seems to have dropped digits from this number. The *General* format does so for numbers of
+/// 12 or more digits (`1.63305E+12`), and the *Scientific* format keeps only two decimals (`1.05E+06`).
 pub(super) fn is_rounded(cell: &str) -> bool {
     let Some((mantissa, exponent)) = cell.split_once("E+") else { return false };
     let (whole, fraction) = mantissa.split_once(['.', ',']).unwrap_or((mantissa, ""));
@@ -109,7 +109,7 @@ fn parse(cell: &str, decimal_mark: char, group_mark: char) -> Option<Number> {
     let (whole, fraction) = mantissa.split_once(decimal_mark).unwrap_or((mantissa, ""));
     let groups: Vec<&str> = whole.split(|c| c == group_mark || GROUP_MARKS.contains(&c)).collect();
     let is_grouped_well = match groups[..] {
-        // Groups of two in the middle are Indian: 10,48,576.
+        // Indian notation has groups of two digits in the middle, as in 10,48,576.
         [first, ref middle @ .., last] => {
             let is_first = (1..=3).contains(&first.len()) && !first.starts_with('0');
             exponent.is_empty() && is_first && middle.iter().all(|group| matches!(group.len(), 2 | 3)) && last.len() == 3

@@ -1,5 +1,5 @@
-//! The rows of a CSV file, with their line numbers. The `csv` crate splits them; this file finds the delimiter, bounds a row's
-//! length, and notices a quote that is never closed.
+//! Reads the rows of a CSV file, with their line numbers. The `csv` crate splits the rows into cells. This module detects
+//! the delimiter, limits the length of a row, and reports a quote that is never closed.
 
 use std::io::{self, BufRead, Read};
 
@@ -8,16 +8,16 @@ use csv::{ReaderBuilder, StringRecord};
 use crate::error::{Error, Problem, Result};
 use crate::lines::{Lines, MAX_LINE_BYTES};
 
-/// Tried in this order. The comma is last, because numbers contain it too: `0,5;a;1,024`.
+/// The delimiters that detection tries, in order. The comma is last, because numbers contain it too: `0,5;a;1,024`.
 const DELIMITERS: [char; 4] = ['\t', ';', '|', ','];
 /// Replaces a delimiter that is not ASCII, since the `csv` crate takes one byte.
 const UNIT_SEPARATOR: char = '\u{1f}';
 
 /// A row that has at least one value.
 pub(super) struct Row<'a> {
-    /// Where it starts.
+    /// The number of the line on which the row starts.
     pub(super) line: u64,
-    /// Without quotes and surrounding spaces.
+    /// The cells of the row, without quotes and surrounding spaces.
     pub(super) cells: Vec<&'a str>,
 }
 
@@ -25,12 +25,13 @@ pub(super) struct Row<'a> {
 #[derive(Clone, Copy)]
 struct Dialect {
     delimiter: char,
-    /// Each line is one quoted cell, as when a spreadsheet has opened the file into a single column and saved it.
+    /// Whether each line is wrapped in quotes as a single cell. This happens when a spreadsheet opens the file into one
+    /// column and saves it again.
     is_wrapped: bool,
 }
 
 impl Dialect {
-    /// The dialect in which `line` ranks highest. Of equals, the earlier candidate wins.
+    /// Returns the dialect that splits `line` into the cells with the highest `rank`. In a tie, the earlier candidate wins.
     fn detect(line: &str, preferred: Option<char>, rank: impl Fn(&[&str]) -> u8) -> Self {
         let plain = Self { delimiter: preferred.unwrap_or(','), is_wrapped: false };
         let delimiters = preferred.into_iter().chain(DELIMITERS);
@@ -55,7 +56,8 @@ impl Dialect {
         ReaderBuilder::new().has_headers(false).flexible(true).delimiter(self.ascii_delimiter() as u8).from_reader(input)
     }
 
-    /// The line as RFC 4180 has it. Above all, a quote opens a cell only if no space precedes it.
+    /// Rewrites a line into the RFC 4180 form that the `csv` crate expects. In particular, removes the spaces at the start
+    /// of each cell, because a quote only opens a cell if no space precedes it.
     fn normalize(self, line: &str, mut is_in_quotes: bool) -> String {
         let inner = line.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).filter(|_| self.is_wrapped);
         let unwrapped = inner.map(|inner| inner.replace("\"\"", "\""));
@@ -76,17 +78,20 @@ impl Dialect {
     }
 }
 
-/// Gives the CSV reader one line at a time. The reader asks only when it has used up the last one, so the lines that were read
-/// since `row_line` was reset are those of one row.
+/// An adapter that feeds the CSV reader one normalized line at a time.
+///
+/// The reader requests more input only after it has consumed the previous line, so all lines that were read since `row_line`
+/// was reset belong to one row.
 struct Feed<'a> {
     lines: Lines<'a>,
     dialect: Dialect,
-    /// The line that the dialect was detected by.
+    /// The first line and its number. It was read ahead to detect the dialect, and has not been passed to the CSV reader
+    /// yet.
     first: Option<(u64, String)>,
     pending: io::Cursor<String>,
     row_line: Option<u64>,
     row_bytes: usize,
-    /// Why the input ended early. The CSV reader would hide the error's type.
+    /// The error that ended the input early. It is stored here because the CSV reader would hide its type.
     error: Option<Error>,
 }
 
@@ -97,7 +102,7 @@ impl Feed<'_> {
             Some((number, text)) => Some((*number, text.as_str())),
             None => self.lines.read()?,
         };
-        // A row goes on after the end of a line only within quotes.
+        // A row continues past the end of a line only inside a quoted cell.
         let open_quote = self.row_line;
         let Some((number, text)) = line.filter(|_| self.row_bytes <= MAX_LINE_BYTES) else {
             return open_quote.map_or(Ok(()), |line| Err(Problem::OpenQuote.at(line)));
@@ -122,15 +127,15 @@ impl Read for Feed<'_> {
     }
 }
 
-/// Reads rows, and skips those without a value.
+/// A reader of CSV rows that skips the rows whose cells are all empty.
 pub(super) struct Rows<'a> {
     reader: csv::Reader<Feed<'a>>,
     record: StringRecord,
 }
 
 impl<'a> Rows<'a> {
-    /// Takes the delimiter from Excel's `sep=;` line, or else the one that splits the first line best. `rank` says how well
-    /// cells fit the format: 0 for not at all.
+    /// Creates a reader. The delimiter comes from Excel's `sep=;` line if there is one, and is otherwise the delimiter that
+    /// splits the first line best. `rank` scores how well cells fit the format, where 0 means not at all.
     pub(super) fn new(input: impl BufRead + 'a, preferred: Option<char>, rank: impl Fn(&[&str]) -> u8) -> Result<Self> {
         let mut lines = Lines::new(input)?;
         let is_blank = |text: &str| text.chars().all(|c| is_space(c) || c == '"' || DELIMITERS.contains(&c));
@@ -176,7 +181,7 @@ fn cells(record: &StringRecord) -> Vec<&str> {
     record.iter().map(|cell| cell.trim_matches(is_space)).collect()
 }
 
-/// Includes the byte order mark, which files keep when they are concatenated.
+/// Returns whether `character` is whitespace or a byte order mark. Concatenating files leaves such marks in the middle.
 fn is_space(character: char) -> bool {
     character.is_whitespace() || character == '\u{feff}'
 }

@@ -1,34 +1,39 @@
-//! The bound: a cache that knows the future.
+//! Belady's policy, which knows all future accesses and serves as the reference for the best possible hit rate.
 
 use std::collections::BTreeMap;
 
 use super::{ItemKey, Policy};
 
-/// Evicts the items whose next use is farthest. Not admitted is what will not be used again, what is larger than the
-/// capacity, and what would push out an item that is used sooner.
+/// A policy that evicts the items whose next use is farthest in the future.
 ///
-/// For items of equal size no policy has more item hits: MIN (Belady: *A study of replacement algorithms for a
-/// virtual-storage computer*, 1966), here with bypass. For items of different sizes it is a heuristic, and another policy may
-/// do better: the optimum is NP-hard (Chrobak, Woeginger, Makino, Xu: *Caching is hard, even in the fault model*, 2012). Nor
-/// is it a bound for hits by requests.
+/// An item is not admitted if it will not be used again, if it is larger than the capacity, or if admitting it would evict
+/// an item that is used sooner.
 ///
-/// Works with [`super::simulate`] from the first access on: it counts accesses to know which one `next_use` means.
+/// For items of equal size, no policy has more item hits. This is MIN (Belady: *A study of replacement algorithms for a
+/// virtual-storage computer*, 1966), extended with bypass. For items of different sizes it is a heuristic, and another
+/// policy may do better, because the optimum is NP-hard (Chrobak, Woeginger, Makino, Xu: *Caching is hard, even in the fault
+/// model*, 2012). It is also not an upper bound on the hit rate by requests.
+///
+/// Pass a new instance to [`super::simulate`]. The policy counts accesses to interpret `next_use`, so it must see every
+/// access from the first one.
 #[derive(Debug)]
 pub struct Belady {
     capacity_bytes: u64,
     used_bytes: u64,
     accesses: u64,
-    /// Bytes of the resident items by their next use. No two items are used by the same access, so this names them.
+    /// The size in bytes of each cached item, keyed by the position of the item's next access. An access uses only one item,
+    /// so the position identifies the item.
     resident: BTreeMap<u64, u64>,
 }
 
 impl Belady {
-    /// An empty cache.
+    /// Creates an empty cache that holds at most `capacity_bytes`.
     pub fn new(capacity_bytes: u64) -> Self {
         Self { capacity_bytes, used_bytes: 0, accesses: 0, resident: BTreeMap::new() }
     }
 
-    /// Makes room for `bytes` that are used next at `next_use`, or changes nothing and returns false.
+    /// Evicts items that are used later than `next_use` until an item of `bytes` fits. If that cannot free enough space,
+    /// evicts nothing and returns false.
     fn make_room(&mut self, bytes: u64, next_use: u64) -> bool {
         let Some(allowed) = self.capacity_bytes.checked_sub(bytes) else { return false };
         let (mut used, mut victims_from) = (self.used_bytes, None);

@@ -1,10 +1,11 @@
-//! Least recently used.
+//! The least recently used (LRU) eviction policy.
 
 use ::lru::LruCache;
 
 use super::{ItemKey, Policy};
 
-/// Evicts what was not used for longest until the new item fits. An item larger than the capacity is not admitted.
+/// A policy that evicts the least recently used items until the new item fits. An item larger than the capacity is not
+/// admitted.
 #[derive(Debug)]
 pub struct Lru {
     capacity_bytes: u64,
@@ -13,7 +14,7 @@ pub struct Lru {
 }
 
 impl Lru {
-    /// An empty cache.
+    /// Creates an empty cache that holds at most `capacity_bytes`.
     pub fn new(capacity_bytes: u64) -> Self {
         Self { capacity_bytes, used_bytes: 0, bytes_of: LruCache::unbounded() }
     }

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::trace::Access;
 
-/// Accesses to whole objects: (object, bytes) by request.
+/// Builds a trace with one request for each `(object, bytes)` pair. Each request reads a whole object.
 pub(super) fn trace(accesses: &[(u8, u64)]) -> Trace {
     let access = |(request, (object, bytes)): (u64, &(u8, u64))| Access::whole_object(0, request, object.to_string(), *bytes, 1);
     Trace { accesses: (1..).zip(accesses).map(access).collect() }
@@ -13,7 +13,7 @@ fn unit_trace(objects: &[u8]) -> Trace {
     trace(&objects.iter().map(|object| (*object, 1)).collect::<Vec<_>>())
 }
 
-/// LRU without any cleverness: the most recent comes first.
+/// A naive LRU that serves as the reference. The most recently used item comes first.
 struct NaiveLru(u64, Vec<(ItemKey, u64)>);
 
 impl Policy for NaiveLru {
@@ -33,7 +33,7 @@ impl Policy for NaiveLru {
     }
 }
 
-/// The most hits that are possible with items of size 1: tries every choice.
+/// Returns the maximum possible number of hits for items of size 1, by trying every eviction choice.
 fn best(accesses: &[u8], resident: &[u8], capacity: usize) -> u64 {
     let Some((object, rest)) = accesses.split_first() else { return 0 };
     if resident.contains(object) {
@@ -41,7 +41,7 @@ fn best(accesses: &[u8], resident: &[u8], capacity: usize) -> u64 {
     }
     let with = [resident, &[*object]].concat();
     let without = |index: usize| [&with[..index], &with[index + 1..]].concat();
-    // Each resident one may go, or the new one itself.
+    // Either one of the cached items is evicted, or the new item is not admitted.
     let evicting = (0..with.len()).map(|index| best(rest, &without(index), capacity)).max().unwrap_or(0);
     if with.len() <= capacity { evicting.max(best(rest, &with, capacity)) } else { evicting }
 }
@@ -89,7 +89,7 @@ fn next_uses_are_positions() {
 
 #[test]
 fn belady_does_not_push_out_what_is_used_sooner() {
-    // `1` is wanted again before `2`, so it stays; LRU thrashes.
+    // `1` is requested again before `2`, so it stays cached. LRU thrashes on this trace.
     let trace = unit_trace(&[1, 2, 1, 2, 1, 2]);
     assert_eq!(simulate(&trace, &mut Belady::new(1)).item_hits, 2);
     assert_eq!(simulate(&trace, &mut Lru::new(1)).item_hits, 0);

@@ -1,11 +1,11 @@
-//! Text that many lines have in common, held once.
+//! Interns the URLs and column names that many lines of a trace repeat, so that each is stored only once.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::{Access, ColumnNames};
 
-/// The names that were read so far.
+/// The distinct URLs, column names and column lists that have been read from a trace so far.
 #[derive(Default)]
 pub(super) struct AccessInterner {
     texts: HashSet<Arc<str>>,
@@ -13,7 +13,7 @@ pub(super) struct AccessInterner {
 }
 
 impl AccessInterner {
-    /// Puts what is known already in place of what the line brought, and leaves no room beyond what it holds.
+    /// Replaces the URL and the columns of `access` with their interned copies, and frees the spare capacity of its vectors.
     pub(super) fn share(&mut self, access: &mut Access) {
         access.url = self.text(&access.url);
         access.columns = self.list(&access.columns);
@@ -39,7 +39,7 @@ impl AccessInterner {
     }
 }
 
-/// A URL in JSON.
+/// Serializes and deserializes an `Arc<str>` as a JSON string.
 pub(super) mod text {
     use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub(super) mod text {
     }
 }
 
-/// Columns in JSON.
+/// Serializes and deserializes `ColumnNames` as a JSON array of strings.
 pub(super) mod list {
     use std::sync::Arc;
 

@@ -39,7 +39,7 @@ proptest! {
     fn what_is_written_is_read_request_by_request(mut accesses in proptest::collection::vec(access(), 0..8)) {
         accesses.sort_by_key(|access| access.at_us);
         let read = Trace::read(&written(&Trace { accesses: accesses.clone() })[..]).unwrap();
-        // Requests by their first lines: the oracle picks the lines of each in turn.
+        // The expected order: requests are sorted by their first line, and the lines of each request stay together.
         let mut starts: Vec<(u64, u64)> = Vec::new();
         for access in &accesses {
             if starts.iter().all(|(_, request)| *request != access.request) {
@@ -64,7 +64,7 @@ proptest! {
         let mut bytes = format!("{GOOD}\n{GOOD}\n").into_bytes();
         bytes[GOOD.len() + 1 + at] = byte;
         if let Err(error) = Trace::read(&bytes[..]) {
-            // A line feed makes two lines of one.
+            // A line feed splits the line in two.
             prop_assert!(error.to_string().starts_with("trace line 2:"), "{}", error);
         }
     }
@@ -140,7 +140,7 @@ fn equal_names_are_held_once() {
     assert_eq!(read, accesses);
     assert!(Arc::ptr_eq(&read[0].url, &read[1].url) && Arc::ptr_eq(&read[0].columns, &read[1].columns));
     assert!(Arc::ptr_eq(&read[0].columns[1], &read[2].columns[0]));
-    // Only what is read holds them: nothing is kept for later.
+    // Only the accesses hold references, so the interner does not outlive the read.
     assert_eq!((Arc::strong_count(&read[0].url), Arc::strong_count(&read[0].columns)), (2, 2));
 }
 
@@ -160,7 +160,7 @@ fn the_recorded_version_is_read_and_a_newer_one_is_refused() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/trace-2/trace.jsonl");
     let recorded = std::fs::read_to_string(path).unwrap();
     for line in recorded.lines() {
-        // Released readers parse a line so.
+        // This is how released readers parse a line.
         let access: Access = serde_json::from_str(line).unwrap();
         assert_eq!(Access::from_line(line).unwrap(), access);
         assert_eq!(access.to_recorded_line().unwrap(), line);
