@@ -208,7 +208,7 @@ async fn a_silent_member_does_not_reduce_the_default_to_one_copy() {
 #[tokio::test(start_paused = true)]
 async fn a_hanging_member_stops_no_call_and_its_late_work_revives_nothing() {
     let (old, new) = (data(0, 300_000), data(1, 300_000));
-    // One of them is the name's arbiter.
+    // Try each node, so that the name's arbiter hangs in one of the iterations.
     for hanging in 0..4 {
         let cluster = in_memory(4);
         let at = (hanging + 1) % 4;

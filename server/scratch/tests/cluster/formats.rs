@@ -1,4 +1,5 @@
-//! The recorded sample of the stored format, and input of other formats.
+//! Tests that the recorded sample of the stored format still opens, and that files and requests of other formats are
+//! rejected.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! Random writes under random faults, against a model that applies the writes in order.
+//! Checks random writes under random faults against a model that applies the writes in order.
 //!
-//! A run is a series of episodes. Each has one fault, which strikes at a random moment of a write; some more writes and reads; and a recovery.
-//! A write that failed may have happened, so the model keeps every history that the reads so far allow.
+//! A run is a series of episodes. In each episode, one fault strikes at a random moment of a write, more writes and reads
+//! follow, and the cluster recovers. A write that failed may still have taken effect, so the model keeps every history that
+//! is consistent with the reads so far.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +20,13 @@ use crate::simulation::{REPAIR_DELAY_S, Simulation, data, flip_byte, name, on_di
 const NODES: usize = 5;
 const DATASETS: [&str; 3] = ["a", "b", "a/c"];
 const EPISODES: usize = 12;
-/// TTLs are whole hours less a half. Between episodes the clock skips an hour, so nothing expires during a read.
+/// Seconds in an hour. Each TTL is half an hour short of a whole number of hours, and the clock skips an hour between
+/// episodes, so nothing expires during a read.
 const HOUR_S: u64 = 3_600;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Dataset {
-    /// Indexes of [`Run::contents`].
+    /// The dataset's parts, as indexes into [`Run::contents`].
     parts: Vec<usize>,
     hours_left: u64,
 }
@@ -32,11 +34,12 @@ struct Dataset {
 #[derive(Clone, Debug)]
 struct Write {
     dataset: &'static str,
-    /// Empty for a delete.
+    /// The part and the TTL that the write adds. Empty for a delete.
     added: Dataset,
     is_append: bool,
     is_acknowledged: bool,
-    /// The side of a partition that made it. The other may or may not know of it.
+    /// The side of the network partition on which the write was made, if any. The other side may or may not know of the
+    /// write.
     side: Option<bool>,
 }
 
@@ -53,10 +56,10 @@ struct Run {
     cluster: Simulation,
     random: StdRng,
     contents: Vec<Bytes>,
-    /// What each dataset was when the episode began.
+    /// The state of each dataset at the start of the episode.
     settled: BTreeMap<&'static str, Dataset>,
     writes: Vec<Write>,
-    /// The nodes that are cut off.
+    /// The nodes that are partitioned from the rest of the cluster.
     minority: Vec<usize>,
     acknowledged: usize,
 }
@@ -70,7 +73,8 @@ impl Run {
         *self.cluster.live().choose(&mut self.random).unwrap()
     }
 
-    /// What a dataset may be on one side of a partition, or without one.
+    /// Returns every state that `dataset` may have, as seen from `side` of a partition. `side` is `None` if there is no
+    /// partition.
     fn allowed(&self, dataset: &str, side: Option<bool>) -> Vec<Dataset> {
         let mut states = vec![self.settled[dataset].clone()];
         for write in self.writes.iter().filter(|write| write.dataset == dataset) {
@@ -117,7 +121,8 @@ impl Run {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 
-    /// Returns the state that was read. Only a partition may make a read fail.
+    /// Reads a dataset, asserts that the model allows the result, and returns the matching state. Returns `None` if the
+    /// dataset is unavailable, which is only allowed during a partition.
     async fn read(&self, at: usize, dataset: &str) -> Option<Dataset> {
         let parts: Vec<usize> = match self.cluster.get(at, dataset).await {
             Ok(parts) => {
@@ -172,7 +177,7 @@ impl Run {
             }
         }
         if fault == Fault::Damage {
-            // Only a start reads the shards' headers.
+            // Shard headers are only read at startup, so restart the node to expose damage to them.
             self.cluster.kill(victim);
         }
         pass(1).await;
@@ -187,7 +192,8 @@ impl Run {
         self.recover().await;
     }
 
-    /// All nodes agree at once. Later every dataset is healthy, and no other byte is stored.
+    /// Asserts that all nodes agree immediately after the fault ends, and that later every dataset is healthy and no garbage
+    /// is stored.
     async fn recover(&mut self) {
         for dataset in DATASETS {
             let state = self.read(0, dataset).await.unwrap();

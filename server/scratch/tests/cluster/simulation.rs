@@ -1,4 +1,4 @@
-//! Nodes in one process, with a paused clock and a network that can be split.
+//! Simulates a cluster in one process, with a paused clock and a network that can be partitioned.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,11 +25,11 @@ pub(crate) struct Running {
     scratch: Arc<Scratch>,
     task: JoinHandle<()>,
     pub(crate) node: Node,
-    /// Nodes reach each other if this is equal.
+    /// The node's side of a network partition. Two nodes can reach each other if they are on the same side.
     pub(crate) side: usize,
-    /// Calls to it fail if they begin with this, although it is a member.
+    /// Requests to this node whose name starts with this prefix fail, although the node remains a member.
     pub(crate) fails: Option<&'static str>,
-    /// Calls to it time out if they begin with this. It executes them a minute later.
+    /// Requests to this node whose name starts with this prefix time out. The node still executes them a minute later.
     pub(crate) hangs: Option<&'static str>,
     pub(crate) clock_ahead_ms: u64,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Running {
 pub(crate) struct Cluster {
     running: Mutex<BTreeMap<usize, Running>>,
     started: Instant,
-    /// Moves the wall clock, but no timer.
+    /// Milliseconds added to the nodes' wall clock. Raising this value does not fire any timer.
     pub(crate) skipped_ms: AtomicU64,
     runs: AtomicU64,
     root: tempfile::TempDir,
@@ -51,7 +51,7 @@ struct SimulatedHost {
 }
 
 impl SimulatedHost {
-    /// A killed node reaches none.
+    /// Applies `pick` to each node that this node can reach, and returns the results. A killed node reaches no nodes.
     fn reachable<T>(&self, pick: impl Fn(&Running) -> Option<T>) -> Vec<T> {
         let running = self.cluster.running();
         let side = running.get(&self.at).filter(|me| me.node.incarnation == self.incarnation).map(|me| me.side);
@@ -82,7 +82,7 @@ impl Host for SimulatedHost {
                 let found = self.reachable(|other| answers(other).then(|| Arc::clone(&other.scratch))).pop();
                 found.ok_or_else(|| Error::new(ErrorKind::Unavailable, "unreachable"))
             };
-            // With a latency, a fault can come between any two steps of a write, and lose a response.
+            // The latency lets a fault strike between any two steps of a write, and lets a response get lost.
             tokio::time::sleep(Duration::from_millis(1)).await;
             let response = connect()?.answer(request.clone()).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -97,7 +97,7 @@ impl Host for SimulatedHost {
     fn part_removed(&self, _: String) {}
 }
 
-/// Stops all nodes when it is dropped.
+/// A handle to a simulated cluster that stops all nodes when it is dropped.
 pub(crate) struct Simulation(Arc<Cluster>);
 
 impl std::ops::Deref for Simulation {
@@ -123,7 +123,7 @@ pub(crate) fn in_memory(nodes: usize) -> Simulation {
 }
 
 pub(crate) fn configured(nodes: usize, configure: fn(&mut Config)) -> Simulation {
-    // Syncing files would take most of the time.
+    // Prefer a memory file system, because syncing files to disk would take most of the test's time.
     let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let started = Instant::now();
     let cluster = Arc::new(Cluster { running: Mutex::default(), started, skipped_ms: 0.into(), runs: 0.into(), root, configure });
@@ -183,13 +183,14 @@ impl Cluster {
         change(self.running().get_mut(&at).unwrap());
     }
 
-    /// Returns the number of datasets that were not handed over.
+    /// Drains node `at`, and returns the number of datasets that it failed to hand over.
     pub(crate) async fn drain(&self, at: usize) -> usize {
         self.set(at, |running| running.node.state = NodeState::Draining);
         self.node(at).hand_over().await
     }
 
-    /// Cuts these nodes off from the others, and waits until all have noticed. Without any, the network is whole at once.
+    /// Partitions `nodes` from the other nodes, and waits until all have noticed. An empty list heals the partition
+    /// immediately.
     pub(crate) async fn split(&self, nodes: &[usize]) {
         self.running().iter_mut().for_each(|(at, running)| running.side = usize::from(nodes.contains(at)));
         pass(u64::from(!nodes.is_empty())).await;
@@ -235,7 +236,7 @@ impl Cluster {
         self.node(at).object_store().get_range(&part.location, range).await.map_err(|error| typed(&error))
     }
 
-    /// The bytes of each part.
+    /// Reads a dataset through node `at`, and returns the bytes of each part.
     pub(crate) async fn get(&self, at: usize, dataset: &str) -> Result<Vec<Bytes>> {
         let mut parts = Vec::new();
         for part in self.list(at, dataset).await? {
@@ -244,7 +245,7 @@ impl Cluster {
         Ok(parts)
     }
 
-    /// Every live node reads these parts. Without any, no node has the dataset.
+    /// Asserts that every live node reads exactly `parts`. With an empty list, asserts that no node has the dataset.
     pub(crate) async fn assert_has(&self, dataset: &str, parts: &[&Bytes]) {
         for at in self.live() {
             match self.get(at, dataset).await {
@@ -259,7 +260,7 @@ fn typed(error: &object_store::Error) -> Error {
     std::error::Error::source(error).unwrap().downcast_ref::<Error>().unwrap().clone()
 }
 
-/// Advances the paused clock. The nodes do all that is due meanwhile.
+/// Advances the paused clock by `seconds`. The nodes run all work that falls due in that time.
 pub(crate) async fn pass(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
@@ -268,7 +269,7 @@ pub(crate) fn name(text: &str) -> DatasetName {
     DatasetName::new(text).unwrap()
 }
 
-/// An empty redundancy is the default.
+/// Returns the options for a replacing put with the given redundancy. An empty string selects the default redundancy.
 pub(crate) fn replace(redundancy: &str) -> PutOptions {
     PutOptions { redundancy: (!redundancy.is_empty()).then(|| redundancy.parse().unwrap()), ..PutOptions::default() }
 }
