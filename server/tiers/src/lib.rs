@@ -1,9 +1,9 @@
-//! The two tiers of the Flightcache server's cache: [`memory`] with its one budget, and local [`disk`]s. Both take keys and bytes, and know
-//! neither Parquet nor object stores.
+//! The two tiers of the Flightcache server's cache: [`memory`], which has one shared budget, and local [`disk`]s. Both
+//! tiers store bytes by key, and know nothing about Parquet or object stores.
 
 pub mod disk;
 pub mod memory;
 pub mod sizing;
 
-/// The public path of this crate, for [`flightcache_base::log!`].
+/// The path that replaces this crate's name in the targets of [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server";

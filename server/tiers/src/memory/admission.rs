@@ -1,4 +1,4 @@
-//! Whether a key that is used again may displace others: only if it returns sooner than they do.
+//! Cache admission: a reused key may displace other entries only if it is reused sooner than those entries are.
 //!
 //! Tests: `server/tiers/src/memory/tests/scan_resistance.rs`, `server/tiers/src/memory/tests/loops.rs`, `ci/tests/test_loops.py`.
 
@@ -8,28 +8,29 @@ use super::evict::Memory;
 use super::history::{CAPACITY_TICKS, History, rank};
 use super::policy::Segment;
 
-/// A key that was used so often without a quick reuse is taken for part of a loop.
+/// Number of uses without a quick reuse after which a key is assumed to belong to a looping scan.
 const LOOP_USES: u8 = 2;
 
-/// What one use makes of a key.
+/// The admission decision for one use of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Use {
     pub(super) history: History,
-    /// Another request used it last.
+    /// Whether the key's previous use was by a different request.
     pub(super) is_reuse: bool,
-    /// It has earned a place among the protected entries.
+    /// Whether the key qualifies for the protected segment.
     pub(super) is_deserving: bool,
-    /// It should not even displace an entry on probation.
+    /// Whether caching the key is so unlikely to pay off that it should not even displace an entry on probation.
     pub(super) is_futile: bool,
 }
 
 impl Memory {
-    /// The clock of uses.
+    /// Returns the current tick of the logical clock, which every use of an entry advances.
     pub(super) fn now(&self) -> u64 {
         self.clock.load(Ordering::Relaxed)
     }
 
-    /// Advances the clock by a use of so many bytes.
+    /// Advances the logical clock in proportion to the share of the capacity that `weight_bytes` is, and returns the
+    /// new tick.
     pub(super) fn tick(&self, weight_bytes: u64) -> u64 {
         let share = weight_bytes as f64 / self.capacity_bytes().max(1) as f64;
         let ticks = ((share * CAPACITY_TICKS as f64) as u64).clamp(1, CAPACITY_TICKS);
@@ -37,16 +38,17 @@ impl Memory {
     }
 }
 
-/// Judges the uses of one cache.
+/// Applies the admission rules to the uses of one cache's keys.
 #[derive(Clone, Copy)]
 pub(super) struct Judge<'a> {
     pub(super) memory: &'a Memory,
-    /// Every reuse earns protection.
+    /// Whether every reuse qualifies a key for the protected segment.
     pub(super) is_lenient: bool,
 }
 
 impl Judge<'_> {
-    /// Judges a use of a key that is `resident` in a segment, or has just been loaded. It may be called under a partition's lock.
+    /// Decides whether a use of a key qualifies the key for protection or admission. `resident` is the key's segment,
+    /// or `None` if the key has just been loaded. The caller may hold a partition's lock.
     pub(super) fn judge(self, before: Option<History>, resident: Option<Segment>, request: u64, weight_bytes: u64) -> Use {
         let Self { memory, is_lenient } = self;
         let mut history = History::after(before, request, memory.tick(weight_bytes));
@@ -61,7 +63,8 @@ impl Judge<'_> {
             let protected_bytes = memory.protected_bytes.load(Ordering::Acquire).saturating_add(weight_bytes);
             protected_bytes as f64 <= memory.budget.unpinned_capacity() as f64 * share
         };
-        // Reading ahead shuffles the uses of a loop a little. So the victim must have waited half as long again as this key.
+        // Prefetching slightly reorders the uses of a looping scan. To allow for that, the victim must have been idle
+        // 1.5 times as long as this key.
         let margin = history.tick.saturating_sub(before.tick) / 2;
         let outranks = |segment: Segment, rank: u64| {
             memory.coldest(segment).is_none_or(|(victim, _)| victim.rank.saturating_add(margin) < rank)

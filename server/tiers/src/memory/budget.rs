@@ -1,4 +1,4 @@
-//! The one byte budget.
+//! The memory budget, in bytes, that all caches share.
 //!
 //! Tests: `server/tiers/src/memory/tests/budget.rs`, `server/tests/it/memory.rs`, `ci/tests/test_memory.py`.
 
@@ -7,47 +7,48 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// Bytes by what holds them.
+/// Bytes of memory in use, broken down by what holds them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Held by entries that can be found.
+    /// Bytes of cached entries, and of fixed charges such as the disk's index.
     pub resident: u64,
-    /// Reserved by loads under way.
+    /// Bytes reserved by loads in flight.
     pub in_flight: u64,
-    /// Held by entries that are no longer in the cache, or never were, but still in use.
+    /// Bytes that readers use outside the cache, such as entries that were evicted or never admitted.
     pub streaming: u64,
 }
 
 impl Usage {
-    /// All of them.
+    /// Returns the sum of the resident, in-flight and streaming bytes.
     pub fn total(&self) -> u64 {
         self.resident + self.in_flight + self.streaming
     }
 }
 
-/// Counts bytes against a capacity (for residents) and a capacity plus reserve (for everything).
+/// Tracks memory use against two limits: the capacity for resident bytes, and the capacity plus the reserve for all
+/// bytes.
 ///
-/// The three counts change under one lock, so every reader sees a sum that was true at one moment. Residents never exceed
-/// the capacity, except while [`Memory::set_capacity`](super::Memory::set_capacity) shrinks it or fixed bytes are added.
-/// A reservation is granted only if everything then fits; a value heavier than its reservation is the one thing that can exceed
-/// the limit afterwards, and residents are evicted for it at once.
+/// The three counts change under one lock, so every reader sees a consistent sum. Resident bytes never exceed the
+/// capacity, except while [`Memory::set_capacity`](super::Memory::set_capacity) shrinks the capacity or fixed bytes are
+/// added. A reservation is granted only if the total stays within the limit. A loaded value that is larger than its
+/// reservation can still exceed the limit, and resident entries are then evicted immediately.
 #[derive(Debug)]
 pub(super) struct Budget {
     state: Mutex<State>,
-    /// A copy of the capacity, which each use of an entry reads without the lock.
+    /// A copy of the capacity in bytes, so that each use of an entry can read the capacity without taking the lock.
     capacity: AtomicU64,
-    /// Told whenever a reservation that had to wait may fit.
+    /// Notified whenever a waiting reservation may have come to fit.
     pub(super) released: Notify,
 }
 
 #[derive(Debug)]
 struct State {
     usage: Usage,
-    /// Of the resident bytes: those that are no entries', and are not evicted.
+    /// Resident bytes that belong to no entry and cannot be evicted.
     fixed: u64,
-    /// Of the resident bytes: those of pinned entries.
+    /// Resident bytes that belong to pinned entries.
     pinned: u64,
-    /// The share of the capacity that they may take.
+    /// Maximum fraction of the capacity that pinned entries may take.
     pin_share: f64,
     capacity: u64,
     reserve: u64,
@@ -73,29 +74,29 @@ impl Budget {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes in use.
+    /// Returns the bytes that are currently in use.
     pub(super) fn usage(&self) -> Usage {
         self.lock().usage
     }
 
-    /// Bound on resident bytes.
+    /// Returns the maximum number of resident bytes.
     pub(super) fn capacity(&self) -> u64 {
         self.capacity.load(Ordering::Relaxed)
     }
 
-    /// Bound on the bytes of all entries.
+    /// Returns the bytes of capacity that remain for entries after the fixed charges.
     pub(super) fn entries_capacity(&self) -> u64 {
         let state = self.lock();
         state.capacity.saturating_sub(state.fixed)
     }
 
-    /// The capacity that pins leave.
+    /// Returns the capacity in bytes, minus the bytes of pinned entries.
     pub(super) fn unpinned_capacity(&self) -> u64 {
         let state = self.lock();
         state.capacity.saturating_sub(state.pinned)
     }
 
-    /// Whether eviction can make room for an entry of this weight.
+    /// Returns whether eviction can make room for an entry of `weight` bytes.
     pub(super) fn may_admit(&self, weight: u64) -> bool {
         let state = self.lock();
         weight <= state.capacity.saturating_sub(state.fixed + state.pinned)
@@ -113,7 +114,8 @@ impl Budget {
         self.lock().pin_share = share;
     }
 
-    /// Counts resident bytes as pinned, if their share has room.
+    /// Counts resident bytes as pinned, unless that would exceed the limit on pinned bytes. Returns whether they were
+    /// counted.
     pub(super) fn try_pin(&self, bytes: u64) -> bool {
         let mut state = self.lock();
         let fits = state.pinned.saturating_add(bytes) <= state.pin_capacity();
@@ -128,12 +130,13 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Bytes beyond the capacity.
+    /// Returns the size of the reserve: the bytes beyond the capacity that loads and readers may use.
     pub(super) fn reserve_bytes(&self) -> u64 {
         self.lock().reserve
     }
 
-    /// Bound on all bytes that come and go.
+    /// Returns the maximum bytes that entries, loads and readers may use together: capacity plus reserve, minus fixed
+    /// charges.
     pub(super) fn limit(&self) -> u64 {
         let state = self.lock();
         state.limit().saturating_sub(state.fixed)
@@ -147,7 +150,7 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Charges a loaded value and takes over what was reserved for it, in one step.
+    /// Atomically releases the `reserved` bytes of a load, and counts the loaded value's `weight` as streaming.
     pub(super) fn reserved_to_streaming(&self, reserved: u64, weight: u64) {
         {
             let usage = &mut self.lock().usage;
@@ -157,7 +160,8 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Moves a value to the residents, and in the same step one of `replaced_weight` out of them, if they then still fit.
+    /// Atomically moves `weight` bytes from streaming to resident, and `replaced_weight` bytes the other way. Returns
+    /// `false` and changes nothing if the resident bytes would exceed the capacity.
     pub(super) fn streaming_to_resident(&self, weight: u64, replaced_weight: u64) -> bool {
         let mut state = self.lock();
         let resident = (state.usage.resident - replaced_weight).saturating_add(weight);
@@ -187,7 +191,7 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Adds to the residents what is not evicted, whether there is room or not.
+    /// Adds resident bytes that cannot be evicted, even if they exceed the capacity.
     pub(super) fn add_fixed(&self, bytes: u64) {
         let mut state = self.lock();
         state.usage.resident += bytes;
@@ -203,12 +207,12 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Adds to what streams hold, whether there is room or not.
+    /// Adds streaming bytes, even if they exceed the limit.
     pub(super) fn add_streaming(&self, bytes: u64) {
         self.lock().usage.streaming += bytes;
     }
 
-    /// Reserves if it fits as things are.
+    /// Reserves `bytes` if they fit without eviction. Returns whether they were reserved.
     pub(super) fn try_reserve(&self, bytes: u64) -> bool {
         let mut state = self.lock();
         let fits = state.usage.total().saturating_add(bytes) <= state.limit();
@@ -223,7 +227,7 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Whether evicting could make room: what cannot be evicted leaves enough.
+    /// Returns whether there are entries to evict, and `bytes` would fit once all of them were evicted.
     pub(super) fn eviction_may_help(&self, bytes: u64) -> bool {
         let state = self.lock();
         let staying = state.fixed + state.pinned;
@@ -231,7 +235,7 @@ impl Budget {
         state.usage.resident > staying && held.saturating_add(bytes) <= state.limit()
     }
 
-    /// Whether more is held than capacity and reserve.
+    /// Returns whether the bytes in use exceed the capacity plus the reserve.
     pub(super) fn is_over(&self) -> bool {
         let state = self.lock();
         state.usage.total() > state.limit()

@@ -1,4 +1,4 @@
-//! A cache: partitions over shared memory.
+//! A partitioned cache whose entries count against a shared memory budget.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,44 +18,49 @@ use super::reserve::Reservation;
 use super::stats::{CacheStats, Counters};
 
 const METADATA_SHELTER_DIVISOR: u64 = 128;
-/// The protected entries of a sheltered cache are favoured while they take no more than the capacity divided by this.
+/// The protected entries of a sheltered cache are evicted last, as long as they take at most the capacity divided by
+/// this value.
 const FAVOURED_DIVISOR: u64 = 8;
 
-/// What can be a key.
+/// A type that can be used as the key of a cache.
 pub trait CacheKey: Clone + Eq + Hash + Send + Sync + 'static {
-    /// Decides the partition: the hash slot.
+    /// Returns the hash that selects the key's partition, such as its hash slot.
     fn partition_hash(&self) -> u64;
 }
 
-/// A partition under its lock, and what is read of it without.
+/// A partition behind its mutex, and the ticks of its oldest entries, which can be read without locking.
 type LockedPartition<K, V, E> = (Mutex<Partition<K, V, E>>, OldestTicks);
 
-/// A cache of entries that weigh bytes. See the module's documentation for its rules.
+/// A cache whose entries are weighted by their size in bytes. The module's documentation describes admission and
+/// eviction.
 pub struct Cache<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> {
     partitions: Vec<LockedPartition<K, V, E>>,
     pub(super) memory: Arc<Memory>,
     pub(super) counters: Counters,
-    /// Bytes of its resident entries, by segment. They change under the lock of the entry's partition.
+    /// Bytes of the resident entries in each segment. The counts change under the lock of the entry's partition.
     bytes: [AtomicU64; 2],
-    /// See [`Cache::sheltered`]; 0 if it has no shelter.
+    /// The divisor that was passed to [`Cache::sheltered`], or 0 if the cache is not sheltered.
     shelter_divisor: u64,
 }
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Cache<K, V, E> {
-    /// An empty cache, of at least one partition.
+    /// Creates an empty cache with at least one partition.
     pub fn new(memory: &Arc<Memory>, partitions: usize) -> Arc<Self> {
         Self::sheltered(memory, partitions, 0)
     }
 
-    /// An empty cache of metadata, which is small for what it costs to load. See [`Cache::sheltered`].
+    /// Creates an empty cache for metadata, which is small but expensive to load. See [`Cache::sheltered`].
     #[doc(hidden)]
     pub fn of_metadata(memory: &Arc<Memory>, partitions: usize) -> Arc<Self> {
         Self::sheltered(memory, partitions, METADATA_SHELTER_DIVISOR)
     }
 
-    /// An empty cache of entries that are small for what they cost to make. Any reuse protects them, and up to an eighth of the
-    /// capacity they outrank the hottest entries of other caches. So do those on probation, while these take no more than the
-    /// capacity divided by `shelter_divisor`.
+    /// Creates an empty cache for entries that are small but expensive to compute, and are therefore sheltered from
+    /// eviction.
+    ///
+    /// Any reuse protects an entry. Protected entries outrank the hottest entries of other caches while they take at
+    /// most an eighth of the capacity. Entries on probation do so too while they take at most the capacity divided by
+    /// `shelter_divisor`.
     pub fn sheltered(memory: &Arc<Memory>, partitions: usize, shelter_divisor: u64) -> Arc<Self> {
         let partitions = (0..partitions.max(1)).map(|_| (Mutex::new(Partition::new()), OldestTicks::default())).collect();
         let cache = Arc::new(Self {
@@ -69,9 +74,11 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         cache
     }
 
-    /// Puts the same in another form in the place of an entry, which keeps its rank; `None` if that is gone. What was reserved for it is
-    /// exchanged for its weight. Room for a larger form is made first. If that fails, evicts the old entry or exceeds the share of pins, the
-    /// new one is returned detached.
+    /// Replaces the entry `old` with another representation of the same data, which keeps the old entry's eviction
+    /// rank. Returns `None` if `old` is no longer cached. The reservation is exchanged for the new entry's weight.
+    ///
+    /// If the new entry is larger, other entries are evicted first. The new entry is returned without being cached if
+    /// eviction cannot make room, if eviction removes `old`, or if the limit on pinned bytes would be exceeded.
     pub fn replace(
         &self,
         key: &K,
@@ -112,15 +119,17 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         was_resident.then_some(entry)
     }
 
-    /// Removes entries whose key matches, and keeps loads of such keys that are under way from being
-    /// inserted: who waits for one still gets its value, who comes later loads anew. Returns the number and bytes of removed entries.
+    /// Removes the entries whose keys match, and returns their number and total bytes. In-flight loads of matching keys
+    /// will not be cached: callers that already wait for such a load still get its value, and later callers start a new
+    /// load.
     ///
     /// `matches` runs under a partition's lock and must not use the cache.
     pub fn remove_if(&self, matches: impl Fn(&K) -> bool) -> (u64, u64) {
         self.remove_among(0..self.partitions.len() as u64, matches)
     }
 
-    /// As [`Cache::remove_if`], if all matching keys have one of these [partition hashes](CacheKey::partition_hash).
+    /// Like [`Cache::remove_if`], but searches only the partitions of the given [partition
+    /// hashes](CacheKey::partition_hash). Every matching key must have one of these hashes.
     #[doc(hidden)]
     pub fn remove_among(&self, hashes: impl Iterator<Item = u64>, matches: impl Fn(&K) -> bool) -> (u64, u64) {
         let partitions: BTreeSet<usize> = hashes.map(|hash| (hash % self.partitions.len() as u64) as usize).collect();
@@ -142,7 +151,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         (count, bytes)
     }
 
-    /// Uses an entry, if it is resident. Who loads what is missing is not this cache's business then: see [`Cache::put`].
+    /// Returns the entry for `key` if it is resident, and records the use. A miss starts no load: the caller may load
+    /// the value and insert it with [`Cache::put`].
     pub fn get(&self, key: &K, request: u64) -> Option<Pinned<V>> {
         let found = self.with_partition(key, |partition| self.touch(partition, key, request));
         let counter = if found.is_some() { &self.counters.hits } else { &self.counters.misses };
@@ -150,18 +160,18 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         found.map(|found| found.entry)
     }
 
-    /// Finds and uses an entry of a locked partition.
+    /// Looks up an entry in a partition that the caller has locked, and records the use.
     pub(super) fn touch(&self, partition: &mut Partition<K, V, E>, key: &K, request: u64) -> Option<FoundEntry<V>> {
         let found = partition.touch(key, request, self.judge())?;
         if found.is_newly_protected {
-            // In this order, a concurrent reader of the sum never sees too little.
+            // Add before subtracting, so that a concurrent reader never underestimates the sum of the segments.
             self.add_to(Segment::Protected, found.entry.weight_bytes());
             self.take_from(Segment::Probation, found.entry.weight_bytes());
         }
         Some(found)
     }
 
-    /// Removes an entry; whether there was one.
+    /// Removes the entry for `key`, and returns whether the key was cached.
     pub fn remove(&self, key: &K) -> bool {
         let removed = self.with_partition(key, |partition| {
             partition.in_flight.remove(key);
@@ -170,34 +180,36 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         removed.is_some()
     }
 
-    /// Has the next load of a key admitted, even if earlier ones were futile.
+    /// Ensures that the next load of `key` is admitted, even if earlier loads were rejected as part of a looping scan.
     #[doc(hidden)]
     pub fn expect(&self, key: &K) {
         self.with_partition(key, |partition| partition.ghosts.forgive(key));
     }
 
-    /// Whether a resident entry may take so many bytes more. In a cache that is nearly full, only a hot or pinned one may.
+    /// Returns whether a resident entry may grow by `bytes`. If the cache is nearly full, only hot or pinned entries
+    /// may grow.
     #[doc(hidden)]
     pub fn may_grow(&self, key: &K, bytes: u64) -> bool {
         let capacity_bytes = self.memory.capacity_bytes();
-        // The gap that each eviction leaves is no free room: filling it again and again would push out ever more entries.
+        // The small gap that each eviction leaves does not count as free space, because filling it repeatedly would
+        // evict ever more entries.
         let has_room = self.memory.usage().resident.saturating_add(bytes) <= capacity_bytes - capacity_bytes / 16;
         bytes == 0 || has_room || self.is_hot(key)
     }
 
-    /// Whether an entry is pinned, or was used several times in quick succession.
+    /// Returns whether an entry is pinned, or was used several times in quick succession.
     #[doc(hidden)]
     pub fn is_hot(&self, key: &K) -> bool {
         self.with_partition(key, |partition| partition.is_pinned(key) || partition.history(key).is_some_and(|uses| uses.heat > 1))
     }
 
-    /// Evicts one of its own entries, of those used once if there are any; whether there was one.
+    /// Evicts this cache's coldest entry, preferring entries on probation. Returns whether an entry was evicted.
     pub fn evict_coldest(&self) -> bool {
         self.evict_from(Segment::Probation) || self.evict_from(Segment::Protected)
     }
 
-    /// Evicts its own entries until they leave `room_bytes` free of `share_bytes`. The policy chooses among them as if that share were the
-    /// whole capacity.
+    /// Evicts this cache's entries until `room_bytes` more would fit within `share_bytes`. The policy chooses the
+    /// victims as if `share_bytes` were the whole capacity.
     pub fn make_room_in_share(&self, share_bytes: u64, room_bytes: u64) {
         let oldest = |segment: Segment| self.coldest(segment).map(|victim| victim.tick);
         while self.resident_bytes().saturating_add(room_bytes) > share_bytes {
@@ -212,18 +224,18 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         }
     }
 
-    /// Bytes of its resident entries that are not pinned.
+    /// Returns the bytes of this cache's resident entries, excluding pinned entries.
     pub fn resident_bytes(&self) -> u64 {
         self.bytes_in(Segment::Probation) + self.bytes_in(Segment::Protected)
     }
 
-    /// An entry that is resident. Counts as no use.
+    /// Returns the entry for `key` if it is resident, without recording a use.
     pub fn peek(&self, key: &K) -> Option<Pinned<V>> {
         self.with_partition(key, |partition| partition.peek(key))
     }
 
-    /// Calls `visit` with every resident entry, which counts as no use. It runs under a partition's lock and must neither use
-    /// the cache nor wait.
+    /// Calls `visit` for every resident entry, without recording a use. `visit` runs under a partition's lock, so it
+    /// must neither use the cache nor block.
     pub fn for_each_resident(&self, mut visit: impl FnMut(&K, &Entry<V>)) {
         self.walk(|| {
             for at in 0..self.partitions.len() {
@@ -232,8 +244,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         });
     }
 
-    /// Keys of all resident entries, hottest first: those used again before those used once, and of either those used last. Counts as
-    /// no use.
+    /// Returns the keys of all resident entries, hottest first: protected and pinned entries before those on probation,
+    /// and each group by descending rank. Does not record a use.
     pub fn hottest_first(&self) -> Vec<K> {
         let mut keys = Vec::new();
         for at in 0..self.partitions.len() {
@@ -243,32 +255,33 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         keys.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Number of resident entries.
+    /// Returns the number of resident entries.
     pub fn len(&self) -> usize {
         (0..self.partitions.len()).map(|at| self.with_partition_at(at, |partition| partition.len())).sum()
     }
 
-    /// Whether nothing is resident.
+    /// Returns whether the cache has no resident entries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The memory that pays for its entries.
+    /// Returns the shared memory that this cache's entries count against.
     pub fn memory(&self) -> &Arc<Memory> {
         &self.memory
     }
 
-    /// Counts since start.
+    /// Returns the counters that have accumulated since the cache was created.
     pub fn stats(&self) -> CacheStats {
         self.counters.snapshot()
     }
 
-    /// Loads under way that somebody waits for or works on.
+    /// Returns the number of loads in flight.
     pub fn loads_under_way(&self) -> usize {
         (0..self.partitions.len()).map(|at| self.with_partition_at(at, |partition| partition.in_flight.len())).sum()
     }
 
-    /// An entry that is counted but not in the cache. Release what was reserved for it first, or both count.
+    /// Creates an entry that counts against the budget but is not cached. Release any reservation for the value first,
+    /// or its bytes are counted twice.
     pub fn detached(&self, value: V, weight_bytes: u64) -> Pinned<V> {
         let entry = Arc::new(Entry::detached(value, weight_bytes, None, &self.memory.budget));
         self.memory.evict_overflow();
@@ -301,7 +314,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         self.shelter_divisor > 0
     }
 
-    /// The rules that its uses are judged by.
+    /// Returns the admission rules for this cache.
     pub(super) fn judge(&self) -> Judge<'_> {
         Judge { memory: &self.memory, is_lenient: self.is_sheltered() }
     }
@@ -326,7 +339,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         result
     }
 
-    /// Its entry of a segment that is evicted first, found without locks.
+    /// Returns the entry of `segment` that this cache would evict first. Takes no locks.
     fn coldest(&self, segment: Segment) -> Option<Victim> {
         self.partitions.iter().enumerate().flat_map(|(at, (_, oldest))| oldest.victims(segment, at)).min()
     }
@@ -369,7 +382,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ev
     }
 }
 
-/// By URL.
+/// Partitions URLs by their hash.
 impl CacheKey for Arc<str> {
     fn partition_hash(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(self.as_bytes())

@@ -1,4 +1,4 @@
-//! A cached value and what it weighs.
+//! A cached value and its weight in bytes.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::budget::Budget;
 use super::reserve::Reservation;
 
-/// A value that stays in memory while this is held, whether or not it is evicted meanwhile.
+/// A shared handle that keeps a value in memory, even if the cache evicts the entry.
 pub type Pinned<V> = Arc<Entry<V>>;
 
-/// A value charged to the budget: as resident while the cache holds it, as streaming before and afterwards.
+/// A value that counts against the budget: as resident while it is cached, and as streaming before and afterwards.
 #[derive(Debug)]
 pub struct Entry<V> {
-    // Dropped in this order: bytes are free once the value is.
+    // Fields are dropped in this order, so the bytes are released only after the value has been freed.
     value: V,
     charge: EntryCharge,
 }
@@ -26,14 +26,15 @@ struct EntryCharge {
 }
 
 impl<V> Entry<V> {
-    /// An entry that is not in the cache. Takes over what was reserved for it.
+    /// Creates an entry that is not yet cached, and exchanges the reservation for the entry's weight.
     pub(super) fn detached(value: V, weight: u64, reservation: Option<Reservation>, budget: &Arc<Budget>) -> Self {
         let reserved = reservation.map_or(0, |reservation| reservation.surrender(budget));
         budget.reserved_to_streaming(reserved, weight);
         Self { value, charge: EntryCharge { weight, resident: AtomicBool::new(false), budget: Arc::clone(budget) } }
     }
 
-    /// Charges it as resident if that fits. Only for who made it, under the lock of the partition it goes to.
+    /// Counts the entry as resident if it fits in the capacity, and returns whether it did. Only the entry's creator
+    /// may call this, under the lock of the partition that receives the entry.
     pub(super) fn admit(&self) -> bool {
         let charge = &self.charge;
         let fits = charge.budget.streaming_to_resident(charge.weight, 0);
@@ -41,7 +42,7 @@ impl<V> Entry<V> {
         fits
     }
 
-    /// As [`Self::admit`], in exchange for a resident entry of the same partition.
+    /// Like [`Self::admit`], but atomically replaces `old`, a resident entry of the same partition.
     pub(super) fn admit_instead_of(&self, old: &Self) -> bool {
         let fits = self.charge.budget.streaming_to_resident(self.charge.weight, old.charge.weight);
         self.charge.resident.store(fits, Ordering::Release);
@@ -49,14 +50,14 @@ impl<V> Entry<V> {
         fits
     }
 
-    /// Takes it out of the residents' account. Exactly one call has an effect.
+    /// Counts the entry as streaming instead of resident. Only the first call has an effect.
     pub(super) fn detach(&self) {
         if self.charge.resident.swap(false, Ordering::AcqRel) {
             self.charge.budget.resident_to_streaming(self.charge.weight);
         }
     }
 
-    /// Bytes it is charged with.
+    /// Returns the bytes that this entry counts against the budget.
     pub fn weight_bytes(&self) -> u64 {
         self.charge.weight
     }

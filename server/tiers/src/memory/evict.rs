@@ -1,4 +1,4 @@
-//! The memory that caches share: whose entry goes when it is full.
+//! The memory that all caches share, and eviction across those caches when it is full.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
@@ -9,42 +9,42 @@ use super::lease::{Lease, LeaseRegistry};
 use super::partition::Victim;
 use super::policy::{EvictionCandidates, Policy, Segment};
 
-/// How a memory is made.
+/// Configuration of a `Memory`.
 #[derive(Debug)]
 pub struct MemoryConfig {
-    /// Bound on resident bytes.
+    /// Maximum number of resident bytes.
     pub capacity_bytes: u64,
     /// Bytes beyond the capacity for loads and for evicted entries still in use.
     pub reserve_bytes: u64,
-    /// How long [`Memory::reserve`] waits.
+    /// Maximum time that [`Memory::reserve`] waits for memory.
     pub reserve_timeout: Duration,
-    /// What goes first.
+    /// The policy that chooses which entries to evict.
     pub policy: Box<dyn Policy>,
 }
 
-/// A cache as the memory sees it.
+/// The interface through which the shared memory evicts entries from a cache.
 pub(super) trait Evict: Send + Sync {
-    /// The entry that it would give up for a victim from a segment.
+    /// Returns the entry that this cache offers for eviction when the victim is to come from `segment`.
     fn candidate(&self, segment: Segment) -> Option<Victim>;
 
-    /// Evicts the entry that is in that place now. Returns whether there still was one.
+    /// Evicts the entry that is now last in the victim's list. Returns `false` if that list has become empty.
     fn evict(&self, victim: Victim) -> bool;
 
-    /// Unpins one entry; whether there was one.
+    /// Unpins an arbitrary entry. Returns `false` if no entry is pinned.
     fn unpin_any(&self) -> bool;
 }
 
-/// One budget of bytes, and the caches whose entries it pays for.
+/// A memory budget, and the caches whose entries count against it.
 pub struct Memory {
     pub(super) budget: Arc<Budget>,
     pub(super) policy: Box<dyn Policy>,
     caches: RwLock<Vec<Weak<dyn Evict>>>,
-    /// See `history.rs`.
+    /// The logical clock in ticks, which every use of an entry advances. See `history.rs`.
     pub(super) clock: AtomicU64,
     pub(super) protected_bytes: AtomicU64,
     pub(super) leases: LeaseRegistry,
-    /// The queue for memory: first come, first served. The first waiter holds it across its awaits, until it has its
-    /// reservation, times out or is cancelled.
+    /// The first-in, first-out queue of tasks that wait for memory. The first waiter holds this mutex across its
+    /// awaits, until it gets its reservation, times out or is cancelled.
     pub(super) turnstile: tokio::sync::Mutex<()>,
     pub(super) reserve_timeout: Duration,
 }
@@ -56,7 +56,7 @@ impl std::fmt::Debug for Memory {
 }
 
 impl Memory {
-    /// A memory that holds nothing.
+    /// Creates an empty memory with no caches.
     pub fn new(config: MemoryConfig) -> Arc<Self> {
         let MemoryConfig { capacity_bytes, reserve_bytes, reserve_timeout, policy } = config;
         Arc::new(Self {
@@ -81,39 +81,40 @@ impl Memory {
         self.policy.guarded_share()
     }
 
-    /// Bytes in use.
+    /// Returns the bytes that are currently in use.
     pub fn usage(&self) -> Usage {
         self.budget.usage()
     }
 
-    /// Bound on resident bytes.
+    /// Returns the maximum number of resident bytes.
     pub fn capacity_bytes(&self) -> u64 {
         self.budget.capacity()
     }
 
-    /// Bytes beyond the capacity.
+    /// Returns the size of the reserve: the bytes beyond the capacity that loads and readers may use.
     pub fn reserve_bytes(&self) -> u64 {
         self.budget.reserve_bytes()
     }
 
-    /// Bound on all bytes that come and go: entries, loads and what streams hold.
+    /// Returns the maximum bytes that entries, loads and streams may use together.
     pub fn limit_bytes(&self) -> u64 {
         self.budget.limit()
     }
 
-    /// An empty place for what a reader puts down between two turns.
+    /// Creates an empty lease, in which a reader can keep revocable state between two batches.
     pub fn lease<T: Send + 'static>(&self) -> Lease<T> {
         self.leases.lease()
     }
 
-    /// Changes the capacity; evicts at once what no longer fits.
+    /// Changes the capacity, and immediately evicts the entries that no longer fit.
     pub fn set_capacity(&self, capacity_bytes: u64) {
         self.budget.set_capacity(capacity_bytes);
         self.unpin_beyond(self.pin_capacity_bytes());
         self.evict_overflow();
     }
 
-    /// Evicts while residents exceed the capacity, or everything exceeds capacity and reserve and eviction helps.
+    /// Evicts entries while the resident bytes exceed the capacity. Then evicts while the total exceeds the capacity
+    /// plus the reserve, provided that eviction can bring the total within that limit.
     pub(super) fn evict_overflow(&self) {
         while self.budget.residents_are_over() && self.evict_one() {}
         while self.budget.is_over() && self.budget.eviction_may_help(0) && self.evict_one() {}
@@ -123,14 +124,15 @@ impl Memory {
         self.caches.read().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// The entry of a segment that is evicted first, and its cache. Takes no partition's lock.
+    /// Returns the entry of `segment` that would be evicted first among all caches, and its cache. Takes no partition's
+    /// lock.
     pub(super) fn coldest(&self, segment: Segment) -> Option<(Victim, Arc<dyn Evict>)> {
         self.caches().into_iter().filter_map(|cache| Some((cache.candidate(segment)?, cache))).min_by_key(|(victim, _)| *victim)
     }
 
-    /// Evicts the entry that the policy chooses; whether there was one.
+    /// Evicts the entry that the policy chooses. Returns `false` if there is nothing to evict.
     pub(super) fn evict_one(&self) -> bool {
-        // A partition can be emptied between reading its tick and locking it; then another is tried.
+        // A partition can become empty between reading its tick and locking it. The loop then picks another victim.
         loop {
             let [on_probation, protected] = Segment::ALL.map(|segment| self.coldest(segment));
             let candidates = EvictionCandidates {

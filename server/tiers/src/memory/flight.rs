@@ -1,4 +1,4 @@
-//! Loads under way, which live as long as somebody waits for them.
+//! In-flight loads, which keep running as long as a caller waits for them.
 //!
 //! Tests: `server/tiers/src/memory/tests/single_flight.rs`, `server/tests/it/faults.rs`.
 
@@ -12,17 +12,17 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Pinned;
 
-/// How a load ended without a value.
+/// The reason why a load produced no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadError<E> {
     /// The load failed.
     Failed(E),
-    /// The load ended without an answer: its task panicked, was never started, or its runtime shut down.
+    /// The load ended without a result: its task panicked or was never started, or its runtime shut down.
     Abandoned,
 }
 
 impl<E> LoadError<E> {
-    /// The load's own error, or the one that `abandoned` makes.
+    /// Returns the load's error, or the result of calling `abandoned` if the load was abandoned.
     pub fn or_abandoned(self, abandoned: impl FnOnce() -> E) -> E {
         match self {
             Self::Failed(error) => error,
@@ -31,23 +31,25 @@ impl<E> LoadError<E> {
     }
 }
 
-/// The task that several permits' loads share. Aborted when the last of those loads is dropped.
+/// A group of loads that run in one task. The task is aborted when the last of the loads is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct LoadGroup {
     task: Arc<OnceLock<AbortOnDropHandle<()>>>,
 }
 
 impl LoadGroup {
-    /// A group whose task is still to be started.
+    /// Creates a group whose task has not been started yet.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Starts the task, on the current Tokio runtime. It owns the permits, and must not own loads of this group, which
-    /// would keep it alive. Once all its permits are answered it may be aborted at its next await.
+    /// Spawns the group's task on the current Tokio runtime. The task owns the permits. It must not own any load of
+    /// this group, because the load would keep the task alive. Once all permits are completed, the task may be aborted
+    /// at its next await.
     pub fn spawn(&self, load: impl Future<Output = ()> + Send + 'static) {
         let handle = AbortOnDropHandle::new(tokio::spawn(load));
-        // A second task would be dropped, and with it its permits: waiters then see an abandoned load.
+        // If a task was already spawned, the new task is dropped with its permits, and their waiters see an abandoned
+        // load.
         let _ = self.task.set(handle);
     }
 }
@@ -60,7 +62,8 @@ struct Inner<V, E> {
     _group: LoadGroup,
 }
 
-/// A load under way, which all who want its value wait for. Holding it keeps the load alive.
+/// A handle to an in-flight load, shared by all callers that wait for its value. Holding the handle keeps the load
+/// running.
 #[derive(Debug)]
 pub struct SharedLoad<V, E>(Arc<Inner<V, E>>);
 
@@ -75,7 +78,7 @@ impl<V, E: Clone> SharedLoad<V, E> {
         Self(Arc::new(Inner { answer: answer.shared(), _group: group.clone() }))
     }
 
-    /// The value, once it is loaded.
+    /// Waits for the load to finish, and returns its value.
     pub async fn wait(self) -> Result<Pinned<V>, LoadError<E>> {
         match self.0.answer.clone().await {
             Ok(Ok(value)) => Ok(value),
@@ -85,11 +88,11 @@ impl<V, E: Clone> SharedLoad<V, E> {
     }
 }
 
-/// What a partition knows of a load under way.
+/// A partition's record of an in-flight load.
 #[derive(Debug)]
 pub(super) struct InFlightLoad<V, E> {
     load: Weak<Inner<V, E>>,
-    /// The request that began it.
+    /// The id of the request that started the load.
     pub(super) request: u64,
     populate: Arc<AtomicBool>,
 }
@@ -99,7 +102,8 @@ impl<V, E> InFlightLoad<V, E> {
         Self { load: Arc::downgrade(&load.0), request, populate: Arc::clone(populate) }
     }
 
-    /// The load, unless everybody has left it.
+    /// Returns a new handle to the load, or `None` if all its waiters are gone. With `populate`, the loaded value will
+    /// be cached.
     pub(super) fn join(&self, populate: bool) -> Option<SharedLoad<V, E>> {
         let load = self.load.upgrade()?;
         if populate {

@@ -1,40 +1,42 @@
-//! What is known of a key's uses, while it is resident and after it was evicted.
+//! The access history of a key, which is kept while the key is resident and for a while after its eviction.
 //!
-//! Time is counted in *ticks*. Each use advances the clock by its entry's part of the capacity, so the distance between two uses
-//! says how large a cache would have to be for the second one to hit.
+//! Time is counted in *ticks*. Each use advances the clock in proportion to the entry's share of the capacity. The
+//! distance between two uses of a key therefore shows how large a cache would have to be for the second use to hit.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
-/// Uses of entries that fill the capacity take so many ticks.
+/// Number of ticks by which the clock advances when entries that fill the whole capacity are each used once.
 pub(super) const CAPACITY_TICKS: u64 = 1 << 24;
-/// A reuse within this distance adds one to a key's heat. A loop over more than the capacity never does.
+/// Maximum distance in ticks of a quick reuse, which adds one to a key's heat. A loop over more data than the capacity
+/// never produces a quick reuse.
 const QUICK_TICKS: u64 = CAPACITY_TICKS * 3 / 5;
-/// For each degree of heat, a key ranks as if it had been used so much later.
+/// Ticks that each level of heat adds to a key's rank, as if the key had been used that much later.
 const HEAT_TICKS: u64 = 4 * CAPACITY_TICKS;
 pub(super) const MAX_HEAT: u8 = 3;
 
-/// A partition has at most so many ghosts for each entry, or [`MIN_GHOSTS`].
+/// Maximum number of ghosts (histories of evicted keys) per entry of a partition. [`MIN_GHOSTS`] are always allowed.
 const GHOSTS_PER_ENTRY: usize = 6;
 const MIN_GHOSTS: usize = 4_096;
-/// The ghosts that are kept longest last so many times as long as those that go first.
+/// Largest factor by which a ghost's hash scales its age. The longest-lived ghosts last this many times as long as the
+/// shortest-lived.
 const MAX_LUCK: u32 = 32;
 
-/// The uses of a key, in 12 bytes.
+/// The access history of a key, packed into 12 bytes.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(4))]
 pub(super) struct History {
-    /// When it was used last.
+    /// The tick of the key's last use.
     pub(super) tick: u64,
-    /// A fingerprint of the request that used it last.
+    /// A fingerprint of the request that last used the key.
     request: u16,
     pub(super) heat: u8,
-    /// Its uses since the last quick one.
+    /// Number of uses since the key's last quick reuse.
     pub(super) slow_uses: u8,
 }
 
 impl History {
-    /// The history after one more use. Further uses by one request are no reuse.
+    /// Returns the history after another use at `tick`. Repeated uses by the same request do not count as reuse.
     pub(super) fn after(before: Option<Self>, request: u64, tick: u64) -> Self {
         let first = Self { tick, request: fingerprint_of_request(request), heat: 0, slow_uses: 1 };
         let Some(before) = before else { return first };
@@ -49,7 +51,7 @@ impl History {
         Self { heat, slow_uses: before.slow_uses.saturating_add(1), ..first }
     }
 
-    /// Whether the last use was this request's.
+    /// Returns whether `request` was the last request to use the key.
     pub(super) fn is_of(self, request: u64) -> bool {
         self.request == fingerprint_of_request(request)
     }
@@ -59,19 +61,20 @@ impl History {
     }
 }
 
-/// Protected entries are evicted in the order of their ranks.
+/// Returns the eviction rank of a protected entry. The entry with the lowest rank is evicted first.
 pub(super) fn rank(tick: u64, heat: u8) -> u64 {
     tick.saturating_add(u64::from(heat) * HEAT_TICKS)
 }
 
-/// The modulus is prime, so that no round number of requests between two uses makes them look like one request's.
+/// Reduces a request id to 16 bits. The modulus is prime, so that ids that are a round number apart do not collide.
 fn fingerprint_of_request(request: u64) -> u16 {
     (request % 65_521) as u16
 }
 
 type FixedHasher = BuildHasherDefault<DefaultHasher>;
 
-/// The histories of keys that are not resident, by 32 bits of their hashes. A collision changes only which entry is kept.
+/// The histories of keys that are not resident, indexed by a 32-bit hash of the key. A collision only affects which
+/// entries are cached.
 #[derive(Default)]
 pub(super) struct Ghosts(HashMap<u32, History, FixedHasher>);
 
@@ -85,10 +88,11 @@ impl Ghosts {
         self.0.entry(fingerprint(key)).and_modify(|ghost| ghost.slow_uses = 0);
     }
 
-    /// Remembers a key. If that makes too many for a partition of so many `entries`, about half of them are dropped.
+    /// Stores the history of a key that is not resident. If the ghosts then exceed the limit for a partition with
+    /// `entries` entries, about half of the ghosts are dropped.
     ///
-    /// Ghosts are dropped by their age, multiplied by a factor that their hash decides. So some keys of a loop are recognised even
-    /// if it has far more keys than there are ghosts.
+    /// The oldest ghosts are dropped, but each age is first multiplied by a factor derived from the key's hash. As a
+    /// result, some keys of a loop are recognised even if the loop has far more keys than there are ghosts.
     pub(super) fn put(&mut self, key: &impl Hash, history: History, entries: usize, now: u64) {
         self.0.insert(fingerprint(key), history);
         if self.0.len() <= MIN_GHOSTS.max(entries * GHOSTS_PER_ENTRY) {

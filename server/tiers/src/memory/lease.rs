@@ -1,4 +1,4 @@
-//! What a reader keeps between two turns, and can do without.
+//! Leases: state that a reader keeps between two batches, and that can be revoked to free memory.
 //!
 //! Tests: `server/tiers/src/memory/tests/budget.rs`, `server/tests/it/paused_readers.rs`.
 
@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A reader that takes nothing for so long pauses: others that wait for memory get what it keeps.
+/// Idle time after which a reader counts as paused, so that its lease can be revoked for tasks that wait for memory.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
-/// A place for what its owner puts down between two turns, such as pinned entries and open decoders. It is gone when others needed the
-/// memory meanwhile: then the owner makes it again.
+/// Holds a reader's state between two batches, such as pinned entries and open decoders. The state is dropped if other
+/// tasks need the memory while the reader is paused, and the reader must then rebuild it.
 #[derive(Debug)]
 pub struct Lease<T> {
     cell: Arc<LeaseCell<T>>,
@@ -20,12 +20,12 @@ pub struct Lease<T> {
 #[derive(Debug)]
 struct LeaseCell<T>(Mutex<Option<(T, Instant)>>);
 
-/// What can be taken from who pauses.
+/// A lease whose value can be dropped while its reader is paused.
 trait Revoke: Send + Sync {
-    /// When what is there was put down.
+    /// Returns when the current value was stored, or `None` if the lease is empty.
     fn since(&self) -> Option<Instant>;
 
-    /// Drops what was put down before `until`; whether there was anything.
+    /// Drops the value if it was stored no later than `until`. Returns whether a value was dropped.
     fn revoke(&self, until: Instant) -> bool;
 }
 
@@ -36,25 +36,25 @@ impl<T: Send> Revoke for LeaseCell<T> {
 
     fn revoke(&self, until: Instant) -> bool {
         let revoked = self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(_, since)| *since <= until);
-        // Dropped after the lock.
+        // The value is dropped after the lock has been released.
         revoked.is_some()
     }
 }
 
 impl<T> Lease<T> {
-    /// Puts something down until the next turn.
+    /// Stores `value` until the reader's next batch.
     pub fn put(&self, value: T) {
         let old = self.cell.0.lock().unwrap_or_else(PoisonError::into_inner).replace((value, Instant::now()));
         drop(old);
     }
 
-    /// Takes it up again, if it is still there.
+    /// Takes the stored value. Returns `None` if the lease is empty or was revoked.
     pub fn take(&self) -> Option<T> {
         self.cell.0.lock().unwrap_or_else(PoisonError::into_inner).take().map(|(value, _)| value)
     }
 }
 
-/// All leases of a memory.
+/// Tracks all leases of one `Memory`.
 #[derive(Default)]
 pub(super) struct LeaseRegistry {
     list: Mutex<LeaseList>,
@@ -63,7 +63,7 @@ pub(super) struct LeaseRegistry {
 #[derive(Default)]
 struct LeaseList {
     leases: Vec<Weak<dyn Revoke>>,
-    /// With so many, those that are gone are looked for.
+    /// The length of `leases` at which dropped leases are next removed from the list.
     crowded: usize,
 }
 
@@ -74,7 +74,7 @@ impl std::fmt::Debug for LeaseRegistry {
 }
 
 impl LeaseRegistry {
-    /// An empty place.
+    /// Creates and registers an empty lease.
     pub(super) fn lease<T: Send + 'static>(&self) -> Lease<T> {
         let cell = Arc::new(LeaseCell(Mutex::new(None)));
         let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
@@ -86,8 +86,8 @@ impl LeaseRegistry {
         Lease { cell }
     }
 
-    /// Revokes what the reader keeps that has paused for longest; whether there was one. So readers that are merely slow are spared where that
-    /// is enough.
+    /// Revokes the lease of the reader that has been paused longest, and returns whether a lease was revoked. This
+    /// order spares readers that are merely slow, as long as the older leases free enough memory.
     pub(super) fn revoke_paused(&self) -> bool {
         let leases: Vec<_> = {
             let list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
@@ -96,7 +96,7 @@ impl LeaseRegistry {
         let Some(until) = Instant::now().checked_sub(PAUSE) else { return false };
         let mut paused: Vec<_> = leases.iter().filter_map(|lease| Some((lease.since()?, lease))).collect();
         paused.sort_by_key(|(since, _)| *since);
-        // What was taken up meanwhile, or put down just now, is passed over.
+        // Leases that have since been taken, or were just refilled, are skipped.
         paused.into_iter().any(|(_, lease)| lease.revoke(until))
     }
 }

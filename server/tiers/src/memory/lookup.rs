@@ -1,4 +1,4 @@
-//! Looking keys up, and single flight: one load a cold key, whoever asks.
+//! Key lookup with single flight: a missing key is loaded once, however many callers request it.
 //!
 //! Tests: `server/tiers/src/memory/tests/single_flight.rs`, `server/tests/it/requests.rs`.
 
@@ -14,49 +14,52 @@ use super::partition::Partition;
 use super::policy::Segment;
 use super::reserve::Reservation;
 
-/// What a look-up found.
+/// The result of looking up a key.
 pub enum Lookup<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> {
-    /// It is resident.
+    /// The key is cached.
     Hit {
-        /// The entry.
+        /// The cached entry.
         entry: Pinned<V>,
-        /// Whether another request had used it before.
+        /// Whether another request has used the entry before.
         is_reused: bool,
     },
-    /// Somebody is loading it.
+    /// Another caller is already loading the key.
     Wait {
-        /// The load.
+        /// The in-flight load to wait for.
         load: SharedLoad<V, E>,
-        /// Whether another request began it.
+        /// Whether a different request started the load.
         is_reused: bool,
     },
-    /// The caller has to load it, in the task of the group it passed.
+    /// The caller must load the key, in the task of the `LoadGroup` that it passed.
     Lead(Permit<K, V, E>, SharedLoad<V, E>),
 }
 
-/// The right and duty to load one key. Dropping it unused abandons the load.
+/// Makes its holder responsible for loading one key. Dropping the permit without completing it abandons the load.
 pub struct Permit<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> {
     cache: Arc<Cache<K, V, E>>,
     key: K,
     request: u64,
-    /// Shared with the record, whose identity it also is.
+    /// Whether to cache the loaded value. The partition's in-flight record shares this `Arc`, whose address identifies
+    /// the record.
     populate: Arc<AtomicBool>,
     answer: Option<oneshot::Sender<LoadResult<V, E>>>,
 }
 
-/// What a look at an entry's partition came to.
+/// The outcome of one attempt to insert an entry into its partition.
 enum Admission<V> {
-    /// Added; an entry it replaced is dropped after the lock.
+    /// The entry was inserted. Holds the replaced entry, if any, so that it is dropped after the lock is released.
     Inserted(#[expect(dead_code, reason = "held to be dropped")] Option<Pinned<V>>),
     Rejected,
     Full,
 }
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Cache<K, V, E> {
-    /// Finds a key, joins its load, or makes the caller load it.
+    /// Looks up a key. On a miss, joins the key's in-flight load, or returns a permit with which the caller must load
+    /// the key.
     ///
-    /// `request` tells one request's uses from another's: only use by a second request protects an entry. `populate` says
-    /// whether a loaded value may stay; joining with `populate` a load begun without makes it stay.
+    /// `request` identifies the calling request, because only a use by a second request protects an entry. `populate`
+    /// says whether a loaded value may be cached. The value is cached if any caller that starts or joins the load sets
+    /// `populate`.
     ///
     /// For several keys there is [`Cache::lookup_all`].
     pub fn lookup(self: &Arc<Self>, key: &K, request: u64, populate: bool, group: &LoadGroup) -> Lookup<K, V, E> {
@@ -65,8 +68,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         found
     }
 
-    /// Looks up a value that can go stale. A resident value that is not `is_usable` counts as missing, and stays resident until the load
-    /// replaces or confirms it. Also returns the value that was not usable.
+    /// Looks up a value that can become stale. A resident value for which `is_usable` returns `false` counts as a miss,
+    /// and stays resident until the load replaces or confirms it. That stale value is returned as the second element.
     ///
     /// `is_usable` runs under a partition's lock and must not use the cache.
     pub fn lookup_usable(
@@ -86,11 +89,12 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         (found, stale)
     }
 
-    /// Looks up a batch, in its order. Keys that follow each other in one partition are looked up under one lock: of two
-    /// callers with the same keys, one leads all that is missing.
+    /// Looks up several keys, and returns the results in the same order. Consecutive keys of the same partition are
+    /// looked up under one lock, so if two callers request the same keys, one caller loads all the missing keys. Only
+    /// one partition is locked at a time.
     ///
-    /// Then [`LoadGroup::spawn`] one task for all that came back as [`Lookup::Lead`], without an await in between. One
-    /// partition is locked at a time.
+    /// Before its next await, the caller must call [`LoadGroup::spawn`] with one task that loads every
+    /// [`Lookup::Lead`].
     pub fn lookup_all(self: &Arc<Self>, keys: &[K], request: u64, populate: bool, group: &LoadGroup) -> Vec<Lookup<K, V, E>> {
         let mut found = Vec::with_capacity(keys.len());
         for together in keys.chunk_by(|a, b| self.partition_of(a) == self.partition_of(b)) {
@@ -104,7 +108,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         found
     }
 
-    /// Adds what somebody got without a permit, in the place of what there was. It stays if it fits.
+    /// Inserts a value that was loaded without a permit, replacing any existing entry. The value is cached only if it
+    /// fits.
     pub fn put(self: &Arc<Self>, key: &K, request: u64, value: V, weight_bytes: u64) -> Pinned<V> {
         let (permit, _, record) = Permit::new(self, key.clone(), request, true, &LoadGroup::new());
         self.with_partition(key, |partition| {
@@ -158,13 +163,15 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         counted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends the record for which `is_own` holds. Inserts the entry if the record still stands and wants it, and if it fits;
-    /// evicts for it first, unless that is futile.
+    /// Removes the in-flight record for which `is_own` returns `true`, and inserts the entry if that record still
+    /// existed, the record asked for caching, and the entry fits. Other entries are evicted to make room, unless the
+    /// key is part of a looping scan.
     ///
-    /// All of that is decided, charged and done under one hold of the partition's lock, which is left only to evict.
+    /// The decision, the accounting and the insertion happen under one hold of the partition's lock, which is released
+    /// only to evict.
     fn admit(&self, key: &K, entry: &Pinned<V>, request: u64, is_own: impl Fn(&InFlightLoad<V, E>) -> bool) {
         let bytes = entry.weight_bytes();
-        // The use is judged once, against the entries that are there before anything is evicted for it.
+        // Admission is decided only once, against the entries that are cached before any is evicted for the new entry.
         let mut judged = None;
         loop {
             let admission = self.with_partition(key, |partition| {
@@ -185,7 +192,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
                     partition.ghosts.put(key, used.history, partition.len(), self.memory.now());
                     return Admission::Rejected;
                 }
-                // Others may have been used while the lock was left.
+                // Take a new tick, because other entries may have been used while the lock was released.
                 used.history.tick = self.memory.tick(0);
                 let segment = self.memory.policy.on_insert(used.is_deserving);
                 let replaced = partition.insert(key.clone(), Arc::clone(entry), used, segment);
@@ -198,7 +205,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             });
             let counter = match admission {
                 Admission::Full => {
-                    // Full, yet nothing to evict: what fills it was admitted, and is published within moments.
+                    // If the cache is full but nothing can be evicted, other threads have admitted entries and will
+                    // publish them shortly.
                     if !self.memory.evict_one() {
                         std::thread::yield_now();
                     }
@@ -210,7 +218,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             counter.fetch_add(1, Ordering::Relaxed);
             break;
         }
-        // It may now be evicted for who waits for memory.
+        // Wake the tasks that wait for memory, because they can now evict the new entry.
         self.memory.budget.released.notify_waiters();
         self.memory.evict_overflow();
     }
@@ -240,27 +248,28 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Pe
         (permit, load, record)
     }
 
-    /// The key to load.
+    /// Returns the key to load.
     pub fn key(&self) -> &K {
         &self.key
     }
 
-    /// Hands the value to everyone who waits, and to the cache if it is wanted there and fits.
+    /// Sends the value to all waiters, and caches the value if caching was requested and it fits.
     ///
-    /// The reservation, if any, is exchanged for the weight in one step: at no moment do both count. A weight beyond it
-    /// may exceed the limit until as much is evicted, which is done before this returns, as far as it helps.
+    /// The reservation, if any, is atomically exchanged for the entry's weight, so the two never count together. A
+    /// weight larger than the reservation may exceed the memory limit. Entries are then evicted before this returns, if
+    /// eviction can help.
     pub fn complete(mut self, value: V, weight_bytes: u64, reservation: impl Into<Option<Reservation>>) -> Pinned<V> {
         let entry = Arc::new(Entry::detached(value, weight_bytes, reservation.into(), &self.cache.memory.budget));
         self.cache.admit(&self.key, &entry, self.request, |record| record.belongs_to(&self.populate));
         if let Some(answer) = self.answer.take() {
-            // Nobody waits any more: then the value is in the cache, or gone.
+            // Sending fails only if no caller is waiting any more, which is harmless.
             let _ = answer.send(Ok(Arc::clone(&entry)));
         }
         entry
     }
 
-    /// Hands an existing entry to everyone who waits, and adds nothing to the cache: a resident entry that the load found still valid, or a
-    /// detached one.
+    /// Sends an existing entry to all waiters, without inserting anything into the cache. The entry is either a
+    /// resident entry that the load found to be still valid, or a detached entry.
     pub fn answer_with(mut self, entry: Pinned<V>) {
         self.remove_in_flight();
         if let Some(answer) = self.answer.take() {
@@ -268,7 +277,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Pe
         }
     }
 
-    /// Tells everyone who waits that the load failed. Nothing stays behind.
+    /// Sends `error` to all waiters. The failure is not cached.
     pub fn fail(mut self, error: E) {
         self.remove_in_flight();
         if let Some(answer) = self.answer.take() {

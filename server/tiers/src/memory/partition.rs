@@ -1,4 +1,5 @@
-//! One partition: its entries in the order of their use, its ghosts, and the loads in flight, under one lock.
+//! One partition of a cache: its LRU lists, the histories of its evicted keys, and its in-flight loads, all under one
+//! lock.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -13,7 +14,8 @@ use super::flight::InFlightLoad;
 use super::history::{Ghosts, History, MAX_HEAT, rank};
 use super::policy::Segment;
 
-/// Protected entries have a list for each degree of heat, so each list is in the order of ranks. The list of probation is the last.
+/// Number of LRU lists in a partition. Protected entries have one list per level of heat, so that each list is ordered
+/// by rank. The last list holds the entries on probation.
 const LISTS: usize = MAX_HEAT as usize + 2;
 const PROBATION: usize = LISTS - 1;
 
@@ -25,7 +27,7 @@ pub(super) fn segment_of(list: usize) -> Segment {
     if list == PROBATION { Segment::Probation } else { Segment::Protected }
 }
 
-/// The last entry of a list. Of several, the least one is evicted first.
+/// An eviction candidate: the least recently used entry of one list. The candidate that sorts lowest is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Victim {
     pub(super) rank: u64,
@@ -34,7 +36,7 @@ pub(super) struct Victim {
     pub(super) list: usize,
 }
 
-/// The oldest tick of each list, readable without the lock. `u64::MAX`: empty.
+/// The oldest tick of each LRU list, readable without the partition's lock. An empty list has `u64::MAX`.
 #[derive(Debug)]
 pub(super) struct OldestTicks([AtomicU64; LISTS]);
 
@@ -45,7 +47,7 @@ impl Default for OldestTicks {
 }
 
 impl OldestTicks {
-    /// The last entries of a segment's lists, in the partition with this number.
+    /// Returns an eviction candidate for each non-empty list of `segment`. `partition` is the index of this partition.
     pub(super) fn victims(&self, segment: Segment, partition: usize) -> impl Iterator<Item = Victim> {
         let lists = if segment == Segment::Protected { 0..PROBATION } else { PROBATION..LISTS };
         lists.filter_map(move |list| {
@@ -65,7 +67,7 @@ struct CachedEntry<V> {
 }
 
 impl<V> CachedEntry<V> {
-    /// Records a use. Returns the segment that the entry belongs in now.
+    /// Records a use. Returns the segment in which the entry now belongs, and the result of the lookup.
     fn record(&mut self, segment: Segment, request: u64, judge: Judge<'_>) -> (Segment, FoundEntry<V>) {
         let used = judge.judge(Some(self.history), Some(segment), request, self.entry.weight_bytes());
         self.history = used.history;
@@ -76,12 +78,12 @@ impl<V> CachedEntry<V> {
     }
 }
 
-/// An entry that was found.
+/// The result of a cache hit in a partition.
 pub(super) struct FoundEntry<V> {
     pub(super) entry: Pinned<V>,
-    /// Whether another request had used it before.
+    /// Whether another request has used the entry before.
     pub(super) is_reused: bool,
-    /// Whether this use protected it.
+    /// Whether this use moved the entry to the protected segment.
     pub(super) is_newly_protected: bool,
 }
 
@@ -98,7 +100,7 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         Self { lists, pinned: HashMap::new(), ghosts: Ghosts::default(), in_flight: HashMap::new() }
     }
 
-    /// Finds and uses an entry.
+    /// Looks up an entry, records the use, and moves the entry to the front of the list in which it now belongs.
     pub(super) fn touch(&mut self, key: &K, request: u64, judge: Judge<'_>) -> Option<FoundEntry<V>> {
         for list in 0..LISTS {
             let Some(cached) = self.lists[list].get_mut(key) else { continue };
@@ -122,7 +124,7 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         self.get(key).map(|cached| Arc::clone(&cached.entry))
     }
 
-    /// The history of a resident entry.
+    /// Returns the access history of a resident entry.
     pub(super) fn history(&self, key: &K) -> Option<History> {
         self.get(key).map(|cached| cached.history)
     }
@@ -139,14 +141,14 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         (0..LISTS).find_map(|list| self.lists[list].pop_entry(key).map(|(key, cached)| (key, cached, segment_of(list))))
     }
 
-    /// Pins an entry that is in a segment. Returns that segment.
+    /// Pins an entry, and returns the segment that it was in. Returns `None` if the entry is missing or already pinned.
     pub(super) fn pin(&mut self, key: &K) -> Option<Segment> {
         let (key, cached, segment) = self.pop(key)?;
         self.pinned.insert(key, cached);
         Some(segment)
     }
 
-    /// Puts a pinned entry on probation, as used at `tick`. Returns its weight.
+    /// Moves a pinned entry to probation, as if it was last used at `tick`. Returns the entry's weight in bytes.
     pub(super) fn unpin(&mut self, key: &K, tick: u64) -> Option<u64> {
         let (key, mut cached) = self.pinned.remove_entry(key)?;
         let weight_bytes = cached.entry.weight_bytes();
@@ -155,7 +157,7 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         Some(weight_bytes)
     }
 
-    /// Adds an entry. Returns the one that it replaced, and where that was.
+    /// Inserts an entry. Returns the replaced entry and its segment, if the key was already cached.
     pub(super) fn insert(&mut self, key: K, entry: Pinned<V>, used: Use, segment: Segment) -> Option<(Pinned<V>, Place)> {
         let replaced = self.remove(&key);
         let cached = CachedEntry { entry, history: used.history, is_reused: used.is_deserving };
@@ -163,7 +165,8 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         replaced
     }
 
-    /// Where this very entry is held. Another that is put there gets its rank.
+    /// Returns a mutable reference to the cached `entry` and its segment, or `None` if `key` no longer maps to that
+    /// same entry. An entry that is stored through the reference keeps the old entry's rank.
     pub(super) fn place_of(&mut self, key: &K, entry: &Pinned<V>) -> Option<(&mut Pinned<V>, Place)> {
         let list = self.lists.iter().position(|list| list.contains(key));
         let cached = match list {
@@ -178,7 +181,7 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         removed.or_else(|| Some((self.pinned.remove(key)?.entry, None)))
     }
 
-    /// Takes the least recently used entry out of a list, and keeps its history.
+    /// Removes the least recently used entry of a list, and keeps its history as a ghost.
     pub(super) fn evict(&mut self, list: usize, now: u64) -> Option<Pinned<V>> {
         let (key, CachedEntry { entry, history, .. }) = self.lists[list].pop_lru()?;
         self.ghosts.put(&key, history, self.len(), now);
@@ -189,7 +192,8 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         self.lists.iter().flatten().chain(&self.pinned).map(|(key, cached)| (key, &*cached.entry))
     }
 
-    /// Keys of all entries with their heat: whether they are protected or pinned, and their rank.
+    /// Returns every key with its segment and rank, by which keys are ordered from cold to hot. Pinned entries count as
+    /// protected.
     pub(super) fn heat(&self) -> impl Iterator<Item = ((Segment, u64), &K)> {
         let entries = |list: usize| self.lists[list].iter().map(move |entry| (segment_of(list), entry));
         let all = (0..LISTS).flat_map(entries).chain(self.pinned.iter().map(|entry| (Segment::Protected, entry)));

@@ -1,6 +1,7 @@
-//! Entries that are not evicted, within a share of the capacity.
+//! Pinned entries, which are exempt from eviction and limited to a share of the capacity.
 //!
-//! A pin belongs to an entry and to the forms that [replace](Cache::replace) it. It ends when the entry is removed or loaded anew.
+//! A pin applies to an entry and to any entry that [replaces](Cache::replace) it. The pin ends when the entry is
+//! removed or reloaded.
 //!
 //! Tests: `server/tiers/src/memory/tests/pins.rs`, `ci/tests/test_warm.py`.
 
@@ -9,30 +10,31 @@ use super::evict::Memory;
 use super::policy::Segment;
 
 impl Memory {
-    /// Lets pins take this share of the capacity. It is 0 until it is set.
+    /// Sets the fraction of the capacity that pinned entries may take. The default is 0.
     pub fn set_pin_share(&self, share: f64) {
         self.budget.set_pin_share(share.clamp(0.0, 1.0));
         self.unpin_beyond(self.pin_capacity_bytes());
     }
 
-    /// Bound on the bytes of pinned entries.
+    /// Returns the maximum total bytes of pinned entries.
     pub fn pin_capacity_bytes(&self) -> u64 {
         self.budget.pin_capacity()
     }
 
-    /// Bytes of pinned entries.
+    /// Returns the total bytes of pinned entries.
     pub fn pinned_bytes(&self) -> u64 {
         self.budget.pinned()
     }
 
-    /// Unpins entries, in no order, until the others take no more than `bytes`.
+    /// Unpins arbitrary entries until the remaining pinned entries take at most `bytes`.
     pub(super) fn unpin_beyond(&self, bytes: u64) {
         while self.pinned_bytes() > bytes && self.caches().iter().any(|cache| cache.unpin_any()) {}
     }
 }
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Cache<K, V, E> {
-    /// Pins a resident entry, if the share of pins has room. Returns whether it is pinned.
+    /// Pins a resident entry, unless that would exceed the limit on pinned bytes. Returns whether the entry is now
+    /// pinned.
     pub fn pin(&self, key: &K) -> bool {
         self.with_partition(key, |partition| {
             let Some(weight_bytes) = partition.peek(key).map(|entry| entry.weight_bytes()) else { return false };
@@ -46,23 +48,24 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         })
     }
 
-    /// Puts a pinned entry on probation.
+    /// Unpins an entry, and moves it to the probation segment.
     pub fn unpin(&self, key: &K) {
         let unpinned = self.with_partition(key, |partition| {
             partition.unpin(key, self.memory.tick(0)).inspect(|&weight_bytes| self.add_to(Segment::Probation, weight_bytes))
         });
-        // After the partition has published it: a waiter that this wakes may evict it.
+        // Update the budget only after the partition has published the entry, so that a waiter that this wakes can
+        // evict the entry.
         if let Some(weight_bytes) = unpinned {
             self.memory.budget.unpin(weight_bytes);
         }
     }
 
-    /// Uses an entry without counting a hit or a miss. Returns whether it is resident.
+    /// Records a use of an entry without counting a hit or a miss. Returns whether the entry is resident.
     pub fn refresh(&self, key: &K, request: u64) -> bool {
         self.with_partition(key, |partition| self.touch(partition, key, request)).is_some()
     }
 
-    /// The weight of a resident entry, and whether it is pinned. Counts as no use.
+    /// Returns a resident entry's weight in bytes and whether it is pinned, without recording a use.
     pub fn residency(&self, key: &K) -> Option<(u64, bool)> {
         self.with_partition(key, |partition| Some((partition.peek(key)?.weight_bytes(), partition.is_pinned(key))))
     }

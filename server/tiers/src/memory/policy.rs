@@ -1,13 +1,13 @@
-//! What goes when space is needed, and what is written to disk: the one place that decides it, for the server and for simulations.
+//! The policies for eviction from memory and for admission to disk, which the server and the simulations share.
 
 use std::ops::RangeInclusive;
 
-/// Where an entry is.
+/// The segment of the segmented LRU that holds an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Segment {
-    /// Used by one request so far.
+    /// Holds new entries, and entries whose reuse has not qualified them for protection.
     Probation,
-    /// Used again.
+    /// Holds entries that a second request has used, and that qualified for protection.
     Protected,
 }
 
@@ -15,41 +15,43 @@ impl Segment {
     pub(super) const ALL: [Self; 2] = [Self::Probation, Self::Protected];
 }
 
-/// What a victim is chosen by.
+/// The state of the two segments, from which a policy chooses the segment to evict from.
 #[derive(Clone, Copy, Debug)]
 pub struct EvictionCandidates {
-    /// When the entry on probation that was not used for longest was used, on a clock of uses.
+    /// The tick at which the coldest entry on probation was last used, or `None` if that segment is empty.
     pub on_probation: Option<u64>,
-    /// The same of the protected.
+    /// The tick at which the coldest protected entry was last used, or `None` if that segment is empty.
     pub protected: Option<u64>,
     /// Bytes of all protected entries.
     pub protected_bytes: u64,
-    /// Bytes that may be resident.
+    /// The capacity in bytes that the two segments share.
     pub capacity_bytes: u64,
 }
 
 /// Decides which segment an entry is in, and which segment has the next victim.
 pub trait Policy: Send + Sync + std::fmt::Debug {
-    /// Where a new entry goes. It `is_returned` if another request had used it and it has earned protection.
+    /// Returns the segment for a new entry. `is_returned` is set if another request used the key before and the key
+    /// qualifies for protection.
     fn on_insert(&self, is_returned: bool) -> Segment;
 
-    /// Where an entry goes that another request uses again.
+    /// Returns the segment to which an entry moves from `segment` when another request reuses it.
     fn on_reuse(&self, segment: Segment) -> Segment;
 
-    /// The segment that has the next victim; `None` if there is no entry.
+    /// Returns the segment to evict from next, or `None` if both segments are empty.
     fn victim(&self, candidates: EvictionCandidates) -> Option<Segment>;
 
-    /// The share of the capacity beyond which a reused entry is protected only if it returns sooner than a protected one does.
-    /// Without one, every reuse counts, every loaded entry is admitted, and each segment is in the plain order of use.
+    /// Returns the protected segment's share of the capacity. Once that share is full, a reused entry is protected only
+    /// if it is reused sooner than a protected entry. With `None`, every reuse counts, every loaded entry is admitted,
+    /// and each segment is in plain LRU order.
     fn guarded_share(&self) -> Option<f64> {
         None
     }
 }
 
-/// Segmented LRU: entries that were used again are safe from those that were not, up to a share of the capacity.
+/// Segmented LRU: entries that were used only once cannot displace reused entries, up to a share of the capacity.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentedLru {
-    /// Share of the capacity that is safe with protected entries; 0 is plain LRU.
+    /// Fraction of the capacity within which protected entries are safe from eviction. 0 gives plain LRU.
     pub protected_share: f64,
 }
 
@@ -80,14 +82,16 @@ impl Policy for SegmentedLru {
     }
 }
 
-/// Remembers when entries were loaded from the store, which decides whether they are written to disk.
+/// Tracks when entries were loaded from the store, in order to decide whether to write them to disk.
 ///
-/// Entries that another request uses in memory are written anyway.
+/// Entries that a second request uses in memory are written regardless.
 #[derive(Debug)]
 pub struct DiskAdmission {
-    /// Recent loads by the hash of their key: 16 bits of the hash, then the time. A load overwrites an earlier one in its slot.
+    /// Recent loads, indexed by the key's hash. Each slot holds 16 bits of the hash and the tick of the load. A load
+    /// overwrites any earlier load in its slot.
     loads: Box<[u64]>,
-    /// Loads advance it by their part of the capacity, and other events by one.
+    /// A logical clock. A load advances it in proportion to the load's share of the capacity, and any other event by
+    /// one tick.
     clock: u64,
     capacity_bytes: u64,
 }
@@ -95,11 +99,12 @@ pub struct DiskAdmission {
 impl DiskAdmission {
     const CAPACITY_TICKS: u64 = 1 << 20;
     const TIME_BITS: u32 = 48;
-    /// One load is remembered for so many bytes of the disk. Chunks are larger, as a rule.
+    /// Bytes of disk capacity for each load that is tracked. Chunks are usually larger than this.
     const BYTES_PER_LOAD: u64 = 128 << 10;
     const LOADS: RangeInclusive<u64> = 1 << 13..=1 << 24;
 
-    /// For a disk of this capacity. Takes 64 bytes of memory for each MiB of it, 128 MiB at most.
+    /// Creates the tracker for a disk of `capacity_bytes`. It uses 64 bytes of memory per MiB of disk, and at most 128
+    /// MiB.
     pub fn new(capacity_bytes: u64) -> Self {
         Self::remembering(capacity_bytes / Self::BYTES_PER_LOAD, capacity_bytes)
     }
@@ -109,13 +114,14 @@ impl DiskAdmission {
         Self { loads: vec![0; loads as usize].into(), clock: 0, capacity_bytes }
     }
 
-    /// Notes a load. Returns whether the disk `has_room`, or the entry was loaded before within one capacity of loaded bytes.
+    /// Records a load, and returns whether to write the entry to disk. That is the case if the disk `has_room`, or if
+    /// at most the disk's capacity in bytes has been loaded since the entry's previous load.
     pub fn on_load(&mut self, key_hash: u64, bytes: u64, has_room: bool) -> bool {
         let loaded_at = self.note_load(key_hash, bytes);
         has_room || loaded_at.is_some_and(|loaded_at| self.clock - loaded_at <= Self::CAPACITY_TICKS)
     }
 
-    /// Notes a load. Returns the time of the entry's previous one, if that is remembered.
+    /// Records a load. Returns the tick of the entry's previous load, if that load is still tracked.
     pub(crate) fn note_load(&mut self, key_hash: u64, bytes: u64) -> Option<u64> {
         let share = bytes as f64 / self.capacity_bytes.max(1) as f64;
         self.clock += ((share * Self::CAPACITY_TICKS as f64) as u64).clamp(1, Self::CAPACITY_TICKS);
@@ -125,7 +131,7 @@ impl DiskAdmission {
         (before <= self.clock).then_some(before)
     }
 
-    /// The time of another event.
+    /// Advances the clock for an event that is not a load, and returns the new tick.
     pub(crate) fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock

@@ -9,18 +9,18 @@ use super::lease::PAUSE;
 /// Why memory could not be reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReserveError {
-    /// It can never fit.
+    /// The reservation is larger than the memory limit, so it can never fit.
     #[error("{wanted} bytes are more than the cache's capacity and reserve of {limit} bytes")]
     TooLarge {
-        /// Bytes asked for.
+        /// Bytes requested.
         wanted: u64,
-        /// Capacity plus reserve.
+        /// The memory limit in bytes: capacity plus reserve, minus fixed charges.
         limit: u64,
     },
-    /// It did not fit in time.
+    /// Not enough memory became free before the timeout.
     #[error("{wanted} bytes of memory did not become free in time")]
     TimedOut {
-        /// Bytes asked for.
+        /// Bytes requested.
         wanted: u64,
     },
 }
@@ -34,17 +34,17 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves if it fits as things are.
+    /// Reserves `bytes` if they fit without eviction.
     fn try_new(budget: &Arc<Budget>, bytes: u64) -> Option<Self> {
         budget.try_reserve(bytes).then(|| Self { budget: Arc::clone(budget), bytes })
     }
 
-    /// Bytes still reserved.
+    /// Returns the number of bytes that are still reserved.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Gives back all but `bytes`.
+    /// Shrinks the reservation to at most `bytes`, and releases the rest.
     pub fn shrink_to(&mut self, bytes: u64) {
         let given = self.bytes.saturating_sub(bytes);
         if given > 0 {
@@ -53,8 +53,9 @@ impl Reservation {
         }
     }
 
-    /// Adds `bytes` if they are free. Neither evicts nor waits, and passes those who queue in [`Memory::reserve`]: a load
-    /// under way should end before another starts.
+    /// Grows the reservation by `bytes` if that much memory is free, and returns whether it grew. Neither evicts nor
+    /// waits. It bypasses the queue of [`Memory::reserve`], because a load in flight should finish before another load
+    /// starts.
     pub fn try_grow(&mut self, bytes: u64) -> bool {
         let fits = self.budget.try_reserve(bytes);
         if fits {
@@ -63,19 +64,20 @@ impl Reservation {
         fits
     }
 
-    /// Adds another reservation of the same memory.
+    /// Takes over the bytes of `other`, which must be a reservation of the same `Memory`.
     pub fn merge(&mut self, other: Self) {
         self.bytes += other.surrender(&self.budget);
     }
 
-    /// Takes up to `bytes` out, as a reservation of its own.
+    /// Moves up to `bytes` into a new reservation, and returns it.
     pub fn split(&mut self, bytes: u64) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         Self { budget: Arc::clone(&self.budget), bytes }
     }
 
-    /// Leaves its bytes to the caller, who accounts for them in `budget`. None if they are another budget's.
+    /// Consumes the reservation and returns its bytes without releasing them, so the caller must account for them in
+    /// `budget`. If the reservation belongs to another budget, releases the bytes there and returns 0.
     pub(super) fn surrender(mut self, budget: &Arc<Budget>) -> u64 {
         if Arc::ptr_eq(&self.budget, budget) { std::mem::take(&mut self.bytes) } else { 0 }
     }
@@ -88,11 +90,12 @@ impl Drop for Reservation {
 }
 
 impl Memory {
-    /// Reserves memory for a load: at once if eviction makes room, whoever waits; else it waits for releases, behind those who waited
-    /// before. Hold no entries meanwhile: others may wait for those.
+    /// Reserves memory for a load. Succeeds immediately if eviction can make room, even if other tasks are waiting.
+    /// Otherwise waits for memory to be released, in first-in, first-out order. The caller must hold no entries while
+    /// it waits, because other tasks may be waiting for that memory.
     ///
-    /// What can never fit fails at once; else it waits for as long as the configuration says. Nothing is evicted while
-    /// reservations and entries in use alone leave too little.
+    /// Fails immediately if `bytes` can never fit, and otherwise after the configured timeout. Nothing is evicted if
+    /// reservations and entries in use would leave too little room anyway.
     pub async fn reserve(&self, bytes: u64) -> Result<Reservation, ReserveError> {
         let fits_ever = || {
             let limit = self.budget.limit();
@@ -105,7 +108,7 @@ impl Memory {
         let wait = async {
             let _turn = self.turnstile.lock().await;
             loop {
-                // No release is missed from here on, though it is awaited below.
+                // Subscribe before trying to reserve, so that no release between here and the await below is missed.
                 let released = self.budget.released.notified();
                 // The capacity may have shrunk meanwhile.
                 fits_ever()?;
@@ -114,7 +117,7 @@ impl Memory {
                     return Ok(reservation);
                 }
                 if !self.leases.revoke_paused() {
-                    // Who pauses is known only after a while.
+                    // Retry after `PAUSE` even without a release, because a reader may count as paused by then.
                     let _ = tokio::time::timeout(PAUSE, released).await;
                 }
             }
@@ -122,14 +125,15 @@ impl Memory {
         tokio::time::timeout(self.reserve_timeout, wait).await.unwrap_or(Err(ReserveError::TimedOut { wanted: bytes }))
     }
 
-    /// Whether anybody waits for memory.
+    /// Returns whether any task is waiting for memory.
     pub fn is_awaited(&self) -> bool {
         self.turnstile.try_lock().is_err()
     }
 
     /// Reserves memory if room can be made without waiting.
     ///
-    /// Evicting what a paused reader holds frees nothing. So once readers hold more than the reserve, their leases go before any entry does.
+    /// Evicting an entry that a paused reader holds frees no memory. Once readers hold more than the reserve, the
+    /// leases of paused readers are therefore revoked before any entry is evicted.
     pub fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
         let revoke = || self.usage().streaming > self.reserve_bytes() && self.leases.revoke_paused();
         let evict = || self.budget.eviction_may_help(bytes) && self.evict_one();
@@ -141,32 +145,34 @@ impl Memory {
         }
     }
 
-    /// Reserves memory that is free, for what can be left undone: evicts nothing.
+    /// Reserves `bytes` only if they are free without eviction. Intended for optional work.
     pub fn try_reserve_free(&self, bytes: u64) -> Option<Reservation> {
         Reservation::try_new(&self.budget, bytes)
     }
 
-    /// Counts bytes that are there already, and evicts for them: windows of readers, records that are being parsed.
+    /// Counts memory that is already allocated, such as readers' windows or records being parsed, and evicts entries to
+    /// make room.
     pub fn charge(&self, bytes: u64) -> Charge {
         self.budget.add_streaming(bytes);
         self.evict_overflow();
         Charge { budget: Arc::clone(&self.budget), bytes, is_fixed: false }
     }
 
-    /// Counts bytes that stay beside the entries, such as an index of what is on disk, and evicts for them.
+    /// Counts long-lived memory, such as the disk's index, against the capacity, and evicts entries to make room.
     pub fn charge_resident(&self, bytes: u64) -> Charge {
         self.budget.add_fixed(bytes);
         self.evict_overflow();
         Charge { budget: Arc::clone(&self.budget), bytes, is_fixed: true }
     }
 
-    /// Whether what [`Memory::charge_resident`] counts leaves half of the capacity to entries, were it so many bytes more.
+    /// Returns whether at least half of the capacity would remain for entries if [`Memory::charge_resident`] counted
+    /// another `more_bytes`.
     pub fn has_room_for_entries(&self, more_bytes: u64) -> bool {
         self.budget.entries_capacity().saturating_sub(more_bytes) >= self.budget.capacity() / 2
     }
 }
 
-/// Bytes that are no entry's. Released on drop.
+/// Bytes that count against the budget but belong to no cache entry. They are released on drop.
 #[derive(Debug)]
 #[must_use = "dropping it releases the bytes"]
 pub struct Charge {

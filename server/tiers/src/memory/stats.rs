@@ -1,10 +1,10 @@
-//! What the cache counts.
+//! The counters of a cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),*) => {
-        /// Counts since start.
+        /// A snapshot of the counters that have accumulated since a cache was created.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct CacheStats { $($(#[$doc])* pub $name: u64,)* }
 
@@ -20,20 +20,22 @@ macro_rules! counters {
 }
 
 counters!(
-    /// Look-ups that found an entry.
+    /// Number of lookups that found an entry.
     hits,
-    /// Look-ups that did not, joined ones included.
+    /// Number of lookups that found no entry, including lookups that joined an in-flight load.
     misses,
-    /// Look-ups that joined a load under way.
+    /// Number of lookups that joined an in-flight load.
     joined,
-    /// Entries added.
+    /// Number of entries inserted.
     inserts,
-    /// Loaded values that were not kept: too large, not wanted, part of a loop, or invalidated meanwhile.
+    /// Number of loaded values that were not cached, because they were too large, were loaded without `populate`,
+    /// belonged to a looping scan, or were invalidated during the load.
     rejected,
-    /// Entries evicted for space.
+    /// Number of entries evicted to make room.
     evictions,
-    /// Their bytes.
+    /// Total bytes of the evicted entries.
     evicted_bytes,
-    /// Entries added that were protected at once, as they returned sooner than protected entries did.
+    /// Number of entries inserted directly into the protected segment, because an earlier use of their key qualified
+    /// them.
     returned
 );

@@ -1,7 +1,7 @@
-//! Walks over the entries of a cache, which may be millions.
+//! Walks, which iterate over all entries of a cache. A cache may have millions of entries.
 //!
-//! A walk holds one partition's lock at a time, and a large cache has [more partitions](Memory::partitions). A long walk leaves
-//! the async threads. A [`Survey`] bounds the time that repeated walks take.
+//! A walk holds one partition's lock at a time, and a large cache has [more partitions](Memory::partitions). A long
+//! walk runs outside the async worker threads. A [`Survey`] limits the CPU time that repeated walks take.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 use super::cache::{Cache, CacheKey};
 use super::evict::Memory;
 
-/// A walk over more entries than this takes several milliseconds.
+/// Number of entries above which iterating over a cache takes several milliseconds, and counts as blocking work.
 pub(super) const LONG_WALK_ENTRIES: usize = 50_000;
-/// A repeated walk pauses for this multiple of its duration, so it takes 2 % of a core.
+/// The pause between repeated walks over a cache, as a multiple of a walk's duration. It limits walks to 2 % of a core.
 pub const WALK_PAUSE_FACTOR: u32 = 50;
 const PARTITION_BYTES: u64 = 1 << 30;
-/// Each eviction compares all partitions.
+/// Maximum number of partitions of a cache. The number is limited because each eviction compares all partitions.
 const MAX_PARTITIONS: u64 = 1_024;
 
 impl Memory {
-    /// The partitions for a cache that may fill the capacity divided by `share_divisor`: one for each GiB, and `at_least` so
-    /// many.
+    /// Returns the number of partitions for a cache that may fill the capacity divided by `share_divisor`: one per GiB,
+    /// but no fewer than `at_least`.
     #[doc(hidden)]
     pub fn partitions(&self, share_divisor: u64, at_least: usize) -> usize {
         at_least.max((self.capacity_bytes() / share_divisor / PARTITION_BYTES).min(MAX_PARTITIONS) as usize)
@@ -27,14 +27,16 @@ impl Memory {
 }
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Cache<K, V, E> {
-    /// Runs work that takes time for each entry. If there are many, the runtime's other tasks move to another thread meanwhile.
+    /// Runs `work`, whose duration grows with the number of entries. If the cache is large, the runtime first moves
+    /// this thread's other tasks to another thread.
     #[doc(hidden)]
     pub fn walk<T>(&self, work: impl FnOnce() -> T) -> T {
         if self.len() > LONG_WALK_ENTRIES { flightcache_base::cores::block_in_place(work) } else { work() }
     }
 }
 
-/// Statistics that take a walk over a cache. Those of a small cache are always current.
+/// Memoizes statistics that require iterating over a whole cache. The statistics of a small cache are always
+/// recomputed.
 #[derive(Debug, Default)]
 pub struct Survey<T>(Mutex<Option<LastWalk<T>>>);
 
@@ -46,8 +48,8 @@ struct LastWalk<T> {
 }
 
 impl<T: Clone> Survey<T> {
-    /// The result of `walk`, or of an earlier one if the cache is large and the pause after it has not passed. No lock is held
-    /// during a walk.
+    /// Calls `walk` and returns its result. If the cache is large and the previous walk was too recent, returns the
+    /// previous result instead. No lock is held while `walk` runs.
     pub fn get<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static>(
         &self,
         cache: &Cache<K, V, E>,
@@ -60,7 +62,7 @@ impl<T: Clone> Survey<T> {
             if started < last.due {
                 return last.result.clone();
             }
-            // Other callers take the earlier result during this walk.
+            // Postpone the next walk, so that other callers use the previous result while this walk runs.
             last.due = started + last.took * WALK_PAUSE_FACTOR;
         }
         let result = walk();

@@ -1,4 +1,5 @@
-//! A disk without data. It admits and evicts by the server's rules (`disk/uses.rs`, `disk/writer.rs`).
+//! A model of the disk tier that stores no data. It admits and evicts by the server's rules (`disk/uses.rs`,
+//! `disk/writer.rs`).
 
 use std::collections::HashMap;
 
@@ -12,7 +13,7 @@ struct Record {
     read_at: u64,
 }
 
-/// Which keys a disk would hold. Keys are hashes.
+/// Simulates which records a disk would hold. Each record is identified by a hash of its key.
 #[derive(Debug)]
 pub struct DiskModel {
     capacity_bytes: u64,
@@ -21,14 +22,15 @@ pub struct DiskModel {
     written_bytes: u64,
     uses: SegmentUses,
     records: HashMap<u64, Record>,
-    /// The keys of each segment. The open one has the number `open`, and `open_bytes`.
+    /// The keys in each segment, by segment number. The segment being written has the number `open` and holds
+    /// `open_bytes`.
     segments: HashMap<u32, Vec<u64>>,
     open: u32,
     open_bytes: u64,
 }
 
 impl DiskModel {
-    /// An empty disk for records of at least about `record_bytes`.
+    /// Creates an empty model for records that are typically at least `record_bytes` large.
     pub fn new(capacity_bytes: u64, record_bytes: u64) -> Self {
         Self {
             capacity_bytes,
@@ -47,22 +49,23 @@ impl DiskModel {
         self.records.contains_key(&key)
     }
 
-    /// Reads a record. Returns whether there is one.
+    /// Simulates reading a record. Returns whether the record exists.
     pub fn read(&mut self, key: u64) -> bool {
         self.records.get_mut(&key).map(|record| record.read_at = self.uses.read(record.segment, record.bytes)).is_some()
     }
 
-    /// Whether a segment is free beside the one that is being written.
+    /// Returns whether there is room for another segment besides the one being written.
     pub fn has_room(&self) -> bool {
         self.used_bytes + 2 * self.segment_bytes < self.capacity_bytes
     }
 
-    /// Whether a chunk that was loaded from the store is worth writing.
+    /// Records a load from the store, and returns whether the loaded chunk should be written to disk.
     pub fn admits(&mut self, key: u64, bytes: u64, has_room: bool) -> bool {
         self.uses.admits(key, bytes, has_room)
     }
 
-    /// Writes a record unless it is there, and evicts segments for it. Records that are `in_memory` count as used.
+    /// Simulates writing a record unless it already exists, and evicts segments to make room. Records for which
+    /// `in_memory` returns `true` count as recently used.
     pub fn write(&mut self, key: u64, bytes: u64, in_memory: impl Fn(u64) -> bool) {
         if self.contains(key) || bytes > self.capacity_bytes / 2 {
             return;
@@ -77,7 +80,7 @@ impl DiskModel {
         self.append(key, bytes);
     }
 
-    /// All bytes that were ever written, copies included.
+    /// Returns the total bytes written so far, including records copied out of evicted segments.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }

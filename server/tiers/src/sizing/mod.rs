@@ -1,15 +1,20 @@
-//! What caches of other sizes would have missed: small models of the real policies, run on a sample of the uses.
+//! Estimates the misses of caches of other sizes, by running small models of the real policies on a sample of the chunk
+//! uses.
 //!
-//! 1. **Chunks are sampled by their hashes**, so a model sees all uses of a chunk or none (Waldspurger and others: *Cache Modeling
-//!    and Optimization using Miniature Simulations*, USENIX ATC 2017). A chunk of at least a *unit*, 1/2,048 of the capacity, is always
-//!    in the sample. One of a tenth of a unit has a chance of a tenth, and counts ten times. So the models' size is bounded.
-//! 2. **A model of memory** is a [`Cache`] without values. The models of the disk (`disk.rs`) lie below the one of the real capacity.
-//! 3. **Only differences are reported**: what each model missed beyond the model of the real size. The caller adds them to what the
-//!    store was really asked, so all that the models do not see is still counted once.
-//! 4. **The work is bounded.** The models take 50,000 uses in 40 seconds, and then rest. Their misses are extrapolated over the rest.
+//! 1. **Chunks are sampled by their hashes**, so a model sees all uses of a chunk or none (Waldspurger and
+//!    others: *Cache Modeling and Optimization using Miniature Simulations*, USENIX ATC 2017). A chunk of at least
+//!    one *unit*, 1/2,048 of the capacity, is always sampled. A chunk of a tenth of a unit is sampled with a
+//!    probability of a tenth, and counts ten times. This bounds the size of the models.
+//! 2. **A model of memory** is a [`Cache`] without values. The models of the disk (`disk.rs`) receive the misses of the
+//!    memory model that has the real capacity.
+//! 3. **Only differences are reported**: how much more each model missed than the model of the real size. The caller
+//!    adds the differences to the bytes really requested from the store, so traffic that the models do not see is still
+//!    counted once.
+//! 4. **The work is bounded.** The models process 50,000 uses per 40 seconds and skip further uses. Their misses are
+//!    extrapolated to the skipped uses.
 //!
-//! One mutex guards the models. It is held for the chunks of one row group, never across an await, and no lock of the real cache is
-//! taken inside it.
+//! One mutex guards the models. It is held for the chunks of one row group, never across an await, and no lock of the
+//! real cache is taken while it is held.
 
 mod disk;
 #[cfg(test)]
@@ -24,7 +29,7 @@ use tokio::time::Instant;
 pub use self::disk::DiskModel;
 use crate::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig, SegmentedLru};
 
-/// The modelled sizes, as multiples of the real one.
+/// The modelled capacities, as multiples of the real capacity.
 pub const SCALES: [f64; 6] = [0.25, 0.5, 1.0, 2.0, 4.0, 8.0];
 const REAL: usize = 2;
 const UNITS: u64 = 2_048;
@@ -36,26 +41,27 @@ const PERIOD: Duration = Duration::from_secs(40);
 pub struct ChunkUse {
     /// A hash of the chunk's key.
     pub hash: u64,
-    /// What a miss reads from the store.
+    /// Bytes that a miss of the chunk reads from the store.
     pub store_bytes: u64,
-    /// What it takes in memory as it is loaded.
+    /// Bytes that the chunk takes in memory when it is first loaded.
     pub loaded_bytes: u64,
-    /// What it takes once it is encoded.
+    /// Bytes that the chunk takes once it is encoded.
     pub encoded_bytes: u64,
 }
 
 impl ChunkUse {
-    /// Whether the models of a cache of this capacity see it.
+    /// Returns whether the chunk is in the sample for a cache of `capacity_bytes`.
     pub fn is_sampled(&self, capacity_bytes: u64) -> bool {
         self.scaled(capacity_bytes).is_some()
     }
 
-    /// The use as it counts in the sample of a cache of this capacity, if it is in that.
+    /// Returns this use with its sizes divided by the sampling probability, or `None` if the chunk is not in the sample
+    /// for a cache of `capacity_bytes`.
     fn scaled(self, capacity_bytes: u64) -> Option<Self> {
         let factor = ((capacity_bytes / UNITS) as f64 / self.loaded_bytes.max(1) as f64).max(1.0);
         let times = |bytes: u64| (bytes as f64 * factor) as u64;
         (self.hash as f64 * factor <= u64::MAX as f64).then(|| Self {
-            // The models' tables need hashes whose high bits vary.
+            // Sampled hashes are all small, so mix them: the models' tables need hashes whose high bits vary.
             hash: self.hash.wrapping_mul(0x9e37_79b9_7f4a_7c15),
             store_bytes: times(self.store_bytes),
             loaded_bytes: times(self.loaded_bytes),
@@ -64,12 +70,13 @@ impl ChunkUse {
     }
 }
 
-/// For each of [`SCALES`], the bytes that the store would have been asked beyond those that it was. Negative: fewer.
+/// For each of [`SCALES`], how many more bytes a cache of that size would have requested from the store than the real
+/// cache. A negative value means fewer bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ExtraMisses {
-    /// With another capacity of the memory, and the real one of the disk.
+    /// Extra bytes when the memory's capacity is scaled and the disk keeps its real capacity.
     pub memory: [f64; 6],
-    /// With another capacity of the disk, and the real one of the memory.
+    /// Extra bytes when the disk's capacity is scaled and the memory keeps its real capacity.
     pub disk: [f64; 6],
 }
 
@@ -82,10 +89,10 @@ impl CacheKey for Hashed {
     }
 }
 
-/// Its values say whether a chunk has its final form.
+/// A simulated memory cache. The value of an entry says whether the chunk has been encoded.
 type MemoryModel = Arc<Cache<Hashed, bool, Infallible>>;
 
-/// The models of one node.
+/// Simulates one node's cache at several capacities, to estimate the effect of resizing it.
 pub struct Sizing {
     state: Mutex<State>,
 }
@@ -94,10 +101,10 @@ struct State {
     capacity_bytes: u64,
     disk_bytes: u64,
     memories: [MemoryModel; 6],
-    /// A node without a disk has none.
+    /// One disk model for each scale. Empty if the node has no disk.
     disks: Vec<DiskModel>,
     extra: ExtraMisses,
-    /// The bytes of all sampled uses, and of those that the models have taken.
+    /// Store bytes of all sampled uses. `taken_bytes` counts only the uses that the models processed.
     offered_bytes: f64,
     taken_bytes: f64,
     period_began: Instant,
@@ -105,18 +112,20 @@ struct State {
 }
 
 impl Sizing {
-    /// Empty models around this memory and a disk of so many bytes, which may be 0.
+    /// Creates empty models for multiples of the capacity of `memory` and of `disk_bytes`, which is 0 if there is no
+    /// disk.
     pub fn new(memory: &Memory, disk_bytes: u64) -> Self {
         Self { state: Mutex::new(State::new(memory, disk_bytes)) }
     }
 
-    /// Starts over, after the memory's capacity has changed.
+    /// Resets the models. Call this after the memory's capacity has changed.
     pub fn restart(&self, memory: &Memory) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         *state = State::new(memory, state.disk_bytes);
     }
 
-    /// Runs the models on a request's uses. `other_bytes` of the real memory are taken by entries that the models do not see.
+    /// Runs the models on a request's chunk uses. `other_bytes` is the real memory taken by entries that the models do
+    /// not see.
     pub fn record(&self, request: u64, uses: &[ChunkUse], other_bytes: u64) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let capacity_bytes = state.capacity_bytes;
@@ -142,7 +151,7 @@ impl Sizing {
         }
     }
 
-    /// What the models have counted since they began.
+    /// Returns the estimated extra misses since the models were created or reset.
     pub fn extra_misses(&self) -> ExtraMisses {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let whole = |extra: [f64; 6]| extra.map(|bytes| bytes * state.offered_bytes / state.taken_bytes.max(1.0));
@@ -155,7 +164,7 @@ impl State {
         let memory = |scale: f64| {
             let policy = Box::new(SegmentedLru { protected_share: real.guarded_share().unwrap_or(0.0) });
             let capacity_bytes = (real.capacity_bytes() as f64 * scale) as u64;
-            // Nothing is read, so only the capacity evicts.
+            // The models hold no data for readers, so the reserve is unlimited and only the capacity causes evictions.
             let config = MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy };
             Cache::new(&Memory::new(config), 1)
         };
@@ -176,7 +185,7 @@ impl State {
     fn take(&mut self, request: u64, used: ChunkUse) {
         let Some(in_memory) = used.scaled(self.capacity_bytes) else { return };
         let found = self.memories.each_ref().map(|model| find_or_load(model, request, in_memory));
-        // The sample of a larger disk is a part of the memory's.
+        // The sample for a disk that is larger than memory is a subset of the sample for memory.
         let Some(used) = used.scaled(self.capacity_bytes.max(self.disk_bytes)) else { return };
         let mut on_disk = [false; 6];
         for (disk, is_there) in self.disks.iter_mut().zip(&mut on_disk) {
@@ -193,7 +202,8 @@ impl State {
     }
 }
 
-/// Uses a chunk as the store does. If it was resident, returns whether another request had used it.
+/// Simulates a use of a chunk as the real cache handles it. Returns `None` on a miss. On a hit, returns whether another
+/// request had used the chunk before.
 fn find_or_load(model: &MemoryModel, request: u64, used: ChunkUse) -> Option<bool> {
     let key = Hashed(used.hash);
     match model.lookup(&key, request, true, &LoadGroup::new()) {
