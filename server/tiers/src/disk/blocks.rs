@@ -1,12 +1,14 @@
-//! Checksums of a large record's blocks, by which parts of it are read without the rest.
+//! Per-block checksums of a large record, which allow ranges of the record to be read and verified without reading all
+//! of it.
 //!
 //! ```text
 //!  | record | magic with version | checksum of block 0 | checksum of block 1 | … |
 //! ```
 //!
-//! The table is no part of the record, and the segment's index does not name it. So releases that know no tables read the same
-//! segments, and a record without one is read whole. Each checksum depends on that of the record and on the block's number, so a
-//! damaged table, or that of another record, matches no bytes.
+//! The checksum table is not part of the record, and the segment's index does not mention it. Releases that predate
+//! these tables can therefore read the same segments, and a record without a table is read whole. Each checksum is
+//! seeded with the record's checksum and the block's number, so verification fails with a damaged table or with the
+//! table of another record.
 
 use std::fs::File;
 use std::ops::Range;
@@ -18,13 +20,14 @@ use super::directory_state::ReadFailure;
 use super::files::Files;
 use super::index::Location;
 
-/// A smaller record has no table.
+/// Minimum size in bytes of a record that gets a table of block checksums, and can therefore be read in ranges.
 #[doc(hidden)]
 pub const MIN_PARTED_BYTES: u64 = 128 << 10;
 const BLOCK_BYTES: u64 = 4 << 10;
 pub(super) const MAGIC: [u8; 8] = *b"FCBLOCK1";
 
-/// The length of the table behind a record of so many bytes.
+/// Returns the length in bytes of the checksum table that follows a record of `record_bytes`, or 0 if the record has no
+/// table.
 pub(super) fn table_bytes(record_bytes: u64) -> u64 {
     if record_bytes < MIN_PARTED_BYTES { 0 } else { 8 + 8 * record_bytes.div_ceil(BLOCK_BYTES) }
 }
@@ -33,7 +36,8 @@ fn checksum(block: &[u8], of_record: u64, number: u64) -> [u8; 8] {
     xxh3_64_with_seed(block, of_record.wrapping_add(number)).to_le_bytes()
 }
 
-/// The table of a record with this checksum, whose parts follow each other.
+/// Builds the table of block checksums for the record that is the concatenation of `parts`. `of_record` is the record's
+/// checksum.
 pub(super) fn table(of_record: u64, parts: &[Buffer]) -> Vec<u8> {
     let mut table = MAGIC.to_vec();
     let mut block = Vec::new();
@@ -49,7 +53,8 @@ pub(super) fn table(of_record: u64, parts: &[Buffer]) -> Vec<u8> {
     table
 }
 
-/// Checked ranges of a record, and the bytes that were read for them. `None` if it has no table, or a range lies outside it.
+/// Reads and verifies `ranges` of a record. Returns one buffer per range, and the number of bytes read from the file.
+/// Returns `None` if the record has no checksum table, or if a range lies outside the record.
 pub(super) fn read(
     files: &Files,
     file: &File,

@@ -1,4 +1,5 @@
-//! One directory of segments: what is in it, reading from it, and forgetting.
+//! One cache directory: restoring its segments at startup, reading records, queueing writes, and persisting
+//! invalidations.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -32,53 +33,58 @@ use super::writer::{Command, RecordParts, WriteRequest, Writer, WriterProgress};
 use super::{RecordKey, RecordPart};
 use crate::memory::{DiskAdmission, Memory};
 
-/// Segments of a large directory.
+/// Maximum size of a segment in bytes. Directories with a small capacity use smaller segments.
 pub(crate) const MAX_SEGMENT_BYTES: u64 = 64 << 20;
-/// A directory holds at least so many segments.
+/// Minimum number of full segments that fit in a directory's capacity.
 pub(crate) const MIN_SEGMENTS: u64 = 32;
-/// A directory holds at least so many records of the largest size.
+/// Minimum number of records that must fit in a directory. A record larger than the capacity divided by this is not
+/// written.
 const MIN_LARGEST_RECORDS: u64 = 4;
-/// The share of the memory that the index of another segment may need.
+/// The memory capacity divided by this value is the room that must be left for the index of another segment.
 const INDEX_SHARE: u64 = 16;
-/// Threads that read. Who waits for a device waits in one of them.
+/// Maximum number of threads that read from a directory. These threads do the blocking waits for the device.
 const READERS: usize = 8;
-/// Indexes of segments read at a time after a start.
+/// Maximum number of segment indexes that are read concurrently at startup.
 const INDEXES_AT_A_TIME: usize = 4;
-/// Bytes that may wait to be written, …
+/// Maximum number of bytes queued for writing.
 const MAX_QUEUED_BYTES: u64 = 64 << 20;
-/// … and the share of the memory that they may hold meanwhile: a disk that hangs keeps them.
+/// Queued writes may hold at most the memory limit divided by this value, because a hung disk never releases that
+/// memory.
 const MAX_QUEUED_SHARE: u64 = 8;
-/// A read takes no longer than this, …
+/// Base timeout of a read. Large records get more time, according to `MIN_BYTES_PER_SECOND`.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// … and a second more for as many bytes: slower devices are no cache.
+/// A read's timeout grows by one second for this many bytes. A slower device is of no use as a cache.
 const MIN_BYTES_PER_SECOND: u64 = 20 << 20;
-/// That time passes in so many steps. A pause of this process takes only one, and is not blamed on the device.
+/// Number of steps into which a read's timeout is divided. A pause of the whole process uses up only one step, so the
+/// pause is not blamed on the device.
 const READ_STEPS: u32 = 10;
-/// A full queue of which nothing was taken for so long counts as a failed write.
+/// If the write queue is full and the writer makes no progress for this long, that counts as a failed write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Forgetting takes no longer than this.
+/// Timeout for each step of an invalidation that waits for the disk.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A directory that this process has for itself.
+/// A cache directory that this process has locked for its exclusive use.
 pub(super) struct Directory {
     state: Arc<DirectoryState>,
     queue: mpsc::Sender<Command>,
     progress: Arc<WriterProgress>,
-    /// Reads that ended, however they did.
+    /// Number of reads that have finished, successfully or not.
     finished_reads: Arc<AtomicU64>,
     threads: DiskThreads,
-    /// The erasures that earlier processes have applied here. `None` if they left no segment.
+    /// The ids of the erasures that earlier processes applied to this directory. `None` if those processes left no
+    /// segment.
     pub(super) erased_before: Option<HashSet<u64>>,
-    /// Whether the segments of earlier processes are known.
+    /// Whether the indexes of the segments that earlier processes wrote have been loaded.
     restored: watch::Sender<bool>,
-    /// What was forgotten, and is not on the device yet. Whoever forgets writes all of it.
+    /// Tombstones of invalidated objects that are not yet on the device. Each invalidation writes all pending
+    /// tombstones.
     unwritten: Mutex<Vec<Tombstone>>,
     /// Held across an await, while a thread of the disk writes the tombstones. The guard moves to that thread, so a caller
     /// that is cancelled or times out does not release it early.
     writing_tombstones: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Threads of their own for what may hang.
+/// A dedicated thread pool for file operations, which may hang.
 struct DiskThreads(Option<Runtime>);
 
 impl DiskThreads {
@@ -87,7 +93,7 @@ impl DiskThreads {
         Ok(Self(Some(threads)))
     }
 
-    /// Does work in one of them. If this is dropped before it began, it never does.
+    /// Runs `work` on one of the pool's threads. If the future is dropped before `work` has started, `work` never runs.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
         let threads = self.0.as_ref().expect("taken out on drop only");
         AbortOnDropHandle::new(threads.spawn_blocking(work)).await
@@ -96,13 +102,13 @@ impl DiskThreads {
 
 impl Drop for DiskThreads {
     fn drop(&mut self) {
-        // Does not wait for what hangs.
+        // Shut down without waiting, because a thread may be stuck on a hung device.
         self.0.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
 
 impl Directory {
-    /// Opens a directory, and makes it if it is not there. What is in it is found little by little, from now on.
+    /// Opens a directory, creating it if necessary. The indexes of existing segments are loaded in the background.
     pub(super) fn open(
         files: Files,
         capacity_bytes: u64,
@@ -128,13 +134,14 @@ impl Directory {
         for (name, bytes) in files.list().map_err(failed)? {
             match segment::number(&name) {
                 Some(number) => segments.push((number, bytes)),
-                // A segment that was not finished.
+                // Remove a file that an earlier process did not finish writing.
                 None if name.ends_with(".partial") => files.remove(&name).map_err(failed)?,
                 None => {}
             }
         }
         segments.sort_unstable();
-        // Above all numbers that were given: no process gives as many as lie between two segments.
+        // Start above every record number in use. A segment number spans 2^32 record numbers, more than any process
+        // assigns.
         let after_forgotten = forgotten.end().div_ceil(1 << 32).min(u32::MAX.into()) as u32;
         let next_segment = segments.last().map_or(0, |(number, _)| number + 1).max(after_forgotten);
         let next_record = u64::from(next_segment) << 32;
@@ -147,7 +154,7 @@ impl Directory {
                 left_bytes -= bytes;
                 index.add_unread_segment(number, bytes);
             } else {
-                // The capacity is smaller than it was.
+                // The segment does not fit, because the capacity has shrunk since it was written.
                 left_bytes = 0;
                 files.remove(&segment::name(number)).map_err(failed)?;
             }
@@ -190,7 +197,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Reads the indexes of all segments, the newest first.
+    /// Loads the indexes of all existing segments, newest first.
     async fn restore(self: Arc<Self>, forgotten: ForgottenObjects) {
         let started = std::time::Instant::now();
         let mut segments: Vec<u32> = self.state.index().segments().map(|(number, _)| number).collect();
@@ -207,7 +214,8 @@ impl Directory {
                 Ok(true) => continue,
                 Ok(false) => io::Error::other("memory has no room for its index"),
                 Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => error,
-                // Another start may read it. Until then it takes its space, or makes room as the others do.
+                // Keep the segment, because a later start may be able to read it. Until then it occupies space, and is
+                // evicted like any other segment.
                 Err(error) => {
                     flightcache_base::log!(warn, directory = %self.path().display(), number, %error, "a segment cannot be read");
                     continue;
@@ -226,7 +234,8 @@ impl Directory {
         self.restored.send_replace(true);
     }
 
-    /// Has the records of a segment found, but for those that are forgotten; whether memory has room to know them.
+    /// Adds the records of an existing segment to the index, except those that were invalidated. Returns `false` and
+    /// adds nothing if memory has no room for their index entries.
     fn restore_segment(&self, number: u32, mut records: Vec<Record>, forgotten: &ForgottenObjects) -> bool {
         let first_record = records.iter().map(|record| record.number).min().unwrap_or(0);
         records.retain(|record| !forgotten.has(record));
@@ -238,9 +247,9 @@ impl Directory {
         has_room
     }
 
-    /// Returns once the segments of earlier processes are known.
+    /// Waits until the indexes of the segments that earlier processes wrote have been loaded.
     pub(super) async fn restored(&self) {
-        // The sender lives as long as this.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.restored.subscribe().wait_for(|restored| *restored).await;
     }
 
@@ -252,30 +261,32 @@ impl Directory {
         &self.state.room
     }
 
-    /// What is known of its records.
+    /// Locks and returns the in-memory index of the directory's records.
     pub(super) fn index(&self) -> MutexGuard<'_, Index> {
         self.state.index()
     }
 
-    /// Whether a segment is free after the one that is being written, and memory for its index.
+    /// Returns whether there is disk space for another segment besides the one being written, and memory for that
+    /// segment's index.
     pub(super) fn has_room(&self) -> bool {
         let (state, memory) = (&self.state, &self.state.memory);
         let is_free = self.index().segment_bytes() + 2 * state.room.segment_bytes() <= state.room.capacity_bytes();
         is_free && memory.has_room_for_entries(memory.capacity_bytes() / INDEX_SHARE)
     }
 
-    /// Where a record lies that can be read, as far as is known.
+    /// Returns the location of a record, or `None` if the record is not in the index or reads are suspended after
+    /// failures.
     pub(super) fn find(&self, key: &RecordKey) -> Option<Location> {
         self.index().get(key).filter(|_| self.state.reads.is_on())
     }
 
-    /// Whether it is read from and written to, as far as is known.
+    /// Returns whether the directory is healthy: neither reads nor writes are suspended after failures.
     pub(super) fn is_on(&self) -> bool {
         self.state.reads.is_on() && self.state.writes.is_on()
     }
 
-    /// Has a thread of the disk's fetch from a record, and parse that. `fetch` also returns the bytes that it read. Whatever goes wrong,
-    /// the record is not there.
+    /// Reads a record by running `fetch` and then `parse` on one of the disk's threads. `fetch` also returns the number
+    /// of bytes that it read. Any failure is treated as a miss, and returns `None`.
     pub(super) async fn read<B, T: Send + 'static>(
         &self,
         key: &RecordKey,
@@ -302,13 +313,13 @@ impl Directory {
             }
             Ok(Ok(Err(failure))) => failure,
             Ok(Err(panic)) => ReadFailure::Damaged(panic.to_string()),
-            // It is busy, not broken.
+            // Other reads finished meanwhile, so the device is busy and not broken.
             Err(_) if self.finished_reads.load(Ordering::Relaxed) != finished_before => return None,
             Err(_) => ReadFailure::Io(io::Error::new(io::ErrorKind::TimedOut, format!("nothing was read within {patience:?}"))),
         };
         let (directory, url) = (self.path().display(), &*key.object.url);
         match failure {
-            // Its segment made room for others meanwhile.
+            // The record's segment was evicted during the read.
             ReadFailure::Io(error) if error.kind() == io::ErrorKind::NotFound && !self.index().has_segment(location.segment) => {}
             ReadFailure::Io(error) => {
                 self.state.metrics.disk_errors.with_label_values(&["read"]).inc();
@@ -319,7 +330,7 @@ impl Directory {
                     flightcache_base::log!(error, %directory, %error, ?pause, "reads keep failing: the store is asked instead");
                 }
             }
-            // It was erased meanwhile.
+            // The record was erased during the read.
             ReadFailure::Damaged(_) if self.index().get(key).is_none() => {}
             ReadFailure::Damaged(error) => {
                 self.state.metrics.disk_errors.with_label_values(&["damaged"]).inc();
@@ -330,7 +341,8 @@ impl Directory {
         None
     }
 
-    /// Whether a record of about so many bytes can be taken now. Footers are small, and may wait when nothing else may.
+    /// Returns whether a record of approximately `bytes` can be queued for writing now. Footers are small, and are
+    /// accepted until the queue reaches twice its usual limit.
     pub(super) fn accepts(&self, key: &RecordKey, bytes: u64) -> bool {
         let largest = (self.room().capacity_bytes() / MIN_LARGEST_RECORDS).min(u32::MAX.into());
         if bytes > largest || !self.state.writes.is_on() {
@@ -346,7 +358,7 @@ impl Directory {
         self.progress.queued_bytes() <= share * self.max_queued_bytes()
     }
 
-    /// Whether as much waits to be written as may.
+    /// Returns whether the write queue is over its limit.
     pub(super) fn is_busy(&self) -> bool {
         self.progress.queued_bytes() > self.max_queued_bytes()
     }
@@ -355,9 +367,11 @@ impl Directory {
         MAX_QUEUED_BYTES.min(self.state.memory.limit_bytes() / MAX_QUEUED_SHARE)
     }
 
-    /// Has the writer's thread write a record of about so many bytes; whether it is there to do so.
+    /// Queues a record of approximately `bytes` for the writer thread, if `is_wanted` returns `true`. The argument of
+    /// `is_wanted` says whether the record is already stored or queued. Returns whether the record was queued.
     pub(super) fn write(&self, key: &RecordKey, bytes: u64, is_wanted: impl FnOnce(bool) -> bool, parts: RecordParts) -> bool {
-        // Under the lock, so that records are written in the order of their numbers, and none after it was forgotten.
+        // Queue under the index's lock, so that records are written in the order of their numbers, and never after
+        // being invalidated.
         let mut index = self.index();
         if !is_wanted(index.has_or_expects(key)) {
             return false;
@@ -371,9 +385,10 @@ impl Directory {
         is_sent
     }
 
-    /// Has records that are in use in memory stay when their segment goes.
+    /// Registers the callback that reports whether a record is in use in memory. Such records are kept when their
+    /// segment is evicted.
     pub(super) fn keep_in_use(&self, in_use: InUse) {
-        // Said once, by the cache above.
+        // The cache sets the callback only once, so a second call can be ignored.
         let _ = self.state.in_use.set(in_use);
     }
 
@@ -381,7 +396,7 @@ impl Directory {
         self.state.pins()
     }
 
-    /// Finishes the segment that is being written: what was written before is found after a crash.
+    /// Finishes the open segment, so that all records written so far survive a crash.
     pub(super) async fn flush(&self) {
         let (done, finished) = oneshot::channel();
         if self.queue.send(Command::Finish(done)).is_ok() {
@@ -390,7 +405,8 @@ impl Directory {
         }
     }
 
-    /// Has the writer's thread erase the bytes of forgotten records whose URLs match, and then store the ids of the applied erasures.
+    /// Asks the writer thread to erase the bytes of invalidated records whose URLs match, and then to store the ids of
+    /// the applied erasures. Waits for the result.
     pub(super) async fn erase(&self, matches: UrlMatcher, applied: Vec<u64>) -> Result<()> {
         let (done, finished) = oneshot::channel();
         // If the writer has ended, `done` is dropped.
@@ -399,7 +415,7 @@ impl Directory {
         erased.map_err(|error| Error::internal(format!("disk: {}: {error}", self.path().display())))
     }
 
-    /// Finishes what is being written, and lets another process have the directory. Nothing more is written.
+    /// Finishes the queued writes, stops the writer, and unlocks the directory for other processes.
     pub(super) async fn close(&self) {
         let (done, finished) = oneshot::channel();
         if self.queue.send(Command::Close(done)).is_ok() {
@@ -410,22 +426,22 @@ impl Directory {
         }
     }
 
-    /// Returns once the segments of earlier processes are known, or fails.
+    /// Waits until the indexes of existing segments have been loaded. Fails after `FORGET_TIMEOUT`.
     pub(super) async fn restored_in_time(&self) -> Result<()> {
         let restored = timeout(FORGET_TIMEOUT, self.restored()).await;
         restored.map_err(|_| self.may_return(&format!("what it holds is not known within {FORGET_TIMEOUT:?}")))
     }
 
-    /// Has what was forgotten not found after a restart either.
+    /// Writes all pending tombstones to the device, so that invalidated records do not reappear after a restart.
     pub(super) async fn write_tombstones(&self) -> Result<()> {
         let late = |_| self.may_return(&format!("nothing was written within {FORGET_TIMEOUT:?}"));
-        // Others may be about to write what this one is to forget as well.
+        // Wait for concurrent writers first, because they may be writing this caller's tombstones too.
         let writing = timeout(FORGET_TIMEOUT, Arc::clone(&self.writing_tombstones).lock_owned()).await.map_err(late)?;
         let tombstones = self.unwritten().clone();
         let count = tombstones.len();
         if count > 0 {
             let (state, first_record) = (Arc::clone(&self.state), self.index().first_record());
-            // The lock goes with the work, so a write that hangs keeps only one thread.
+            // The guard moves into the closure, so a hung write blocks only one thread.
             let append = self.threads.run(move || {
                 state.recreate_if_removed()?;
                 state.tombstones.append(&state.files, tombstones, first_record).map(|()| writing)

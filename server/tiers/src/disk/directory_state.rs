@@ -1,4 +1,4 @@
-//! A directory as all of its threads see it: its files, where records lie in them, and reading one.
+//! The state of a cache directory that all its threads share: its files and its index. Also reads single records.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -19,10 +19,10 @@ use super::tombstones::{self, TombstoneFile};
 use super::write_limit::WriteBudget;
 use crate::memory::Memory;
 
-/// Whether a record is in use in memory.
+/// A callback that reports whether a record's data is in use in memory.
 pub(super) type InUse = Box<dyn Fn(&RecordKey) -> bool + Send + Sync>;
 
-/// What the threads of a directory share.
+/// The state that the reader and writer threads of a directory share.
 pub(super) struct DirectoryState {
     pub(super) files: Files,
     pub(super) room: Room,
@@ -32,22 +32,23 @@ pub(super) struct DirectoryState {
     pub(super) tombstones: TombstoneFile,
     pub(super) reads: Health,
     pub(super) writes: Health,
-    /// The write limit of all directories.
+    /// The write rate limit, which all directories share.
     pub(super) budget: Arc<WriteBudget>,
     pub(super) memory: Arc<Memory>,
     pub(super) metrics: Arc<Metrics>,
-    /// Asked before records go with their segment.
+    /// Reports whether a record is in use in memory. The writer calls it before evicting the record's segment.
     pub(super) in_use: OnceLock<InUse>,
-    /// The pinned records of all directories, written or not. No other lock is taken while this one is held.
+    /// The keys of the pinned records of all directories, including records that are not written yet. No other lock is
+    /// taken while this lock is held.
     pub(super) pins: Mutex<HashSet<RecordKey>>,
-    /// The file whose lock keeps other processes out. Taken before any other lock.
+    /// The lock file that keeps other processes out of the directory. This mutex is taken before any other lock.
     pub(super) lock: Mutex<File>,
 }
 
-/// Why a record was not read.
+/// The reason why reading a record failed.
 pub(super) enum ReadFailure {
     Io(io::Error),
-    /// Its bytes are not those that were written.
+    /// The bytes that were read differ from the bytes that were written.
     Damaged(String),
 }
 
@@ -56,7 +57,7 @@ impl DirectoryState {
         self.pins.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The bytes that pinned records need in a segment, by the segment that has them.
+    /// Returns, for each segment with pinned records, the bytes needed to copy those records into another segment.
     pub(super) fn pinned_bytes(&self) -> HashMap<u32, u64> {
         let keys: Vec<RecordKey> = self.pins().iter().cloned().collect();
         let mut bytes = HashMap::new();
@@ -72,7 +73,8 @@ impl DirectoryState {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins anew, empty, if somebody has removed the directory or its files. Fails if another server has taken it since.
+    /// Recreates the directory empty if it, or its lock file, was deleted externally. Fails if another server has
+    /// locked the directory since.
     pub(super) fn recreate_if_removed(&self) -> io::Result<()> {
         let mut lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
         if lock.metadata()?.nlink() > 0 {
@@ -88,11 +90,11 @@ impl DirectoryState {
         Ok(())
     }
 
-    /// Opens the file of a segment. The one that is being written gets its name when it is finished.
+    /// Opens the file of a segment. The open segment has a temporary file name until it is finished.
     pub(super) fn segment_file(&self, segment: u32) -> io::Result<File> {
         if !self.index().has_segment(segment) {
             match self.files.open(&segment::partial_name(segment)) {
-                // It was finished meanwhile.
+                // The segment was finished and renamed in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 opened => return Ok(opened?.0),
             }
@@ -100,7 +102,7 @@ impl DirectoryState {
         Ok(self.files.open(&segment::name(segment))?.0)
     }
 
-    /// Reads a record, and checks that it is the one that was written.
+    /// Reads a whole record, and verifies its checksum.
     pub(super) fn read(&self, key: &RecordKey, location: Location) -> Result<Buffer, ReadFailure> {
         let file = self.segment_file(location.segment).map_err(ReadFailure::Io)?;
         let mut bytes = MutableBuffer::from_len_zeroed(location.bytes as usize);
@@ -112,7 +114,7 @@ impl DirectoryState {
     }
 }
 
-/// Removes all segments, and then the tombstones, which are needed for as long as any segment is left.
+/// Removes all segments, and then the tombstone file, which is needed as long as any segment remains.
 pub(super) fn remove_all(files: &Files) -> io::Result<()> {
     for (name, _) in files.list()? {
         if segment::number(&name).is_some() {

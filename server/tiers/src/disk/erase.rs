@@ -1,10 +1,10 @@
-//! Erasing the bytes of forgotten records from the files.
+//! Erases the bytes of invalidated records from the segment files.
 //!
-//! They are overwritten with zeros in place. That needs no free space, and the other records of a segment stay where they are. A
-//! segment's index keeps the URLs and checksums of the erased records.
+//! The records are overwritten with zeros in place. That needs no free space, and the other records of a segment stay
+//! where they are. A segment's index keeps the URLs and checksums of the erased records.
 //!
-//! The file `erased` lists the erasures that were applied to a directory: `{"erased":1,"applied":[7,12]}`. If it is lost, they are
-//! applied again. Releases without erasures ignore it.
+//! The file `erased` lists the erasures that were applied to a directory: `{"erased":1,"applied":[7,12]}`. If the file
+//! is lost, the erasures are applied again. Releases without erasures ignore the file.
 //!
 //! Tests: `ci/tests/test_erase.py`.
 
@@ -24,7 +24,7 @@ use super::{DiskCache, blocks};
 
 const NAME: &str = "erased";
 const VERSION: u64 = 1;
-/// Reads wait for this long after a start for the release of the disks. Later ones miss until then.
+/// How long after `DiskCache::hold` reads wait for `DiskCache::release`. After this time, reads miss until the release.
 const HOLD_PATIENCE: Duration = Duration::from_secs(10);
 const ZEROS_BYTES: u64 = 1 << 20;
 
@@ -49,8 +49,11 @@ pub(super) fn write_applied(files: &Files, applied: Vec<u64>) {
     }
 }
 
-/// Zeroes the dead records of a segment whose URLs match, and those that its index omits, whose URLs are unknown. The records end at `end`.
-/// Returns false, and writes nothing, if the segment has such records and no live one: removing it is cheaper.
+/// Overwrites with zeros the invalidated records of a segment whose URLs match. Also zeroes the records that the
+/// segment's index omits, because their URLs are unknown. `end` is the position at which the segment's records end.
+///
+/// Returns `false` and writes nothing if the segment has bytes to erase but no live record, because removing it is then
+/// cheaper.
 pub(super) fn zero_dead(
     state: &DirectoryState,
     number: u32,
@@ -61,7 +64,8 @@ pub(super) fn zero_dead(
     let is_live = |record: &Record| state.index().live(number, record).is_some();
     let kept = records.iter().filter(|record| !matches(&record.key.object.url) || is_live(record));
     let file = state.files.open_to_write(&segment::name(number))?;
-    // A segment of an earlier release has no tables of checksums, and a dead record may begin in the place of one.
+    // A segment of an earlier release has no checksum tables, so an invalidated record may begin where a table is
+    // expected.
     let mut magic = [0; 8];
     if let Some(large) = records.iter().find(|record| blocks::table_bytes(record.bytes) > 0 && is_live(record)) {
         state.files.read(&file, &mut magic, large.position + large.bytes)?;
@@ -87,7 +91,8 @@ pub(super) fn zero_dead(
 
 #[doc(hidden)]
 impl DiskCache {
-    /// Keeps all records from being read until [`Self::release`]. A starting node has yet to learn what was erased while it was down.
+    /// Blocks all reads until [`Self::release`] is called. A starting node must first learn what was erased while it
+    /// was down.
     pub fn hold(&self) {
         self.held.send_replace(Some(Instant::now() + HOLD_PATIENCE));
     }
@@ -100,20 +105,22 @@ impl DiskCache {
         self.held.borrow().is_some()
     }
 
-    /// Whether records may be read. Waits for the release, but only shortly after the start.
+    /// Returns whether records may be read. If reads are on hold, waits for the release, but only during the first
+    /// seconds of the hold.
     pub async fn is_readable(&self) -> bool {
         let Some(deadline) = (*self.held.borrow()).filter(|_| self.is_enabled()) else { return true };
         timeout_at(deadline, self.held.subscribe().wait_for(Option::is_none)).await.is_ok()
     }
 
-    /// Whether earlier processes applied an erasure to all segments that they left. `None` if they left none.
+    /// Returns whether earlier processes applied the erasure `id` to all segments that they left, or `None` if they
+    /// left no segments.
     pub fn was_erased(&self, id: u64) -> Option<bool> {
         let known = self.directories.iter().filter_map(|directory| directory.erased_before.as_ref());
         known.map(|applied| applied.contains(&id)).reduce(|a, b| a && b)
     }
 
-    /// Erases the bytes of the forgotten records whose URLs match, and notes that these erasures are `applied`. It goes on if the caller
-    /// is cancelled.
+    /// Erases the bytes of the invalidated records whose URLs match, and stores `applied` as the ids of the applied
+    /// erasures. The erasure continues if the caller is cancelled.
     pub async fn erase(&self, matches: Arc<dyn Fn(&str) -> bool + Send + Sync>, applied: &[u64]) -> Result<()> {
         let erasing = self.directories.iter().map(|directory| directory.erase(Arc::clone(&matches), applied.to_vec()));
         let missing = (self.missing > 0).then(|| Err(Error::internal("disk: a directory could not be opened at the start")));

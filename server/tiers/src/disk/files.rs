@@ -1,15 +1,15 @@
-//! Every operation on the files of a directory: readable by the server's user only. Tests have them fail here.
+//! All file operations on a cache directory, whose files only the server's user can read. Tests inject faults here.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Of the server's user, and nobody else.
+/// Permissions that give access only to the server's user.
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// What is asked of the file system.
+/// The kind of a file operation, by which tests select the operations to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     Create,
@@ -20,11 +20,11 @@ pub(super) enum Operation {
     Remove,
 }
 
-/// Fails an operation, or has it wait.
+/// A test hook that runs before each file operation, and can fail or delay it.
 #[cfg(test)]
 pub(super) type Fault = std::sync::Arc<dyn Fn(Operation) -> io::Result<()> + Send + Sync>;
 
-/// A directory of files.
+/// Performs file operations within one directory.
 #[derive(Clone)]
 pub(super) struct Files {
     directory: PathBuf,
@@ -56,14 +56,15 @@ impl Files {
         Ok(())
     }
 
-    /// Makes the directory, if it is not there.
+    /// Creates the directory if it does not exist, and restricts its permissions to the server's user.
     pub(super) fn create_directory(&self) -> io::Result<()> {
         self.check(Operation::Create)?;
         DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&self.directory)?;
         std::fs::set_permissions(&self.directory, std::fs::Permissions::from_mode(DIRECTORY_MODE))
     }
 
-    /// Takes the directory for this process, until the file is dropped; `None` if another has it.
+    /// Locks the directory for this process until the returned file is dropped. Returns `None` if another process holds
+    /// the lock.
     pub(super) fn lock(&self) -> io::Result<Option<File>> {
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(FILE_MODE).open(self.directory.join("lock"))?;
@@ -74,7 +75,7 @@ impl Files {
         }
     }
 
-    /// Names and sizes of all files.
+    /// Returns the name and the size in bytes of every file in the directory.
     pub(super) fn list(&self) -> io::Result<Vec<(String, u64)>> {
         let file = |entry: io::Result<std::fs::DirEntry>| {
             let entry = entry?;
@@ -83,7 +84,7 @@ impl Files {
         std::fs::read_dir(&self.directory)?.map(file).collect()
     }
 
-    /// The bytes that are free on the device, if it tells.
+    /// Returns the free bytes on the device, or `None` if the file system does not report them.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         let device = rustix::fs::statvfs(&self.directory).ok().filter(|device| device.f_blocks > 0)?;
         Some(device.f_bavail.saturating_mul(device.f_frsize))
@@ -94,7 +95,7 @@ impl Files {
         OpenOptions::new().read(true).write(true).open(self.directory.join(name))
     }
 
-    /// An empty file to write, in the place of what there was.
+    /// Creates an empty file for writing, truncating any existing file of that name.
     pub(super) fn create(&self, name: &str) -> io::Result<File> {
         self.check(Operation::Create)?;
         OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(self.directory.join(name))
@@ -111,7 +112,7 @@ impl Files {
         file.sync_all()
     }
 
-    /// Opens a file, and tells its size.
+    /// Opens a file for reading, and returns it with its size in bytes.
     pub(super) fn open(&self, name: &str) -> io::Result<(File, u64)> {
         self.check(Operation::Read)?;
         let file = File::open(self.directory.join(name))?;
@@ -124,19 +125,19 @@ impl Files {
         file.read_exact_at(bytes, position)
     }
 
-    /// Gives a file its name for good: after this returns, it is there after a crash, too.
+    /// Renames a file durably: once this returns, the new name survives a crash.
     pub(super) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.check(Operation::Rename)?;
         std::fs::rename(self.directory.join(from), self.directory.join(to))?;
         self.sync_directory()
     }
 
-    /// Returns once the renamed and removed files are so after a crash, too.
+    /// Syncs the directory, so that earlier renames and removals survive a crash.
     pub(super) fn sync_directory(&self) -> io::Result<()> {
         File::open(&self.directory)?.sync_all()
     }
 
-    /// Removes a file. One that is not there is removed.
+    /// Removes a file. Succeeds if the file does not exist.
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
         self.check(Operation::Remove)?;
         match std::fs::remove_file(self.directory.join(name)) {

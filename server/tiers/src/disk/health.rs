@@ -1,36 +1,36 @@
-//! Switching off what keeps failing, and trying it again later.
+//! A circuit breaker that suspends a directory's reads or writes after repeated failures, and retries them later.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// So many failures in a row switch it off.
+/// Number of consecutive failures after which operations are suspended.
 const MAX_FAILURES: u32 = 3;
-/// For how long at first, and at most.
+/// Duration of the first suspension. Each further suspension is twice as long, up to `LONGEST_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_secs(15);
 const LONGEST_PAUSE: Duration = Duration::from_mins(10);
 
-/// Whether reads, or writes, of a directory are tried.
+/// A circuit breaker for either the reads or the writes of a directory.
 #[derive(Debug, Default)]
 pub(super) struct Health(Mutex<HealthState>);
 
 #[derive(Debug, Default)]
 struct HealthState {
     failures: u32,
-    /// Set while it is switched off.
+    /// When operations may be retried. Set from a suspension until the next success.
     retry_at: Option<Instant>,
-    /// For how long it was switched off last.
+    /// Duration of the most recent suspension.
     pause: Duration,
 }
 
 impl Health {
-    /// Whether it is worth a try.
+    /// Returns whether operations may be attempted, that is, they are not currently suspended.
     pub(super) fn is_on(&self) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).retry_at.is_none_or(|retry_at| Instant::now() >= retry_at)
     }
 
-    /// Counts a success; whether that ended a pause.
+    /// Records a success. Returns whether this is the first success after a suspension.
     pub(super) fn succeeded(&self) -> bool {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let was_off = state.retry_at.is_some();
@@ -38,12 +38,12 @@ impl Health {
         was_off
     }
 
-    /// Counts a failure; for how long it is switched off now, if this switched it off.
+    /// Records a failure. Returns the duration of the suspension if this failure started one.
     pub(super) fn failed(&self) -> Option<Duration> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.failures += 1;
         let now = Instant::now();
-        // What began before the pause may fail in it.
+        // Operations that began before a suspension may fail during it. Those failures do not extend the suspension.
         if state.failures < MAX_FAILURES || state.retry_at.is_some_and(|retry_at| now < retry_at) {
             return None;
         }

@@ -1,4 +1,4 @@
-//! Which records there are, and where: the part of a directory that is in memory.
+//! The in-memory index of a cache directory: which records exist, and where they are stored.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -11,89 +11,90 @@ use super::uses::SegmentUses;
 use super::{RecordKey, RecordPart};
 use crate::memory::Charge;
 
-/// What a record takes in memory: its place, and its share of a hash table.
+/// Estimated bytes of memory per indexed record: its location, and its share of a hash table.
 const RECORD_OVERHEAD_BYTES: u64 = 96;
-/// The same of an object, beside its URL and version.
+/// Estimated bytes of memory per indexed object, excluding its URL and version.
 const OBJECT_OVERHEAD_BYTES: u64 = 320;
 
-/// Where a record lies.
+/// The location of a record on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
     pub(super) segment: u32,
     pub(super) position: u64,
     pub(super) bytes: u32,
     pub(super) checksum: u64,
-    /// When it was read last, on the clock of [`SegmentUses`]; 0 if it was not.
+    /// When the record was last read, on the clock of [`SegmentUses`]. 0 if it has not been read.
     pub(super) read_at: u64,
 }
 
-/// The records of one object, which are all of one version: the one that was written last.
+/// The indexed records of one object. They all belong to the version that was written last.
 struct StoredObject {
     id: Arc<ObjectId>,
     records: HashMap<RecordPart, Location>,
-    /// Segments that hold anything of the object, of whichever version, even if it is not found. It may be found after another start, so the object
-    /// is known until the last of them is gone.
+    /// The segments that hold any record of the object, including other versions and records that are no longer
+    /// indexed. Such records can reappear after a restart, so the object stays in the index until the last of these
+    /// segments is removed.
     segments: BTreeSet<u32>,
 }
 
-/// Where records lie, by the URLs of their objects.
+/// The locations of records, grouped by the URL of their object.
 #[derive(Default)]
 struct RecordMap(HashMap<Arc<str>, StoredObject>);
 
-/// A finished segment.
+/// What the index tracks about a finished segment.
 struct SegmentSummary {
     bytes: u64,
-    /// The lowest number of its records; 0 until its index was read.
+    /// The lowest record number in the segment, or 0 until the segment's index has been read.
     first_record: u64,
-    /// Accounts for what its records take in memory.
+    /// Counts the segment's index entries against the memory budget. `None` until the segment's index has been read.
     charge: Option<Charge>,
-    /// Its file is being removed.
+    /// Whether the segment's file is being removed.
     is_leaving: bool,
 }
 
-/// What is known of the records of a directory.
+/// The in-memory index of a directory's records and segments.
 #[derive(Default)]
 pub(super) struct Index {
     /// Records of finished segments.
     finished: RecordMap,
-    /// Records of the one that is being written. They can be read as well, but not after a crash.
+    /// Records of the open segment, which is still being written. They can be read, but would be lost in a crash.
     open: RecordMap,
     segments: BTreeMap<u32, SegmentSummary>,
     pub(super) uses: SegmentUses,
-    /// Records that are to be written, by their numbers: they cannot be read yet.
+    /// Records that are queued for writing, with their record numbers. They cannot be read yet.
     pending: HashMap<RecordKey, u64>,
     /// The number of the next record.
     next_record: u64,
-    /// Bytes of all segments.
+    /// Total bytes of all finished segments.
     segment_bytes: u64,
     /// Bytes of the records that have moved to other nodes, by segment.
     released: BTreeMap<u32, u64>,
 }
 
 impl Index {
-    /// Nothing is known yet. Records get numbers from `next_record` on.
+    /// Creates an empty index that numbers new records starting at `next_record`.
     pub(super) fn new(next_record: u64, uses: SegmentUses) -> Self {
         Self { uses, next_record, ..Self::default() }
     }
 
-    /// Bytes that the records of a segment take in memory.
+    /// Returns the estimated bytes of memory needed to index the records of a segment.
     pub(super) fn overhead_bytes(records: &[Record]) -> u64 {
         let objects = records.chunk_by(|a, b| Arc::ptr_eq(&a.key.object, &b.key.object));
         let of_object = |records: &[Record]| OBJECT_OVERHEAD_BYTES + 2 * records[0].key.object.url.len() as u64;
         records.len() as u64 * RECORD_OVERHEAD_BYTES + objects.map(of_object).sum::<u64>()
     }
 
-    /// Finished segments and their bytes.
+    /// Returns the total bytes of all finished segments.
     pub(super) fn segment_bytes(&self) -> u64 {
         self.segment_bytes
     }
 
-    /// Finished segments, the one that was written first first, and their bytes.
+    /// Returns the number and the size in bytes of each finished segment, oldest first.
     pub(super) fn segments(&self) -> impl Iterator<Item = (u32, u64)> {
         self.segments.iter().map(|(number, segment)| (*number, segment.bytes))
     }
 
-    /// Adds a segment of an earlier process, whose records are not known yet.
+    /// Adds a segment whose records are not known yet, such as a segment that an earlier process wrote.
     pub(super) fn add_unread_segment(&mut self, segment: u32, bytes: u64) {
         self.add_segment(segment, SegmentSummary { bytes, first_record: 0, charge: None, is_leaving: false });
     }
@@ -109,13 +110,13 @@ impl Index {
         }
     }
 
-    /// Whether a segment is there, as far as is known.
+    /// Returns whether the index has this finished segment, and the segment is not being removed.
     pub(super) fn has_segment(&self, segment: u32) -> bool {
         self.segments.get(&segment).is_some_and(|segment| !segment.is_leaving)
     }
 
-    /// Says whether the file of a segment is being removed. Until it is gone its records are known: they are forgotten for good with their
-    /// objects.
+    /// Marks whether a segment's file is being removed. The segment's records stay indexed until the file is gone, so
+    /// that invalidating their objects still writes tombstones.
     pub(super) fn set_leaving(&mut self, segment: u32, is_leaving: bool) {
         if let Some(segment) = self.segments.get_mut(&segment) {
             segment.is_leaving = is_leaving;
@@ -130,39 +131,42 @@ impl Index {
         }
     }
 
-    /// Records of lower numbers are in no file.
+    /// Returns a lower bound on the numbers of all records in finished segments.
     pub(super) fn first_record(&self) -> u64 {
         self.segments.values().map(|segment| segment.first_record).min().unwrap_or(0)
     }
 
-    /// Where a record lies that can be read. The open segment has the newer one, which may be in a better form.
+    /// Returns the location of a readable record. A copy in the open segment takes precedence, because it is newer and
+    /// may be better encoded.
     pub(super) fn get(&self, key: &RecordKey) -> Option<Location> {
         self.open.get(key).or_else(|| self.finished.get(key))
     }
 
-    /// Where a record of a segment's index lies, unless it was forgotten or has a newer copy.
+    /// Returns the location of a record that `segment` lists, or `None` if the record was invalidated or has a newer
+    /// copy.
     pub(super) fn live(&self, segment: u32, record: &Record) -> Option<Location> {
         self.get(&record.key).filter(|location| (location.segment, location.position) == (segment, record.position))
     }
 
-    /// As [`Self::get`], and remembers that it is of use.
+    /// Like [`Self::get`], but also records the read for the eviction order.
     pub(super) fn touch(&mut self, key: &RecordKey) -> Option<Location> {
         let location = self.open.get_mut(key).or_else(|| self.finished.get_mut(key))?;
         location.read_at = self.uses.read(location.segment, location.bytes.into());
         Some(*location)
     }
 
-    /// The version of an object whose records there are: the one that was written last.
+    /// Returns the version of the object at `url` whose records are indexed, which is the version that was written
+    /// last.
     pub(super) fn version_of(&self, url: &str) -> Option<&Arc<ObjectId>> {
         self.open.version_of(url).or_else(|| self.finished.version_of(url))
     }
 
-    /// Whether a record can be read, or is about to be written.
+    /// Returns whether a record is readable or queued for writing.
     pub(super) fn has_or_expects(&self, key: &RecordKey) -> bool {
         self.pending.contains_key(key) || self.get(key).is_some()
     }
 
-    /// Gives a record that is to be written its number.
+    /// Registers a record as queued for writing, and returns its record number.
     pub(super) fn expect(&mut self, key: RecordKey) -> u64 {
         let number = self.next_record;
         self.next_record += 1;
@@ -170,26 +174,28 @@ impl Index {
         number
     }
 
-    /// The same for a record that is copied, unless it is gone from where it was found.
+    /// Registers a copy of the record at `found` as queued for writing, and returns the copy's record number. Returns
+    /// `None` if the record is no longer at `found`, or a replacement is already queued.
     pub(super) fn expect_copy(&mut self, key: &RecordKey, found: Location) -> Option<u64> {
-        // What is about to be written in its place is better.
+        // A replacement that is already queued is better than a copy of the old record.
         let is_there = !self.pending.contains_key(key) && self.get(key).is_some_and(|location| location.is_at(found));
         is_there.then(|| self.expect(key.clone()))
     }
 
-    /// Whether a record is still to be written: it may have been forgotten, or be written anew.
+    /// Returns whether the queued record `number` should still be written. It may have been invalidated or queued again
+    /// since.
     pub(super) fn is_expected(&self, key: &RecordKey, number: u64) -> bool {
         self.pending.get(key) == Some(&number)
     }
 
-    /// Gives up a record that cannot be written.
+    /// Unregisters a queued record that cannot be written.
     pub(super) fn abandon(&mut self, key: &RecordKey, number: u64) {
         if self.is_expected(key, number) {
             self.pending.remove(key);
         }
     }
 
-    /// Has a record found that was just written to the open segment, unless it was forgotten meanwhile.
+    /// Indexes a record that was just written to the open segment, unless the record was invalidated in the meantime.
     pub(super) fn add_open(&mut self, record: &Record, segment: u32) {
         if self.is_expected(&record.key, record.number) {
             self.pending.remove(&record.key);
@@ -200,31 +206,34 @@ impl Index {
         }
     }
 
-    /// Whether a record of the open segment is still found there: it may have been forgotten, or written anew.
+    /// Returns whether a record of the open segment is still indexed there. It may have been invalidated or rewritten
+    /// since.
     pub(super) fn has_open(&self, record: &Record) -> bool {
         self.open.get(&record.key).is_some_and(|location| location.position == record.position)
     }
 
-    /// Forgets all segments, whose files are gone.
+    /// Removes all segments from the index, after their files were deleted. Records that are queued for writing are
+    /// kept.
     pub(super) fn clear(&mut self) {
         let mut uses = std::mem::take(&mut self.uses);
         self.segments.keys().for_each(|&number| uses.remove(number));
         *self = Self { pending: std::mem::take(&mut self.pending), ..Self::new(self.next_record, uses) };
     }
 
-    /// Gives up the records of the open segment.
+    /// Removes the records of the open segment from the index.
     pub(super) fn abandon_open(&mut self) {
         self.open = RecordMap::default();
     }
 
-    /// Has the records of the open segment, which was just finished, found for good, but for those that were forgotten meanwhile.
+    /// Registers the open segment as finished and moves its records to the finished records, except those that were
+    /// invalidated in the meantime.
     pub(super) fn publish(&mut self, segment: u32, records: &[Record], bytes: u64, charge: Charge) {
         let open = std::mem::take(&mut self.open);
         for record in records {
             let RecordKey { object, part } = &record.key;
             let Some(written) = open.0.get(&object.url).filter(|written| written.id == *object) else { continue };
             let stored = self.finished.object_in(segment, object);
-            // One that could not be read meanwhile is in the file all the same.
+            // A record that was dropped after a failed read is still in the file, so its object is tracked in any case.
             if let Some(location) = written.records.get(part).filter(|location| location.position == record.position) {
                 stored.records.insert(*part, *location);
             }
@@ -233,11 +242,11 @@ impl Index {
         self.add_segment(segment, SegmentSummary { bytes, first_record, charge: Some(charge), is_leaving: false });
     }
 
-    /// The same for a segment of an earlier process: what is known already is newer.
-    /// Of those that were in it, the first had the number `first_record`.
+    /// Indexes the records of a segment that an earlier process wrote. Records that are already indexed are newer, and
+    /// take precedence. `first_record` is the segment's lowest record number, including invalidated records.
     pub(super) fn restore(&mut self, segment: u32, first_record: u64, records: &[Record], charge: Charge) {
         let Some(bytes) = self.segments.get(&segment).map(|segment| segment.bytes) else { return };
-        // Of records with one key, the last counts.
+        // If several records have the same key, the last one written wins.
         for record in records.iter().rev() {
             let object = &record.key.object;
             let stored = self.finished.0.entry(Arc::clone(&object.url)).or_insert_with(|| StoredObject::new(object));
@@ -249,7 +258,7 @@ impl Index {
         self.add_segment(segment, SegmentSummary { bytes, first_record, charge: Some(charge), is_leaving: false });
     }
 
-    /// Forgets a segment, of which these are the records.
+    /// Removes a segment and its `records` from the index.
     pub(super) fn remove_segment(&mut self, segment: u32, records: &[Record]) {
         for record in records {
             self.finished.remove_from(segment, &record.key);
@@ -257,7 +266,7 @@ impl Index {
         self.forget_segment(segment);
     }
 
-    /// Forgets a segment whose index cannot be read.
+    /// Removes a segment whose list of records cannot be read, by searching all indexed objects for its records.
     pub(super) fn remove_damaged_segment(&mut self, segment: u32) {
         self.finished.0.retain(|_, stored| {
             stored.records.retain(|_, location| location.segment != segment);
@@ -267,8 +276,8 @@ impl Index {
         self.forget_segment(segment);
     }
 
-    /// Forgets a record that could not be read where it lies. Its object stays known: after another start the record may be read, unless the
-    /// object was forgotten.
+    /// Removes a record from the index if it is still at `found`, for example after a failed read. Its object stays
+    /// indexed, because the record can reappear after a restart unless the object is invalidated.
     pub(super) fn remove_at(&mut self, key: &RecordKey, found: Location) {
         for records in [&mut self.finished, &mut self.open] {
             let Some(stored) = records.0.get_mut(&key.object.url).filter(|stored| stored.id == key.object) else { continue };
@@ -278,7 +287,7 @@ impl Index {
         }
     }
 
-    /// Drops a record that another node has now.
+    /// Removes a record that has moved to another node, and counts its bytes as reclaimable.
     pub(super) fn release(&mut self, key: &RecordKey) {
         while let Some(location) = self.get(key) {
             self.uses.supersede(location.segment, location.bytes.into());
@@ -287,22 +296,27 @@ impl Index {
         }
     }
 
-    /// The number and bytes of a finished segment of which a quarter or more was released.
+    /// Returns the number and the size in bytes of a finished segment of which at least a quarter has moved to other
+    /// nodes.
     pub(super) fn sparse_segment(&self) -> Option<(u32, u64)> {
         self.released.iter().find_map(|(&number, &released)| {
             self.segments.get(&number).map(|segment| (number, segment.bytes)).filter(|(_, bytes)| released >= bytes / 4)
         })
     }
 
-    /// All records that can be read. One that is written anew comes twice.
+    /// Returns all readable records. A record that is in both a finished segment and the open segment is returned
+    /// twice.
     pub(super) fn locations(&self) -> impl Iterator<Item = (RecordKey, Location)> {
         self.finished.0.values().chain(self.open.0.values()).flat_map(|stored| {
             stored.records.iter().map(|(&part, &location)| (RecordKey { object: Arc::clone(&stored.id), part }, location))
         })
     }
 
-    /// Forgets objects: of these URLs, if they are known, as there may be a million others. Returns what kills their records on disk, of
-    /// whichever version. Of an object that was overwritten, the records of the new version may be waiting to be written: they stay.
+    /// Invalidates the matching objects, and returns tombstones that cover their records on disk in every version. If
+    /// `urls` is given, only those objects are examined, which avoids scanning an index of perhaps a million objects.
+    ///
+    /// If an object was overwritten, the records of its new version may already be queued for writing. Those records
+    /// are kept.
     pub(super) fn forget(&mut self, urls: Option<&[&str]>, matches: impl Fn(&ObjectId) -> bool) -> Vec<Tombstone> {
         let mut forgotten = HashSet::new();
         let mut is_left = |object: &ObjectId| {
@@ -333,12 +347,13 @@ impl Index {
         forgotten.into_iter().map(tombstone).collect()
     }
 
-    /// Whether there is a segment of which nothing is known, as it could not be read: what it holds may be found after another start.
+    /// Returns whether any segment's index could not be read. Such a segment's records are unknown, and may reappear
+    /// after a restart.
     pub(super) fn has_unread(&self) -> bool {
         self.segments.values().any(|segment| segment.charge.is_none())
     }
 
-    /// Number of records of finished segments.
+    /// Returns the number of records in finished segments.
     pub(super) fn records(&self) -> u64 {
         self.finished.0.values().map(|stored| stored.records.len() as u64).sum()
     }
@@ -357,7 +372,8 @@ impl RecordMap {
         self.0.get(url).map(|stored| &stored.id)
     }
 
-    /// An object of which a segment holds something. Records of its other versions are not found any more.
+    /// Returns the entry of `object`, creating it if necessary, and notes that `segment` holds records of the object.
+    /// The records of any other version of the object are removed from the index.
     fn object_in(&mut self, segment: u32, object: &Arc<ObjectId>) -> &mut StoredObject {
         let stored = self.0.entry(Arc::clone(&object.url)).or_insert_with(|| StoredObject::new(object));
         if stored.id != *object {
@@ -368,7 +384,7 @@ impl RecordMap {
         stored
     }
 
-    /// Forgets a record of a segment that is gone.
+    /// Removes a record of a deleted segment, and also the record's object once no segment holds it.
     fn remove_from(&mut self, segment: u32, key: &RecordKey) {
         let Some(stored) = self.0.get_mut(&key.object.url) else { return };
         if stored.records.get(&key.part).is_some_and(|location| location.segment == segment) {
@@ -388,7 +404,7 @@ impl StoredObject {
 }
 
 impl Location {
-    /// Whether both are one place.
+    /// Returns whether both locations have the same segment and position.
     pub(super) fn is_at(&self, other: Self) -> bool {
         (self.segment, self.position) == (other.segment, other.position)
     }

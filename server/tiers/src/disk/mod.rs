@@ -1,4 +1,5 @@
-//! Bytes on local disks: a cache that is larger than memory, and warm after a restart. Knows neither Parquet nor S3.
+//! The disk tier: a cache on local disks that is larger than memory, and stays warm across restarts. It knows nothing
+//! about Parquet or S3.
 //!
 //! ```text
 //!  DiskCache::write --> Directory --queue--> writer.rs --> segment.rs: records, then their index, then the file's name
@@ -7,19 +8,24 @@
 //!  DiskCache::erase --> Directory --queue--> writer.rs --> erase.rs: the bytes of what is gone become zeros
 //! ```
 //!
-//! - **Never wrong.** Records are found by object, version, row group and column, and checked as they are read. What is damaged, late or
-//!   fails is a miss.
-//! - **What is written.** Chunks that a second request used in memory. Also loaded chunks: all while a segment is free, and then those
-//!   whose previous load was later than the last use of the coldest segment (`uses.rs`). All of that is within the write limit
-//!   (`write_limit.rs`), which counts copies too. Footers wait for no limit: without them, the chunks of their objects are no use.
-//! - **When it is found.** As soon as it is written. After a crash, if its segment was finished, which takes half a minute at most (`writer.rs`).
-//! - **What goes.** The coldest segment, whole, once the disk is full or the index takes half of the memory. Of a full disk, records
-//!   that were read lately, or are in memory, move on (`writer.rs`).
-//! - **Pins.** Pinned records always move on. A segment that has too many of them for that stays, and the next coldest goes instead.
-//! - **After a start** the indexes of all segments are read, the newest first, while requests are served. Segments that were not finished
-//!   are removed.
-//! - **Locks.** Each directory has one for its index, one for tombstones that are not written yet, and one for their file. None of them is held
-//!   across an await; the first two may be held together, in this order. Who forgets has a turn besides, which is held until it is on the device.
+//! - **Correctness.** Records are looked up by object, version, row group and column, and are verified when they are
+//!   read. A read that finds damage, times out or fails is a miss.
+//! - **Admission.** A chunk is written when a second request uses it in memory. Newly loaded chunks are all written
+//!   while a segment is free, and after that only if their previous load was later than the last use of the coldest
+//!   segment (`uses.rs`). These writes are subject to the write limit (`write_limit.rs`), which also counts copies.
+//!   Footers are never held back by the limit, because an object's chunks are useless without its footer.
+//! - **Visibility.** A record is readable as soon as it is written. It survives a crash once its segment is finished,
+//!   which takes at most half a minute (`writer.rs`).
+//! - **Eviction.** The coldest segment is evicted as a whole when the disk is full or the index takes half of the
+//!   memory. If the disk is full, records that were read recently or are in memory are first copied to the new segment
+//!   (`writer.rs`).
+//! - **Pins.** Pinned records are always copied. If a segment has too many pinned records to copy, the next coldest
+//!   segment is evicted instead.
+//! - **Startup.** The indexes of all segments are read, newest first, while requests are already served. Unfinished
+//!   segments are removed.
+//! - **Locks.** Each directory has one lock for its index, one for pending tombstones, and one for the tombstone file.
+//!   None of these is held across an await. The first two may be held together, in that order. An invalidation also
+//!   takes an async mutex, which is held until its tombstones are on the device.
 //!
 //! Reading order: [`DiskCache`], `directory`, `directory_state`, `writer`, `segment`, `blocks`, `index`, `uses`, `tombstones`, `erase`,
 //! `room`, `health`, `write_limit`, `files`.
@@ -67,104 +73,110 @@ use self::write_limit::WriteBudget;
 pub use self::write_limit::WriteLimit;
 use crate::memory::Memory;
 
-/// The directory within the one that is configured, which may be the root of a device.
+/// Name of the subdirectory that the cache creates in each configured directory, which may be the root of a device.
 pub const DIRECTORY: &str = "flightcache";
 
-/// A disk that a directory takes longer to be opened on hangs.
+/// Maximum time to open a directory. A disk that takes longer is considered hung.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a disk cache is made.
+/// Configuration of a `DiskCache`.
 #[derive(Clone, Debug, Default)]
 pub struct DiskConfig {
-    /// Where it is; nowhere: nothing is ever found.
+    /// The directories that hold the cache. If there are none, every lookup misses.
     pub directories: Vec<PathBuf>,
-    /// Bound on the bytes of all files, shared equally by the directories.
+    /// Maximum total bytes of all files, divided equally among the directories.
     pub capacity_bytes: u64,
-    /// Bound on the bytes written.
+    /// Maximum rate at which bytes are written.
     pub write_limit: WriteLimit,
 }
 
-/// What a record is of its object.
+/// The part of an object that a record holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecordPart {
-    /// Its footer.
+    /// The object's footer.
     Footer,
     /// A column chunk.
     Chunk {
-        /// Row group.
+        /// Index of the row group.
         row_group: u32,
-        /// Root column.
+        /// Index of the root column.
         column: u32,
     },
 }
 
 impl RecordPart {
-    /// A range of the object's own bytes. It is filed as a chunk of a row group that no object has: the highest bit is set, and the others
-    /// hold 40 bits of its start and 23 of its length. So its reader has to check the length. `None` beyond 1 TiB.
+    /// Returns the part that stands for a raw byte range of the object, or `None` if the range starts at 1 TiB or
+    /// later.
+    ///
+    /// The range is encoded as a chunk of a row group that no object has: the highest bit is set, and the other bits
+    /// hold 40 bits of the start and the low 23 bits of the length. The length is truncated, so a reader must check the
+    /// record's length.
     #[doc(hidden)]
     pub fn of_range(range: &Range<u64>) -> Option<Self> {
         let bits = 1 << 63 | range.start << 23 | ((range.end - range.start) % (1 << 23));
         (range.start < 1 << 40).then_some(Self::Chunk { row_group: (bits >> 32) as u32, column: bits as u32 })
     }
 
-    /// Whether [`RecordPart::of_range`] made it.
+    /// Returns whether this part was created by [`RecordPart::of_range`].
     #[doc(hidden)]
     pub fn is_range(self) -> bool {
         matches!(self, Self::Chunk { row_group, .. } if row_group >= 1 << 31)
     }
 }
 
-/// What records are found by.
+/// The key that identifies a record on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RecordKey {
     /// The object and its version.
     pub object: Arc<ObjectId>,
-    /// What of it.
+    /// The part of the object that the record holds.
     pub part: RecordPart,
 }
 
-/// Why a record is to be written.
+/// The reason for writing a record, which selects the admission rules that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteReason {
-    /// It was loaded.
+    /// The data was just loaded.
     Loaded,
-    /// Somebody used it again.
+    /// A second request used the data in memory.
     Reused,
-    /// It is in a better form than the one that there is.
+    /// The data is now encoded better than the record on disk.
     Improved,
-    /// This process ends: whatever the write limit.
+    /// The process is shutting down, so the write limit does not apply.
     Leaving,
 }
 
-/// What is on disk.
+/// Usage statistics of the disk cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// Bound on the bytes of all files.
+    /// Maximum total bytes of all files.
     pub capacity_bytes: u64,
     /// Bytes of finished segments.
     pub bytes: u64,
-    /// Records in them.
+    /// Number of records in finished segments.
     pub records: u64,
-    /// Directories that are not read from or not written to, since that keeps failing.
+    /// Number of directories that could not be opened, or whose reads or writes are suspended after repeated failures.
     pub directories_off: u64,
 }
 
-/// Records on local disks. Without a directory it is always empty.
+/// A cache of records on local disks. If no directory is configured, the cache is always empty.
 pub struct DiskCache {
     directories: Vec<Arc<Directory>>,
-    /// Directories that could not be opened.
+    /// Number of directories that could not be opened.
     missing: u64,
-    /// Set while nothing may be read: until when reads wait for that to end.
+    /// Set while reads are on hold. The value is the deadline until which a read waits for the hold to end.
     held: watch::Sender<Option<Instant>>,
     budget: Arc<WriteBudget>,
-    /// How often anything was forgotten.
+    /// Number of invalidations so far.
     forget_count: AtomicU64,
-    /// The URLs of each invalidation in progress, or `None` if they are not known. Their records are not read meanwhile.
+    /// The URLs of each invalidation in progress, or `None` if that invalidation may affect any URL. Reads of the
+    /// affected records miss until the invalidation ends.
     hidden: Mutex<Vec<Option<HashSet<String>>>>,
 }
 
 impl DiskCache {
-    /// Opens a cache, which begins to find what earlier processes wrote. On a Tokio runtime.
+    /// Opens the cache, and starts loading the indexes of existing segments in the background. Must be called on a
+    /// Tokio runtime.
     pub fn open(config: &DiskConfig, memory: &Arc<Memory>, metrics: &Arc<Metrics>) -> Result<Arc<Self>> {
         let each_bytes = config.capacity_bytes / (config.directories.len() as u64).max(1);
         let budget = Arc::new(WriteBudget::new(config.write_limit));
@@ -172,7 +184,7 @@ impl DiskCache {
         for path in &config.directories {
             match open_within(OPEN_TIMEOUT, Files::new(path.join(DIRECTORY)), each_bytes, &budget, memory, metrics) {
                 Ok(directory) => directories.push(directory),
-                // A broken disk keeps no server from starting.
+                // A broken disk must not prevent the server from starting.
                 Err(error) if error.kind == ErrorKind::Unavailable => {
                     flightcache_base::log!(error, %error, "this directory is not used until the next start");
                     missing += 1;
@@ -194,27 +206,28 @@ impl DiskCache {
         }
     }
 
-    /// Whether there is any directory.
+    /// Returns whether at least one directory is open.
     pub fn is_enabled(&self) -> bool {
         !self.directories.is_empty()
     }
 
-    /// Bytes of a record, if it can be read.
+    /// Returns the size of a record in bytes, if the record is readable.
     pub fn record_bytes(&self, key: &RecordKey) -> Option<u64> {
         self.record_identity(key).map(|(bytes, _)| bytes)
     }
 
-    /// Whether there is a record, or one is about to be written.
+    /// Returns whether a record is stored or queued for writing.
     pub fn has_or_expects(&self, key: &RecordKey) -> bool {
         self.directories.iter().any(|directory| directory.index().has_or_expects(key))
     }
 
-    /// The version of an object of which there are records.
+    /// Returns the version of the object at `url` for which records are stored.
     pub fn version_of(&self, url: &str) -> Option<Arc<ObjectId>> {
         self.directories.iter().find_map(|directory| directory.index().version_of(url).cloned())
     }
 
-    /// Reads a record, and parses it beside the async threads. Whatever goes wrong, it is not there.
+    /// Reads a record, and runs `parse` on it outside the async threads. Any failure is treated as a miss, and returns
+    /// `None`.
     pub async fn read<T: Send + 'static>(
         &self,
         key: &RecordKey,
@@ -223,7 +236,7 @@ impl DiskCache {
         self.read_with(key, |state, key, location| Ok((state.read(key, location)?, location.bytes.into())), parse).await
     }
 
-    /// The bytes and the checksum of a record, if it can be read.
+    /// Returns the size in bytes and the checksum of a record, if the record is readable.
     #[doc(hidden)]
     pub fn record_identity(&self, key: &RecordKey) -> Option<(u64, u64)> {
         self.directories
@@ -232,7 +245,8 @@ impl DiskCache {
             .map(|location| (location.bytes.into(), location.checksum))
     }
 
-    /// Like [`DiskCache::read`], for ranges of the record that has this checksum. Also `None` if that can only be read whole.
+    /// Like [`DiskCache::read`], but reads only `ranges` of the record. Also returns `None` if the record's checksum is
+    /// not `checksum`, or if the record can only be read whole.
     #[doc(hidden)]
     pub async fn read_ranges<T: Send + 'static>(
         &self,
@@ -263,8 +277,12 @@ impl DiskCache {
         directory.read(key, fetch, parse).await
     }
 
-    /// Has a record of about so many bytes written in the background, if that is worth it, and `is_wanted` still says so when it is told whether there
-    /// is one on disk. Nothing is forgotten meanwhile. `parts` follow each other.
+    /// Queues a record of approximately `bytes` for writing in the background, if the admission rules for `reason`
+    /// allow it. Returns whether the record was queued. The record is the concatenation of the buffers that `parts`
+    /// returns.
+    ///
+    /// `is_wanted` makes the final decision, and its argument says whether the record is already stored or queued. It
+    /// runs under the index's lock, so no invalidation can intervene.
     pub fn write(
         &self,
         key: &RecordKey,
@@ -274,7 +292,7 @@ impl DiskCache {
         parts: impl FnOnce() -> Result<Vec<Buffer>> + Send + 'static,
     ) -> bool {
         let Some(directory) = self.directory_of(key).filter(|directory| directory.accepts(key, bytes)) else { return false };
-        // Of what is there already, it need not be known whether it is loaded often.
+        // A record that is already stored or queued needs no admission check, so its load is not tracked.
         let is_known = self.has_or_expects(key);
         let is_worth_it = match reason {
             WriteReason::Loaded => !is_known && self.admits(key, bytes, directory),
@@ -285,20 +303,21 @@ impl DiskCache {
         is_worth_it && directory.write(key, bytes, is_wanted, Box::new(parts))
     }
 
-    /// Whether more waits to be written than may.
+    /// Returns whether the write queue of any healthy directory is over its limit.
     pub fn is_busy(&self) -> bool {
         self.directories.iter().any(|directory| directory.is_on() && directory.is_busy())
     }
 
-    /// Has records stay on disk that are in use in memory, whose reads are not seen here.
+    /// Registers a callback that reports whether a record is in use in memory. Such records are kept on disk, although
+    /// the disk cache sees no reads of them.
     pub fn keep_in_use(&self, in_use: impl Fn(&RecordKey) -> bool + Clone + Send + Sync + 'static) {
         for directory in &self.directories {
             directory.keep_in_use(Box::new(in_use.clone()));
         }
     }
 
-    /// Keeps a record from being evicted, from when it is written until it is unpinned. The caller bounds the pinned bytes: beyond half of the
-    /// capacity, pinned records may be evicted too.
+    /// Pins or unpins a record. A pinned record is not evicted, and may be pinned before it is written. The caller must
+    /// limit the pinned bytes: beyond half of the capacity, pinned records may be evicted too.
     pub fn set_pinned(&self, key: &RecordKey, is_pinned: bool) {
         for directory in &self.directories {
             let mut pins = directory.pins();
@@ -314,7 +333,8 @@ impl DiskCache {
         self.directories.first().is_some_and(|directory| directory.pins().contains(key))
     }
 
-    /// Where a new record goes: all of a row group to one directory that works.
+    /// Returns the healthy directory to which a new record is written. All chunks of a row group go to the same
+    /// directory.
     fn directory_of(&self, key: &RecordKey) -> Option<&Arc<Directory>> {
         let row_group = match key.part {
             RecordPart::Footer => u64::from(u32::MAX),
@@ -325,7 +345,7 @@ impl DiskCache {
         on.get((hash % (on.len() as u64).max(1)) as usize).copied()
     }
 
-    /// Whether something that was loaded is worth writing, and may be written.
+    /// Returns whether a newly loaded record should be written, and if so, counts its bytes against the write limit.
     fn admits(&self, key: &RecordKey, bytes: u64, directory: &Directory) -> bool {
         let RecordPart::Chunk { row_group, column } = key.part else {
             self.budget.take_anyway(bytes);
@@ -338,8 +358,9 @@ impl DiskCache {
         is_worth_it && self.budget.take(bytes)
     }
 
-    /// Forgets objects for good, and has `in_memory` forget them as well. Also returns an error if they may be found after a restart. Where their
-    /// `urls` are known, no others are looked at.
+    /// Durably invalidates the matching objects, and calls `in_memory` to invalidate them in memory too. If `urls` is
+    /// given, only those objects are examined. Returns the result of `in_memory`, together with an error if the objects
+    /// may reappear after a restart.
     pub async fn forget<T>(
         &self,
         urls: Option<&[&str]>,
@@ -354,9 +375,9 @@ impl DiskCache {
         (forgotten, known.into_iter().chain(written).chain([missing]).collect())
     }
 
-    /// Invalidates memory, and then the indexes. A walk over memory may take a second, so it runs under no lock of the disk's.
-    /// Nothing escapes between the two: the objects are not read from disk meanwhile, and what is written meanwhile is in the
-    /// indexes.
+    /// Invalidates objects in memory, and then in the disk's indexes. Iterating over memory may take a second, so no
+    /// lock of the disk is held for that. No object escapes between the two steps: its records cannot be read from disk
+    /// meanwhile, and any record written meanwhile is in the indexes by the second step.
     fn forget_known<T>(
         &self,
         urls: Option<&[&str]>,
@@ -367,7 +388,8 @@ impl DiskCache {
         self.hidden().push(own.clone());
         let forgotten = in_memory();
         let mut indexes: Vec<_> = self.directories.iter().map(|directory| (directory, directory.index())).collect();
-        // After memory: who sees the new number finds nothing there that was forgotten.
+        // Increment only after invalidating memory, so that a caller who sees the new count finds no invalidated data
+        // there.
         self.forget_count.fetch_add(1, Ordering::Release);
         for (directory, index) in &mut indexes {
             directory.unwritten().extend(index.forget(urls, matches));
@@ -377,49 +399,51 @@ impl DiskCache {
         forgotten
     }
 
-    /// No other lock is taken under this one.
+    /// Locks the list of invalidations in progress. No other lock is taken while this lock is held.
     fn hidden(&self) -> MutexGuard<'_, Vec<Option<HashSet<String>>>> {
         self.hidden.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes tombstones that could not be written before. Whoever asked for them was told of the failure then.
+    /// Retries writing tombstones whose earlier write failed. Errors are ignored, because the original caller already
+    /// got one.
     pub async fn retry_tombstones(&self) {
         futures::future::join_all(self.directories.iter().map(|directory| directory.write_tombstones())).await;
     }
 
-    /// Bound on the bytes of all files: the configured one, as far as the devices have room.
+    /// Returns the maximum total bytes of all files: the configured capacity, reduced if the devices have less space.
     pub fn capacity_bytes(&self) -> u64 {
         self.directories.iter().map(|directory| directory.room().capacity_bytes()).sum()
     }
 
-    /// The configured bytes that the devices have no room for.
+    /// Returns the bytes of configured capacity for which the devices have no space.
     #[doc(hidden)]
     pub fn shortfall_bytes(&self) -> u64 {
         self.directories.iter().map(|directory| directory.room().shortfall_bytes()).sum()
     }
 
-    /// How often anything was forgotten. As long as that stays the same, nothing was.
+    /// Returns the number of invalidations so far. If two calls return the same number, nothing was invalidated between
+    /// them.
     pub fn forget_count(&self) -> u64 {
         self.forget_count.load(Ordering::Acquire)
     }
 
-    /// Returns once everything that was accepted is on disk.
+    /// Waits until all queued records are durably on disk.
     pub async fn flush(&self) {
         futures::future::join_all(self.directories.iter().map(|directory| directory.flush())).await;
     }
 
-    /// The same, and lets another process have the directories.
+    /// Writes all pending tombstones and queued records, and then unlocks the directories for other processes.
     pub async fn close(&self) {
         self.retry_tombstones().await;
         futures::future::join_all(self.directories.iter().map(|directory| directory.close())).await;
     }
 
-    /// Returns once everything that earlier processes wrote is known.
+    /// Waits until the indexes of all segments that earlier processes wrote have been loaded.
     pub async fn restored(&self) {
         futures::future::join_all(self.directories.iter().map(|directory| directory.restored())).await;
     }
 
-    /// What there is.
+    /// Returns the usage statistics, summed over all directories.
     pub fn usage(&self) -> DiskUsage {
         let mut usage =
             DiskUsage { capacity_bytes: self.capacity_bytes(), directories_off: self.missing, ..DiskUsage::default() };
@@ -434,7 +458,7 @@ impl DiskCache {
     }
 }
 
-/// Opens a directory in a thread of its own, which is left behind if it hangs.
+/// Opens a directory on a dedicated thread. If that takes longer than `patience`, fails and abandons the thread.
 fn open_within(
     patience: Duration,
     files: Files,
@@ -448,7 +472,7 @@ fn open_within(
     let (sender, opened) = mpsc::channel();
     std::thread::spawn(move || {
         let _entered = runtime.enter();
-        // What comes too late is closed again.
+        // If the caller has timed out, sending fails and the directory is dropped.
         let _ = sender.send(Directory::open(files, capacity_bytes, budget, &memory, &metrics));
     });
     let late = |_| Error::new(ErrorKind::Unavailable, format!("disk: {path}: it cannot be opened within {patience:?}"));

@@ -1,11 +1,12 @@
-//! Records that move to another node: listing them, and releasing their room.
+//! Support for moving records to another node: listing them, and releasing their disk space.
 
 use std::cmp::Reverse;
 
 use super::{DiskCache, RecordKey};
 
 impl DiskCache {
-    /// The matching records and their bytes: those read last first, and then those written last. `matches` runs under an index's lock.
+    /// Returns the keys and sizes in bytes of the matching records, ordered by most recent read and then by most recent
+    /// write. `matches` runs under an index's lock.
     #[doc(hidden)]
     pub fn hottest_first(&self, matches: impl Fn(&RecordKey) -> bool) -> Vec<(RecordKey, u64)> {
         let mut records = Vec::new();
@@ -16,7 +17,8 @@ impl DiskCache {
         records.into_iter().map(|(key, at)| (key, at.bytes.into())).collect()
     }
 
-    /// Drops a record that is still valid, so it needs no tombstone. A restart finds it again, unless its segment is gone by then.
+    /// Removes a record from the index without writing a tombstone, because its data is still valid. The record
+    /// reappears after a restart, unless its segment has been removed by then.
     #[doc(hidden)]
     pub fn release_record(&self, key: &RecordKey) {
         for directory in &self.directories {
@@ -24,7 +26,7 @@ impl DiskCache {
         }
     }
 
-    /// Whether a record can be written without evicting others.
+    /// Returns whether a record can be written without evicting other records.
     #[doc(hidden)]
     pub fn has_room(&self, key: &RecordKey) -> bool {
         self.directory_of(key).is_some_and(|directory| directory.has_room())

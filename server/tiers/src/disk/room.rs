@@ -1,7 +1,8 @@
-//! The capacity of a directory: the configured one, as far as its device has room.
+//! The effective capacity of a directory: the configured capacity, reduced if its device has less space.
 //!
-//! The room is what the directory's files take, plus what is free. If that is less than configured, the directory takes 15/16 of
-//! it. The rest is for others: when they use it, the next measurement yields more. So directories that share a device end with equal parts.
+//! The available space is the size of the directory's files plus the device's free space. If that is less than the
+//! configured capacity, the directory takes 15/16 of it. The rest is left for other users of the device. When they use
+//! it, the next measurement gives up more space, so directories that share a device converge to equal parts.
 //!
 //! Tests: `ci/tests/test_disk.py`.
 
@@ -12,16 +13,17 @@ use std::time::{Duration, Instant};
 use super::files::Files;
 use super::{MAX_SEGMENT_BYTES, MIN_SEGMENTS};
 
-/// A directory tries to hold this much even on a full device. If it cannot, its writes fail and are switched off.
+/// Minimum capacity in bytes, even on a full device. If even this does not fit, writes fail and are suspended.
 const MIN_CAPACITY_BYTES: u64 = 1 << 20;
-/// A device need not report a quota as missing room. So a write that found it full bounds the room for this long.
+/// How long the capacity stays limited after a write found the device full. Free space that a device reports may ignore
+/// quotas.
 const FULL_FOR: Duration = Duration::from_mins(10);
 
-/// Only the writer's thread changes it.
+/// The effective capacity of a directory. Only the writer thread changes it.
 pub(super) struct Room {
     configured_bytes: u64,
     capacity_bytes: AtomicU64,
-    /// The bytes that the directory had when a write last found the device full, and the time.
+    /// The directory's size in bytes when a write last found the device full, and the time of that write.
     full: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -38,7 +40,7 @@ impl Room {
         self.configured_bytes - self.capacity_bytes()
     }
 
-    /// The size of a full segment.
+    /// Returns the size of a full segment in bytes.
     pub(super) fn segment_bytes(&self) -> u64 {
         (self.capacity_bytes() / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES)
     }
@@ -47,7 +49,7 @@ impl Room {
         *self.full.lock().unwrap_or_else(PoisonError::into_inner) = Some((used_bytes, Instant::now()));
     }
 
-    /// Asks the device, and sets the capacity.
+    /// Queries the device's free space, and updates the capacity. `used_bytes` is the size of the directory's files.
     pub(super) fn measure(&self, files: &Files, used_bytes: u64) {
         let full = self.full.lock().unwrap_or_else(PoisonError::into_inner).filter(|(_, at)| at.elapsed() < FULL_FOR);
         let reported = files.free_bytes().map_or(u64::MAX, |free_bytes| free_bytes.saturating_add(used_bytes));

@@ -1,4 +1,4 @@
-//! Segments: files of records. Once they have their name, only an erasure changes them (`erase.rs`).
+//! Segments, the files that hold records. A finished segment is immutable, except for erasures (`erase.rs`).
 //!
 //! ```text
 //!  | record | … | record | … | index | index length, checksum, format, magic |
@@ -7,7 +7,8 @@
 //!
 //! A large record is followed by the checksums of its blocks (`blocks.rs`).
 //!
-//! The index is written after the records, the file gets its name after both are on the device: a file with a name is whole.
+//! The index is written after the records, and the file is renamed to its final name only after both are on the device.
+//! A file with a final name is therefore complete.
 //!
 //! Tests: `server/tiers/src/disk/tests.rs`, `ci/tests/test_disk.py`.
 
@@ -23,21 +24,21 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 use super::files::Files;
 use super::{RecordKey, RecordPart, blocks};
 
-/// Records begin at multiples of this, as devices and the page cache read.
+/// Alignment of records in a segment, in bytes. Devices and the page cache read in blocks of this size.
 pub(super) const ALIGNMENT: u64 = 4 << 10;
 const MAGIC: [u8; 8] = *b"FCACHESG";
-/// Of the records' bytes and of the index. Segments of another format are removed: raise it when either changes, and when encoded chunks of
-/// an older release can no longer be read.
+/// Format version of the records and the index. Segments of any other version are removed. Increment the version when
+/// either format changes, or when the encoded chunks of an older release can no longer be read.
 const FORMAT: u32 = 2;
 const TRAILER_BYTES: usize = 32;
-/// A longer index is taken for damage.
+/// Maximum length of a segment's index in bytes. A longer index is treated as damaged.
 const MAX_INDEX_BYTES: u64 = 256 << 20;
 
-/// Where a record lies in its segment.
+/// An entry of a segment's index: a record's key, position, size and checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: RecordKey,
-    /// Grows from record to record, over all segments of a directory.
+    /// The record's sequence number, which increases across all segments of a directory.
     pub(super) number: u64,
     pub(super) position: u64,
     pub(super) bytes: u64,
@@ -50,7 +51,7 @@ struct IndexMessage {
     objects: Vec<ObjectMessage>,
 }
 
-/// Records of one object that follow each other.
+/// Consecutive records of one object.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ObjectMessage {
     #[prost(string, tag = "1")]
@@ -65,7 +66,7 @@ struct ObjectMessage {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct RecordMessage {
-    /// Absent: the object's footer.
+    /// The chunk that the record holds, or `None` for the object's footer.
     #[prost(message, optional, tag = "1")]
     chunk: Option<ChunkMessage>,
     #[prost(uint64, tag = "2")]
@@ -86,12 +87,12 @@ struct ChunkMessage {
     column: u32,
 }
 
-/// The name of a segment.
+/// Returns the file name of a finished segment.
 pub(super) fn name(number: u32) -> String {
     format!("{number:08x}.segment")
 }
 
-/// The name of a segment that is being written.
+/// Returns the temporary file name of a segment that is being written.
 pub(super) fn partial_name(number: u32) -> String {
     format!("{number:08x}.partial")
 }
@@ -102,12 +103,13 @@ pub(super) fn remove(files: &Files, number: u32) -> io::Result<()> {
     files.remove(&name(number))
 }
 
-/// The number in a segment's name.
+/// Parses the segment number from the file name of a finished segment.
 pub(super) fn number(name: &str) -> Option<u32> {
     u32::from_str_radix(name.strip_suffix(".segment")?, 16).ok()
 }
 
-/// The checksum of a record: of its key, too, so that no record is taken for another.
+/// Returns the checksum of a record. The checksum also covers the key, so that one record cannot be mistaken for
+/// another.
 pub(super) fn checksum<'a>(key: &RecordKey, parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     let mut hash = Xxh3Default::new();
     hash.update(key.object.url.as_bytes());
@@ -126,11 +128,11 @@ pub(super) struct SegmentWriter {
     file: File,
     end: u64,
     records: Vec<Record>,
-    /// A bound on the length of the index so far.
+    /// An upper bound on the length in bytes of the index for the records so far.
     index_bytes: u64,
 }
 
-/// A bound on what a record adds to the index.
+/// Returns an upper bound on the bytes that a record adds to the index.
 fn index_bytes(key: &RecordKey) -> u64 {
     // Numbers take at most 10 bytes each, lengths and tags less than 32 together.
     let version = match &key.object.version {
@@ -139,7 +141,7 @@ fn index_bytes(key: &RecordKey) -> u64 {
     (key.object.url.len() + version) as u64 + 96
 }
 
-/// Size of a segment that holds one record.
+/// Returns an upper bound on the size in bytes of a segment that holds only this record.
 pub(super) fn size_of_one(key: &RecordKey, bytes: u64) -> u64 {
     bytes + blocks::table_bytes(bytes) + index_bytes(key) + TRAILER_BYTES as u64
 }
@@ -158,17 +160,17 @@ impl SegmentWriter {
         &self.records
     }
 
-    /// A bound on its size with one record more.
+    /// Returns an upper bound on the segment's size in bytes after appending a record of `bytes`.
     pub(super) fn size_with(&self, key: &RecordKey, bytes: u64) -> u64 {
         self.size() + size_of_one(key, bytes)
     }
 
-    /// Bytes of its records and their index so far.
+    /// Returns an upper bound on the bytes of the records so far and their index.
     pub(super) fn size(&self) -> u64 {
         self.end.next_multiple_of(ALIGNMENT) + self.index_bytes
     }
 
-    /// Adds a record, in parts that follow each other.
+    /// Appends a record that is the concatenation of `parts`.
     pub(super) fn append(&mut self, key: RecordKey, number: u64, parts: &[Buffer]) -> io::Result<&Record> {
         let position = self.end.next_multiple_of(ALIGNMENT);
         let mut end = position;
@@ -187,12 +189,12 @@ impl SegmentWriter {
         Ok(&self.records[self.records.len() - 1])
     }
 
-    /// Leaves the others out of the index.
+    /// Omits the records for which `keep` returns `false` from the index. Their bytes stay in the file.
     pub(super) fn retain(&mut self, keep: impl Fn(&Record) -> bool) {
         self.records.retain(keep);
     }
 
-    /// Writes the index of its records and gives the file its name. Returns the file's size.
+    /// Writes the index, syncs the file, and renames it to its final name. Returns the file's size in bytes.
     pub(super) fn finish(&self) -> io::Result<u64> {
         let mut objects: Vec<ObjectMessage> = Vec::new();
         let mut last: Option<&Arc<ObjectId>> = None;
@@ -225,12 +227,12 @@ impl SegmentWriter {
     }
 }
 
-/// The index of a segment. What is no segment of this format is `InvalidData`.
+/// Reads the index of a segment. Fails with `InvalidData` if the file is not a valid segment of this format.
 pub(super) fn read_index(files: &Files, number: u32) -> io::Result<Vec<Record>> {
     read_index_and_start(files, number).map(|(records, _)| records)
 }
 
-/// The same, and the position at which the index begins.
+/// Reads the index of a segment, and also returns the position in the file at which the index begins.
 pub(super) fn read_index_and_start(files: &Files, number: u32) -> io::Result<(Vec<Record>, u64)> {
     let (file, size) = files.open(&name(number))?;
     let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", name(number)));

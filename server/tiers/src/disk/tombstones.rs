@@ -1,7 +1,9 @@
-//! What was forgotten for good: segments never change, so records that must not return after a restart are named in a file of its own.
+//! Tombstones, which make invalidations durable. Segments are immutable, so a separate file names the records that must
+//! not reappear after a restart.
 //!
-//! One JSON object a line: `{"url": "s3://lake/a.parquet", "before": 512, "except": "etag:\"2\""}` kills the records of this object with a lower
-//! number, but for those of its new version. Each line begins with its checksum.
+//! Each line has a checksum, followed by one JSON object:
+//! `{"url": "s3://lake/a.parquet", "before": 512, "except": "etag:\"2\""}` invalidates this object's records whose
+//! numbers are below 512, except the records of its new version.
 //!
 //! Tests: `server/tiers/src/disk/tests/forgetting.rs`, `server/tests/it/disk.rs`.
 
@@ -18,26 +20,26 @@ use super::segment::Record;
 
 pub(super) const NAME: &str = "forgotten";
 const NEW_NAME: &str = "forgotten.partial";
-/// A file that is not longer is not worth being written anew.
+/// Size in bytes up to which the tombstone file is not worth compacting.
 const MIN_COMPACTED_BYTES: u64 = 1 << 20;
 
-/// Kills records of one object.
+/// Marks records of one object as invalidated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Tombstone {
     pub(super) url: Arc<str>,
-    /// Those with a lower number, …
+    /// Records with a number below this value are invalidated.
     pub(super) before: u64,
-    /// … unless they are of this version.
+    /// The version of the object whose records stay valid, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) except: Option<String>,
 }
 
-/// What the file says, by URL.
+/// The tombstones that were read from the file, by object URL.
 #[derive(Default)]
 pub(super) struct ForgottenObjects(HashMap<Arc<str>, Vec<Tombstone>>);
 
 impl ForgottenObjects {
-    /// Whether a record is dead.
+    /// Returns whether a tombstone invalidates the record.
     pub(super) fn has(&self, record: &Record) -> bool {
         let object = &record.key.object;
         let kills = |tombstone: &Tombstone| {
@@ -47,24 +49,25 @@ impl ForgottenObjects {
         self.0.get(&object.url).is_some_and(|tombstones| tombstones.iter().any(kills))
     }
 
-    /// All records that are named have lower numbers.
+    /// Returns an exclusive upper bound on the numbers of all invalidated records.
     pub(super) fn end(&self) -> u64 {
         self.0.values().flatten().map(|tombstone| tombstone.before).max().unwrap_or(0)
     }
 }
 
-/// The file, opened when something is first written to it: a start waits for no device.
+/// The tombstone file. It is opened on the first write, so that startup does not wait for the device.
 #[derive(Default)]
 pub(super) struct TombstoneFile(Mutex<Option<OpenFile>>);
 
 struct OpenFile {
     file: File,
     end: u64,
-    /// With so many bytes it is written anew, without what names no record any more.
+    /// Size in bytes above which the file is rewritten without the tombstones that no longer cover any record.
     compacted_at: u64,
 }
 
-/// What the file says. Fails with `InvalidData` if any of it is damaged: then any record may be dead.
+/// Reads all tombstones. Fails with `InvalidData` if any line is damaged, in which case any record may have been
+/// invalidated.
 pub(super) fn read(files: &Files) -> io::Result<ForgottenObjects> {
     let mut text = Vec::new();
     match files.open(NAME) {
@@ -72,7 +75,8 @@ pub(super) fn read(files: &Files) -> io::Result<ForgottenObjects> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(error),
     };
-    // Half a line is what a full disk leaves, and nobody was told that it is written. A whole one with a byte behind it has a damaged end.
+    // Ignore a partial last line: a full disk leaves one, and its write was never acknowledged. A complete line
+    // followed by another byte than a newline is damage.
     let last = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
     if text[last..].split_last().is_some_and(|(_, line)| parse(line).is_none()) {
         text.truncate(last);
@@ -91,17 +95,18 @@ fn parse(line: &[u8]) -> Option<Tombstone> {
 }
 
 impl TombstoneFile {
-    /// Lets go of a file that was removed.
+    /// Closes the file after it was removed, so that the next write creates it again.
     pub(super) fn close(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// Adds tombstones. Returns once they are on the device. Those that kill no record from `first_record` on may go.
+    /// Appends tombstones, and returns once they are on the device. May also compact the file, dropping the tombstones
+    /// that cover no record numbered `first_record` or higher.
     pub(super) fn append(&self, files: &Files, tombstones: Vec<Tombstone>, first_record: u64) -> io::Result<()> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let open = match open.take().filter(|open| open.end <= open.compacted_at) {
             Some(as_it_is) => open.insert(as_it_is),
-            // Where this fails, it is tried again before anything is written.
+            // If the rewrite fails, the next call retries it before appending anything.
             None => open.insert(OpenFile::create(files, first_record)?),
         };
         let text = text_of(tombstones.into_iter());
@@ -113,7 +118,7 @@ impl TombstoneFile {
 }
 
 impl OpenFile {
-    /// Writes the file anew, with what kills records from `first_record` on.
+    /// Rewrites the file, keeping only the tombstones that can cover records numbered `first_record` or higher.
     fn create(files: &Files, first_record: u64) -> io::Result<Self> {
         let needed = read(files)?.0.into_values().flatten().filter(|tombstone| tombstone.before > first_record);
         let text = text_of(needed);
@@ -129,7 +134,7 @@ impl OpenFile {
 fn text_of(tombstones: impl Iterator<Item = Tombstone>) -> Vec<u8> {
     let mut text = Vec::new();
     for tombstone in tombstones {
-        // Strings and numbers can always be written.
+        // Serializing strings and numbers cannot fail.
         let json = serde_json::to_string(&tombstone).unwrap_or_default();
         text.extend(format!("{} {json}\n", xxh3_64(json.as_bytes())).bytes());
     }

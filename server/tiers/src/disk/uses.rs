@@ -1,23 +1,25 @@
-//! When the segments of a disk were used. That decides which one is evicted, and which loaded chunks may displace it.
+//! Tracks when each segment of a disk was last used. That decides which segment is evicted, and which loaded chunks are
+//! admitted.
 //!
-//! The server's index and the model of a disk share this.
+//! The server's index and the simulated disk in `sizing` share this code.
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::memory::DiskAdmission;
 
-/// A record is copied out of an evicted segment if it was read later than this part of all segments.
+/// The coldest `1 / STALE_DIVISOR` of the segments count as stale. A record is copied out of an evicted segment if it
+/// was read after those segments were last used.
 const STALE_DIVISOR: usize = 8;
-/// At most so many segments are spared for their records in memory each time that one is evicted.
+/// Maximum number of segments that one round of eviction skips because most of their records are in memory.
 pub(crate) const MAX_SPARED: usize = 4;
 
 #[derive(Debug)]
 struct SegmentUse {
     bytes: u64,
     used_at: u64,
-    /// Bytes that were read of it since `used_at`.
+    /// Bytes read from the segment since `used_at`.
     read_bytes: u64,
-    /// Bytes of its records that have a newer copy.
+    /// Bytes of the segment's records that have a newer copy.
     superseded_bytes: u64,
 }
 
@@ -40,14 +42,15 @@ impl SegmentUses {
         Self { admission, segments: HashMap::new(), order: BTreeMap::new() }
     }
 
-    /// Whether a chunk that was loaded from the store is worth writing.
+    /// Records a load from the store, and returns whether to write the chunk. That is the case if the disk `has_room`,
+    /// or if the chunk's previous load was later than the last use of the coldest segment.
     pub(crate) fn admits(&mut self, key_hash: u64, bytes: u64, has_room: bool) -> bool {
         let victim_used_at = self.order.first_key_value().map_or(0, |((used_at, _), _)| *used_at);
         let loaded_at = self.admission.note_load(key_hash, bytes);
         has_room || loaded_at.is_some_and(|loaded_at| loaded_at > victim_used_at)
     }
 
-    /// Adds a segment that was just written. One of an earlier process is older than all others.
+    /// Adds a segment. A new segment counts as just used, and a segment of an earlier process as older than all others.
     pub(crate) fn add(&mut self, number: u32, bytes: u64, is_new: bool) {
         let used_at = if is_new { self.admission.tick() } else { 0 };
         self.put(number, SegmentUse { bytes, used_at, read_bytes: 0, superseded_bytes: 0 });
@@ -59,7 +62,7 @@ impl SegmentUses {
         }
     }
 
-    /// Notes that a record of a segment was read. Returns the time.
+    /// Records a read of `bytes` from a segment. Returns the current tick of the logical clock.
     pub(crate) fn read(&mut self, number: u32, bytes: u64) -> u64 {
         let now = self.admission.tick();
         if let Some(segment) = self.segments.get_mut(&number) {
@@ -71,7 +74,8 @@ impl SegmentUses {
         now
     }
 
-    /// Notes that a record of a segment has a newer copy. A segment that is mostly such records is evicted first.
+    /// Notes that a record of `bytes` has a newer copy. A segment that consists mostly of superseded records is evicted
+    /// first.
     pub(crate) fn supersede(&mut self, number: u32, bytes: u64) {
         let Some(segment) = self.segments.get_mut(&number) else { return };
         segment.superseded_bytes += bytes;
@@ -80,18 +84,18 @@ impl SegmentUses {
         }
     }
 
-    /// Counts a segment as used, since its records are in use in memory.
+    /// Marks a segment as just used, so that eviction skips it, for example because its records are in use in memory.
     pub(crate) fn spare(&mut self, number: u32) {
         let now = self.admission.tick();
         self.reorder(number, now);
     }
 
-    /// Numbers and bytes of the segments, in the order in which they are evicted.
+    /// Returns the number and the size in bytes of each segment, in eviction order.
     pub(crate) fn coldest_first(&self) -> impl Iterator<Item = (u32, u64)> {
         self.order.iter().map(|((_, number), bytes)| (*number, *bytes))
     }
 
-    /// Records that were read after this time are worth copying.
+    /// Returns the tick after which a record must have been read to be worth copying out of an evicted segment.
     pub(crate) fn stale_at(&self) -> u64 {
         self.order.keys().nth(self.order.len() / STALE_DIVISOR).map_or(0, |(used_at, _)| *used_at)
     }

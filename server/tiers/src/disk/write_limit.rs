@@ -1,4 +1,4 @@
-//! How much is written: devices wear out.
+//! Limits the rate of disk writes, because writing wears devices out.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,17 +9,17 @@ use flightcache_proto::Error;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// What was not written for so many seconds may be written at once.
+/// Number of seconds of unused write allowance that can be saved up for a burst.
 const BURST_SECONDS: f64 = 10.0;
 const DAY_SECONDS: f64 = 86_400.0;
 
-/// Bytes that may be written a second and, where that is said, a day: `200MiB` or `200MiB,5TiB`.
+/// Maximum bytes written per second and, optionally, per day: `200MiB` or `200MiB,5TiB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct WriteLimit {
-    /// A second.
+    /// Maximum bytes written per second.
     pub second: ByteSize,
-    /// A day.
+    /// Maximum bytes written per day, if limited.
     pub day: Option<ByteSize>,
 }
 
@@ -69,7 +69,7 @@ impl From<WriteLimit> for String {
     }
 }
 
-/// A token bucket for each of the two.
+/// Enforces a `WriteLimit`, with one token bucket for the limit per second and one for the limit per day.
 #[derive(Debug)]
 pub(super) struct WriteBudget(Mutex<Vec<Bucket>>);
 
@@ -77,7 +77,7 @@ pub(super) struct WriteBudget(Mutex<Vec<Bucket>>);
 struct Bucket {
     bytes_per_second: f64,
     most: f64,
-    /// Below 0 after a record that was larger than what was left.
+    /// Bytes left in the bucket. Negative after a write that was larger than the remainder.
     left: f64,
     filled_at: Instant,
 }
@@ -92,7 +92,8 @@ impl WriteBudget {
         ))
     }
 
-    /// Takes bytes, if any are left.
+    /// Takes `bytes` from every bucket unless a bucket is empty, and returns whether the write may proceed. A bucket
+    /// may go negative.
     pub(super) fn take(&self, bytes: u64) -> bool {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         buckets.iter_mut().for_each(Bucket::fill);
@@ -103,7 +104,8 @@ impl WriteBudget {
         is_enough
     }
 
-    /// Takes bytes that are written in any case: others have to wait for as many.
+    /// Takes `bytes` for a write that proceeds regardless of the limit. Later writes must wait until the buckets have
+    /// refilled.
     pub(super) fn take_anyway(&self, bytes: u64) {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         buckets.iter_mut().for_each(|bucket| bucket.left -= bytes as f64);
@@ -144,7 +146,8 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
             written += u64::from(budget.take(1_000));
         }
-        // The day's 30,000 bytes, and one record more: it may take the last of them, however large it is.
+        // The daily limit allows 30 records. One more is written, because a record of any size may take a bucket's last
+        // bytes.
         assert_eq!(written, 31);
     }
 }

@@ -1,12 +1,15 @@
-//! The thread that writes the segments of a directory, one after the other, and removes the coldest.
+//! The thread that writes a directory's segments one at a time, and evicts the coldest segments.
 //!
-//! 1. Records come through a queue, and are appended to the open segment. From then on they are found.
-//! 2. It is finished when it is full or half a minute old. From then on its records are found after a crash as well.
-//! 3. When a segment begins, there is room for it. If there will be none for the one after it, the coldest segments are to go:
-//!    their records that were read lately, or are in memory, are copied into the new segment first. Once that is finished, they are removed.
-//! 4. Pinned records are copied before those. A segment whose pinned records do not fit is spared, and so is one that is mostly in memory.
-//! 5. A trickle leaves many small segments. Once there are [`MAX_SMALL`], a new segment takes in their records, and they are removed.
-//! 6. While nothing is written, segments are rewritten without the records that have moved to other nodes.
+//! 1. Records arrive through a queue, and are appended to the open segment. From then on they can be read.
+//! 2. The open segment is finished when it is full or half a minute old. From then on its records survive a crash.
+//! 3. A segment is opened only when there is room for it. If there will be no room for the following segment, the
+//!    coldest segments are chosen for eviction. Their records that were read recently or are in memory are copied into
+//!    the new segment, and the old segments are removed once the new segment is finished.
+//! 4. Pinned records are copied first. Eviction skips a segment whose pinned records do not fit, or whose records are
+//!    mostly in memory.
+//! 5. A low write rate leaves many small segments. Once there are [`MAX_SMALL`] of them, they are merged into a new
+//!    segment.
+//! 6. While the writer is idle, it rewrites segments to drop the records that have moved to other nodes.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -26,25 +29,27 @@ use super::segment::{self, Record, SegmentWriter};
 use super::uses::MAX_SPARED;
 use super::{RecordKey, RecordPart};
 
-/// A segment is finished after this time, full or not: what it holds is lost in a crash before that.
+/// Maximum time that a segment stays open, even if it is not full. A crash loses the records of the open segment.
 const MAX_AGE: Duration = Duration::from_secs(30);
-/// One new segment replaces at most so many small ones by copying. Others are removed as they are.
+/// Maximum number of old segments whose records are copied into one new segment. Further segments are evicted without
+/// copying.
 const MAX_OUTGOING: usize = 1_024;
-/// A segment is small if it has less than this part of a full one's bytes.
+/// A segment counts as small if it is smaller than a full segment divided by this value.
 const SMALL_DIVISOR: u64 = 16;
-/// With the capacity, this bounds the number of files. A trickle rewrites one small segment for so many that it writes.
+/// Number of small segments at which they are merged. Together with the capacity, this bounds the number of files. At a
+/// low write rate, one merge happens for about this many segments written.
 const MAX_SMALL: usize = 64;
-/// How often the device's room is measured while no segment is open.
+/// Interval at which the device's free space is measured while no segment is open.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the writer is asked to do.
+/// A request to the writer thread.
 pub(super) enum Command {
     Write(WriteRequest),
-    /// Finish the open segment, and tell.
+    /// Finish the open segment, and then notify the sender.
     Finish(oneshot::Sender<()>),
-    /// The same, and end.
+    /// Finish the open segment, notify the sender, and stop the thread.
     Close(oneshot::Sender<()>),
-    /// Finish the open segment, and erase.
+    /// Finish the open segment, and then erase the invalidated records whose URLs match.
     Erase {
         matches: UrlMatcher,
         applied: Vec<u64>,
@@ -52,7 +57,7 @@ pub(super) enum Command {
     },
 }
 
-/// Makes the bytes of a record, in parts that follow each other.
+/// A closure that produces the bytes of a record, as buffers to be concatenated.
 pub(super) type RecordParts = Box<dyn FnOnce() -> Result<Vec<Buffer>> + Send>;
 
 /// A record to be written.
@@ -60,14 +65,14 @@ pub(super) struct WriteRequest {
     pub(super) key: RecordKey,
     pub(super) number: u64,
     pub(super) parts: RecordParts,
-    /// About as many as there are.
+    /// The approximate size of the record in bytes.
     pub(super) bytes: u64,
 }
 
-/// How far the writer is, for those who ask it.
+/// The writer's backlog and last activity, which other threads read to limit the queue and to detect a hung disk.
 pub(super) struct WriterProgress {
     queued_bytes: AtomicU64,
-    /// When it last did something, in ms since it began.
+    /// When the writer last made progress, in milliseconds since `began`.
     last_ms: AtomicU64,
     began: Instant,
 }
@@ -79,7 +84,7 @@ impl WriterProgress {
 
     pub(super) fn queue(&self, bytes: u64) {
         if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) == 0 {
-            // It had nothing to do until now.
+            // The queue was empty until now, so the writer's idle time must not count as a stall.
             self.was_at_it();
         }
     }
@@ -102,7 +107,7 @@ impl WriterProgress {
     }
 }
 
-/// The state of that thread.
+/// The state of a directory's writer thread.
 pub(super) struct Writer {
     directory: Arc<DirectoryState>,
     progress: Arc<WriterProgress>,
@@ -113,13 +118,13 @@ pub(super) struct Writer {
 struct OpenSegment {
     segment: SegmentWriter,
     since: Instant,
-    /// Bytes there is room for.
+    /// Maximum size of this segment in bytes.
     room: u64,
-    /// Segments to be removed once this one is finished, with their records.
+    /// The segments to remove once this segment is finished, each with its records.
     outgoing: Vec<(u32, Vec<Record>)>,
 }
 
-/// Adds a record to a segment. Who looks for it finds it there from now on.
+/// Appends a record to the open segment and indexes it, which makes the record readable.
 fn append(directory: &DirectoryState, open: &mut OpenSegment, key: &RecordKey, number: u64, parts: &[Buffer]) -> io::Result<()> {
     let segment = open.segment.number();
     let record = open.segment.append(key.clone(), number, parts)?;
@@ -133,7 +138,7 @@ impl Writer {
         Self { directory: Arc::clone(directory), progress: Arc::clone(progress), next_segment, open: None }
     }
 
-    /// Works until nobody can ask for anything any more.
+    /// Processes commands until `Command::Close` arrives or all senders are dropped.
     pub(super) fn run(mut self, commands: &mpsc::Receiver<Command>) {
         loop {
             let wait = self.open.as_ref().map_or(MEASURE_INTERVAL, |open| MAX_AGE.saturating_sub(open.since.elapsed()));
@@ -145,7 +150,7 @@ impl Writer {
                 }
                 Ok(Command::Finish(done)) => {
                     self.finish();
-                    // Who asked may have left.
+                    // The caller may have stopped waiting.
                     let _ = done.send(());
                 }
                 Ok(Command::Close(done)) => {
@@ -170,11 +175,11 @@ impl Writer {
 
     fn write(&mut self, request: WriteRequest) {
         let WriteRequest { key, number, parts, .. } = request;
-        // It may have been forgotten since.
+        // The record may have been invalidated since it was queued.
         if !self.directory.index().is_expected(&key, number) {
             return;
         }
-        // A panic costs this record, and not all that come after it.
+        // Catch panics, so that a panic loses only this record and does not stop the writer.
         let parts = std::panic::catch_unwind(AssertUnwindSafe(parts));
         let parts = match parts.unwrap_or_else(|_| Err(Error::internal("making its record panicked"))) {
             Ok(parts) => parts,
@@ -198,13 +203,14 @@ impl Writer {
         }
     }
 
-    /// The open segment, which has room for a record.
+    /// Returns the open segment. If there is none, first makes room and opens a segment that can hold a record of
+    /// `bytes`.
     fn open_segment(&mut self, key: &RecordKey, bytes: u64) -> io::Result<&mut OpenSegment> {
         if self.open.is_none() {
             self.directory.recreate_if_removed()?;
             self.measure_room();
             let room = self.directory.room.segment_bytes().max(segment::size_of_one(key, bytes));
-            // On the disk, and in memory for its index.
+            // Make room on the disk for the segment, and in memory for its index.
             self.remove_until(|index, capacity_bytes| {
                 index.segment_bytes() + room <= capacity_bytes && self.directory.memory.has_room_for_entries(0)
             })?;
@@ -218,7 +224,8 @@ impl Writer {
         self.open.as_mut().ok_or_else(|| io::Error::other("no segment is open"))
     }
 
-    /// Rewrites segments without their released records, for a second at most, as writes wait meanwhile. No segment may be open.
+    /// Rewrites segments to drop the records that have moved to other nodes. Stops after about a second, because queued
+    /// writes wait meanwhile. Must not be called while a segment is open.
     fn compact(&mut self) -> io::Result<()> {
         let started = Instant::now();
         while started.elapsed() < Duration::from_secs(1) && self.directory.writes.is_on() && self.directory.budget.take(0) {
@@ -235,7 +242,7 @@ impl Writer {
             merged?;
             self.finish();
             empty.map_or(Ok(()), |empty| self.remove(empty, Some(&[])))?;
-            // It could not be removed, and is left to eviction.
+            // The old segment could not be removed, so leave it to eviction.
             if self.directory.index().has_segment(number) {
                 break;
             }
@@ -243,13 +250,13 @@ impl Writer {
         Ok(())
     }
 
-    /// No segment may be open.
+    /// Updates the directory's capacity from the device's free space. Must not be called while a segment is open.
     fn measure_room(&self) {
         let used_bytes = self.directory.index().segment_bytes();
         self.directory.room.measure(&self.directory.files, used_bytes);
     }
 
-    /// Erases the matching dead records of all segments. A segment in which that fails is removed.
+    /// Erases the invalidated records whose URLs match from all segments. A segment in which erasing fails is removed.
     fn erase(&self, matches: &UrlMatcher) -> io::Result<()> {
         let segments: Vec<(u32, u64)> = self.directory.index().segments().collect();
         let mut result = Ok(());
@@ -267,7 +274,8 @@ impl Writer {
         result.and_then(|()| self.directory.files.sync_directory())
     }
 
-    /// Removes segments until there is room: those with the fewest pinned bytes, and of those the coldest. Fails if one cannot be removed.
+    /// Removes segments until `is_enough` returns `true` for the index and the capacity. Segments with the fewest
+    /// pinned bytes go first, and among those the coldest. Fails if a segment cannot be removed.
     fn remove_until(&self, is_enough: impl Fn(&Index, u64) -> bool) -> io::Result<()> {
         loop {
             if is_enough(&self.directory.index(), self.directory.room.capacity_bytes()) {
@@ -281,7 +289,8 @@ impl Writer {
         }
     }
 
-    /// Removes a segment, of which these are the records. One whose file cannot be removed stays: it takes its space.
+    /// Removes a segment's file and index entries. `records` lists its records, or is `None` if they could not be read.
+    /// If the file cannot be removed, the segment stays in the index, because it still occupies space.
     fn remove(&self, number: u32, records: Option<&[Record]>) -> io::Result<()> {
         self.directory.index().set_leaving(number, true);
         let removed = segment::remove(&self.directory.files, number);
@@ -297,8 +306,8 @@ impl Writer {
         removed
     }
 
-    /// Copies what is of use out of the segments that are to make room for the next one. At most half of the new segment is for that,
-    /// or three quarters for pinned records.
+    /// Chooses the segments to evict to make room for the next segment, and copies their useful records into `open`.
+    /// The copies fill at most half of `open`, or three quarters for pinned records.
     fn copy_outgoing(&self, open: &mut OpenSegment, first_bytes: u64) -> io::Result<()> {
         let mut left = self.directory.index().segment_bytes() + open.room + self.directory.room.segment_bytes();
         if left <= self.directory.room.capacity_bytes() {
@@ -332,7 +341,7 @@ impl Writer {
                 continue;
             }
             left -= bytes;
-            // Pins first, then footers: without them, the chunks of their objects are no use.
+            // Copy pinned records first, and then footers, because an object's chunks are useless without its footer.
             let mut ranked: Vec<_> = records.iter().map(|record| (self.directory.pins().contains(&record.key), record)).collect();
             ranked.sort_by_key(|(is_pinned, record)| (!is_pinned, record.key.part != RecordPart::Footer));
             for (is_pinned, record) in ranked {
@@ -348,7 +357,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Merges the small segments into at most half of a new one, if they are too many.
+    /// Merges small segments into `open` if there are too many of them. The merged records fill at most half of `open`.
     fn merge_small(&self, open: &mut OpenSegment, first_bytes: u64) -> io::Result<()> {
         let small_bytes = self.directory.room.segment_bytes() / SMALL_DIVISOR;
         let mut small: Vec<(u32, u64)> = self.directory.index().segments().filter(|(_, bytes)| *bytes < small_bytes).collect();
@@ -358,7 +367,7 @@ impl Writer {
         }
         let most = (open.room / 2).min(open.room.saturating_sub(first_bytes));
         for (number, bytes) in small.into_iter().take(MAX_OUTGOING) {
-            // An open segment overestimates its index.
+            // Allow twice the segment's size, because an open segment overestimates the size of its index.
             if open.segment.size() + 2 * bytes <= most {
                 self.merge(open, number)?;
             }
@@ -366,7 +375,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Copies all live records of a segment, which is removed once the open one is finished.
+    /// Copies all live records of a segment into `open`. The old segment is removed once `open` is finished.
     fn merge(&self, open: &mut OpenSegment, number: u32) -> io::Result<()> {
         let Ok(records) = segment::read_index(&self.directory.files, number) else { return self.remove(number, None) };
         for record in &records {
@@ -377,7 +386,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Copies a record into the open segment, unless it cannot be read or was forgotten meanwhile.
+    /// Copies a record into the open segment, unless the record cannot be read or was invalidated in the meantime.
     fn copy(&self, open: &mut OpenSegment, key: &RecordKey, location: Location) -> io::Result<()> {
         let Ok(bytes) = self.directory.read(key, location) else { return Ok(()) };
         let Some(copy) = self.directory.index().expect_copy(key, location) else { return Ok(()) };
@@ -390,7 +399,7 @@ impl Writer {
         let Some(mut open) = self.open.take() else { return };
         {
             let index = self.directory.index();
-            // What was forgotten since is not to be found after a restart.
+            // Omit records that were invalidated after they were written, so that they do not reappear after a restart.
             open.segment.retain(|record| index.has_open(record));
         }
         match open.segment.finish() {
@@ -398,7 +407,7 @@ impl Writer {
                 let charge = self.directory.memory.charge_resident(Index::overhead_bytes(open.segment.records()));
                 self.directory.index().publish(open.segment.number(), open.segment.records(), bytes, charge);
                 for (number, records) in open.outgoing {
-                    // Where this fails, it is tried again before the next segment begins.
+                    // If the removal fails, it is retried before the next segment is opened.
                     let _stays = self.remove(number, Some(&records));
                 }
                 if self.directory.writes.succeeded() {
@@ -412,7 +421,8 @@ impl Writer {
         }
     }
 
-    /// Gives up the open segment.
+    /// Handles a write error: discards the open segment, reduces the capacity if the device is full, and counts the
+    /// failure.
     fn fail(&mut self, error: &io::Error) {
         let directory = self.directory.files.directory().display();
         self.directory.metrics.disk_errors.with_label_values(&["write"]).inc();
@@ -420,13 +430,13 @@ impl Writer {
         if let Some(open) = self.open.take() {
             let number = open.segment.number();
             self.directory.index().abandon_open();
-            // It may have got its name before something failed.
+            // The file may already have been renamed to its final name before the failure.
             if segment::remove(&self.directory.files, number).is_err() {
                 self.directory.index().add_unread_segment(number, open.room);
             }
         }
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
-            // Others fill the device: this directory is to hold less.
+            // Other files are filling the device, so shrink this directory.
             let bytes = self.directory.index().segment_bytes();
             self.directory.room.note_full(bytes + open_bytes);
             let _stays = self.remove_until(|index, _| index.segment_bytes() < bytes.max(1));
