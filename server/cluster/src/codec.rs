@@ -1,10 +1,10 @@
-//! Turns chitchat's messages into bytes, and back.
+//! Encodes and decodes chitchat's messages.
 //!
-//! chitchat 0.13 keeps its encoding to itself: only its UDP socket has it. So a message passes between two sockets of this process on
-//! the loopback interface, one of them chitchat's.
+//! The encoding of chitchat 0.13 is private, and is only reachable through its UDP socket. Each message is therefore
+//! passed between two loopback sockets of this process, one of which is a chitchat socket.
 //!
-//! Others on this host must not have a say in it. Each message therefore has two sockets of its own, which are open while it passes,
-//! and what comes from any other address than the expected one is dropped.
+//! Other processes on this host must not be able to inject data. Each message therefore gets its own pair of sockets,
+//! which are open only while it passes, and datagrams from any other address are dropped.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -15,9 +15,11 @@ use chitchat::{ChitchatEnvelope, ChitchatMessage};
 use tokio::time::{Instant, timeout_at};
 
 const LOOPBACK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-/// The loopback interface loses nothing, as a rule.
+/// Maximum time to encode or decode a message. It rarely expires, because the loopback interface normally loses no
+/// datagrams.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest message there is (`BadCluster`). It follows each message, because chitchat is silent on what it cannot decode.
+/// An end marker: the shortest valid message (`BadCluster`). It is sent after each message, because chitchat silently
+/// drops a message that it cannot decode.
 const END: [u8; 4] = [0x53, 0xb0, 0, 3];
 
 pub(super) async fn encode(envelope: ChitchatEnvelope) -> Result<Vec<u8>> {
@@ -39,7 +41,8 @@ pub(super) async fn encode(envelope: ChitchatEnvelope) -> Result<Vec<u8>> {
 /// A message that is being decoded.
 pub(super) struct Decoder {
     codec: UdpSocket,
-    /// Open as long as this, so that nobody else has its address.
+    /// The socket that sent the encoded message. It stays open as long as the decoder, so that no other process can
+    /// take its address.
     bytes: std::net::UdpSocket,
     deadline: Instant,
 }
@@ -54,7 +57,8 @@ impl Decoder {
         Ok(Self { codec, bytes, deadline: Instant::now() + TIMEOUT })
     }
 
-    /// `None` if it cannot be decoded. The future may be dropped, and asked for again.
+    /// Returns the decoded message, or `None` if the message is malformed. The future may be dropped, and the method
+    /// called again.
     pub(super) async fn envelope(&mut self) -> Result<Option<ChitchatEnvelope>> {
         let address = self.bytes.local_addr()?;
         loop {
@@ -73,7 +77,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// chitchat's first message of an exchange.
+    /// Returns the message with which chitchat starts a gossip exchange.
     #[allow(clippy::default_trait_access)] // The type cannot be named.
     pub(in super::super) fn greeting(cluster: &str) -> ChitchatEnvelope {
         let message = ChitchatMessage::Syn { cluster_id: cluster.to_owned(), digest: Default::default() };
@@ -85,7 +89,7 @@ pub(super) mod tests {
         let message = encode(greeting("lake")).await.unwrap();
         let mut decoder = Decoder::new(&message).await.unwrap();
         assert_eq!(decoder.envelope().await.unwrap(), Some(greeting("lake")));
-        // The end is still there.
+        // The end marker is still queued in the socket.
         assert_eq!(decoder.envelope().await.unwrap(), None);
         let address = decoder.codec.local_addr().unwrap();
         let stranger = std::net::UdpSocket::bind(LOOPBACK).unwrap();

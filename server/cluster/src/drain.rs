@@ -1,4 +1,5 @@
-//! `flightcache.drain`: a node drains itself, or says which one is meant. That one is told once, and tells nobody else.
+//! The action `flightcache.drain`. A node either drains itself, or identifies the node to forward the request to. A
+//! request is forwarded at most once.
 
 use flightcache_proto::action::DrainRequest;
 use flightcache_proto::{Error, ErrorKind, Node, NodeState, Result, SlotMap};
@@ -7,14 +8,14 @@ use super::Cluster;
 
 #[derive(Debug)]
 pub enum DrainedNode {
-    /// This one; as it will be.
+    /// This node is the target. Holds the node with its new state, `Draining`.
     Own(Node),
-    /// Another, which has to be told.
+    /// Another node is the target, and the caller must forward the request to it.
     Other(Node),
 }
 
 impl Cluster {
-    /// Has a node of the cluster own nothing any more, if it is this one.
+    /// Finds the node that `request` names. If that is this node, starts draining it, so that it gives up its slots.
     pub fn drain_node(&self, request: &DrainRequest) -> Result<DrainedNode> {
         if self.gossip.is_none() {
             return Err(Error::invalid("this server is in no cluster: there is nobody to take over"));
@@ -32,7 +33,7 @@ impl Cluster {
     }
 }
 
-/// The one node whose id begins so.
+/// Returns the node whose id starts with `prefix`. Fails unless exactly one node matches.
 fn named(map: &SlotMap, prefix: &str) -> Result<Node> {
     let mut nodes = map.nodes().iter().filter(|node| !prefix.is_empty() && node.id.starts_with(prefix));
     match (nodes.next(), nodes.next()) {

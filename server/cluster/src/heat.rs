@@ -1,9 +1,11 @@
-//! Which slots are too much for their owners: what a node is asked for, slot by slot, and the extra owners it wants for some.
+//! Detects hot slots: measures this node's load per slot, and decides which slots should get extra owners.
 //!
-//! A node compares what it is asked for with what the others say they are. One that stands out wants one more owner for the hottest
-//! slots it is the preferred owner of, says so by gossip, and looks again; so a slot gets as many owners as it needs. Clients ask the
-//! owner that has less to do. Once the node would not stand out without them, or little is asked of the slot, the extra owners go, all
-//! at once; what they hold of the slot ages out of their caches.
+//! A node periodically compares its load with the loads that the other nodes gossip. An overloaded node requests one
+//! more owner for the hottest slots of which it is the preferred owner, publishes that by gossip, and measures again. A
+//! slot thus gains owners until it has enough. Clients send requests to the less busy owner.
+//!
+//! A slot loses all its extra owners at once when the node would not be overloaded without them, or when the slot gets
+//! few requests. The slot's data then ages out of their caches.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,28 +15,29 @@ use flightcache_proto::{SLOT_COUNT, Slot};
 
 use super::view::{ExtraOwners, MAX_REPLICAS};
 
-/// Slots of one node that have extra owners, at most.
+/// Maximum number of one node's slots that can have extra owners.
 pub(super) const MAX_HOT_SLOTS: usize = 16;
-/// What answering takes beside the bytes it touches.
+/// The fixed cost of a request, in bytes, which is added to the bytes that the request touches.
 const REQUEST_BYTES: u64 = 64 << 10;
-/// A node that is asked for less a second needs no relief: one core touches a hundred times as much.
+/// Load in bytes per second below which a node never counts as overloaded. One core can handle a hundred times as much.
 const FLOOR: f64 = (32 << 20) as f64;
-/// A node stands out that is asked for so many times the mean, for its weight.
+/// A node is overloaded if its load per unit of weight exceeds the cluster's mean by this factor.
 const STANDS_OUT: f64 = 1.4;
-/// It does not any more at so many times the mean.
+/// A node is no longer overloaded once its load per unit of weight is at most the cluster's mean times this factor.
 const CALM: f64 = 1.2;
-/// A slot is worth another owner that takes such a part of what its node is asked for.
+/// Fraction of its node's load that a slot must exceed to get an extra owner.
 const PART: f64 = 0.05;
-/// Extra owners that take less than such a part of the mean are of no use.
+/// A slot's extra owners are removed if they serve less than this fraction of the mean load.
 const NOTHING: f64 = 0.01;
-/// Looks in a row at which a node stands out before it asks for relief: the effect of the last extra owner is seen by then.
+/// Number of consecutive checks at which a node must be overloaded before it requests extra owners. By then the effect
+/// of the previous extra owner is visible.
 const LOOKS_TO_ADD: u32 = 2;
-/// Looks in a row at which a slot is cool before its extra owners go.
+/// Number of consecutive checks at which a slot must not need its extra owners before they are removed.
 const LOOKS_TO_REMOVE: u32 = 10;
-/// Parts into which the slots are divided where they are shown.
+/// Number of slot ranges for which metrics report the load.
 const RANGES: u16 = 16;
 
-/// What a node was asked for since its start, slot by slot: bytes touched, whether they were there or not.
+/// The bytes that requests have touched in each slot since this node started, counting both hits and misses.
 #[derive(Debug)]
 pub struct Heat(Box<[AtomicU64]>);
 
@@ -49,7 +52,7 @@ impl Heat {
         self.0[usize::from(slot.get())].fetch_add(bytes.saturating_add(REQUEST_BYTES), Ordering::Relaxed);
     }
 
-    /// The counts of ranges of slots, with each one's first and last slot.
+    /// Returns the first slot, the last slot and the bytes touched for each range of slots.
     pub fn by_range(&self) -> impl Iterator<Item = (u16, u16, u64)> {
         let width = SLOT_COUNT / RANGES;
         (0..RANGES).map(move |range| {
@@ -64,10 +67,10 @@ impl Heat {
     }
 }
 
-/// What a node is asked for, against its weight.
+/// A node's load, and the weight relative to which the load is compared with other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeLoad {
-    /// Bytes a second.
+    /// Bytes requested from the node per second.
     pub(super) rate: u64,
     pub(super) weight: u64,
 }
@@ -78,12 +81,12 @@ impl NodeLoad {
     }
 }
 
-/// The extra owners that a node wants for its slots.
+/// Tracks this node's load, and decides which of its slots should have extra owners.
 #[derive(Debug, Default)]
 pub(super) struct HotSlotTracker {
     counted: Vec<u64>,
     rate: f64,
-    /// Looks in a row at which this node stood out.
+    /// Number of consecutive checks at which this node was overloaded.
     stood_out: u32,
     hot: BTreeMap<u16, HotSlot>,
 }
@@ -91,12 +94,12 @@ pub(super) struct HotSlotTracker {
 #[derive(Debug, Default)]
 struct HotSlot {
     extra: u32,
-    /// Looks in a row at which it was cool.
+    /// Number of consecutive checks at which the slot did not need its extra owners.
     cool: u32,
 }
 
 impl HotSlotTracker {
-    /// Bytes a second this node is asked for.
+    /// Returns the smoothed load of this node, in bytes requested per second.
     pub(super) fn rate(&self) -> u64 {
         self.rate as u64
     }
@@ -105,8 +108,9 @@ impl HotSlotTracker {
         self.hot.iter().map(|(&slot, hot)| (slot, hot.extra)).collect()
     }
 
-    /// Looks at what was asked for in the time since the last look. `others` are the other nodes that own slots; `owners` tells how many
-    /// owners a slot has, if this node is the preferred one.
+    /// Measures the load in the `elapsed` time since the previous call, and adds or removes extra owners. `others`
+    /// holds the loads of the other nodes that own slots. `owners` returns a slot's number of owners, or `None` if this
+    /// node is not its preferred owner.
     pub(super) fn update(
         &mut self,
         heat: &Heat,
@@ -124,12 +128,12 @@ impl HotSlotTracker {
         let rates: Vec<f64> =
             self.counted.iter().zip(counted).map(|(now, before)| now.saturating_sub(before) as f64 / seconds).collect();
         let now: f64 = rates.iter().sum();
-        // Half of the look before: one burst is no load.
+        // Average with the previous rate, so that a single burst does not count as sustained load.
         self.rate = f64::midpoint(self.rate, now);
         let me = NodeLoad { rate: self.rate(), weight };
         let mean = others.iter().chain([&me]).map(|load| load.relative()).sum::<f64>() / (others.len() + 1) as f64;
         self.cool_down(&rates, now, weight, mean, &owners);
-        // What has been is no reason.
+        // Take the lower of the two rates, so that load that has already ended adds no owners.
         let lasting = self.rate.min(now);
         let stands_out = lasting >= FLOOR && lasting / weight.max(1) as f64 > STANDS_OUT * mean;
         self.stood_out = if stands_out { self.stood_out + 1 } else { 0 };
@@ -139,10 +143,11 @@ impl HotSlotTracker {
         }
     }
 
-    /// Takes extra owners back that are not needed any more, as many as leave this node as calm as it should be.
+    /// Removes the extra owners of slots that no longer need them, coolest slot first, as long as the load that returns
+    /// to this node does not overload it.
     fn cool_down(&mut self, rates: &[f64], whole: f64, weight: u64, mean: f64, owners: &impl Fn(u16) -> Option<usize>) {
         let calm = (CALM * mean * weight as f64).max(FLOOR / 2.0);
-        // Its owners take equal parts of a slot, about.
+        // Assume that the owners of a slot serve roughly equal shares of its load.
         let elsewhere = |slot: u16, hot: &HotSlot| rates[usize::from(slot)] * f64::from(hot.extra);
         let mut coolest: Vec<(u16, f64)> = self.hot.iter().map(|(&slot, hot)| (slot, elsewhere(slot, hot))).collect();
         coolest.sort_unstable_by(|(_, a), (_, b)| a.total_cmp(b));
@@ -157,7 +162,7 @@ impl HotSlotTracker {
         self.hot.retain(|&slot, hot| hot.cool < LOOKS_TO_REMOVE && owners(slot).is_some());
     }
 
-    /// One more owner for each of the hottest slots, until what is left is as much as it should be.
+    /// Adds one owner to each of the hottest slots, until this node's expected load falls to `calm` bytes per second.
     fn add(&mut self, rates: &[f64], calm: f64, nodes: usize, owners: &impl Fn(u16) -> Option<usize>) {
         let mut hottest: Vec<(u16, f64)> =
             (0..).zip(rates.iter().copied()).filter(|&(_, rate)| rate > PART * self.rate).collect();
@@ -192,7 +197,8 @@ mod tests {
         Slot::try_from(number).unwrap()
     }
 
-    /// A node of three, each of which is asked `others` MiB a second; it prefers the even slots.
+    /// One node of a cluster of three. It is the preferred owner of the even slots, and each other node serves `others`
+    /// MiB per second.
     struct Node {
         heat: Heat,
         hot_slots: HotSlotTracker,
@@ -206,7 +212,8 @@ mod tests {
             node
         }
 
-        /// One look, after each of some slots was asked so many MiB a second of.
+        /// Simulates one load check. `asked` lists slots with their load in MiB per second. Returns the extra owners by
+        /// slot.
         fn update(&mut self, asked: &[(u16, u64)]) -> Vec<(u16, u32)> {
             for &(number, rate) in asked {
                 self.heat.add(slot(number), (rate * 2 * MIB).saturating_sub(REQUEST_BYTES));
@@ -228,7 +235,7 @@ mod tests {
         let mut node = Node::new(10);
         assert_eq!(node.looks(1, &[(2, 600), (4, 10), (6, 10)]), [], "one look is a burst");
         assert_eq!(node.looks(4, &[(2, 600), (4, 10), (6, 10)]), [(2, 2)], "as many as there are nodes");
-        // The others take two thirds of it.
+        // The other nodes now serve two thirds of the hot slot's load.
         node.others = 210;
         assert_eq!(node.looks(30, &[(2, 200), (4, 10), (6, 10)]), [(2, 2)], "it stays as long as it is hot");
         node.others = 10;
@@ -255,7 +262,8 @@ mod tests {
 
     #[test]
     fn several_hot_slots_stay_spread_as_long_as_they_are_hot() {
-        // Sixteen slots of one node of three, 40 MiB a second each; whoever has fewer answers under way is asked, so that all have as much to do.
+        // One of three nodes has sixteen slots of 40 MiB per second each. Clients pick the owner with fewer requests in
+        // flight, which evens out the load.
         let mut node = Node::new(100);
         let mut seen = Vec::new();
         for _ in 0..200 {

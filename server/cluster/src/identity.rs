@@ -1,4 +1,4 @@
-//! Who a node is: a UUID that outlives the process, and the incarnation that tells its runs apart.
+//! A node's identity: a UUID that persists across restarts, and an incarnation number that distinguishes its runs.
 
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write as _};
@@ -8,24 +8,24 @@ use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// In the data directory: what outlives the process.
+/// Name of the file in the data directory that stores the node's identity.
 const NODE_FILE: &str = "node.json";
-/// In the data directory: locked as long as the process lives.
+/// Name of the file in the data directory that stays locked while the process runs.
 const LOCK_FILE: &str = "lock";
 const MAX_FILE_BYTES: u64 = 4 << 10;
 
-/// A node's name. Of two runs under one UUID, the one of the higher incarnation counts.
+/// The identity of a node. If two runs have the same UUID, the run with the higher incarnation wins.
 #[derive(Debug)]
 pub struct Identity {
     pub uuid: Uuid,
-    /// Higher with each run.
+    /// A number that increases with each run of the node.
     pub incarnation: u64,
-    /// The slot map's epoch when it was kept last: that of the next run is higher.
+    /// The slot map epoch that the previous run last stored. This run uses higher epochs.
     pub epoch: u64,
-    /// An earlier run had this UUID.
+    /// Whether the UUID was read from the data directory, so that an earlier run had it too.
     pub(crate) is_restored: bool,
     directory: Option<PathBuf>,
-    /// Held, for its lock.
+    /// The lock file, which is kept open to hold the lock.
     _lock: Option<File>,
 }
 
@@ -38,8 +38,9 @@ struct NodeFile {
 }
 
 impl Identity {
-    /// The identity that a directory keeps, made now if it keeps none; without a directory one for this run only. The incarnation is
-    /// `now_ms`, or more, should the clock have been ahead of it before.
+    /// Loads the identity from `directory`, or creates and stores a new identity if there is none. Without a directory,
+    /// the identity lasts for this run only. The incarnation is `now_ms`, or the previous incarnation plus one if the
+    /// clock has gone back.
     pub fn load(directory: Option<&Path>, now_ms: u64) -> Result<Self> {
         let Some(directory) = directory else {
             return Ok(Self {
@@ -62,18 +63,19 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Fails if a directory keeps an identity that cannot be read. Takes no lock and writes nothing.
+    /// Fails if `directory` holds an identity that cannot be read. Takes no lock and writes nothing.
     pub fn check(directory: &Path) -> Result<()> {
         read(&directory.join(NODE_FILE)).map(drop)
     }
 
-    /// Whether a server has run with this data directory.
+    /// Returns whether a server has run with this data directory.
     #[doc(hidden)]
     pub fn is_stored_in(directory: &Path) -> bool {
         directory.join(NODE_FILE).exists()
     }
 
-    /// Keeps the slot map's epoch, if there is a directory. Replaces the file as a whole.
+    /// Stores the slot map's epoch by atomically replacing the identity file. Does nothing if there is no data
+    /// directory.
     pub fn keep_epoch(&self, epoch: u64) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
         let path = directory.join(NODE_FILE);
@@ -97,7 +99,7 @@ fn lock(path: &Path) -> Result<File> {
     }
 }
 
-/// UUID, incarnation and epoch of the last run.
+/// Reads the UUID, incarnation and epoch of the previous run. Returns `None` if the file does not exist.
 fn read(path: &Path) -> Result<Option<(Uuid, u64, u64)>> {
     let size = match std::fs::metadata(path) {
         Ok(metadata) => metadata.len(),

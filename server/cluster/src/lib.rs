@@ -1,4 +1,4 @@
-//! Which nodes there are, and which of them owns which slot.
+//! Cluster membership: which nodes exist, and which node owns each slot.
 //!
 //! ```text
 //!  socket.rs <-UDP-> membership.rs (chitchat) --members--> view.rs --nodes--> map.rs --SlotMap--> Engine
@@ -8,14 +8,18 @@
 //!
 //! With a cluster secret, gossip is encrypted and authenticated ([`seal`]).
 //!
-//! Every node makes the map of what it sees; nobody is asked. Nodes that see the same make the same map, and agree on its epoch
-//! (`map.rs`). Which node owns a slot follows from the map alone, for servers and clients alike ([`SlotMap`]).
-//! [`heat`] tells which slots need more owners, [`scaling`] how many nodes there should be. [`identity`] is what outlives the process,
-//! [`profile`] what nodes compare. `drain.rs` passes on what another node is to do.
+//! Every node builds the slot map from its own view of the members, without a coordinator. Nodes with the same view
+//! build the same map, and agree on its epoch (`map.rs`). Servers and clients derive a slot's owners from the map alone
+//! ([`SlotMap`]).
 //!
-//! One task a node (`node.rs`) owns everything that changes. It tells the current map, and takes what the node is to be, through
-//! `watch` channels, whose locks are held while a value is read or replaced. chitchat's state is behind a lock of its own, which its
-//! task and this one hold while a message is taken in, or the members are looked at. Nothing else is shared.
+//! [`heat`] decides which slots need more owners, and [`scaling`] recommends a number of nodes. [`identity`] holds what
+//! persists across restarts, and [`profile`] holds the settings that nodes compare. `drain.rs` finds the target of a
+//! drain request.
+//!
+//! One task per node (`node.rs`) owns all mutable state. It publishes the current map and receives the node's target
+//! state through `watch` channels, whose locks are held only while a value is read or replaced. chitchat's state has
+//! its own lock, which chitchat's task and the node's task hold while they process a message or read the members.
+//! Nothing else is shared.
 
 mod codec;
 mod drain;
@@ -59,42 +63,42 @@ pub use self::seal::GossipKeys;
 use self::seeds::Resolver;
 use self::view::{ExtraOwners, Member};
 
-/// The public path of this crate, for [`flightcache_base::log!`].
+/// The path that replaces this crate's name in the targets of [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server::cluster";
 
-/// Rounds of gossip until the others have heard what a node says, as a rule.
+/// Number of gossip rounds within which the other nodes normally receive what a node publishes.
 const ROUNDS_TO_HEAR: u32 = 3;
 
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Name of the cluster. Gossip of others is ignored.
+    /// Name of the cluster. Gossip from other clusters is ignored.
     pub name: String,
-    /// `host:port` of other nodes' gossip. Names may mean several addresses.
+    /// The gossip addresses of other nodes, as `host:port`. A host name may resolve to several addresses.
     pub seeds: Vec<String>,
     pub gossip: SocketAddr,
-    /// Where the others reach it, if that is a wildcard.
+    /// The IP address at which other nodes reach this node's gossip, if `gossip` is a wildcard address.
     pub gossip_ip: Option<IpAddr>,
     /// Flight location of this node.
     pub uri: String,
-    /// Its share of the slots, against the others'.
+    /// This node's weight. Its share of the slots is proportional to the weight.
     pub weight: u64,
-    /// Owners it wants a slot to have.
+    /// Number of owners per slot that this node requests.
     pub replicas: u32,
-    /// What it tells of itself.
+    /// The version, settings and other metadata that this node publishes.
     pub profile: Arc<Profile>,
     pub timing: GossipTiming,
-    /// Seal gossip. Without them anybody who knows the cluster's name can take part.
+    /// The keys that encrypt and authenticate gossip. Without keys, anyone who knows the cluster's name can join.
     pub keys: Option<GossipKeys>,
 }
 
-/// What a node meets of the world. Simulations have another one.
+/// The network, clock and name resolver that a node uses. Simulations replace them.
 #[derive(Clone)]
 pub struct Environment {
-    /// How gossip travels that is not sealed. Sealed gossip travels by UDP.
+    /// The transport for unencrypted gossip. Encrypted gossip always uses UDP.
     pub transport: Arc<dyn Transport>,
-    /// Milliseconds since 1970.
+    /// Returns the current time in milliseconds since the Unix epoch.
     pub clock: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// What the seeds' names mean.
+    /// Resolves the seeds' host names to addresses.
     pub resolve: Resolver,
 }
 
@@ -104,7 +108,8 @@ impl Default for Environment {
     }
 }
 
-/// This node's place in its cluster. Dropping it ends its part without a word, as a crash does.
+/// This node's handle to its cluster. Dropping the handle stops gossip without notifying the other nodes, as a crash
+/// would.
 pub struct Cluster {
     id: String,
     zone: Option<String>,
@@ -117,7 +122,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A node alone, or one whose map is given.
+    /// Creates a cluster with a fixed slot map and no gossip, as for a standalone node. This node is the first node of
+    /// `map`.
     pub fn fixed(map: SlotMap) -> Self {
         let id = map.nodes().first().map(|node| node.id.clone()).unwrap_or_default();
         Self {
@@ -132,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Joins a cluster. The node owns nothing until [`Cluster::serve`].
+    /// Joins a cluster. The node owns no slots until [`Cluster::serve`] is called.
     pub async fn start(
         config: ClusterConfig,
         identity: Identity,
@@ -172,34 +178,37 @@ impl Cluster {
         &self.id
     }
 
-    /// Counts a request for chunks of a slot, of so many bytes. Of a node alone nobody wants to know.
+    /// Counts a request for `bytes` of a slot's chunks, in order to detect hot slots. Does nothing on a standalone
+    /// node.
     pub fn touched(&self, slot: impl FnOnce() -> Slot, bytes: impl FnOnce() -> u64) {
         if self.gossip.is_some() {
             self.heat.add(slot(), bytes());
         }
     }
 
-    /// Where the others reach this node's gossip; `None` for a node alone.
+    /// Returns the address at which other nodes reach this node's gossip, or `None` for a standalone node.
     pub fn gossip_addr(&self) -> Option<SocketAddr> {
         self.gossip
     }
 
-    /// The time between rounds of gossip; zero for a node alone.
+    /// Returns the time between gossip rounds, or zero for a standalone node.
     pub fn gossip_interval(&self) -> Duration {
         self.interval
     }
 
-    /// Whether gossip has told of another node, which the slot map may not have yet.
+    /// Returns whether gossip has reported another node, even if the slot map does not include that node yet.
     pub fn has_heard_of_others(&self) -> bool {
         self.status.has_heard.load(Ordering::Relaxed)
     }
 
-    /// The owners of cached data. If this node has a zone, the map has that zone's nodes only.
+    /// Returns the slot map that assigns cached data to owners. If this node has a zone, the map has only that zone's
+    /// nodes.
     pub fn slot_map(&self) -> Arc<SlotMap> {
         Arc::clone(&self.status.current.borrow().map)
     }
 
-    /// The nodes of all zones, for membership and broadcasts. It does not say who owns cached data.
+    /// Returns a map of the nodes of all zones, for membership and broadcasts. This map does not say who owns cached
+    /// data.
     #[doc(hidden)]
     pub fn all_zones_map(&self) -> Arc<SlotMap> {
         Arc::clone(&self.status.zones.borrow().all)
@@ -210,13 +219,13 @@ impl Cluster {
         Arc::clone(&self.status.zones.borrow())
     }
 
-    /// This node's zone.
+    /// Returns this node's zone, if it has one.
     #[doc(hidden)]
     pub fn zone(&self) -> Option<&str> {
         self.zone.as_deref()
     }
 
-    /// What a node tells of itself, this one included.
+    /// Returns the profile that a node has published. `node` may be this node's id.
     pub fn profile(&self, node: &str) -> Option<Arc<Profile>> {
         self.status.profiles.borrow().get(node).cloned()
     }
@@ -242,19 +251,21 @@ impl Cluster {
         self.status.own_profile.send_modify(|own| own.iter_mut().for_each(|own| Arc::make_mut(own).erasures = digest));
     }
 
-    /// The digest that a node has published, or 0.
+    /// Returns the digest of applied erasures that a node has published, or 0 if it has published none.
     #[doc(hidden)]
     pub fn erasures_of(&self, node: &str) -> u64 {
         self.profile(node).map_or(0, |profile| profile.erasures)
     }
 
-    /// Whether a source's store has responded to another node, which may therefore have its tables cached.
+    /// Returns whether a source's store has responded to another node, which may therefore have the source's tables
+    /// cached.
     #[doc(hidden)]
     pub fn is_reached_elsewhere(&self, root: &str) -> bool {
         !self.nodes_that_reached(root).is_empty()
     }
 
-    /// The other nodes to which a source's store has responded, and that do not lag on it.
+    /// Returns the other nodes to which a source's store has responded, excluding nodes that currently report the store
+    /// as unreached.
     #[doc(hidden)]
     pub fn nodes_that_reached(&self, root: &str) -> Vec<Node> {
         // A joining node may not have published its unreached sources yet.
@@ -263,46 +274,49 @@ impl Cluster {
         self.all_zones_map().nodes().iter().filter(has_joined).filter(has_reached).cloned().collect()
     }
 
-    /// Whether a URL that lies in no source of this node may lie in one of another's.
+    /// Returns whether a URL that is outside this node's sources may be inside a source of another node.
     pub fn is_source_elsewhere(&self, url: &str) -> bool {
         let profiles = self.status.profiles.borrow();
         let Some(own) = profiles.get(&self.id) else { return false };
         profiles.iter().any(|(node, profile)| *node != self.id && profile.covers(url, own))
     }
 
-    /// Whether some node is of a release that reads INT96 as nanoseconds only.
+    /// Returns whether any node runs a release that reads INT96 timestamps only as nanoseconds.
     pub fn has_older_nodes(&self) -> bool {
         self.status.profiles.borrow().values().any(|profile| profile.is_first_release())
     }
 
-    /// Whether some node has another version than this one, and may not read its predicates and aggregations.
+    /// Returns whether any node runs a different version, and so may be unable to decode this node's predicates and
+    /// aggregations.
     pub fn has_other_versions(&self) -> bool {
         let profiles = self.status.profiles.borrow();
         profiles.get(&self.id).is_some_and(|own| profiles.values().any(|profile| profile.version != own.version))
     }
 
-    /// Whether a node has all sources of this one, as far as is known, and has reached the stores that this one has.
+    /// Returns whether `node` has all of this node's sources, and has reached every store that this node has reached.
+    /// Returns `true` if either profile is unknown.
     pub fn has_own_sources(&self, node: &str) -> bool {
         let profiles = self.status.profiles.borrow();
         profiles.get(&self.id).zip(profiles.get(node)).is_none_or(|(own, other)| other.has_sources_of(own))
     }
 
-    /// Whether it is known what so many nodes tell of themselves.
+    /// Returns whether the profiles of exactly `nodes` nodes are known.
     pub fn has_profiles(&self, nodes: usize) -> bool {
         self.status.profiles.borrow().len() == nodes
     }
 
-    /// Returns once the map of all zones is one that satisfies `condition`.
+    /// Waits until the map of all zones satisfies `condition`, and returns that map.
     pub async fn until(&self, condition: impl Fn(&SlotMap) -> bool) -> Arc<SlotMap> {
         let mut zones = self.status.zones.subscribe();
         match zones.wait_for(|zones| condition(&zones.all)).await {
             Ok(zones) => Arc::clone(&zones.all),
-            // The sender lives as long as this does.
+            // Unreachable, because `self` keeps the sender alive.
             Err(_) => self.all_zones_map(),
         }
     }
 
-    /// Returns the first of some nodes that the slot map loses. One that drains is not lost: it answers what it was asked before it leaves.
+    /// Waits until one of `nodes` disappears from the slot map, and returns its id. A draining node does not count as
+    /// lost, because it completes its requests before it leaves.
     pub async fn lost_node(&self, nodes: &[String]) -> String {
         let state = |map: &SlotMap, id: &str| map.nodes().iter().find(|node| node.id == id).map(|node| node.state);
         let mut awaited: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -316,23 +330,23 @@ impl Cluster {
         }
     }
 
-    /// The nodes that owned a slot before this one came to own it, the last first, as long as that is not long ago and they are still there:
-    /// what they have of the slot need not be read again.
+    /// Returns the nodes that recently owned a slot before this node did and are still members, most recent owner
+    /// first. The data that they have cached for the slot need not be read from the store again.
     pub fn previous_owners(&self, slot: Slot) -> Vec<Node> {
         self.status.current.borrow().previous_owners(slot, Instant::now())
     }
 
-    /// This node's server serves from now on: it may own slots.
+    /// Signals that this node's server is ready for requests, so that the node may own slots.
     pub fn serve(&self) {
         self.set_target(TargetState::Serving);
     }
 
-    /// This node owns nothing any more, and stays.
+    /// Makes this node give up its slots, while it remains a member of the cluster.
     pub fn drain(&self) {
         self.set_target(TargetState::Draining);
     }
 
-    /// The same, and gives the others time to hear of it.
+    /// Drains this node, and waits long enough for gossip to inform the other nodes.
     pub async fn hand_over(&self) {
         self.drain();
         if self.all_zones_map().nodes().len() > 1 {
@@ -340,7 +354,7 @@ impl Cluster {
         }
     }
 
-    /// What was asked for is never taken back.
+    /// Advances the node's target state. A request for an earlier state is ignored.
     fn set_target(&self, target: TargetState) {
         self.target.send_if_modified(|now| {
             let is_later = *now < target;
@@ -349,18 +363,18 @@ impl Cluster {
         });
     }
 
-    /// Tells the others that this node is gone. Returns once they may have heard it.
+    /// Announces that this node is leaving, and waits long enough for gossip to inform the other nodes.
     pub async fn leave(&self) {
         if self.gossip.is_none() {
             return;
         }
         let mut has_left = self.status.has_left.subscribe();
         self.set_target(TargetState::Leaving);
-        // The sender lives as long as this does.
+        // This cannot fail, because `self` keeps the sender alive.
         let _ = has_left.wait_for(|has_left| *has_left).await;
     }
 
-    /// Returns when this node must not go on, with the reason.
+    /// Returns a future that resolves to an error when this node must shut down.
     pub fn failed(&self) -> impl Future<Output = Error> + Send + use<> {
         let status = Arc::clone(&self.status);
         async move {
@@ -368,7 +382,7 @@ impl Cluster {
             let error = failed.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
             match error {
                 Some(error) => error,
-                // The sender lives as long as this does.
+                // Unreachable, because `status` keeps the sender alive.
                 None => std::future::pending().await,
             }
         }
@@ -392,7 +406,7 @@ impl Cluster {
     }
 }
 
-/// The address at which the others reach the gossip.
+/// Returns the address at which other nodes can reach the gossip socket.
 fn reachable(socket: &impl chitchat::transport::Socket, config: &ClusterConfig) -> Result<SocketAddr> {
     let bound = socket.local_addr().map_err(|e| Error::internal(format!("gossip: {e:#}")))?;
     if !bound.ip().is_unspecified() {

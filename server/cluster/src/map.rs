@@ -1,4 +1,4 @@
-//! What a view means: the slot map, its epoch, and who owned a slot before.
+//! Derives the slot map, its epoch and each slot's previous owners from a view of the members.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,30 +10,33 @@ use uuid::Uuid;
 
 use super::view::{PublishedEpoch, View};
 
-/// How long it is remembered from whom a slot came: what is not asked for within this time was not hot.
+/// How long a slot's previous owners are remembered. Data that is not requested within this time was not hot.
 const REMEMBERED: Duration = Duration::from_mins(10);
 const MAX_PREVIOUS_OWNERS: usize = 3;
-/// Epochs are smaller, so that every JSON reader has them whole.
+/// Exclusive upper bound on epochs, so that every JSON parser can represent an epoch exactly.
 pub(super) const MAX_EPOCH: u64 = 1 << 53;
 
-/// The epoch of this node's map. It never falls, and grows whenever the view changes.
+/// The epoch of this node's slot map. The epoch never decreases, and increases whenever the view changes.
 #[derive(Debug, Default)]
 pub(super) struct Epoch {
     value: u64,
-    /// The highest that any node was seen to have.
+    /// The highest epoch that any node has been seen to publish.
     seen: u64,
     fingerprint: Option<u64>,
 }
 
 impl Epoch {
-    /// Above what an earlier run had.
+    /// Starts from the epoch `kept` that an earlier run stored, so that new epochs are higher.
     pub(super) fn after(kept: u64) -> Self {
         Self { value: kept.min(MAX_EPOCH - 1), ..Self::default() }
     }
 
-    /// The epoch for a view of this fingerprint. One that another node has published for the same view is taken over, if it is higher;
-    /// that way all nodes that see the same come to the same. A view that is new gets one that is higher than any seen, and than
-    /// the clock in ms: so it is also higher than those of nodes that are gone. Unless `may_begin`, it is left to others to begin one.
+    /// Returns the epoch for the view with this fingerprint.
+    ///
+    /// If another node has published a higher epoch for the same view, that epoch is adopted, so nodes with the same
+    /// view converge on one epoch. Otherwise a new view gets an epoch above every epoch seen and above `now_ms`, which
+    /// also exceeds the epochs of nodes that are gone. If `may_begin` is `false`, this node only adopts epochs and
+    /// never starts a new one.
     pub(super) fn of_view(
         &mut self,
         fingerprint: u64,
@@ -59,15 +62,15 @@ impl Epoch {
     }
 }
 
-/// The nodes that owned a slot before this one, the last owner first.
+/// The nodes that owned a slot before this node, most recent owner first.
 #[derive(Clone, Debug)]
 struct PreviousOwners {
     nodes: Arc<[Uuid]>,
-    /// Then they are forgotten.
+    /// When this list of previous owners expires.
     expires_at: Instant,
 }
 
-/// The slot map of now, and who owned this node's slots before.
+/// The current slot map, and the previous owners of this node's slots.
 #[derive(Clone, Debug)]
 pub(super) struct CurrentMap {
     pub(super) map: Arc<SlotMap>,
@@ -79,7 +82,8 @@ impl CurrentMap {
         Self { map: Arc::new(map), previous: HashMap::new() }
     }
 
-    /// The map that follows, at node `me`.
+    /// Returns the state of the node `me` after switching to `map`, including the previous owners of the slots that it
+    /// gains.
     pub(super) fn next(&self, map: SlotMap, me: Uuid, now: Instant) -> Self {
         let map = Arc::new(map);
         let (before, after) = (NodeIndex::new(&self.map), NodeIndex::new(&map));
@@ -97,7 +101,8 @@ impl CurrentMap {
         Self { map: Arc::clone(&map), previous }
     }
 
-    /// The nodes that owned a slot before this one, the last owner first, as long as that is remembered and they are there.
+    /// Returns the nodes that owned a slot before this node, most recent owner first. Omits expired entries and nodes
+    /// that have left.
     pub(super) fn previous_owners(&self, slot: Slot, now: Instant) -> Vec<Node> {
         let known = self.previous.get(&slot).filter(|known| known.expires_at > now);
         let ids = known.iter().flat_map(|known| &*known.nodes).map(Uuid::to_string);
@@ -105,7 +110,7 @@ impl CurrentMap {
     }
 }
 
-/// A map whose nodes are found by UUID.
+/// Looks up the nodes of a slot map by UUID.
 struct NodeIndex<'a> {
     map: &'a SlotMap,
     indexes: HashMap<Uuid, u32>,
@@ -121,12 +126,14 @@ impl<'a> NodeIndex<'a> {
         self.map.nodes().get(*self.indexes.get(&uuid)? as usize)
     }
 
-    /// Whether a node has begun to own: the map of one that joins and knows of no other names it all the same.
+    /// Returns whether a node is in the map and has finished joining. A joining node that knows no other nodes appears
+    /// in its own map, although it owns nothing yet.
     fn is_in(&self, uuid: Uuid) -> bool {
         self.node(uuid).is_some_and(|node| node.state != NodeState::Joining)
     }
 
-    /// Whether a node had not been there for long when another one came, as far as their clocks tell.
+    /// Returns whether the node `uuid` started after the node `when`, or less than `REMEMBERED` before it, according to
+    /// their clocks.
     fn is_newcomer(&self, uuid: Uuid, when: Uuid) -> bool {
         let started = |uuid| self.node(uuid).map_or(0, |node| node.incarnation);
         started(uuid).saturating_add(REMEMBERED.as_millis() as u64) > started(when)
@@ -138,11 +145,11 @@ impl<'a> NodeIndex<'a> {
     }
 }
 
-/// The nodes that may still have chunks of a slot that is new to this node, the likeliest first:
+/// Returns the nodes that may still cache chunks of a slot that this node has just gained, most likely node first:
 ///
-/// 1. The best of the slot's owners in the map before, if it is still there.
-/// 2. If this node has just joined, it did not see who owned the slot earlier. Then whoever ranks next for the slot, and if that one is a
-///    newcomer too, the one after it, up to the first that has been there for long.
+/// 1. The slot's best-ranked owner in the previous map that is still a member.
+/// 2. If this node has just joined, it did not see the slot's earlier owners. The other nodes are then added in the
+///    order of their rank for the slot, up to and including the first node that did not start recently.
 fn previous_owners(before: &NodeIndex<'_>, after: &NodeIndex<'_>, slot: Slot, me: Uuid) -> Vec<Uuid> {
     let uuid = |node: &Node| Uuid::try_parse(&node.id).ok().filter(|&uuid| uuid != me);
     let mut last = before.map.owners(slot).filter_map(uuid).filter(|&uuid| before.is_in(uuid) && after.node(uuid).is_some());

@@ -1,5 +1,5 @@
-//! What nodes tell each other, and who is alive, by chitchat: gossip over UDP with scuttlebutt reconciliation and a failure detector
-//! (Hayashibara et al., "The φ Accrual Failure Detector", 2004).
+//! Publishes this node's state and tracks which nodes are alive, using chitchat: gossip over UDP with scuttlebutt
+//! reconciliation and a failure detector (Hayashibara et al., "The φ Accrual Failure Detector", 2004).
 //!
 //! Tests: `server/cluster/src/tests.rs`.
 
@@ -18,51 +18,59 @@ use super::heat::MAX_HOT_SLOTS;
 use super::map::MAX_EPOCH;
 use super::view::{ExtraOwners, MAX_MEMBERS, MAX_REPLICAS, MAX_WEIGHT, Member, PublishedEpoch};
 
-/// Keys of what a node says of itself.
+/// Gossip key of a node's Flight location. The constants below are the other keys that a node publishes.
 const URI: &str = "uri";
 const WEIGHT: &str = "weight";
 const REPLICAS: &str = "replicas";
 const STATE: &str = "state";
-/// Epoch and fingerprint in one, so that nobody sees one without the other.
+/// Gossip key of the epoch and the view's fingerprint. They share one value, so that peers always see a matching pair.
 const MAP: &str = "map";
-/// Bytes a second it is asked for.
+/// Gossip key of the node's load, in bytes requested per second.
 const RATE: &str = "rate";
-/// Slots it wants more owners for, as `slot:owners,…`.
+/// Gossip key of the slots for which the node requests extra owners, as `slot:owners,…`.
 const HOT: &str = "hot";
-/// A `Profile` as JSON.
+/// Gossip key of the node's `Profile`, as JSON.
 const PROFILE: &str = "profile";
-/// The first incarnation of its process, if it has taken another since.
+/// Gossip key of the incarnation with which the process started. Published only once the process has taken a later
+/// incarnation.
 const STARTED: &str = "started";
 
 const MAX_URI_BYTES: usize = 1 << 10;
-/// Nodes, living and dead, that gossip may tell of, and the bytes that they may say together, before it is begun anew.
+/// Maximum number of nodes, live or dead, in the gossip state. Gossip restarts if the state exceeds this number of
+/// nodes, or `MAX_SAID_BYTES` of keys and values.
 const MAX_KNOWN: usize = 4 * MAX_MEMBERS;
 const MAX_SAID_BYTES: usize = 64 << 20;
-/// How long the dead are looked for. A partition that lasts longer heals by the seeds.
+/// How long gossip keeps trying to contact dead nodes. A network partition that lasts longer heals through the seeds.
 const DEAD_FOR: Duration = Duration::from_hours(1);
 
-/// A node is taken for dead when nothing new was heard of it for this many mean intervals.
+/// The failure detector's threshold: a node is considered dead after this many mean heartbeat intervals without a new
+/// heartbeat.
 const PHI: f64 = 8.0;
-/// Rounds until everybody has heard what was last to be heard of a node.
+/// Number of gossip rounds that a node's last heartbeat needs to reach all other nodes.
 const SPREAD_ROUNDS: u32 = 5;
-/// Intervals that the mean is of; as many more are taken for granted, at the longest interval that counts.
+/// Number of heartbeat intervals that the failure detector averages. The detector adds as many assumed samples, each of
+/// the maximum interval.
 const SAMPLES: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub struct GossipTiming {
     pub interval: Duration,
-    /// A node that is gone is taken for gone within this time.
+    /// Maximum time until a failed node is detected as dead.
     pub detection_bound: Duration,
 }
 
 impl GossipTiming {
-    /// The shortest bound for an interval: below, nodes that are only slow would be taken for dead.
+    /// Returns the shortest safe detection bound for a gossip interval. With a shorter bound, slow nodes would be
+    /// considered dead.
     pub fn shortest_bound(interval: Duration) -> Duration {
         interval.mul_f64(2.0 * PHI) + interval * SPREAD_ROUNDS
     }
 
-    /// The mean of intervals, half of which are the longest there is, lies between its half and itself. So a silence of PHI means is one
-    /// of PHI / 2 to PHI times the longest.
+    /// Returns a configuration of the failure detector that meets the detection bound.
+    ///
+    /// Half of the averaged samples are fixed at the maximum interval, so the mean lies between half of that maximum
+    /// and the maximum. A node is therefore declared dead after a silence of between `PHI / 2` and `PHI` times the
+    /// maximum interval.
     fn detector(self) -> FailureDetectorConfig {
         let longest = self.detection_bound.saturating_sub(self.interval * SPREAD_ROUNDS).div_f64(PHI);
         FailureDetectorConfig::new(PHI, SAMPLES, longest, longest, DEAD_FOR)
@@ -81,7 +89,7 @@ impl Membership {
             chitchat_id: id,
             cluster_id: cluster.to_owned(),
             gossip_interval: timing.interval,
-            // `seeds` looks for them, more often than it would be done here.
+            // This crate resolves and contacts the seeds itself, more often than chitchat would.
             seed_nodes: Vec::new(),
             failure_detector_config: timing.detector(),
             marked_for_deletion_grace_period: DEAD_FOR,
@@ -96,7 +104,7 @@ impl Membership {
         Ok(Self { handle, live })
     }
 
-    /// Says what this node is. What has been said already costs nothing.
+    /// Publishes this node's state by gossip. Values that have not changed cause no traffic.
     pub(super) async fn publish(&self, me: &Member) {
         let map = me.published.map(|published| format!("{}:{:016x}", published.epoch, published.fingerprint));
         let said = [
@@ -124,12 +132,13 @@ impl Membership {
         self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(STARTED, first_incarnation)).await;
     }
 
-    /// The heartbeats of other runs of this node that may be serving. A run at this node's own address has ended.
+    /// Returns the heartbeats of other processes that have this node's UUID and may be serving. A process with this
+    /// node's own gossip address is omitted, because it must have ended.
     pub(super) async fn twin_heartbeats(&self) -> BTreeMap<ChitchatId, Heartbeat> {
         let me = self.handle.chitchat_id();
         let may_serve = |id: &ChitchatId, state: &chitchat::NodeState| match state.get(STATE).and_then(NodeState::from_name) {
             Some(state) => !matches!(state, NodeState::Draining | NodeState::Left),
-            // If two processes probe at once, only the later one gives way.
+            // If two processes probe at the same time, only the one that started later exits.
             None => id.generation_id < me.generation_id,
         };
         let heartbeats = |chitchat: &mut chitchat::Chitchat| {
@@ -141,7 +150,8 @@ impl Membership {
         self.handle.with_chitchat(heartbeats).await
     }
 
-    /// A member with this node's UUID and a higher incarnation, and the first incarnation of its process.
+    /// Returns a live member that has this node's UUID and a higher incarnation, and the incarnation with which its
+    /// process started.
     pub(super) fn higher_twin(&self) -> Option<(ChitchatId, u64)> {
         let me = self.handle.chitchat_id();
         let live = self.live.borrow();
@@ -151,20 +161,20 @@ impl Membership {
         Some((id.clone(), state.get(STARTED).and_then(|started| started.parse().ok()).unwrap_or(id.generation_id)))
     }
 
-    /// Whether gossip has told of another node, live or not.
+    /// Returns whether gossip has reported another node, live or dead.
     pub(super) async fn knows_others(&self) -> bool {
         self.handle.with_chitchat(|chitchat| chitchat.node_states().len() > 1).await
     }
 
-    /// Returns when others may have changed.
+    /// Waits until the set of live nodes or their state may have changed.
     pub(super) async fn changed(&mut self) {
         if self.live.changed().await.is_err() {
-            // Gossip has ended, as `ended` says.
+            // Gossip has stopped, which `ended` reports to the caller.
             std::future::pending::<()>().await;
         }
     }
 
-    /// The others that are alive, with their gossip addresses.
+    /// Returns the other live members, with their gossip addresses.
     pub(super) fn others(&mut self) -> Vec<(Member, SocketAddr)> {
         let me = self.handle.chitchat_id();
         let live = self.live.borrow_and_update();
@@ -173,11 +183,11 @@ impl Membership {
     }
 
     pub(super) fn greet(&self, address: SocketAddr) {
-        // Fails when gossip has ended, as `ended` says.
+        // This fails only if gossip has stopped, which `ended` reports to the caller.
         let _ = self.handle.gossip(address);
     }
 
-    /// Whether somebody tells more than a cluster has to tell.
+    /// Returns whether the gossip state has more nodes or bytes than a real cluster would produce.
     pub(super) async fn is_flooded(&self) -> bool {
         let said_bytes = |state: &chitchat::NodeState| {
             state.key_values_including_deleted().map(|(key, said)| key.len() + said.value.len()).sum::<usize>()
@@ -189,7 +199,7 @@ impl Membership {
         self.handle.with_chitchat(is_flooded).await
     }
 
-    /// Returns when gossip has ended by itself.
+    /// Returns a future that resolves when the gossip task terminates.
     pub(super) fn ended(&self) -> impl Future<Output = ()> + use<> {
         let ended = self.handle.termination_watcher();
         async move {
@@ -203,13 +213,13 @@ impl Membership {
         }
     }
 
-    /// Ends without a word, and frees the socket.
+    /// Stops gossip without notifying the other nodes, and frees the socket.
     pub(super) fn abort(&self) {
         self.handle.abort();
     }
 }
 
-/// What a node says of itself, if it is what a node says.
+/// Parses the state that a node has published. Returns `None` if a required value is missing or invalid.
 fn member(id: &ChitchatId, state: &chitchat::NodeState) -> Option<Member> {
     let uri = state.get(URI).filter(|uri| is_location(uri))?;
     let published = |text: &str| {
@@ -236,7 +246,7 @@ fn hot_slots(extra_owners: &ExtraOwners) -> String {
     pairs.join(",")
 }
 
-/// What of it is slots and numbers of owners.
+/// Parses a list of the form `slot:owners,…`, skipping invalid pairs.
 fn extra_owners(hot: &str) -> ExtraOwners {
     let extra = |pair: &str| {
         let (slot, extra) = pair.split_once(':')?;

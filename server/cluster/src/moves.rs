@@ -1,4 +1,4 @@
-//! Which nodes still hold cached data that belongs to others. Each gossips the bytes that it has left to move.
+//! Tracks which nodes still cache data that other nodes now own. Each node gossips the bytes that it has left to move.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{Cluster, ROUNDS_TO_HEAR};
 
-/// A miss asks at most this many nodes besides the slot's previous owners.
+/// Maximum number of nodes that are queried on a miss, in addition to the slot's previous owners.
 const MAX_HOLDERS: usize = 4;
 
 impl Cluster {
@@ -17,7 +17,7 @@ impl Cluster {
         self.status.own_profile.send_modify(|own| own.iter_mut().for_each(|own| Arc::make_mut(own).left_to_move = Some(bytes)));
     }
 
-    /// Bytes by node id, of the nodes that have any.
+    /// Returns the bytes that each node has left to move, by node id. Omits nodes with nothing left.
     #[doc(hidden)]
     pub fn left_to_move(&self) -> BTreeMap<String, u64> {
         let profiles = self.status.profiles.borrow();
@@ -25,19 +25,20 @@ impl Cluster {
         left.map(|(node, bytes)| (node.clone(), bytes)).collect()
     }
 
-    /// Whether cached data may be on its way from one node to another.
+    /// Returns whether cached data may currently be moving between nodes.
     #[doc(hidden)]
     pub fn is_moving(&self) -> bool {
         !self.left_to_move().is_empty() || self.all_zones_map().nodes().iter().any(|node| node.state == NodeState::Draining)
     }
 
-    /// False for a node of a release without `flightcache.move`.
+    /// Returns whether a node accepts moved data. Nodes of releases without `flightcache.move` do not.
     #[doc(hidden)]
     pub fn takes_moves(&self, node: &str) -> bool {
         self.profile(node).is_none_or(|profile| profile.left_to_move.is_some())
     }
 
-    /// The other nodes that may have a slot's data, the likeliest first: its previous owners, and then those with something left to move.
+    /// Returns the other nodes that may cache a slot's data, most likely node first: the slot's previous owners, and
+    /// then nodes that have data left to move.
     #[doc(hidden)]
     pub fn holders(&self, slot: Slot) -> Vec<Node> {
         let mut holders = self.previous_owners(slot);
@@ -45,21 +46,21 @@ impl Cluster {
         let map = self.slot_map();
         let is_new = |node: &&Node| left.contains_key(&node.id) && node.id != self.id && !holders.contains(node);
         let mut others: Vec<&Node> = map.nodes().iter().filter(is_new).collect();
-        // A former owner outranks all nodes but those that joined after it.
+        // Sort by rank for the slot, because a former owner outranks all nodes except those that joined after it.
         let score = |node: &Node| Uuid::try_parse(&node.id).map_or(0.0, |uuid| slot.score(uuid.into_bytes(), node.weight));
         others.sort_by(|a, b| score(b).total_cmp(&score(a)));
         holders.extend(others.into_iter().take(MAX_HOLDERS).cloned());
         holders
     }
 
-    /// Returns once the slot map has other nodes than this one, or nodes in other states.
+    /// Waits until the nodes of the current slot map, or their states, differ from those in `map`.
     #[doc(hidden)]
     pub async fn until_nodes_change(&self, map: &SlotMap) {
-        // The sender lives as long as this does.
+        // This cannot fail, because `self` keeps the sender alive.
         let _ = self.status.current.subscribe().wait_for(|current| current.map.nodes() != map.nodes()).await;
     }
 
-    /// Gives the other nodes time to hear what this one has published.
+    /// Waits long enough for gossip to deliver what this node has published to the other nodes.
     #[doc(hidden)]
     pub async fn until_heard(&self) {
         tokio::time::sleep(self.interval * ROUNDS_TO_HEAR).await;

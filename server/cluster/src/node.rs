@@ -1,4 +1,4 @@
-//! This node's part: says what it is, looks at who is there, and makes the slot map of it.
+//! The task that publishes this node's state, watches the other members, and builds the slot map from them.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -23,41 +23,42 @@ use super::socket::{GossipSocket, OpenTransport, SealedSocket};
 use super::view::{Member, PublishedEpoch, View};
 use super::{ClusterConfig, Environment, twins};
 
-/// Rounds of gossip after which a node that found nobody takes itself for the first.
+/// Number of gossip rounds after which a joining node that agrees with no other node assumes that it is the first.
 const ROUNDS_ALONE: u32 = 10;
-/// Rounds between greetings of seeds that are not among the living: they may be of another half, or come later.
+/// Number of gossip rounds between attempts to contact seeds that are not live members. Such a seed may be across a
+/// network partition, or may start later.
 const ROUNDS_BETWEEN_GREETINGS: u32 = 5;
-/// Rounds between looks at what is asked of this node, against the others.
+/// Number of gossip rounds between comparisons of this node's load with the load of the other nodes.
 const ROUNDS_BETWEEN_LOOKS: u32 = 10;
-/// Rounds that a farewell takes to spread.
+/// Number of gossip rounds that a leaving node waits for its departure to spread.
 const ROUNDS_OF_FAREWELL: u32 = 2;
-/// How long gossip that broke down stays down.
+/// Delay before each attempt to restart gossip.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What this node is to become. It only moves on, never back.
+/// The state that this node is requested to reach. The target only advances, in the order of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TargetState {
-    /// Its server does not serve yet.
+    /// The node's server is not ready for requests yet.
     Waiting,
     Serving,
     Draining,
     Leaving,
 }
 
-/// What everybody else reads.
+/// The state that the node's task shares with the rest of the server.
 pub(super) struct NodeStatus {
     /// The map of this node's zone.
     pub(super) current: watch::Sender<CurrentMap>,
-    /// It is replaced after `current`, so that whoever waits for it finds both changed.
+    /// The nodes of all zones. This is updated after `current`, so a task that waits for this field sees both updates.
     pub(super) zones: watch::Sender<Arc<Zones>>,
-    /// What nodes tell of themselves, by id.
+    /// The profiles that nodes have published, by node id.
     pub(super) profiles: watch::Sender<HashMap<String, Arc<Profile>>>,
-    /// The profile that this node publishes from the next round on. None without gossip.
+    /// The profile that this node publishes from the next gossip round on. `None` for a standalone node.
     pub(super) own_profile: watch::Sender<Option<Arc<Profile>>>,
-    /// Why this node must not go on, if there is a reason.
+    /// The error because of which this node must shut down, if any.
     pub(super) failed: watch::Sender<Option<Error>>,
     pub(super) has_left: watch::Sender<bool>,
-    /// Gossip has told of another node, live or not.
+    /// Whether gossip has reported another node, live or dead.
     pub(super) has_heard: AtomicBool,
 }
 
@@ -91,21 +92,22 @@ pub(super) struct ThisNode {
     looked_at: Instant,
     me: Member,
     view: View,
-    /// What the others had published when the map was made last.
+    /// The epochs that the other nodes had published when the slot map was last built.
     others_published: Vec<PublishedEpoch>,
     epoch: Epoch,
-    /// Since when it could serve.
+    /// When the node's server became ready for requests.
     serving_since: Option<Instant>,
-    /// There are others.
+    /// Whether any other node is alive.
     has_met: bool,
-    /// One of them sees what this node sees.
+    /// Whether another node has published the same view as this node's.
     agrees: bool,
-    /// Gossip addresses of the living.
+    /// Gossip addresses of the other live nodes.
     peers: Vec<SocketAddr>,
     rounds: u32,
 }
 
-/// Opens the gossip socket, at an address that is known from then on.
+/// Opens the gossip socket before gossip starts, so that its bound address is known. With keys, the socket encrypts its
+/// messages.
 pub(super) async fn open(
     address: SocketAddr,
     config: &ClusterConfig,
@@ -125,8 +127,8 @@ pub(super) async fn open(
 }
 
 impl ThisNode {
-    /// Joins, over a socket that the others reach at `gossip`.
-    #[allow(clippy::too_many_arguments)] // Each is made by `Cluster::start`, once.
+    /// Joins the cluster through `socket`, which the other nodes reach at the address `gossip`.
+    #[allow(clippy::too_many_arguments)] // The only caller, `Cluster::start`, creates each argument.
     pub(super) async fn join(
         config: ClusterConfig,
         me: Member,
@@ -175,7 +177,7 @@ impl ThisNode {
         Ok(node)
     }
 
-    /// Runs until the node is to leave.
+    /// Runs the node's gossip loop until the node leaves or the `Cluster` is dropped.
     pub(super) async fn run(mut self) {
         let mut rounds = tokio::time::interval(self.config.timing.interval);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -185,7 +187,7 @@ impl ThisNode {
                 () = self.membership.changed() => {}
                 changed = self.target.changed() => {
                     if changed.is_err() {
-                        return; // Nobody holds the cluster any more.
+                        return; // The `Cluster` has been dropped.
                     }
                 }
                 () = &mut ended => {
@@ -214,7 +216,8 @@ impl ThisNode {
         }
     }
 
-    /// Greets seeds that are not among the living, more often as long as there is nobody.
+    /// Contacts the seeds that are not live members: in every round while no other node is alive, and less often
+    /// otherwise.
     fn greet(&mut self) {
         self.rounds = self.rounds.wrapping_add(1);
         if self.has_met && !self.rounds.is_multiple_of(ROUNDS_BETWEEN_GREETINGS) {
@@ -225,7 +228,8 @@ impl ThisNode {
         }
     }
 
-    /// Compares what is asked of this node with what is asked of the others, from time to time.
+    /// Compares this node's load with the other nodes' loads, and updates its hot slots. Acts only every
+    /// `ROUNDS_BETWEEN_LOOKS` rounds.
     fn update_load(&mut self) {
         if !self.rounds.is_multiple_of(ROUNDS_BETWEEN_LOOKS) {
             return;
@@ -252,13 +256,14 @@ impl ThisNode {
             TargetState::Serving => {
                 let since = *self.serving_since.get_or_insert_with(Instant::now);
                 let is_first = self.config.seeds.is_empty() || since.elapsed() >= self.config.timing.interval * ROUNDS_ALONE;
-                // Who sees what the others see knows from whom its slots come.
+                // Wait until this node's view agrees with another node's, because only then does it know its slots'
+                // previous owners.
                 if self.agrees || is_first { NodeState::Active } else { NodeState::Joining }
             }
         }
     }
 
-    /// Looks at who is there. What has changed makes a new map.
+    /// Reads the live members, rebuilds the slot map if they have changed, and publishes this node's state.
     async fn update_view(&mut self) {
         let state = self.state();
         if state != self.me.state {
@@ -275,7 +280,7 @@ impl ThisNode {
         self.membership.publish(&self.me).await;
     }
 
-    /// Says where nodes that are new, begun anew or reloaded differ from this one.
+    /// Stores the members' profiles, and logs how new, restarted or reloaded nodes differ from this node.
     fn compare_profiles(&self, view: &View) {
         let told =
             view.members().iter().filter_map(|member| Some((member.uuid.to_string(), Arc::clone(member.profile.as_ref()?))));
@@ -315,7 +320,7 @@ impl ThisNode {
         others_published.sort_unstable_by_key(|published| (published.epoch, published.fingerprint));
         others_published.dedup();
         let is_known = self.is_known(&view) && others_published == self.others_published;
-        // A node that has left needs no map of those who stay.
+        // A node that has left needs no map of the remaining nodes.
         if self.me.state == NodeState::Left || is_known {
             self.view = view;
             return;
@@ -334,19 +339,19 @@ impl ThisNode {
             self.metrics.cluster_view_changes.inc();
             flightcache_base::log!(info, epoch, nodes = nodes.len(), owners = view.owners().count(), "slot map");
         }
-        // Once the map is there that it is of.
+        // Publish the epoch only after the map that it belongs to has been installed.
         self.me.published = may_begin.then_some(PublishedEpoch { epoch, fingerprint });
         (self.view, self.others_published) = (view, others_published);
     }
 
-    /// Whether nothing has changed that the map depends on.
+    /// Returns whether `view` equals the previous view in everything that the slot map depends on.
     fn is_known(&self, view: &View) -> bool {
         let of_map = |view: &View| (view.replicas(), view.nodes(), view.extra_owners(), view.zones());
         of_map(view) == of_map(&self.view)
     }
 
-    /// Ranks all nodes for all slots, once: whoever asks for owners later finds them. That takes its time where there are many nodes, so
-    /// it is done where nobody waits for something else.
+    /// Builds and installs the slot map for `view`. The owners of all slots are computed in advance, so that later
+    /// lookups are fast. That is slow with many nodes, so it runs on a blocking thread.
     async fn replace_map(&mut self, view: &View, epoch: u64) -> Result<()> {
         let zones = Zones { all: Arc::new(slot_map(epoch, view)?), by_node: view.zones() };
         let map = SlotMap::clone(&zones.slot_map(self.config.profile.zone.as_deref()));
@@ -362,14 +367,15 @@ impl ThisNode {
             current.next(map, me, now)
         });
         self.status.current.send_replace(made.await.map_err(|e| Error::internal(e.to_string()))?);
-        // Without a zone both maps are one, whose slots are ranked by now.
+        // Without a zone both maps are equal, so reuse the map whose owners have just been computed.
         let all = if self.config.profile.zone.is_some() { zones.all } else { Arc::clone(&self.status.current.borrow().map) };
         self.status.zones.send_replace(Arc::new(Zones { all, by_node: zones.by_node }));
         Ok(())
     }
 
-    /// If two processes share a UUID, the earlier one stays, unless it drains. It takes a higher incarnation, which makes its
-    /// twin exit, whatever its release. Returns whether gossip began anew for that.
+    /// Resolves a conflict with another process that has this node's UUID. The process that started earlier stays,
+    /// unless it is draining. It takes a higher incarnation, which makes the other process exit, whatever release that
+    /// runs. Returns whether gossip was restarted for that.
     async fn settle_twin(&mut self) -> bool {
         let Some((twin, started)) = self.membership.higher_twin() else { return false };
         let address = twin.gossip_advertise_addr;
@@ -383,7 +389,7 @@ impl ThisNode {
         stays
     }
 
-    /// Begins gossip anew, as a later incarnation.
+    /// Restarts gossip with a higher incarnation, and retries until that succeeds.
     async fn restart(&mut self, why: &str) {
         flightcache_base::log!(error, why, "gossip begins anew");
         self.membership.abort();
@@ -408,14 +414,14 @@ impl ThisNode {
         Membership::start(&self.config.name, id, self.config.timing, &OpenTransport::new(socket)).await
     }
 
-    /// Says farewell to everybody, and is silent.
+    /// Announces this node's departure to all peers, and then stops gossip.
     async fn leave(self) {
         for &peer in &self.peers {
             self.membership.greet(peer);
         }
         tokio::time::sleep(self.config.timing.interval * ROUNDS_OF_FAREWELL).await;
         self.membership.stop().await;
-        // With its lock: from here on the node may be started anew.
+        // Dropping the identity unlocks the data directory, so the node can be started again from here on.
         drop(self.identity);
         self.status.has_left.send_replace(true);
     }

@@ -1,4 +1,4 @@
-//! What a node tells the others of itself beside its place in the slot map.
+//! The metadata that a node publishes in addition to its slot map entry, such as its version, settings and zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,33 +8,35 @@ use subtle::ConstantTimeEq as _;
 use uuid::Uuid;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// The version of a node that has stated none.
+/// The default version of a profile, for a node that has not set the version of its plan encoding.
 const NO_PLANS: &str = concat!(env!("CARGO_PKG_VERSION"), "+plans.none");
-/// Bytes of settings that are told one by one: gossip passes on what fits a datagram. Of the others a digest is told.
+/// Maximum bytes of settings that are published individually, because a gossiped value must fit in a datagram. The
+/// remaining settings are published as a digest.
 const MAX_SETTINGS_BYTES: usize = 8 << 10;
-/// A profile names at most this many unreached sources, for the same reason.
+/// Maximum number of unreached sources that a profile lists, so that the profile fits in a datagram.
 const MAX_UNREACHED: usize = 256;
-/// Names of settings that are sources: this, and the source's root without its last `/`.
+/// Prefix of the settings that declare sources. The source's root follows the prefix, without its trailing `/`.
 pub(crate) const SOURCE_PREFIX: &str = "source ";
-/// A digest of the names of those sources that are not told one by one.
+/// Name of the setting that holds a digest of the names of the sources that are not published individually.
 const OTHER_SOURCES: &str = "other sources";
-/// A digest of all settings that are not told one by one.
+/// Name of the setting that holds a digest of all settings that are not published individually.
 const OTHER_SETTINGS: &str = "other settings";
-/// The name of a difference in roles, which has no values.
+/// The setting name under which a difference in roles is reported. Such a difference shows no values.
 const ROLES: &str = "roles and tokens";
 
-/// What a node tells the others of itself beside its place in the slot map.
+/// The metadata that a node publishes in addition to its slot map entry, such as its version, settings and zone.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// The version of its program and of its plan encoding. Nodes of every release share SQL plans only if this field is equal, so the
-    /// encoding must not move to a field of its own.
+    /// The version of the node's program and of its plan encoding. Nodes of every release share SQL plans only if this
+    /// field is equal, so the encoding's version must not move to a separate field.
     pub version: String,
-    /// Settings that ought to be the same everywhere, by name.
+    /// The settings that should be equal on all nodes, by name.
     pub settings: BTreeMap<String, String>,
-    /// Shown by who has this node run a part of a statement: only who hears its gossip knows it.
+    /// A random key that a peer must present to run part of a statement on this node. Only nodes that receive the
+    /// gossip know the key.
     key: String,
-    /// A digest of the roles and their tokens. It is no setting, so that releases without it report no difference. Gossip is sealed
-    /// wherever there are roles, and logs do not show it.
+    /// A digest of the roles and their tokens. It is kept out of `settings`, so that releases without it report no
+    /// difference. Gossip is always encrypted if there are roles, and logs omit the digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     roles: Option<String>,
     /// The sources whose store has not responded since the node started, or responds only to other nodes, by [`source_id`].
@@ -42,27 +44,27 @@ pub struct Profile {
     unreached: BTreeSet<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
-    /// A digest of the erasures that the node has applied, or 0.
+    /// A digest of the erasures that the node has applied, or 0 if there are none.
     #[serde(default)]
     pub(super) erasures: u64,
-    /// The bytes that it holds for other owners. `None` from releases that move none.
+    /// Bytes of cached data that the node still has to move to other owners. `None` if its release does not move data.
     #[serde(default)]
     pub(super) left_to_move: Option<u64>,
 }
 
-/// What two nodes say differently.
+/// A setting whose value differs between this node and another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// Name of the setting.
     pub setting: String,
-    /// Here; `None` if it is not set.
+    /// The value on this node, or `None` if the setting is not set.
     pub here: Option<String>,
-    /// At the other node.
+    /// The value on the other node, or `None` if the setting is not set.
     pub there: Option<String>,
 }
 
 impl Profile {
-    /// That of this program, with a key that nobody knows yet.
+    /// Creates this node's profile from its settings, with a new random key.
     pub fn new(settings: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut left = MAX_SETTINGS_BYTES;
         let fits = |(name, value): &(String, String)| {
@@ -99,12 +101,13 @@ impl Profile {
         Self { zone, ..self }
     }
 
-    /// Whether the node runs the first release, whose version states no plan encoding.
+    /// Returns whether the node runs the first release, whose version names no plan encoding.
     pub(crate) fn is_first_release(&self) -> bool {
         !self.version.contains('+')
     }
 
-    /// The profile after a reload. It keeps its key, which running statements use.
+    /// Returns the profile with the settings and roles after a reload. The key stays the same, because running
+    /// statements use it.
     pub(super) fn reloaded(&self, settings: Vec<(String, String)>, roles: Option<String>) -> Self {
         Self { settings: Self::new(settings).settings, roles, ..self.clone() }
     }
@@ -117,33 +120,36 @@ impl Profile {
         }
     }
 
-    /// Whether the node has the source with this root, and its store has responded there.
+    /// Returns whether the node has the source with this root, and the source's store has responded to the node.
     pub(super) fn has_reached(&self, root: &str) -> bool {
         self.may_have_source(root) && self.unreached.len() < MAX_UNREACHED && !self.unreached.contains(&source_id(root))
     }
 
-    /// What to show to the node.
+    /// Returns the key that a peer must present to run part of a statement on the node.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// Whether this is what to show to the node.
+    /// Returns whether `shown` equals the node's key. The comparison takes constant time.
     pub fn is_key(&self, shown: &[u8]) -> bool {
         self.key().as_bytes().ct_eq(shown).into()
     }
 
-    /// Whether a URL lies in one of the node's sources, or may do so: in one that is not told by name, and that `other` lacks.
+    /// Returns whether `url` may be inside one of the node's sources: either inside a source that is published by name,
+    /// or the node has a digest of further sources that differs from the digest of `other`.
     pub fn covers(&self, url: &str, other: &Self) -> bool {
         let mut roots = self.settings.keys().filter_map(|name| name.strip_prefix(SOURCE_PREFIX));
         roots.any(|root| url.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))) || !other.has_unnamed_sources_of(self)
     }
 
-    /// Whether the node has the source with this root, or has sources that it does not name.
+    /// Returns whether the node has the source with this root, or has further sources that are published only as a
+    /// digest.
     pub fn may_have_source(&self, root: &str) -> bool {
         self.settings.contains_key(&source_setting(root)) || self.settings.contains_key(OTHER_SOURCES)
     }
 
-    /// Whether the node has all sources of another one, as far as is known, and has reached those that the other has.
+    /// Returns whether the node is known to have all sources of `other`, and has reached every store that `other` has
+    /// reached.
     pub(crate) fn has_sources_of(&self, other: &Self) -> bool {
         let mut names = other.settings.keys().filter(|name| name.starts_with(SOURCE_PREFIX));
         names.all(|name| self.settings.contains_key(name))
@@ -151,13 +157,13 @@ impl Profile {
             && self.unreached.is_subset(&other.unreached)
     }
 
-    /// The same of those that are not told by name.
+    /// Returns whether the node has the sources that `other` publishes only as a digest, if there are any.
     fn has_unnamed_sources_of(&self, other: &Self) -> bool {
         let unnamed = other.settings.get(OTHER_SOURCES);
         unnamed.is_none() || unnamed == self.settings.get(OTHER_SOURCES)
     }
 
-    /// What another node says differently.
+    /// Returns the differences in settings, version and roles between this profile and `other`.
     pub fn differences(&self, other: &Self) -> Vec<Difference> {
         let all = |profile: &Self| {
             let version = ("version".to_owned(), profile.version.clone());
@@ -179,17 +185,17 @@ impl Profile {
     }
 }
 
-/// The name of the setting for the source with this root.
+/// Returns the name of the setting that declares the source with this root.
 pub fn source_setting(root: &str) -> String {
     format!("{SOURCE_PREFIX}{}", root.strip_suffix('/').unwrap_or(root))
 }
 
-/// A short name of a source for gossip.
+/// Returns a 32-bit hash of a source's root, which identifies the source compactly in gossip.
 fn source_id(root: &str) -> u32 {
     xxh3_64(root.as_bytes()) as u32
 }
 
-/// The same for the same texts, and none for none.
+/// Returns a hexadecimal hash of the sequence of texts, or `None` if the sequence is empty.
 fn digest<'a>(texts: impl Iterator<Item = &'a String>) -> Option<String> {
     let mut texts = texts.peekable();
     texts.peek()?;
@@ -201,7 +207,7 @@ fn digest<'a>(texts: impl Iterator<Item = &'a String>) -> Option<String> {
     Some(format!("{:016x}", hash.digest()))
 }
 
-/// Logs do not show the key.
+/// Omits the key and the digest of roles, so that they do not appear in logs.
 impl fmt::Debug for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Profile").field("version", &self.version).field("settings", &self.settings).finish_non_exhaustive()

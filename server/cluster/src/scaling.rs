@@ -1,74 +1,76 @@
-//! How many nodes the cluster should have, as one of them sees it.
+//! Recommends a number of nodes for the cluster, from the measurements of one node.
 //!
-//! Each node takes itself for a typical one: slots are spread by hash, so what is too much for one is, about, too much for all. It goes
-//! by three things, over the last [`WINDOW`]:
+//! Each node assumes that it is typical: slots are distributed by hash, so if one node is overloaded, all nodes roughly
+//! are. The node computes three ratios of demand to capacity, over at most the last [`WINDOW`]:
 //!
-//! - memory: while chunks are evicted and more than a tenth of the bytes asked for are not there, so much is missing; otherwise what
-//!   was used of the capacity, which has room for a tenth more;
-//! - processor time and bytes sent, of which 70 % is as much as leaves room for bursts.
+//! - Memory. If chunks are being evicted and more than a tenth of the requested bytes miss, the ratio is one plus the
+//!   miss ratio. Otherwise the ratio is the bytes used, divided by 90 % of the capacity.
+//! - CPU time and bytes sent. Each is divided by 70 % of what is available, which leaves room for bursts.
 //!
-//! The greatest of the three, times the nodes there are, is what is recommended: at most twice as many at once. The gauge holds the
-//! highest recommendation of the window, so that it rises at once and falls slowly.
+//! The recommendation is the highest ratio times the current number of nodes, and at most twice that number. The gauge
+//! holds the highest recommendation within the window, so it rises immediately and falls slowly.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How often a node looks at itself.
+/// Interval at which a node samples its counters.
 pub const INTERVAL: Duration = Duration::from_secs(15);
-/// What it goes by, and how long a recommendation is held.
+/// The period over which memory use is measured, and for which a recommendation is held.
 pub const WINDOW: Duration = Duration::from_mins(10);
-/// Of the capacity, what a working set may fill.
+/// Fraction of the memory capacity that the working set may fill.
 const FULL: f64 = 0.9;
-/// Of the processors and the network, what may be in use.
+/// Target utilization of the CPU and the network, as a fraction.
 const BUSY: f64 = 0.7;
-/// Of the bytes asked for, what may be missing although chunks are evicted.
+/// Fraction of the requested bytes that may miss while chunks are being evicted, before more nodes are recommended.
 const MISSING: f64 = 0.1;
-/// Looks that make a mean of processors and network: a minute.
+/// Number of sampling intervals over which CPU and network use are averaged. Together they last one minute.
 const LOOKS: usize = 4;
 
-/// What a node counts, since its start but for what is said otherwise.
+/// A sample of a node's counters. They are cumulative since the node started, unless a field says otherwise.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeCounts {
-    /// Bytes of chunks that were in memory, in their cached encoding, and Parquet bytes that reused results stood for.
+    /// Bytes of chunks that were found in memory, in their cached encoding, plus the Parquet bytes that reused results
+    /// avoided reading.
     pub hit_bytes: u64,
-    /// Bytes of chunks that came from the store, as they were loaded into memory.
+    /// Bytes of chunks that were loaded from the store, measured by their size in memory.
     pub miss_bytes: u64,
     pub evictions: u64,
     pub sent_bytes: u64,
     pub cpu: Duration,
-    /// Bytes that are resident now.
+    /// Bytes that are currently resident in memory.
     pub resident_bytes: u64,
-    /// Bytes that may be, now.
+    /// The current memory capacity in bytes.
     pub capacity_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct NodeResources {
     pub cores: f64,
-    /// Bytes a second its network takes; `None` where that is not known.
+    /// The node's network bandwidth in bytes per second, or `None` if it is unknown.
     pub network: Option<f64>,
 }
 
-/// What a node counted lately, and recommended.
+/// Recommends a number of nodes, based on this node's recent samples and recommendations.
 #[derive(Debug)]
 pub struct ScalingAdvisor {
     means: NodeResources,
-    /// Since the number of nodes changed.
+    /// The samples within the window that were taken since the number of nodes last changed.
     counted: VecDeque<NodeCounts>,
     nodes: u32,
     recommended: VecDeque<u32>,
 }
 
 impl ScalingAdvisor {
-    /// Of a node that has counted nothing yet.
+    /// Creates an advisor with no samples, for a node with the given resources.
     pub fn new(means: NodeResources) -> Self {
         Self { means, counted: VecDeque::new(), nodes: 0, recommended: VecDeque::new() }
     }
 
-    /// Takes the counts after one more [`INTERVAL`]; the nodes recommended where there are `nodes` now.
+    /// Adds a sample, which the caller takes once per [`INTERVAL`], and returns the recommended number of nodes.
+    /// `nodes` is the current number of nodes.
     pub fn recommend(&mut self, counts: NodeCounts, nodes: u32) -> u32 {
         if std::mem::replace(&mut self.nodes, nodes) != nodes {
-            // What was too much for fewer says nothing of these; nor does what was recommended then.
+            // Samples and recommendations from a cluster of another size do not apply to the current size.
             self.counted.clear();
             self.recommended.clear();
         }
@@ -86,7 +88,7 @@ impl ScalingAdvisor {
         self.recommended.iter().copied().max().unwrap_or(1)
     }
 
-    /// The working set, of what the memory is for.
+    /// Returns the ratio of the working set to the usable memory. A value above 1 means that more memory is needed.
     fn memory(&self) -> f64 {
         let (Some(first), Some(last)) = (self.counted.front(), self.counted.back()) else { return 0.0 };
         let hit = last.hit_bytes.saturating_sub(first.hit_bytes);
@@ -96,11 +98,11 @@ impl ScalingAdvisor {
         if last.evictions > first.evictions && missing > MISSING {
             return 1.0 + missing;
         }
-        // What was used more than once counts as often: no more than what is there.
+        // `used` counts a chunk once for each use, so limit it to the resident bytes.
         (used.min(last.resident_bytes as f64) / (last.capacity_bytes.max(1) as f64 * FULL)).min(1.0)
     }
 
-    /// Processors or network, of what they are for.
+    /// Returns the higher of the CPU and network utilizations, relative to the target utilization.
     fn load(&self) -> f64 {
         let Some(last) = self.counted.back() else { return 0.0 };
         let looks = LOOKS.min(self.counted.len() - 1);
@@ -116,16 +118,16 @@ impl ScalingAdvisor {
     }
 }
 
-/// Processor time of this process, from `proc_pid_stat(5)`; zero where the system does not tell.
+/// Returns the CPU time of this process, from `proc_pid_stat(5)`, or zero if the system does not report it.
 pub fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The second field, the name, may hold anything.
+    // Skip past the second field, the process name, which may contain any character.
     let mut fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().skip(11);
     let mut ticks = || fields.next().and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
     Duration::from_millis((ticks() + ticks()) * 10)
 }
 
-/// Bytes a second of this host's fastest network interface, as Linux tells it.
+/// Returns the speed of this host's fastest network interface in bytes per second, as Linux reports it.
 pub fn network() -> Option<f64> {
     let interfaces = std::fs::read_dir("/sys/class/net").ok()?;
     let speed = |path: std::path::PathBuf| std::fs::read_to_string(path.join("speed")).ok()?.trim().parse::<f64>().ok();
@@ -143,7 +145,8 @@ mod tests {
         ScalingAdvisor::new(NodeResources { cores: 4.0, network: Some(1e9) })
     }
 
-    /// What three nodes recommend after some looks, at which so much more was counted.
+    /// Returns the recommendation for a cluster of three after `looks` samples, between which the counters grow by
+    /// `more`.
     fn after(looks: u32, more: NodeCounts) -> u32 {
         let mut scaling = scaling();
         let counts = |look: u32| NodeCounts {
@@ -202,7 +205,7 @@ mod tests {
             ..NodeCounts::default()
         };
         let wanted = (0..8).map(|look| scaling.recommend(thrashing(look), 3)).last().unwrap();
-        // Now all that is asked for is there.
+        // From here on, every request is a hit.
         let calm = |look: u64| NodeCounts { hit_bytes: thrashing(7).hit_bytes + GIB * look, ..thrashing(7) };
         for look in 0..10 {
             assert!(scaling.recommend(calm(look), wanted) <= wanted);
@@ -221,7 +224,7 @@ mod tests {
         for _ in 0..39 {
             assert_eq!(scaling.recommend(busy(4), 3), 4);
         }
-        // What was a minute's mean of both goes last.
+        // The recommendations whose one-minute average still included busy samples expire last.
         let after = (0..LOOKS).map(|_| scaling.recommend(busy(4), 3)).last();
         assert_eq!(after, Some(1), "once the window has passed");
     }

@@ -1,21 +1,24 @@
-//! Seals gossip, so that only those who have the cluster's secret can send or read it.
+//! Seals (encrypts and authenticates) gossip, so that only nodes with the cluster's secret can send or read it.
 //!
 //! ```text
 //!  version 1 | part 1 | salt 16 | time 8 | counter 8 | message, encrypted | tag 16      (lengths in bytes, big-endian)
 //!  \------------ authenticated, in clear ------------/
 //! ```
 //!
-//! 1. A server draws a random salt when it starts. The secret and the salt give its key: HKDF-SHA256 (RFC 5869).
-//! 2. The message is encrypted with ChaCha20-Poly1305 (RFC 8439). The counter is the nonce: it only grows, so none is used twice.
-//! 3. The receiver remembers which counters of a salt it has seen, and refuses replays (RFC 4303, section 3.4.3).
-//! 4. It refuses a datagram whose time differs from its own clock by more than [`MAX_CLOCK_DIFFERENCE`].
+//! 1. A server generates a random salt when it starts, and derives its key from the secret and the salt with
+//!    HKDF-SHA256 (RFC 5869).
+//! 2. The message is encrypted with ChaCha20-Poly1305 (RFC 8439). The nonce is the counter, which only grows, so no
+//!    nonce is reused.
+//! 3. The receiver remembers which counters it has seen for each salt, and rejects replays (RFC 4303, section 3.4.3).
+//! 4. The receiver rejects a datagram whose time differs from its own clock by more than [`MAX_CLOCK_DIFFERENCE`].
 //!
-//! The time is there for receivers that have seen nothing yet: after a restart they could not tell an old datagram from a new one.
-//! It is checked for senders that are known, too. Otherwise a node with a wrong clock would be heard by those that knew it before,
-//! and by no others, and they would not agree on a slot map. So it is heard by nobody until its clock is right.
+//! The time protects a receiver that has just restarted, which could not otherwise distinguish an old datagram from a
+//! new one. The time is checked for known senders too. Otherwise only the nodes that already knew a node with a wrong
+//! clock would accept its gossip, and the cluster would not agree on a slot map. Instead, all nodes ignore that node
+//! until its clock is corrected.
 //!
-//! What remains: for a minute, a datagram may be repeated to a node that has not seen it, or come from another address than it was
-//! sent from. It says what its sender said, and gossip puts up with messages that come late, twice or in another order.
+//! One risk remains: for a minute, a datagram can be replayed to a node that has not seen it, or be sent from another
+//! address. Its content is still authentic, and gossip tolerates messages that are late, duplicated or reordered.
 //!
 //! To replace a secret: add the new one as the second line on all servers, then make it the first, then delete the old one.
 
@@ -34,25 +37,27 @@ use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
 pub const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_mins(1);
-/// The longest datagram that UDP over IPv4 has. chitchat's messages may be as long.
+/// Maximum payload of a UDP datagram over IPv4, in bytes. chitchat's messages can be this long.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 65_507;
-/// Longer messages travel in two parts.
+/// Maximum bytes of a message that fit in one sealed datagram. A longer message is sent in two parts.
 const MAX_TEXT_BYTES: usize = MAX_DATAGRAM_BYTES - HEADER_BYTES - TAG_BYTES;
 const HEADER_BYTES: usize = 2 + SALT_BYTES + 8 + 8;
 const SALT_BYTES: usize = 16;
 const TAG_BYTES: usize = 16;
 const VERSION: u8 = 1;
-/// Keeps these keys apart from others that are made of the same secret.
+/// The context for key derivation, which separates gossip keys from other keys that are derived from the same secret.
 const KEY_CONTEXT: &[u8] = b"flightcache gossip 1";
-/// Senders that are remembered. Only those with the secret are; each start of a server is one.
+/// Maximum number of senders that are tracked. Only authenticated senders are tracked, and each start of a server is a
+/// new sender.
 const MAX_SENDERS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 
-/// What part of a message a datagram has.
+/// The header's `part` value for a datagram that holds a whole message. The next two values mark the parts of a split
+/// message.
 const WHOLE: u8 = 0;
 const FIRST_PART: u8 = 1;
 const LAST_PART: u8 = 2;
 
-/// The keys of one server's gossip. Clones share them.
+/// The keys with which one server seals and opens gossip. Clones share the same keys.
 #[derive(Clone)]
 pub struct GossipKeys(Arc<Mutex<KeyRing>>);
 
@@ -64,24 +69,25 @@ struct KeyRing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// It was not sealed with a secret of this cluster, or changed on its way.
+    /// The datagram was not sealed with a secret of this cluster, or was modified in transit.
     NotAuthentic,
     Replayed,
-    /// It is authentic, but of another time.
+    /// The datagram is authentic, but its time differs too much from this node's clock. Holds the difference.
     ClockDifference(Duration),
-    /// It is authentic, but not what this version of gossip sends.
+    /// The datagram is authentic, but this version of gossip cannot decode its message.
     NotDecoded,
 }
 
 impl GossipKeys {
-    /// Of the lines of the cluster's secret file: the first seals, all open.
+    /// Creates the keys from the lines of the cluster's secret file. The first secret seals outgoing gossip, and every
+    /// secret can open incoming gossip.
     pub fn read(secrets: &[String]) -> Result<Self> {
         let secrets = read_secrets(secrets);
         let sealing = SealingKey::new(&secrets)?;
         Ok(Self(Arc::new(Mutex::new(KeyRing { secrets, sealing, senders: LruCache::new(MAX_SENDERS) }))))
     }
 
-    /// Changes the secrets from the next datagram on. After an error they are what they were.
+    /// Replaces the secrets, starting with the next datagram. On an error, the old secrets stay in use.
     pub fn replace(&self, secrets: &[String]) -> Result<()> {
         let secrets = read_secrets(secrets);
         let mut ring = self.ring();
@@ -90,12 +96,12 @@ impl GossipKeys {
         }
         ring.sealing = SealingKey::new(&secrets)?;
         ring.secrets = secrets;
-        // Their secret may be gone. What has been seen of them still counts.
+        // Drop the senders' derived keys, because their secret may have been removed. Their replay windows stay valid.
         ring.senders.iter_mut().for_each(|(_, sender)| sender.key = None);
         Ok(())
     }
 
-    /// Seals a message. It makes one datagram, or two if it is too long for one.
+    /// Seals a message into one datagram, or into two if the message is too long for one.
     pub(super) fn seal(&self, message: &[u8], now_ms: u64) -> Result<Vec<Vec<u8>>> {
         let mut ring = self.ring();
         let Some((first, last)) = message.split_at_checked(MAX_TEXT_BYTES).filter(|(_, last)| !last.is_empty()) else {
@@ -104,7 +110,8 @@ impl GossipKeys {
         Ok(vec![ring.sealing.seal(FIRST_PART, first, now_ms)?, ring.sealing.seal(LAST_PART, last, now_ms)?])
     }
 
-    /// Opens a datagram. Returns the message once all of it is there.
+    /// Authenticates and decrypts a datagram. Returns the message, or `None` if the datagram does not complete a
+    /// message.
     pub(super) fn open(&self, datagram: &[u8], now_ms: u64) -> Result<Option<Vec<u8>>, Refusal> {
         self.ring().open(datagram, now_ms)
     }
@@ -123,7 +130,7 @@ impl fmt::Debug for GossipKeys {
 impl KeyRing {
     fn open(&mut self, datagram: &[u8], now_ms: u64) -> Result<Option<Vec<u8>>, Refusal> {
         let sealed = SealedDatagram::parse(datagram).ok_or(Refusal::NotAuthentic)?;
-        // Nothing changes before the datagram is known to be authentic, not even the order in which senders are forgotten.
+        // Use `peek`, so that no state changes before the datagram is authenticated, not even the senders' LRU order.
         let known = self.senders.peek(&sealed.salt);
         if known.is_some_and(|sender| !sender.window.is_new(sealed.counter)) {
             return Err(Refusal::Replayed);
@@ -154,9 +161,9 @@ struct Secret {
 }
 
 impl Secret {
-    /// The key of the server that drew this salt.
+    /// Derives the key of the server that uses this salt.
     fn key(&self, salt: &[u8; SALT_BYTES]) -> Option<LessSafeKey> {
-        // Fails only for keys that are longer than HKDF can make.
+        // Expansion fails only if the requested key is longer than HKDF can produce.
         self.key.expand(&[salt], &CHACHA20_POLY1305).ok().map(|key| LessSafeKey::new(UnboundKey::from(key)))
     }
 }
@@ -166,7 +173,7 @@ fn read_secrets(lines: &[String]) -> Vec<Secret> {
     lines.iter().map(|line| Secret { text: line.clone(), key: key(line) }).collect()
 }
 
-/// Seals what this server sends. It is used with one salt only, which no other key has.
+/// The key that seals this server's outgoing gossip. Each sealing key has its own random salt.
 struct SealingKey {
     salt: [u8; SALT_BYTES],
     key: LessSafeKey,
@@ -202,7 +209,7 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
-/// A datagram's fields. None of them can be trusted before it has been opened.
+/// The parsed fields of a datagram. No field can be trusted until the datagram has been authenticated.
 struct SealedDatagram<'a> {
     header: &'a [u8],
     part: u8,
@@ -224,7 +231,7 @@ impl<'a> SealedDatagram<'a> {
     }
 
     fn open(&self, key: &LessSafeKey) -> Option<Vec<u8>> {
-        // A copy, for the next secret to be tried on.
+        // Decrypt a copy, so that the next secret can be tried on the original.
         let mut text = self.text_and_tag.to_vec();
         let length = key.open_in_place(nonce(self.counter), Aad::from(self.header), &mut text).ok()?.len();
         text.truncate(length);
@@ -232,18 +239,19 @@ impl<'a> SealedDatagram<'a> {
     }
 }
 
-/// What is known of another server since its start.
+/// The receiver's state for one run of another server.
 #[derive(Default)]
 struct Sender {
-    /// `None` after the secrets have changed, until it is heard again.
+    /// The sender's derived key. `None` after the secrets have changed, until the sender's next datagram arrives.
     key: Option<LessSafeKey>,
     window: ReplayWindow,
-    /// A message's first part, with its counter.
+    /// The counter and the content of the first part of a split message, while its last part is outstanding.
     first_part: Option<(u64, Vec<u8>)>,
 }
 
 impl Sender {
-    /// Puts parts together that came one after the other. Gossip sends anew what is lost.
+    /// Reassembles a message, and returns it once it is complete. Two parts are joined only if they arrive
+    /// consecutively. Otherwise the message is dropped, and gossip resends its content later.
     fn assemble(&mut self, part: u8, counter: u64, text: Vec<u8>) -> Option<Vec<u8>> {
         let first = self.first_part.take();
         match part {
@@ -262,11 +270,12 @@ impl Sender {
     }
 }
 
-/// The counters that have come: those up to 127 below the highest one by name, and all below them.
+/// A sliding window of received counters. The highest counter and the 127 below it are tracked individually, and all
+/// lower counters count as received.
 #[derive(Debug, Default)]
 struct ReplayWindow {
     highest: u64,
-    /// Bit `i` says whether `highest - i` has come.
+    /// Bit `i` is set if the counter `highest - i` has been received.
     seen: u128,
 }
 
@@ -276,7 +285,7 @@ impl ReplayWindow {
         behind < u64::from(u128::BITS) && self.seen >> behind & 1 == 0
     }
 
-    /// Takes a counter in that is new.
+    /// Marks a counter as received. `is_new` must have returned `true` for the counter.
     fn insert(&mut self, counter: u64) {
         if let Some(ahead) = counter.checked_sub(self.highest) {
             self.seen = self.seen.checked_shl(u32::try_from(ahead).unwrap_or(u32::MAX)).unwrap_or(0);

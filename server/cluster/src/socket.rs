@@ -1,4 +1,5 @@
-//! The gossip socket, which lets in only what may be of this cluster. With a cluster secret it is a [`SealedSocket`] inside.
+//! The gossip socket, which filters out messages that cannot be from this cluster. With a cluster secret, it wraps a
+//! [`SealedSocket`].
 //!
 //! Tests: `server/cluster/src/tests.rs`, `server/cluster/src/tests/sealed.rs`.
 
@@ -18,18 +19,20 @@ use tokio::time::Instant;
 use super::codec::{self, Decoder};
 use super::seal::{GossipKeys, MAX_DATAGRAM_BYTES, Refusal};
 
-/// Addresses that are remembered as those of peers.
+/// Maximum number of peer addresses that are remembered.
 const MAX_PEERS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
-/// How long a socket that fails is left alone.
+/// Delay before receiving again after a socket error.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often the log says that clocks differ.
+/// Minimum interval between warnings that the nodes' clocks differ.
 const BETWEEN_WARNINGS: Duration = Duration::from_mins(1);
 
-/// Drops messages of other clusters, and answers that nobody asked for. Errors of single datagrams are no end of it.
+/// A socket that drops messages from other clusters, and unsolicited responses. An error on a single datagram does not
+/// stop gossip.
 pub(super) struct GossipSocket {
     socket: Box<dyn Socket>,
     cluster: String,
-    /// Who was greeted, or greeted us by the cluster's name: only they may tell of members.
+    /// The addresses that this node has sent to, or that opened an exchange with the right cluster name. Only these
+    /// addresses may send membership data.
     peers: LruCache<SocketAddr, ()>,
     refused: IntCounter,
 }
@@ -41,7 +44,7 @@ impl GossipSocket {
 
     fn admits(&mut self, from: SocketAddr, envelope: &ChitchatEnvelope) -> bool {
         match &envelope.message {
-            // What is compressed may be a thousand times larger than it came.
+            // Reject other protocol versions, because a compressed message can expand to a thousand times its size.
             _ if envelope.version != ProtocolVersion::V0 => false,
             ChitchatMessage::Syn { cluster_id, .. } if *cluster_id == self.cluster => {
                 self.peers.put(from, ());
@@ -84,15 +87,17 @@ impl Socket for GossipSocket {
     }
 }
 
-/// A UDP socket whose datagrams are sealed. Nothing is decoded, let alone decompressed, before it is known to be authentic.
+/// A UDP socket whose datagrams are encrypted and authenticated. Nothing is decoded or decompressed before it has been
+/// authenticated.
 pub(super) struct SealedSocket {
     socket: UdpSocket,
     keys: GossipKeys,
-    /// Milliseconds since 1970.
+    /// Returns the current time in milliseconds since the Unix epoch.
     clock: Arc<dyn Fn() -> u64 + Send + Sync>,
     refused: IntCounter,
     buffer: Vec<u8>,
-    /// A message that was opened, and who sent it. chitchat drops `recv` when it has something else to do, and calls it again.
+    /// The sender and the decoder of a decrypted message that is still being decoded. They are stored here because
+    /// chitchat cancels `recv` when it has other work, and calls it again later.
     decoding: Option<(SocketAddr, Decoder)>,
     warned: Option<Instant>,
 }
@@ -154,7 +159,8 @@ impl Socket for SealedSocket {
     }
 }
 
-/// A transport whose one socket is open already, so that its address is known before anybody is told of it.
+/// A transport that hands out one socket that is already open, so that the socket's address is known before it is
+/// advertised.
 pub(super) struct OpenTransport(Mutex<Option<Box<dyn Socket>>>);
 
 impl OpenTransport {

@@ -1,11 +1,13 @@
-//! Two processes with one UUID: one was started on a copy of the other's data directory. The newcomer gives way.
+//! Detects twins: two processes with the same UUID, because one was started on a copy of the other's data directory.
+//! The newer process exits.
 //!
-//! 1. A node that has found its UUID on disk gossips at first without publishing anything. So no node of any release takes it for
-//!    a member.
-//! 2. Each round it greets the other runs of its UUID, except those that drain or have left.
-//! 3. If their heartbeats keep rising, it does not start. If they stand still, this is a restart.
+//! 1. A node that found its UUID on disk first gossips without publishing any state, so no node of any release treats
+//!    it as a member.
+//! 2. In each round, the node contacts the other runs with its UUID, except runs that are draining or have left.
+//! 3. If their heartbeats keep increasing, the node refuses to start. If the heartbeats stand still, this is an
+//!    ordinary restart.
 //!
-//! Twins that meet later, after a partition, are settled by `ThisNode::settle_twin`.
+//! `ThisNode::settle_twin` handles twins that meet later, after a network partition.
 //!
 //! Tests: `server/cluster/src/tests/twins.rs`, `ci/tests/test_definitions.py`.
 
@@ -18,11 +20,12 @@ use uuid::Uuid;
 
 use super::membership::Membership;
 
-/// Rounds without news after which the other runs count as dead.
+/// Number of consecutive gossip rounds without a new heartbeat after which the other runs of this UUID count as dead.
 const QUIET_ROUNDS: u32 = 3;
-/// Rounds with news after which one counts as alive. The last heartbeats of a dead run spread for fewer.
+/// Number of gossip rounds with a new heartbeat after which another run counts as alive. The last heartbeats of a dead
+/// run finish spreading in fewer rounds.
 const LIVE_ROUNDS: u32 = 8;
-/// Rounds that the seeds have to respond.
+/// Maximum number of gossip rounds to wait for a seed to respond.
 const SEED_ROUNDS: u32 = 5;
 
 /// Fails if another process serves under this node's UUID.

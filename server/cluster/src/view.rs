@@ -1,4 +1,4 @@
-//! Who is there: the members seen alive, as a plain value that is the same on every node that sees the same.
+//! The view: the set of live members, as a plain value that is equal on all nodes that see the same members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,53 +9,53 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::profile::Profile;
 
-/// Members of a cluster at most: beyond, those of the highest UUIDs are left out, by every node alike.
+/// Maximum number of members in a cluster. If there are more, every node omits the members with the highest UUIDs.
 pub const MAX_MEMBERS: usize = 512;
-/// Owners of a slot at most.
+/// Maximum number of replicas of a slot.
 pub const MAX_REPLICAS: u32 = 16;
-/// Weights are not larger: a PiB, in MiB, a thousand times over.
+/// Maximum weight of a node. With weights in MiB of capacity, this is about a thousand PiB.
 pub const MAX_WEIGHT: u64 = 1 << 40;
 
 pub(super) type ExtraOwners = BTreeMap<u16, u32>;
 
-/// What a node says of itself.
+/// The state that a node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub uuid: Uuid,
-    /// Time of its start in ms since 1970.
+    /// The node's start time in milliseconds since the Unix epoch, which distinguishes its runs.
     pub incarnation: u64,
     pub uri: String,
-    /// Share of the slots it wants, against the others'.
+    /// The node's weight. Its share of the slots is proportional to the weight.
     pub weight: u64,
     pub state: NodeState,
-    /// Owners it wants a slot to have.
+    /// Number of owners per slot that the node requests.
     pub replicas: u32,
-    /// The epoch of its slot map, and the fingerprint of the view that is of.
+    /// The epoch of the node's slot map, and the fingerprint of the view from which the map was built.
     pub published: Option<PublishedEpoch>,
-    /// Bytes a second it is asked for.
+    /// The node's load, in bytes requested per second.
     pub rate: u64,
-    /// Owners it wants for some of its slots beside those that any slot has.
+    /// Number of additional owners that the node requests for each of its hot slots.
     pub(super) extra_owners: ExtraOwners,
-    /// What else it tells of itself.
+    /// The node's version, settings and other metadata.
     pub(super) profile: Option<Arc<Profile>>,
 }
 
-/// An epoch, and the view it stands for.
+/// A slot map's epoch, and the view that the epoch belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublishedEpoch {
     pub epoch: u64,
-    /// [`View::fingerprint`] of the view the map was made of.
+    /// The [`View::fingerprint`] of the view from which the map was built.
     pub fingerprint: u64,
 }
 
-/// The members that are there, in the order of their UUIDs, one for each.
+/// The current members of the cluster, sorted by UUID, with one member per UUID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     members: Vec<Member>,
 }
 
 impl View {
-    /// Of two incarnations of a UUID the later counts; who has left is not there.
+    /// Creates a view that has the latest incarnation of each UUID, and omits members that have left.
     pub fn new(members: impl IntoIterator<Item = Member>) -> Self {
         let mut latest: BTreeMap<Uuid, Member> = BTreeMap::new();
         for member in members {
@@ -67,7 +67,7 @@ impl View {
         Self { members: present.take(MAX_MEMBERS).collect() }
     }
 
-    /// In the order of their UUIDs.
+    /// Returns the members, sorted by UUID.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
@@ -77,19 +77,21 @@ impl View {
         self.members.get(at)
     }
 
-    /// Those that own slots: see [`NodeState::that_owns`].
+    /// Returns the members that own slots. See [`NodeState::that_owns`].
     pub fn owners(&self) -> impl Iterator<Item = &Member> {
         let owning = NodeState::that_owns(self.members.iter().map(|member| member.state));
         self.members.iter().filter(move |member| Some(member.state) == owning)
     }
 
-    /// Owners of a slot: as many as the member that wants most, of those that own.
+    /// Returns the number of owners per slot: the highest number that any owning member requests, limited to the number
+    /// of such members.
     pub fn replicas(&self) -> u32 {
         let wanted = self.owners().map(|member| member.replicas).max().unwrap_or(1);
         wanted.clamp(1, self.owners().count().max(1) as u32)
     }
 
-    /// Owners that some slots have beside those that any slot has: as many as any owner wants.
+    /// Returns the number of additional owners of each hot slot, which is the highest number that any owning member
+    /// requests.
     pub(super) fn extra_owners(&self) -> ExtraOwners {
         let mut extra = ExtraOwners::new();
         for (&slot, &wanted) in self.owners().flat_map(|member| &member.extra_owners) {
@@ -99,7 +101,8 @@ impl View {
         extra
     }
 
-    /// Equal for views that lead to the same slot map: owners with their weights and locations, replicas, and extra owners.
+    /// Returns a hash of everything that the slot map depends on: the owners with their incarnations, weights and
+    /// locations, the number of replicas, and the extra owners.
     pub fn fingerprint(&self) -> u64 {
         let mut hash = Xxh3::new();
         hash.update(&u64::from(self.replicas()).to_le_bytes());
@@ -117,20 +120,20 @@ impl View {
         hash.digest()
     }
 
-    /// The zones of the members that have one, by id.
+    /// Returns the zone of each member that has one, by node id.
     pub(super) fn zones(&self) -> BTreeMap<String, String> {
         let zone = |member: &Member| member.profile.as_ref()?.zone.clone().map(|zone| (member.uuid.to_string(), zone));
         self.members.iter().filter_map(zone).collect()
     }
 
-    /// The members as slot maps name them.
+    /// Returns the members as nodes of a slot map.
     pub fn nodes(&self) -> Vec<Node> {
         self.members.iter().map(Member::node).collect()
     }
 }
 
 impl Member {
-    /// The member as slot maps name it.
+    /// Returns this member as a node of a slot map.
     pub fn node(&self) -> Node {
         Node {
             id: self.uuid.to_string(),
@@ -146,7 +149,7 @@ impl Member {
 pub(super) mod tests {
     use super::*;
 
-    /// An active member of weight 1.
+    /// Returns an active member of weight 1.
     pub(crate) fn member(uuid: u128) -> Member {
         Member {
             uuid: Uuid::from_u128(uuid),
@@ -224,7 +227,7 @@ pub(super) mod tests {
         assert_ne!(with(|m| m.extra_owners = [(7, 1)].into()), base);
         assert_eq!(with(|m| m.published = Some(PublishedEpoch { epoch: 4, fingerprint: 4 })), base);
         assert_eq!(with(|m| m.rate = 9), base);
-        // Who owns nothing changes nothing.
+        // A member that owns no slots does not affect the fingerprint.
         let joining = Member { state: NodeState::Joining, ..member(3) };
         assert_eq!(View::new([member(1), member(2), joining]).fingerprint(), base);
     }
