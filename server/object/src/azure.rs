@@ -12,7 +12,8 @@ use super::transport::{BoundedCredentials, TokenService, Transport, describe};
 use super::url::Cloud;
 
 const CONNECTION_STRING: &str = "connection_string";
-/// Each of these decides how the source logs in. Without any, it asks the metadata service for a managed identity.
+/// The options that select an authentication method. If none is set, the source requests a managed identity from the metadata
+/// service.
 const SECRETS: [Key; 8] = [
     Key::AccessKey,
     Key::SasKey,
@@ -23,10 +24,12 @@ const SECRETS: [Key; 8] = [
     Key::FabricSessionToken,
     Key::SkipSignature,
 ];
-/// These choose an identity, which a client secret or a federated token may prove.
+/// The options that select an identity, which a client secret or a federated token may then authenticate.
 const IDENTITIES: [Key; 3] = [Key::ClientId, Key::ObjectId, Key::MsiResourceId];
 
-/// `authority` is `container`, or `container@account.dfs.core.windows.net`. Makes no request.
+/// Creates the store and the transport of an Azure source. Sends no request.
+///
+/// `authority` is `container` or `container@account.dfs.core.windows.net`.
 pub(super) fn open(source: &SourceConfig<'_>, authority: &str, metrics: &Metrics) -> Result<(MicrosoftAzure, Transport), String> {
     let options = options(source, authority, &variables())?;
     check_endpoint(options.get(Key::Endpoint))?;
@@ -34,7 +37,7 @@ pub(super) fn open(source: &SourceConfig<'_>, authority: &str, metrics: &Metrics
     let transport = Transport::new(Cloud::Azure, &client, source.timeout, source.retries, metrics)?;
     let builder = options.iter().fold(MicrosoftAzureBuilder::new(), |builder, (key, value)| builder.with_config(key, value));
     let builder = builder.with_container_name(authority.split('@').next().unwrap_or_default());
-    // The library finds credentials only as part of a store. This one is never asked for an object.
+    // `object_store` resolves credentials only while building a store, so this store is built just for its credential provider.
     let issuer = builder.clone().with_http_connector(TokenService::new(&client.options));
     let issuer =
         issuer.with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() }).build().map_err(|error| describe(&error))?;
@@ -46,7 +49,7 @@ pub(super) fn open(source: &SourceConfig<'_>, authority: &str, metrics: &Metrics
 
 fn options(source: &SourceConfig<'_>, authority: &str, variables: &HashMap<String, String>) -> Result<Options<Key>, String> {
     let mut options = Options::<Key>::read(Cloud::Azure, source.options, &[CONNECTION_STRING], variables)?;
-    // As the Azure command line and App Service spell them.
+    // Also accept the variable names that the Azure command line and App Service use.
     for (key, name) in [
         (Key::AccountName, "AZURE_STORAGE_ACCOUNT"),
         (Key::AccessKey, "AZURE_STORAGE_KEY"),
@@ -69,7 +72,7 @@ fn options(source: &SourceConfig<'_>, authority: &str, variables: &HashMap<Strin
     if let Some(text) = variables.get("AZURE_STORAGE_CONNECTION_STRING") {
         let parts = connection_string(text)?;
         let account = parts.iter().find(|(key, _)| *key == Key::AccountName).map(|(_, account)| account.as_str());
-        // The string of another account is not this source's.
+        // Ignore the environment's connection string if it is for a different account than the source's.
         if options.own(Key::AccountName).zip(account).is_none_or(|(own, account)| own == account) {
             options.ignore_variables(&parts.iter().map(|(key, _)| *key).collect::<Vec<_>>());
             for (key, value) in parts {
@@ -77,7 +80,8 @@ fn options(source: &SourceConfig<'_>, authority: &str, variables: &HashMap<Strin
             }
         }
     }
-    // A key and an endpoint belong to one account.
+    // The environment's key and endpoint belong to the environment's account, so ignore them if the source names another
+    // account.
     if options.own(Key::AccountName).zip(options.inherited(Key::AccountName)).is_some_and(|(own, inherited)| own != inherited) {
         options.ignore_variables(&[Key::AccessKey, Key::SasKey, Key::Endpoint]);
     }
@@ -100,7 +104,7 @@ fn options(source: &SourceConfig<'_>, authority: &str, variables: &HashMap<Strin
     if let Some(host) = host.filter(|host| host.contains('.')) {
         options.inherited_default(Key::Endpoint, &format!("https://{}", host.replacen(".dfs.", ".blob.", 1)));
     }
-    // Otherwise the library would silently ask for a managed identity.
+    // Without this check, `object_store` would silently fall back to a managed identity.
     let has = |key: &Key| options.get(*key).is_some();
     if [Key::ClientSecret, Key::FederatedTokenFile].iter().any(has)
         && ![Key::AccessKey, Key::SasKey, Key::Token].iter().any(has)
@@ -112,7 +116,7 @@ fn options(source: &SourceConfig<'_>, authority: &str, variables: &HashMap<Strin
     Ok(options)
 }
 
-/// The options in `AccountName=…;AccountKey=…`, as the Azure portal shows it. Errors quote nothing of it.
+/// Parses a connection string such as `AccountName=…;AccountKey=…` into options. Errors never quote the string.
 fn connection_string(text: &str) -> Result<Vec<(Key, String)>, String> {
     let pairs = text.split(';').map(str::trim).filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('='));
     let fields: Option<HashMap<String, &str>> =
@@ -124,7 +128,8 @@ fn connection_string(text: &str) -> Result<Vec<(Key, String)>, String> {
         Some(format!("{scheme}://{}.blob.{}", field("accountname")?, field("endpointsuffix")?))
     };
     let endpoint = field("blobendpoint").or_else(of_suffix);
-    // A string with a signature names no account. An emulator's endpoint has it in the path.
+    // A connection string with a shared access signature names no account, so take the account from the endpoint. An emulator's
+    // endpoint has the account in its path.
     let of_endpoint = || {
         let url = url::Url::parse(endpoint.as_deref()?).ok()?;
         let in_path = url.path_segments()?.next().filter(|segment| !segment.is_empty());
@@ -149,7 +154,7 @@ mod tests {
     use super::*;
     use crate::Freshness;
 
-    /// Account, key, signature and endpoint.
+    /// Returns the resolved account, key, signature and endpoint as one string.
     fn resolved(authority: &str, own: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<String, String> {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let own = own.iter().map(owned).collect();

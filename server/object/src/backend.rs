@@ -15,7 +15,7 @@ use super::url::Cloud;
 use super::vended::Vend;
 use super::{azure, gcs};
 
-/// What a kind of store offers beyond [`ObjectStore`].
+/// The kind of a store, with the capabilities that it has beyond [`ObjectStore`].
 #[derive(Clone)]
 pub(super) enum Backend {
     Remote(Remote),
@@ -28,9 +28,9 @@ pub(super) struct Remote {
     pub(super) cloud: Cloud,
     pub(super) pages: Arc<dyn PaginatedListStore>,
     pub(super) s3: Option<Arc<S3Store>>,
-    /// Takes the credentials that a catalog vends.
+    /// The store's interface for accepting credentials that a catalog vends, if it supports them.
     pub(super) vended: Option<Arc<dyn Vend>>,
-    /// Whether it is a directory bucket of S3, which lists whole directories only, in no order.
+    /// Whether this is an S3 directory bucket, which lists only whole directories, and in no particular order.
     pub(super) is_directory_bucket: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct OpenStore {
     pub(super) health: Health,
 }
 
-/// The source's URL has been checked, and is canonical. Makes no request. Errors do not name the source.
+/// Opens the store of `source`, whose URL must be validated and canonical. Sends no request. Errors do not name the source.
 pub(super) fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<OpenStore, String> {
     let (scheme, rest) = source.url.split_once("://").unwrap_or_default();
     let Some(cloud) = Cloud::of_scheme(scheme) else {

@@ -1,7 +1,8 @@
-//! Listings for people: what lies directly in a directory, within the caller's rights. They come from the store, and are not cached.
+//! Directory listings for interactive use, limited to what the caller may read. They come from the store and are not cached.
 //!
-//! The directories above a caller's rights are not looked up. Their entries follow from the roles: with the right to `s3://lake/a/b/`,
-//! `s3://lake/` has the one prefix `s3://lake/a/`, whatever the store has.
+//! Directories above the prefixes that a caller may read are not listed in the store. Their entries are derived from the
+//! caller's roles. For example, a caller who may read `s3://lake/a/b/` sees only `s3://lake/a/` in `s3://lake/`, whatever the
+//! store contains.
 
 mod datasets;
 
@@ -27,18 +28,19 @@ use super::registry::{SourceRegistry, UrlTarget};
 use super::source::{ObjectRef, Source};
 use super::url::GLOB_CHARS;
 
-/// Entries in pages, which have the store's sizes. A page may be empty.
+/// A stream of pages of listing entries. The store determines the page sizes, and a page may be empty.
 pub type EntryPages = BoxStream<'static, Result<Vec<ListEntry>>>;
 
 impl SourceRegistry {
-    /// The sources of which the caller may read something. No I/O.
+    /// Returns an entry for each source in which the caller may read something. Does no I/O.
     pub fn entries(&self, caller: &Caller) -> Vec<ListEntry> {
         let roots = self.iter().map(|source| source.root()).filter(|root| !caller.readable_within(root).is_empty());
         roots.collect::<BTreeSet<_>>().into_iter().map(|root| ListEntry::new(EntryKind::Source, root)).collect()
     }
 
-    /// The entries of a directory, an object's own entry, or the objects that a glob matches. Denied, without any I/O, unless the caller may
-    /// read the URL or something below it.
+    /// Lists the entries of a directory, the entry of a single object, or the objects that a glob matches.
+    ///
+    /// Fails with `Denied`, without any I/O, unless the caller may read the URL or something below it.
     pub fn browse(&self, url: &str, caller: &Caller) -> Result<EntryPages> {
         if let Some(scratch) = self.scratch().filter(|_| url.starts_with(SCRATCH_ROOT)) {
             return datasets::browse(Arc::clone(scratch), url.to_owned(), caller.clone());
@@ -72,7 +74,7 @@ impl SourceRegistry {
         Ok(checked.boxed())
     }
 
-    /// The next step from a directory to each of the readable URLs below it.
+    /// Lists the children of `directory` that lead to one of the `readable` URLs.
     fn toward(&self, readable: &BTreeSet<String>, directory: &str, caller: &Caller) -> Result<EntryPages> {
         let mut prefixes = BTreeSet::new();
         let mut objects = Vec::new();
@@ -121,7 +123,7 @@ async fn head(object: &ObjectRef) -> Result<Option<ListEntry>> {
     }
 }
 
-/// As in a scan, a URL without a closing slash is a directory if there is no such object.
+/// Lists `object`, or the directory of the same name if there is no such object. A scan resolves a URL in the same way.
 fn object_or_directory(object: ObjectRef) -> EntryPages {
     let pages = async move {
         Ok::<EntryPages, Error>(match head(&object).await? {
@@ -132,7 +134,7 @@ fn object_or_directory(object: ObjectRef) -> EntryPages {
     futures::stream::once(pages).try_flatten().boxed()
 }
 
-/// The objects that a glob matches, and those in the directories that it matches.
+/// Lists the objects that a glob matches, and the objects in the directories that it matches.
 fn matches(pattern: Pattern) -> EntryPages {
     let pages = async_stream::try_stream! {
         let source = Arc::clone(&pattern.source);
@@ -159,8 +161,8 @@ fn matches(pattern: Pattern) -> EntryPages {
     pages.boxed()
 }
 
-/// What lies directly in a directory, whose URL ends in `/`. Where the store has the directory itself, as a marker or on a disk, that is
-/// among the entries too.
+/// Lists the direct children of `directory`, whose URL ends in `/`. The directory itself is included if the store has it, as a
+/// marker object or on disk.
 fn level(source: Arc<Source>, directory: String) -> EntryPages {
     let pages = async_stream::try_stream! {
         let key = &directory[source.base.len()..];
@@ -180,7 +182,7 @@ fn entries_of(source: &Source, directory: &str, listed: &ListResult) -> Vec<List
     let prefix = |path: &Path| ListEntry::new(EntryKind::Prefix, format!("{}/", url_of(source, path)));
     let object = |meta: &ObjectMeta| {
         let url = url_of(source, &meta.location);
-        // The library drops the closing slash of a directory's marker.
+        // `object_store` drops the trailing slash of a directory marker.
         if directory.strip_suffix('/') == Some(url.as_str()) { prefix(&meta.location) } else { object_entry(url, meta) }
     };
     listed.common_prefixes.iter().map(prefix).chain(listed.objects.iter().map(object)).collect()

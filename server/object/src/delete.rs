@@ -1,4 +1,4 @@
-//! Deleting objects, and listing a directory for a writer, past all caches.
+//! Deletes objects, and lists a directory for a writer. Both bypass all caches.
 
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -12,7 +12,8 @@ use super::pattern::Pattern;
 use super::registry::SourceRegistry;
 
 impl SourceRegistry {
-    /// The URLs and sizes of at most `limit` objects in and below a directory, hidden ones too. The caller checks rights.
+    /// Returns the URLs and sizes of at most `limit` objects in and below `directory`, including hidden objects. The caller
+    /// must check permissions.
     pub async fn objects_below(&self, directory: &str, limit: usize) -> Result<Vec<(String, u64)>> {
         let pattern = Pattern::new(self.source_of_directory(directory)?.clone(), directory.to_owned());
         let mut listed = list(&pattern).boxed();
@@ -27,7 +28,8 @@ impl SourceRegistry {
         Ok(objects)
     }
 
-    /// Deletes objects at or below the URL `top`. One that is gone already is no error. The caller checks rights.
+    /// Deletes the objects `urls`, which are at or below the URL `top`. A missing object is not an error. The caller must check
+    /// permissions.
     pub async fn delete(&self, top: &str, urls: &[String]) -> Result<()> {
         let source = self.source_of_directory(top)?;
         let path_of = |url: &str| Path::parse(&url[source.base.len()..]).map_err(|e| Error::invalid(format!("{url:?}: {e}")));
@@ -39,7 +41,7 @@ impl SourceRegistry {
         let paths: Vec<object_store::Result<Path>> = paths.into_iter().map(Ok).collect();
         let mut results = source.store.delete_stream(futures::stream::iter(paths).boxed());
         while let Some(result) = results.next().await {
-            // The library has only text for the refusal of one key in a batch, and ends it with the store's code.
+            // `object_store` reports a rejected key of a batch only as text, which ends with the store's error code.
             let is_denied = |error: &object_store::Error| {
                 ["(code: AccessDenied)", "(code: 403)"].iter().any(|end| error.to_string().ends_with(end))
             };

@@ -1,4 +1,5 @@
-//! One read of an object: bounded, counted, and with a typed error. `suffix.rs` and `ranges.rs` decide which reads are made.
+//! Performs one read of an object, with a concurrency limit, metrics and a typed error. `suffix.rs` and `ranges.rs` decide
+//! which reads are made.
 
 mod ranges;
 mod suffix;
@@ -21,10 +22,10 @@ use super::backend::Backend;
 use super::source::ObjectRef;
 use super::transport::{Failure, Progress, describe};
 
-/// A user with fewer reads in flight may send one beyond the limit. A small miss has a few ranges.
+/// A user with fewer than this many reads in flight may exceed the server's limit. A small cache miss needs a few ranges.
 const SPARE_REQUESTS_FOR_EACH: usize = 4;
 
-/// What bounds and counts reads, shared by all of a server.
+/// The concurrency limit and the metrics of object reads, shared by the whole server.
 #[derive(Clone)]
 pub struct FetchLimits {
     requests: Arc<FairQueue>,
@@ -33,7 +34,8 @@ pub struct FetchLimits {
 }
 
 impl FetchLimits {
-    /// `max_requests` reads at a time, shared fairly between users, and an eighth more for users who have few.
+    /// Creates limits that allow `max_requests` concurrent reads, shared fairly between users. An extra eighth is available to
+    /// users who have few reads in flight.
     pub fn new(max_requests: usize, metrics: Arc<Metrics>) -> Self {
         Self {
             requests: FairQueue::new(max_requests, SPARE_REQUESTS_FOR_EACH.min(max_requests)),
@@ -44,7 +46,8 @@ impl FetchLimits {
 }
 
 impl ObjectRef {
-    /// What an object's store says of it, and what `read` makes of its answer.
+    /// Sends one GET or HEAD request within `limits`. Returns the object's metadata and the result of applying `read` to the
+    /// response.
     pub(super) async fn get<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         mut options: GetOptions,
@@ -61,7 +64,7 @@ impl ObjectRef {
         let has_body = !options.head;
         limits.metrics.store_requests.inc();
         let answer = async {
-            // The transport counts the requests to remote stores.
+            // Requests to remote stores are counted by the transport, so count only the other requests here.
             if !matches!(self.source.backend, Backend::Remote(_)) {
                 limits.counter.count_request(Verb::Read);
             }
@@ -88,13 +91,13 @@ impl ObjectRef {
         self.size().await == Some(0)
     }
 
-    /// The size of the current version, if the store tells it.
+    /// Returns the size in bytes of the object's current version, or `None` if the HEAD request fails.
     pub async fn size(&self) -> Option<u64> {
         self.source.store.head(&self.path).await.ok().map(|meta| meta.size)
     }
 }
 
-/// The typed error of a failed store operation.
+/// Converts the error of the store operation `what` on `url` to a typed error.
 pub(super) fn store_error(url: &str, what: &str, error: &object_store::Error) -> Error {
     use object_store::Error as E;
     // The errors of scratch datasets are typed already.
@@ -102,7 +105,7 @@ pub(super) fn store_error(url: &str, what: &str, error: &object_store::Error) ->
         return typed.clone();
     }
     if let Some(failure) = Failure::find(error) {
-        // A listing without keys succeeds, so its 404 is about something else.
+        // Listing an empty prefix succeeds, so a 404 for a listing points to a wrong bucket or endpoint.
         if let Some(response) = failure.of_missing_object.as_ref().filter(|_| what == "listing") {
             return Error::new(failure.kind, format!("{url} {what}: {response}; check the bucket's name and the endpoint"));
         }

@@ -1,4 +1,4 @@
-//! How stale an answer may be.
+//! How stale a response from the cache may be.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,12 +14,12 @@ pub enum Freshness {
     Immutable,
     /// A version counts as current for this long after the store last confirmed it.
     Ttl(Duration),
-    /// Every request asks the store.
+    /// Every request revalidates the version with the store.
     Always,
 }
 
 impl Freshness {
-    /// How long a listing may be reused. Listings of immutable objects are still bounded, since new objects appear.
+    /// Returns how long a listing may be reused. Listings of immutable objects expire too, because new objects can appear.
     pub fn listing_ttl(self) -> Duration {
         match self {
             Self::Immutable => Duration::from_mins(1),
@@ -28,7 +28,7 @@ impl Freshness {
         }
     }
 
-    /// Whether a version the store confirmed `age` ago may be served without asking again.
+    /// Returns whether a version that the store confirmed `age` ago may be served without revalidation.
     pub fn covers(self, age: Duration) -> bool {
         match self {
             Self::Immutable => true,
@@ -56,7 +56,7 @@ impl FromStr for Freshness {
         match lower.as_str() {
             "immutable" => Ok(Self::Immutable),
             "always" => Ok(Self::Always),
-            // The text as it is comes first: `M` is months, and `m` minutes.
+            // Try the original letter case first, because `M` means months and `m` means minutes.
             _ => ttl(text)
                 .or_else(|| ttl(&lower))
                 .map(Self::Ttl)

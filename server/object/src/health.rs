@@ -16,17 +16,17 @@ use super::source::Source;
 use super::status::SourceStatus;
 use super::transport::Progress;
 
-/// Between two listings of a source that fails.
+/// Interval between checks of a failing source.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Less, so that the request's own failure is reported.
+/// Deadline of a check's request. It is shorter than `CHECK_TIMEOUT`, so that the request's own error is reported.
 const CHECK_DEADLINE: Duration = Duration::from_secs(9);
 const CHECK_RETRIES: usize = 1;
-/// A store counts as well this long after its last failure.
+/// How long after its last failure a store counts as healthy again.
 const WELL_AFTER: Duration = Duration::from_secs(10);
 
 impl Source {
-    /// No I/O.
+    /// Returns the last known status of the source. Does no I/O.
     pub fn status(&self) -> SourceStatus {
         match self.health.admission.as_ref().and_then(|admission| admission.outage()) {
             Some(failure) => SourceStatus::Failing(Error::new(failure.kind, format!("{}: {failure}", self.root))),
@@ -34,7 +34,8 @@ impl Source {
         }
     }
 
-    /// Whether the store has responded since the server started. One that is not reached by HTTP always counts as reached.
+    /// Returns whether the store has responded since the server started. This is always true for a store that does not use
+    /// HTTP.
     #[doc(hidden)]
     pub fn is_reached(&self) -> bool {
         self.health.admission.as_ref().is_none_or(|admission| admission.contact().is_reached)
@@ -48,21 +49,23 @@ impl Source {
         }
     }
 
-    /// Whether the store is down, or has been silent for so long.
+    /// Returns whether the store is down, or has left its requests without a response for at least `patience`.
     #[doc(hidden)]
     pub fn is_stalled(&self, patience: Duration) -> bool {
         self.health.admission.as_ref().is_some_and(|admission| admission.is_stalled(patience))
     }
 
-    /// Whether the store responds now, and has failed no attempt lately. One that fails some requests of every node is not well.
+    /// Returns whether the store responds now and has had no recent failed attempt. A store that fails some requests from every
+    /// node therefore counts as unhealthy.
     #[doc(hidden)]
     pub async fn is_well(&self) -> bool {
         let has_failed = || self.health.admission.as_ref().is_some_and(|admission| admission.has_failed_within(WELL_AFTER));
-        // A refusal is a response too: the store may be read with the credentials that a catalog vends.
+        // A denial also counts as a response, because the store may be readable with credentials that a catalog vends.
         !has_failed() && self.check().await.map_or_else(|error| error.kind == ErrorKind::Denied, |()| true) && !has_failed()
     }
 
-    /// Has reads fail at once, waiting ones too, until the store responds. Only [`Source::check`] then asks it.
+    /// Turns fail-fast mode on or off. In that mode, new and waiting reads fail immediately until the store responds, and only
+    /// [`Source::check`] sends requests to the store.
     #[doc(hidden)]
     pub fn set_failing_fast(&self, is_on: bool) {
         if let Some(admission) = &self.health.admission {
@@ -70,7 +73,7 @@ impl Source {
         }
     }
 
-    /// Lists one key, within ten seconds.
+    /// Checks the source by listing one key, with a timeout of ten seconds, and records the result as its status.
     pub async fn check(&self) -> Result<()> {
         let silent = |_| {
             Error::new(ErrorKind::Unavailable, format!("{} listing: no response in {} s", self.root, CHECK_TIMEOUT.as_secs()))
@@ -110,7 +113,7 @@ impl SourceRegistry {
     }
 }
 
-/// The released name of these events, by which operators filter the log.
+/// The log target of these events. It keeps its released name, because operators filter the log by it.
 const WATCH_TARGET: &str = "flightcache_server::check::sources";
 
 async fn watch(source: Arc<Source>) {

@@ -4,41 +4,41 @@ use arrow::datatypes::{DataType, Field};
 use chrono::NaiveDate;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// What writers call the directory of NULLs: Hive, Spark and pyarrow the first, `DuckDB` the second.
+/// The directory values that mean NULL. Hive, Spark and pyarrow write the first value, and `DuckDB` writes the second.
 const NULLS: [&str; 2] = ["__HIVE_DEFAULT_PARTITION__", "NULL"];
 
-/// All but the unreserved characters of RFC 3986, as pyarrow and `DuckDB` have it.
+/// The characters to percent-encode: all except the unreserved characters of RFC 3986, as in pyarrow and `DuckDB`.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The partition columns of a set of objects, in the order in which their directories nest.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HiveColumns {
-    /// A column has no readings while all its values are NULL.
+    /// The name and candidate types of each column. The candidate types are `None` while all the column's values are NULL.
     columns: Vec<(String, Option<Readings>)>,
 }
 
-/// The types that all values of a column can be read as, so that no two of them merge.
+/// The types that every value of a column can be parsed as, without two distinct values becoming equal.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Readings {
-    /// Each is a number that prints back the same: `7`, not `07` or `+7`.
+    /// Whether every value is an integer in canonical form: `7`, but not `07` or `+7`.
     is_number: bool,
-    /// Each has two digits, as months, days and hours do.
+    /// Whether every value has exactly two digits, as months, days and hours do.
     is_two_digits: bool,
     is_date: bool,
 }
 
-/// The `key=value` directories of a key (its last segment, the file, aside). A value `None` is NULL.
+/// Returns the name and value of each `key=value` directory in an object key, ignoring the file name. `None` means NULL.
 pub fn directories(key: &str) -> impl Iterator<Item = (String, Option<String>)> {
     let (directories, _file) = key.rsplit_once('/').unwrap_or(("", key));
     directories.split('/').filter_map(|segment| {
         let (name, value) = segment.split_once('=').filter(|(name, _)| !name.is_empty())?;
-        // A `%` that is no escape of UTF-8 stands for itself.
+        // Text whose percent escapes do not decode to UTF-8 is taken literally.
         let decode = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
         Some((decode(name), (!NULLS.contains(&value)).then(|| decode(value))))
     })
 }
 
-/// The name of the directory that [`directories`] reads as this column and value.
+/// Returns the directory name that [`directories`] parses as this column name and value.
 pub fn directory(name: &str, value: Option<&str>) -> String {
     let value = match value {
         None => NULLS[0].to_owned(),
@@ -49,8 +49,9 @@ pub fn directory(name: &str, value: Option<&str>) -> String {
 }
 
 impl HiveColumns {
-    /// The columns of these keys. A column is `Int64` or `Date32` when every value reads as one, `Utf8` otherwise; where
-    /// an object lacks the directory, its value is NULL. Names that differ only in letter case are one column.
+    /// Infers the partition columns of `keys`. A column is `Int64` or `Date32` if every value parses as that type, and `Utf8`
+    /// otherwise. Its value is NULL for an object that lacks the directory. Names that differ only in letter case are one
+    /// column.
     pub fn infer<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
         let mut columns = Self::default();
         for key in keys {
@@ -59,7 +60,7 @@ impl HiveColumns {
         columns
     }
 
-    /// Takes one more key into account. Returns whether that adds a column, or changes a type.
+    /// Updates the columns with one more key. Returns whether the key added a column or changed a column's type.
     pub fn add(&mut self, key: &str) -> bool {
         let mut is_changed = false;
         for (name, value) in directories(key) {
@@ -77,7 +78,7 @@ impl HiveColumns {
         is_changed
     }
 
-    /// The columns.
+    /// Returns the partition columns as nullable Arrow fields.
     pub fn fields(&self) -> Vec<Field> {
         let field = |(name, readings): &(String, Option<Readings>)| {
             Field::new(name, readings.map_or(DataType::Utf8, Readings::data_type), true)

@@ -1,4 +1,4 @@
-//! The keys of a prefix or a glob, as its store lists them.
+//! Lists the objects of a prefix or a glob in its store.
 
 mod ranges;
 mod splits;
@@ -21,31 +21,31 @@ use super::pattern::Pattern;
 use super::source::{ObjectRef, Source};
 use super::url::Cloud;
 
-/// Objects of one table that a request may open.
+/// Maximum number of objects of one table that a request may open.
 pub const MAX_OBJECTS: usize = 100_000;
-/// Bytes that a text takes beside its own, about.
+/// Approximate memory overhead of a string, in bytes, in addition to its contents.
 const TEXT_OVERHEAD_BYTES: usize = 24;
-/// Keys in a full page of S3 or GCS.
+/// Number of keys in a full listing page of S3 or GCS.
 pub const PAGE_KEYS: usize = 1_000;
 
-/// The objects of a prefix or a glob, and when the store was asked for them.
+/// The objects of a prefix or a glob, and the time at which the listing was requested.
 #[derive(Debug)]
 pub struct Listing {
     source: Arc<Source>,
-    /// Sorted by URL.
+    /// The listed objects, sorted by URL.
     objects: Vec<ListedObject>,
-    /// When the request was sent: what the listing says held at that time or later.
+    /// When the request was sent. The listing reflects the state of the store at that time or later.
     pub asked_at: Instant,
 }
 
-/// There may be very many, so none has its URL, which follows from the source.
+/// One object of a listing. Listings can be very large, so the URL is not stored but derived from the source.
 #[derive(Debug)]
 pub struct ListedObject {
     path: Path,
-    /// The version the listing stated.
+    /// The version that the listing reported for the object.
     pub version: Option<Version>,
     pub size: u64,
-    /// When it was written, in milliseconds since 1970.
+    /// When the object was last modified, in milliseconds since the Unix epoch.
     pub modified_ms: i64,
 }
 
@@ -64,7 +64,7 @@ impl ListedObject {
 }
 
 impl Pattern {
-    /// An object as another server has listed it. `None` unless a listing of this pattern could have that key.
+    /// Rebuilds an object that another server has listed. Returns `None` if a listing of this pattern could not contain `key`.
     #[doc(hidden)]
     pub fn listed_object(&self, key: &str, version: Option<Version>, size: u64, modified_ms: i64) -> Option<ListedObject> {
         let path = Path::parse(key).ok().filter(|path| path.as_ref().starts_with(key_beginning(self)))?;
@@ -80,12 +80,11 @@ impl Listing {
         Self { source: Arc::clone(&pattern.source), objects, asked_at }
     }
 
-    /// The number of objects.
     pub fn object_count(&self) -> usize {
         self.objects.len()
     }
 
-    /// One of the objects, which are sorted by URL, and the version that the store stated.
+    /// Returns the object at index `at` in URL order, and the version that the store reported for it.
     pub fn object(&self, at: usize) -> (ObjectRef, Option<Version>) {
         let ListedObject { path, version, .. } = &self.objects[at];
         (self.source.object(path.clone()), version.clone())
@@ -99,46 +98,47 @@ impl Listing {
         &self.objects
     }
 
-    /// As [`ObjectRef::path_in_source`], without making the object.
+    /// Returns [`ObjectRef::path_in_source`] of the object at index `at`, without constructing the object.
     pub fn path_in_source(&self, at: usize) -> &str {
         &self.objects[at].path.as_ref()[self.source.root().len() - self.source.base.len()..]
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the approximate memory size of the listing, in bytes.
     pub fn weight_bytes(&self) -> u64 {
         self.objects.iter().map(ListedObject::weight_bytes).sum()
     }
 }
 
-/// All objects whose URLs start with a pattern's fixed beginning, each with its URL, in any order.
+/// Lists all objects whose URLs start with the pattern's literal prefix. Yields each object with its URL, in any order.
 pub fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObject)>> + Send {
     let metas = metas_beginning(&pattern.source, key_beginning(pattern), None);
     let metas = metas.map_err(|error| store_error(&pattern.url, "listing", &error));
     metas.try_filter_map(move |meta| std::future::ready(Ok(listed(pattern, meta))))
 }
 
-/// Some objects of a listing, each with its URL.
+/// A batch of objects from a listing, each with its URL.
 #[derive(Default)]
 pub struct ListedBatch {
     pub objects: Vec<(String, ListedObject)>,
-    /// The paths of the directories in their source, if one level is listed.
+    /// The paths of the subdirectories, relative to the source's root. Only a listing of one level fills this.
     pub folders: Vec<String>,
-    /// All URLs up to this one have come. Empty if the store lists in no order.
+    /// The URL up to which all objects have been returned. Empty if the store lists in no particular order.
     pub passed: String,
-    /// No other batch follows. The last one need not know that.
+    /// Whether this is known to be the last batch. It may be false even for the last batch.
     pub is_last: bool,
 }
 
-/// The objects of [`list`], with several requests at a time where the store allows that. An object may come twice. An `earlier`
-/// listing of the pattern tells how to divide the work. The first `unsplit_pages` are not divided further, as the reader may stop
-/// there.
+/// Lists the same objects as [`list`], with concurrent requests where the store allows them. An object may be returned twice.
+///
+/// An `earlier` listing of the pattern is used to divide the key space. No range is split further during the first
+/// `unsplit_pages` pages, because the reader may stop there.
 pub fn list_in_parallel<'a>(
     pattern: &'a Pattern,
     earlier: Option<&Listing>,
     unsplit_pages: usize,
 ) -> BoxStream<'a, Result<ListedBatch>> {
     let source = &pattern.source;
-    // Directory buckets cannot start after a key, and not all of Azure's services can.
+    // Parallel listing must start after a given key, which directory buckets and some Azure services cannot do.
     let Backend::Remote(Remote { cloud: Cloud::S3 | Cloud::Gcs, is_directory_bucket: false, pages, .. }) = &source.backend else {
         let batch = |objects: Vec<_>| ListedBatch { is_last: objects.len() < PAGE_KEYS, objects, ..ListedBatch::default() };
         return list(pattern).try_chunks(PAGE_KEYS).map_ok(batch).map_err(|error| error.1).boxed();
@@ -155,7 +155,7 @@ pub fn list_in_parallel<'a>(
     batches.map_err(|error| store_error(&pattern.url, "listing", &error)).boxed()
 }
 
-/// The objects and the directories that lie directly in a prefix.
+/// Lists the objects and directories that are direct children of `prefix`.
 pub fn list_level(prefix: &Pattern) -> BoxStream<'_, Result<ListedBatch>> {
     let root = &prefix.source.root()[prefix.source.base.len()..];
     let batches = level_pages(&prefix.source, key_beginning(prefix)).map_ok(move |page| ListedBatch {
@@ -166,7 +166,7 @@ pub fn list_level(prefix: &Pattern) -> BoxStream<'_, Result<ListedBatch>> {
     batches.map_err(|error| store_error(&prefix.url, "listing", &error)).boxed()
 }
 
-/// What lies directly in the directory of this key, in the store's pages.
+/// Lists the direct children of the directory `key`, one page of the store at a time.
 pub(super) fn level_pages<'a>(source: &'a Source, key: &'a str) -> impl Stream<Item = object_store::Result<ListResult>> + Send {
     async_stream::try_stream! {
         let Backend::Remote(remote) = &source.backend else {
@@ -186,7 +186,7 @@ pub(super) fn level_pages<'a>(source: &'a Source, key: &'a str) -> impl Stream<I
     }
 }
 
-/// The keys that cut `count` ascending keys into ranges of whole pages.
+/// Returns the boundary keys that divide `count` ascending keys into ranges of whole pages.
 fn even_starts<'a>(count: usize, key: impl Fn(usize) -> &'a str) -> Vec<String> {
     let range_keys = PAGE_KEYS * count.div_ceil(PAGE_KEYS * ranges::MAX_RANGES).max(1);
     (range_keys..count).step_by(range_keys).map(|first| key(first - 1).to_owned()).collect()
@@ -196,7 +196,7 @@ fn key_beginning(pattern: &Pattern) -> &str {
     &pattern.fixed_beginning()[pattern.source.base.len()..]
 }
 
-/// An object with its URL, if that has the pattern's fixed beginning.
+/// Converts `meta` to a URL and a listed object. Returns `None` if the URL does not start with the pattern's literal prefix.
 fn listed(pattern: &Pattern, meta: ObjectMeta) -> Option<(String, ListedObject)> {
     let url = [pattern.source.base.as_str(), meta.location.as_ref()].concat();
     let version = Version::new(meta.e_tag.as_deref(), meta.version.as_deref());
@@ -205,7 +205,8 @@ fn listed(pattern: &Pattern, meta: ObjectMeta) -> Option<(String, ListedObject)>
     url.starts_with(pattern.fixed_beginning()).then_some((url, object))
 }
 
-/// At least the objects whose keys have this beginning, and sort `after` a key.
+/// Lists the objects whose keys start with `beginning` and sort after the key `after`. The result may include other objects
+/// too.
 pub(super) fn metas_beginning<'a>(
     source: &'a Source,
     beginning: &'a str,
@@ -217,12 +218,12 @@ pub(super) fn metas_beginning<'a>(
         (Backend::Remote(remote), _) if remote.is_directory_bucket => {
             pages(&*remote.pages, &beginning[..beginning.len() - name.len()], None)
         }
-        // The library drops a blob whose name is the whole prefix.
+        // `object_store` omits a blob whose name equals the prefix, so list with a prefix that is one character shorter.
         (Backend::Remote(Remote { cloud: Cloud::Azure, pages: store, .. }), _) => {
             let last_bytes = name.chars().next_back().map_or(0, char::len_utf8);
             let beginning = &beginning[..beginning.len() - last_bytes];
             let metas = async_stream::try_stream! {
-                // OneLake responds to `startFrom` with an empty listing.
+                // OneLake responds to `startFrom` with an empty listing, so an empty listing is repeated without the offset.
                 let mut is_in_doubt = after.is_some();
                 for await meta in pages(&**store, beginning, after) {
                     is_in_doubt = false;
@@ -242,7 +243,8 @@ pub(super) fn metas_beginning<'a>(
     }
 }
 
-/// Remote stores list keys by any beginning. The library's usual listing takes whole directories only.
+/// Lists the keys that start with `beginning`, using the paginated API. That API accepts any prefix, while the usual listing of
+/// `object_store` accepts only whole directories.
 fn pages<'a>(
     store: &'a dyn PaginatedListStore,
     beginning: &'a str,

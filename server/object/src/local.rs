@@ -1,7 +1,7 @@
-//! The files of a `file://` source. `write.rs` writes and deletes them.
+//! Reads and lists the files of a `file://` source. `write.rs` writes and deletes them.
 //!
-//! What lies behind a symbolic link that leads out of the source is not there: it is neither listed nor read, and nothing tells whether it
-//! exists. Where rights depend on paths, no symbolic link leads anywhere.
+//! A symbolic link that leads out of the source is treated as missing: its target is neither listed nor read, and no response
+//! reveals whether the target exists. If permissions depend on paths, no symbolic link is followed at all.
 
 mod write;
 
@@ -25,12 +25,13 @@ use tokio::task::spawn_blocking;
 
 pub(super) use self::write::{STAGED_PREFIX, StagedFile};
 
-/// Files of a listing that are looked at together.
+/// Maximum number of files whose metadata a listing reads concurrently.
 const FILES_AT_A_TIME: usize = 16;
-/// The entries of one directory that a listing of one level takes. A file system has no pages, so all are in memory at once.
+/// Maximum number of entries in a listing of one directory. A file system has no pagination, so all entries are in memory at
+/// once.
 const MAX_LEVEL_ENTRIES: usize = 200_000;
 
-/// A file system of which only what lies within a directory is there.
+/// An object store over the local file system that exposes only the contents of one directory.
 #[derive(Clone, Debug)]
 pub(super) struct LocalFiles {
     files: LocalFileSystem,
@@ -39,22 +40,22 @@ pub(super) struct LocalFiles {
 
 #[derive(Debug)]
 struct SourceDirectory {
-    /// As it is named.
+    /// The directory's path as configured, with symbolic links unresolved.
     path: PathBuf,
-    /// With symbolic links resolved.
+    /// The directory's path with symbolic links resolved.
     resolved: PathBuf,
-    /// Symbolic links within it are followed.
+    /// Whether symbolic links that stay within the directory are followed.
     follows_links: bool,
 }
 
 impl LocalFiles {
-    /// What lies within the directory at `path`, which has to be there.
+    /// Creates a store for the directory at `path`, which must exist.
     pub(super) fn new(path: &FilePath, follows_links: bool) -> std::io::Result<Self> {
         let root = SourceDirectory { path: path.to_owned(), resolved: std::fs::canonicalize(path)?, follows_links };
         Ok(Self { files: LocalFileSystem::new(), root: Arc::new(root) })
     }
 
-    /// The files in and below those entries of a directory whose names begin with `name`.
+    /// Recursively lists the files under the entries of `directory` whose names start with `name`.
     pub(super) fn list_beginning(&self, directory: &Path, name: &str) -> BoxStream<'static, Result<ObjectMeta>> {
         let root = Arc::clone(&self.root);
         let directories = vec![(file_path(directory), name.to_owned())];
@@ -77,7 +78,7 @@ impl LocalFiles {
             async move {
                 match files.head(&location).await {
                     Ok(meta) => Ok(Some(meta)),
-                    // Gone meanwhile, or of a name that no object has.
+                    // Skip a file that was deleted in the meantime, or whose name is not a valid object key.
                     Err(Error::NotFound { .. } | Error::InvalidPath { .. }) => Ok(None),
                     Err(error) => Err(error),
                 }
@@ -86,7 +87,7 @@ impl LocalFiles {
         metas.try_buffer_unordered(FILES_AT_A_TIME).try_filter_map(|meta| std::future::ready(Ok(meta))).boxed()
     }
 
-    /// A directory itself, if it is there, and what lies directly in it.
+    /// Lists the direct children of `directory`, and the directory itself if it exists.
     pub(super) async fn level(&self, directory: &Path) -> Result<Vec<ListEntry>> {
         let root = Arc::clone(&self.root);
         let directory = file_path(directory);
@@ -95,7 +96,8 @@ impl LocalFiles {
 }
 
 impl SourceDirectory {
-    /// Where a file or directory is in truth. None if it is not there, or if a link leads elsewhere.
+    /// Returns the canonical form of `path`, or `None` if the path does not exist or goes through a link that may not be
+    /// followed.
     fn resolve(&self, path: &FilePath) -> Option<PathBuf> {
         let resolved = std::fs::canonicalize(path).ok()?;
         let is_here = if self.follows_links {
@@ -126,7 +128,8 @@ impl SourceDirectory {
         Ok(prefixes.chain(objects).collect())
     }
 
-    /// The files and the directories that lie directly in a directory, and whose names begin with `name`. More than `max` are an error.
+    /// Returns the files and the subdirectories of `directory` whose names start with `name`. Fails if there are more than
+    /// `max`.
     fn entries(&self, directory: &FilePath, name: &str, max: usize) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> {
         let (mut files, mut directories) = (Vec::new(), Vec::new());
         let failed = |e| Error::Generic { store: "file", source: format!("{}: {e}", directory.display()).into() };
@@ -145,7 +148,7 @@ impl SourceDirectory {
                 continue;
             }
             let path = entry.path();
-            // Before anything is asked of what is behind it.
+            // Check a symbolic link before anything below inspects its target.
             if entry.file_type().map_err(failed)?.is_symlink() && !self.leads_on(directory, &path) {
                 continue;
             }
@@ -162,7 +165,8 @@ impl SourceDirectory {
         Ok((files, directories))
     }
 
-    /// Whether a link in a directory leads to something in the source that the directory does not lie in itself.
+    /// Returns whether `link` may be followed: its target must be in the source, and must not be `directory` or one of its
+    /// ancestors.
     fn leads_on(&self, directory: &FilePath, link: &FilePath) -> bool {
         let leads_back =
             |target: &PathBuf| directory.ancestors().any(|above| std::fs::canonicalize(above).ok().as_ref() == Some(target));
@@ -178,7 +182,7 @@ fn file_path(location: &Path) -> PathBuf {
     PathBuf::from(format!("/{location}"))
 }
 
-/// Sources are written by `write.rs`.
+/// Returns the error for a write operation, which this store does not implement. Writes go through `write.rs` instead.
 fn unused<T>(operation: &str) -> Result<T> {
     Err(Error::NotImplemented { operation: operation.to_owned(), implementer: "LocalFiles".to_owned() })
 }
@@ -237,7 +241,7 @@ mod tests {
 
     use super::*;
 
-    /// A source in `lake/`, and what it must not tell of in `beyond/`.
+    /// Creates a source in `lake/`, and files in `beyond/` that the source must not reveal.
     fn files(follows_links: bool) -> (TempDir, LocalFiles) {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);

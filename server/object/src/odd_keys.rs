@@ -1,19 +1,21 @@
-//! Keys that S3 allows and `object_store` cannot name: with empty segments (`a//b`), `.` or `..` segments, or control characters.
+//! Handles keys that S3 allows but `object_store` cannot represent: keys with empty segments (`a//b`), `.` or `..` segments, or
+//! control characters.
 //!
-//! The library fails a whole listing for one such key. So these keys are marked in the store's response before the library parses it. A
-//! marked key cannot be read, but a table that it is no part of can.
+//! One such key makes `object_store` fail a whole listing, so these keys are marked in the store's response before it is
+//! parsed. A marked key cannot be read, but tables that do not include the key remain readable.
 
 use std::borrow::Cow;
 
-/// Begins each segment that the library would refuse. A noncharacter: Unicode reserves it for internal use.
+/// The character that marks a segment which `object_store` would reject. It is a noncharacter, which Unicode reserves for
+/// internal use.
 const MARK: char = '\u{fdd0}';
 
-/// The key as the store has it, if it was marked. Control characters stay replaced.
+/// Returns `url` without its marks, or `None` if it has no mark. Control characters that were replaced are not restored.
 pub fn unreadable_key(url: &str) -> Option<String> {
     url.contains(MARK).then(|| url.replace(MARK, ""))
 }
 
-/// Marks the odd keys in the XML of a listing, which has them in elements of this name.
+/// Marks the keys that `object_store` would reject in the XML of a listing. `element` names the XML elements that hold keys.
 pub(super) fn mark_keys(xml: &str, element: &str) -> String {
     let start_tag = &*format!("<{element}>");
     let end_tag = &*format!("</{element}>");
@@ -23,7 +25,7 @@ pub(super) fn mark_keys(xml: &str, element: &str) -> String {
         && let Some((key, after)) = after.split_once(end_tag)
     {
         marked.extend([before, start_tag]);
-        // A closing slash is a directory's marker, which the library takes.
+        // A trailing slash denotes a directory marker, which `object_store` accepts.
         let (key, end) = key.strip_suffix('/').map_or((key, ""), |key| (key, "/"));
         for (at, segment) in key.split('/').enumerate() {
             marked.extend([if at == 0 { "" } else { "/" }, &mark_segment(segment)]);
@@ -53,7 +55,7 @@ fn mark_segment(segment: &str) -> Cow<'_, str> {
     marked.replace(|c: char| c.is_ascii_control(), &replacement).into()
 }
 
-/// Whether the number of an XML character reference, `13` or `xD`, is that of a control character.
+/// Returns whether the number in an XML character reference, such as `13` or `xD`, denotes a control character.
 fn is_control(number: &str) -> bool {
     let code = number.strip_prefix('x').map_or_else(|| number.parse(), |hex| u8::from_str_radix(hex, 16));
     code.is_ok_and(|code| code.is_ascii_control())

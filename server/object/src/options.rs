@@ -1,4 +1,4 @@
-//! A source's options over the variables of its cloud.
+//! Merges a source's options with the environment variables of its cloud. The options take precedence.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -14,35 +14,35 @@ use super::url::Cloud;
 pub const INT96_OPTION: &str = "int96";
 /// The option that says how long a source is served from the cache while its store is down.
 pub const STALE_IF_ERROR_OPTION: &str = "stale_if_error";
-/// The option that has the tables of a source take their schemas from all their files, whatever a request reads.
+/// The option that makes a source's tables infer their schemas from all their files, whichever files a request reads.
 pub const FULL_SCHEMA_OPTION: &str = "full_schema";
 /// The option that gives the tables of a source the column `folder_time`.
 #[doc(hidden)]
 pub const FOLDER_TIME_OPTION: &str = "folder_time";
-/// The option that has a line for each pattern of the folders that the tables of a source leave out.
+/// The option that lists patterns, one per line, for the folders that a source's tables leave out.
 #[doc(hidden)]
 pub const EXCLUDE_OPTION: &str = "exclude";
-/// The option that names a PEM file of further certificate authorities.
+/// The option that names a PEM file with additional certificate authorities.
 pub(super) const CA_BUNDLE: &str = "ca_bundle";
 
-/// How a declared root is reached.
+/// The configuration of a source: its URL, and how to access its store.
 pub struct SourceConfig<'a> {
     /// `s3://bucket/prefix/`, the same with `gs://`, `az://` or `abfss://`, or `file:///directory/`.
     pub url: &'a str,
-    /// Bound on staleness.
+    /// How stale the cached data of the source may be.
     pub freshness: Freshness,
-    /// Options by `object_store`'s names, over the cloud's variables; and, for any store, `int96`, `stale_if_error`,
-    /// `full_schema`, `folder_time` and `exclude`.
+    /// Store options, named as in `object_store`, which override the cloud's environment variables. Every store also accepts
+    /// `int96`, `stale_if_error`, `full_schema`, `folder_time` and `exclude`.
     pub options: &'a BTreeMap<String, String>,
-    /// Time that one request may go without a response.
+    /// Maximum time that one request waits for a response.
     pub timeout: Duration,
-    /// Times that a failed request is sent again.
+    /// Maximum number of retries of a failed request.
     pub retries: usize,
-    /// Whether symbolic links are followed. They must not be where rights depend on paths.
+    /// Whether symbolic links are followed. This must be false if permissions depend on paths.
     pub follows_links: bool,
 }
 
-/// The process's variables. An empty one counts as unset.
+/// The environment variables of the process. An empty variable counts as unset.
 pub(super) type Variables = HashMap<String, String>;
 
 pub(super) fn variables() -> Variables {
@@ -50,12 +50,13 @@ pub(super) fn variables() -> Variables {
     text.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// The options of one source, by `object_store`'s keys `K`. Errors are messages without the source's name.
+/// The options of one source, keyed by the `object_store` configuration key `K`. `own` holds the options set on the source, and
+/// `inherited` holds those from environment variables. Error messages do not name the source.
 #[derive(Clone)]
 pub(super) struct Options<K> {
     own: HashMap<K, String>,
     inherited: HashMap<K, String>,
-    /// The source's options that `object_store` does not have.
+    /// The source's options that have no `object_store` configuration key.
     extra: HashMap<&'static str, String>,
 }
 
@@ -109,17 +110,17 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
         keys.iter().any(|key| self.own.contains_key(key))
     }
 
-    /// Whether an option is true, in any spelling that `object_store` takes.
+    /// Returns whether an option is true, in any spelling that `object_store` accepts.
     pub(super) fn is_on(&self, key: K) -> bool {
         self.get(key).is_some_and(is_true)
     }
 
-    /// Sets an option of the source, unless it has that one.
+    /// Sets one of the source's own options, unless the source already sets it.
     pub(super) fn own_default(&mut self, key: K, value: &str) {
         self.own.entry(key).or_insert_with(|| value.to_owned());
     }
 
-    /// Sets an option as a variable would, unless a variable does.
+    /// Sets an option as if it came from an environment variable, unless a variable already sets it.
     pub(super) fn inherited_default(&mut self, key: K, value: &str) {
         self.inherited.entry(key).or_insert_with(|| value.to_owned());
     }
@@ -128,7 +129,7 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
         self.inherited.retain(|key, _| !keys.contains(key));
     }
 
-    /// Ignores the variables of a group if the source sets any option of it.
+    /// Ignores the environment variables for all keys in `group` if the source sets any of those keys itself.
     pub(super) fn own_group_wins(&mut self, group: &[K]) {
         if self.has_own(group) {
             self.ignore_variables(group);
@@ -140,7 +141,7 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
         inherited.chain(&self.own).map(|(key, value)| (*key, value.as_str()))
     }
 
-    /// The settings of the source's HTTP client. `client_key` finds them among the keys.
+    /// Builds the settings of the source's HTTP client. `client_key` maps a key to its HTTP client key, if it has one.
     pub(super) fn client(
         &self,
         client_key: impl Fn(K) -> Option<ClientConfigKey>,
@@ -154,7 +155,7 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
                     let timeout = humantime::parse_duration(value);
                     settings.timeout = Some(timeout.map_err(|_| format!("timeout is {value:?}, and no duration such as 30s"))?);
                 }
-                // It may have a password, so the error does not quote it.
+                // The proxy URL may contain a password, so the error does not quote it.
                 Some(ClientConfigKey::ProxyUrl) if reqwest::Proxy::all(value).is_err() => {
                     return Err("proxy_url is no URL such as http://proxy.example:3128".to_owned());
                 }
@@ -162,7 +163,8 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
                 None => {}
             }
         }
-        // The library's timeout would cut off a body that keeps flowing, and its refusal of `http://` names no cause.
+        // The transport does both checks itself. The timeout of `object_store` would cut off a body that is still arriving, and
+        // its error for `http://` does not state the cause.
         settings.options = settings.options.with_timeout_disabled().with_allow_http(true);
         if let Some(path) = self.extra(CA_BUNDLE).or(inherited_ca_bundle) {
             let pem = std::fs::read(path).and_then(flightcache_proto::saved::lines);
@@ -176,12 +178,12 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
     }
 }
 
-/// How a source's store, and the services that issue its credentials, are reached.
+/// The HTTP client settings for a source's store, and for the services that issue its credentials.
 #[derive(Clone)]
 pub(super) struct ClientSettings {
     pub(super) options: ClientOptions,
     pub(super) allows_http: bool,
-    /// The source's own timeout.
+    /// The request timeout from the source's own options, if they set one.
     pub(super) timeout: Option<Duration>,
 }
 
@@ -189,13 +191,13 @@ pub(super) fn is_true(value: &str) -> bool {
     matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "on" | "yes" | "y")
 }
 
-/// The library panics when it signs a request to an endpoint that is no URL.
+/// Checks that `endpoint` is an HTTP or HTTPS URL. `object_store` panics when it signs a request to an invalid endpoint.
 pub(super) fn check_endpoint(endpoint: Option<&str>) -> Result<(), String> {
     let is_url = |text: &str| {
         text.parse::<http::Uri>().is_ok() && url::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
     };
     match endpoint.filter(|endpoint| !is_url(endpoint)) {
-        // What stands before an `@` may be a password.
+        // The text before an `@` may be a password, so the error omits it.
         Some(text) => Err(format!(
             "the endpoint {:?} is no URL such as https://store.example:9000",
             text.rsplit('@').next().unwrap_or(text)

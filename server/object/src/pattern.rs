@@ -17,19 +17,20 @@ pub struct Pattern {
     pub(super) source: Arc<Source>,
     /// The canonical URL.
     pub(super) url: String,
-    /// `None` for a prefix. An invalid glob may still be a key, so its error waits until no key is found.
+    /// The compiled glob, or `None` for a prefix. An invalid glob may still be a literal key, so its error is reported only if
+    /// no key is found.
     glob: Option<Result<Glob>>,
 }
 
 #[derive(Clone)]
 struct Glob {
-    /// Matches whole URLs, without a closing `/`.
+    /// The matcher for whole URLs, without a trailing `/`.
     whole: GlobMatcher,
-    /// The segments that spell out the first character of a hidden name, such as `_tmp*`.
+    /// Matchers for the glob's segments that explicitly start with `_` or `.`, as hidden names do. An example is `_tmp*`.
     hidden: Vec<GlobMatcher>,
 }
 
-/// How a key belongs to a pattern. Of all keys, only those of the first kind that occurs are the pattern's.
+/// How a key matches a pattern, in order of precedence. A pattern selects only the keys of the first kind that has any match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyMatch {
     /// The key is the pattern's text, wildcard characters included.
@@ -57,74 +58,75 @@ impl Pattern {
         Self { source, url, glob }
     }
 
-    /// The URL that a request named.
+    /// Returns the canonical URL of the prefix or glob.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The stated bound on staleness.
+    /// Returns the freshness bound of the pattern's source.
     pub fn freshness(&self) -> Freshness {
         self.source.freshness()
     }
 
-    /// What its source says of tables.
+    /// Returns the table options of the pattern's source.
     #[doc(hidden)]
     pub fn table_options(&self) -> &super::TableOptions {
         &self.source.tables
     }
 
-    /// The root of its source.
+    /// Returns the root URL of the pattern's source.
     #[doc(hidden)]
     pub fn root(&self) -> &str {
         self.source.root()
     }
 
-    /// Whether an object with this URL could belong to it. No I/O.
+    /// Returns whether an object at `url` could match this pattern. Does no I/O.
     pub fn matches(&self, url: &str) -> bool {
         self.key_match(url).is_some()
     }
 
-    /// What the URLs of all its objects begin with: its text up to the first wildcard.
+    /// Returns the pattern's literal prefix: its URL up to the first wildcard. Every matching URL starts with this prefix.
     pub fn fixed_beginning(&self) -> &str {
         if self.glob.is_some() { fixed_beginning(&self.url) } else { &self.url }
     }
 
-    /// Whether it is a directory, and no glob.
+    /// Returns whether the pattern is a directory rather than a glob.
     #[doc(hidden)]
     pub fn is_prefix(&self) -> bool {
         self.glob.is_none()
     }
 
-    /// Its URL below its source's root.
+    /// Returns the pattern's URL relative to the root of its source.
     #[doc(hidden)]
     pub fn path_in_source(&self) -> &str {
         &self.url[self.source.root().len()..]
     }
 
-    /// The directory at a path in its source. The path is taken literally, and no rights are checked.
+    /// Returns the pattern for the directory at `path` in the same source. The path is taken literally, and no permissions are
+    /// checked.
     #[doc(hidden)]
     #[must_use]
     pub fn folder(&self, path: &str) -> Self {
         Self { source: Arc::clone(&self.source), url: [self.source.root(), path].concat(), glob: None }
     }
 
-    /// The directory that all its objects lie in.
+    /// Returns the URL of the directory that contains all matching objects.
     pub fn scope(&self) -> &str {
         scope_of(&self.url)
     }
 
-    /// The object of this name in its directory; `None` if it is a glob.
+    /// Returns the object called `name` in this pattern's directory, or `None` if the pattern is a glob or the key is invalid.
     pub fn below(&self, name: &str) -> Option<ObjectRef> {
         let path = Path::parse(format!("{}{name}", &self.url[self.source.base.len()..])).ok()?;
         self.glob.is_none().then(|| self.source.object(path))
     }
 
-    /// Why its text is no valid glob, if it is none.
+    /// Returns the compile error if the pattern contains wildcards but is not a valid glob.
     pub fn glob_error(&self) -> Option<&Error> {
         self.glob.as_ref()?.as_ref().err()
     }
 
-    /// How an object belongs to it, and the part of the object's URL below the directory that was named or matched.
+    /// Returns how `url` matches this pattern, and the part of `url` below the directory that the pattern names or matches.
     pub fn key_match<'a>(&self, url: &'a str) -> Option<(KeyMatch, &'a str)> {
         let is_directory = self.url.ends_with('/');
         match url.strip_prefix(&self.url) {
@@ -141,12 +143,13 @@ impl Pattern {
         ends.find(|&end| glob.whole.is_match(&url[..end])).map(|end| (KeyMatch::InMatchedDirectory, &url[end + 1..]))
     }
 
-    /// Whether the glob spells out a hidden name, so that a wildcard is not what matched it.
+    /// Returns whether the glob matches the name `hidden` with an explicit leading `_` or `.`, rather than only with a
+    /// wildcard.
     pub fn spells_out(&self, hidden: &str) -> bool {
         matches!(&self.glob, Some(Ok(glob)) if glob.hidden.iter().any(|segment| segment.is_match(hidden)))
     }
 
-    /// Whether the glob ends in a name or an extension without wildcards, such as `*.dat`.
+    /// Returns whether the glob ends in a name or an extension without wildcards, as `*.dat` does.
     pub fn names_its_extension(&self) -> bool {
         let last = self.url.rsplit(['/', '.']).next().unwrap_or_default();
         !last.contains(['*', '?'])
@@ -157,13 +160,13 @@ impl Pattern {
     }
 }
 
-/// A URL's text up to its first wildcard.
+/// Returns the part of `url` before its first wildcard.
 pub fn fixed_beginning(url: &str) -> &str {
     &url[..url.find(GLOB_CHARS).unwrap_or(url.len())]
 }
 
 fn compile(glob: &str) -> Result<GlobMatcher, String> {
     let glob = GlobBuilder::new(glob).literal_separator(true).build().map_err(|e| format!("not a valid glob: {e}"))?;
-    // The library trusts its own translation to be small enough to compile.
+    // `globset` assumes that the regular expression that it generates is small enough to compile, and panics otherwise.
     std::panic::catch_unwind(|| glob.compile_matcher()).map_err(|_| "too large a glob".to_owned())
 }

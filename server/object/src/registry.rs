@@ -24,10 +24,10 @@ use super::status::Health;
 use super::table_options::TableOptions;
 use super::url::{Cloud, RequestUrl, UrlKind, scope_of};
 
-/// An error names so many of the sources.
+/// Maximum number of sources that an error message lists.
 const MAX_NAMED_SOURCES: usize = 8;
 
-/// What a request URL stands for.
+/// The object or set of objects that a request URL refers to.
 pub enum UrlTarget {
     /// One object.
     Object(ObjectRef),
@@ -35,20 +35,20 @@ pub enum UrlTarget {
     Many(Pattern),
 }
 
-/// Tells whether something holds of a URL.
+/// A shared predicate on URLs.
 type UrlPredicate = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// All declared roots.
+/// The registry of all declared sources, which resolves URLs to objects.
 #[derive(Clone, Default)]
 pub struct SourceRegistry {
     sources: Vec<Arc<Source>>,
-    /// Tells whether a URL lies in a source of another server.
+    /// A predicate that returns whether a URL is in a source of another server.
     is_elsewhere: Option<UrlPredicate>,
     scratch: Option<Arc<Scratch>>,
     defaults: Option<SourceDefaults>,
 }
 
-/// How the server opens a root that is not declared.
+/// The settings with which the server opens a root that is not declared as a source.
 #[derive(Clone)]
 pub struct SourceDefaults {
     pub freshness: Freshness,
@@ -58,14 +58,15 @@ pub struct SourceDefaults {
 }
 
 impl ObjectRef {
-    /// The directory of the same name. Rights to an object's URL cover all below it.
+    /// Returns the pattern for the directory with the same name as this object. Permission to read an object's URL also covers
+    /// everything below that URL.
     pub fn as_directory(&self) -> Pattern {
         Pattern::new(Arc::clone(&self.source), format!("{}/", self.url))
     }
 }
 
 impl UrlTarget {
-    /// Whether an object with this URL belongs to it. No I/O.
+    /// Returns whether an object at `url` belongs to this target. Does no I/O.
     pub fn matches(&self, url: &str) -> bool {
         match self {
             Self::Object(object) => object.url() == url,
@@ -95,13 +96,14 @@ impl SourceRegistry {
         Ok(self.with_root(root, store, source.freshness, int96, window, tables))
     }
 
-    /// Allows [`SourceRegistry::with_undeclared`].
+    /// Sets the settings for undeclared roots, which enables [`SourceRegistry::with_undeclared`].
     #[must_use]
     pub fn with_defaults(self, defaults: SourceDefaults) -> Self {
         Self { defaults: Some(defaults), ..self }
     }
 
-    /// A copy with one more root in an object store, for the one table there. Makes no request.
+    /// Returns a copy of the registry with `url` as an additional root, for reading the one table there. The URL must be in a
+    /// remote object store. Sends no request.
     pub fn with_undeclared(&self, url: &str, options: &BTreeMap<String, String>) -> Result<Self> {
         let is_remote = url.split_once("://").is_some_and(|(scheme, _)| Cloud::of_scheme(scheme).is_some());
         let Some(SourceDefaults { freshness, timeout, retries, metrics }) = self.defaults.as_ref().filter(|_| is_remote) else {
@@ -115,13 +117,13 @@ impl SourceRegistry {
         self.clone().with_source(&source, metrics)
     }
 
-    /// Adds a root served by a store of the caller's, whose paths are the keys after `s3://bucket/` (or `file:///`).
+    /// Adds a root that is backed by `store`. The store's paths are the keys after `s3://bucket/` (or `file:///`).
     pub fn with_store(self, url: &str, store: Arc<dyn ObjectStore>, freshness: Freshness) -> Result<Self> {
         let store = OpenStore { store, backend: Backend::Other, health: Health::default() };
         Ok(self.with_root(root_of(url)?, store, freshness, Int96Unit::default(), None, TableOptions::default()))
     }
 
-    /// Adds the root `scratch://`. Revalidating it is a look-up in memory, so it is always fresh.
+    /// Adds the root `scratch://`. Revalidation is only a lookup in memory, so every request revalidates.
     #[must_use]
     pub fn with_scratch(mut self, scratch: Arc<Scratch>) -> Self {
         let store = OpenStore { store: scratch.object_store(), backend: Backend::Other, health: Health::default() };
@@ -136,13 +138,13 @@ impl SourceRegistry {
         )
     }
 
-    /// The store behind `scratch://`, if this server has one.
+    /// Returns the store behind `scratch://`, if this server has one.
     pub fn scratch(&self) -> Option<&Arc<Scratch>> {
         self.scratch.as_ref()
     }
 
-    /// Serves the sources that were added so far from the cache for this long beyond their freshness, while their stores are down. A source's
-    /// own `stale_if_error` wins. Zero changes nothing.
+    /// Lets the sources added so far be served from the cache for `window` beyond their freshness bound while their stores are
+    /// down. A source's own `stale_if_error` takes precedence. A zero window changes nothing.
     #[must_use]
     pub fn with_stale_if_error(mut self, window: Duration) -> Self {
         for source in self.sources.iter_mut().filter(|source| !source.has_own_window && !window.is_zero()) {
@@ -185,24 +187,27 @@ impl SourceRegistry {
         self
     }
 
-    /// The same among other servers. `is_elsewhere` tells whether a URL lies in a source of one of them.
+    /// Makes the registry aware of other servers. `is_elsewhere` returns whether a URL is in a source of another server.
     #[must_use]
     pub fn among(self, is_elsewhere: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
         Self { is_elsewhere: Some(Arc::new(is_elsewhere)), ..self }
     }
 
-    /// All roots.
+    /// Returns an iterator over all sources, longest root first.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Source>> {
         self.sources.iter()
     }
 
-    /// What a URL stands for; denied, without any I/O, when the caller may not read all of it, or when it is outside every source;
-    /// unavailable when only other servers have its source. Only this and [`SourceRegistry::object`] lead from a URL to an object.
+    /// Resolves `url` to an object or a pattern, without any I/O.
+    ///
+    /// Fails with `Denied` if the caller may not read all of the target, or if the URL is outside every source. Fails with
+    /// `Unavailable` if only other servers have its source. This method and [`SourceRegistry::object`] are the only ways to get
+    /// an object from a URL.
     pub fn resolve(&self, url: &str, caller: &Caller) -> Result<UrlTarget> {
         let url = &*canonical(url);
         let kind = RequestUrl::parse(url)?.kind;
         let is_open = |url: &str| caller.may_read(url) && self.sources.iter().any(|source| url.starts_with(&source.root));
-        // A directory without its closing slash, where the source or the caller's rights begin with the slash.
+        // Treat the URL as a directory if a source or a permission covers it only with a trailing slash.
         if kind == UrlKind::Object && !is_open(url) && is_open(&format!("{url}/")) {
             return self.resolve(&format!("{url}/"), caller);
         }
@@ -214,7 +219,7 @@ impl SourceRegistry {
         })
     }
 
-    /// The object at exactly this URL, whose key is taken literally, wildcard characters too. Prefixes are refused.
+    /// Returns the object at exactly `url`. The key is taken literally, including wildcard characters. A prefix is an error.
     pub fn object(&self, url: &str, caller: &Caller) -> Result<ObjectRef> {
         let url = &*canonical(url);
         RequestUrl::parse_literal(url)?;
@@ -225,14 +230,15 @@ impl SourceRegistry {
         self.literal(url, caller)
     }
 
-    /// The innermost source of a canonical URL that ends in `/` and is taken literally. The caller of this checks rights.
+    /// Returns the innermost source that contains the directory `url`, which must be canonical, ends in `/`, and is taken
+    /// literally. The caller must check permissions.
     pub fn source_of_directory(&self, url: &str) -> Result<&Arc<Source>> {
         RequestUrl::parse_literal(url)?;
         self.source_of(url, &Caller::everybody())
     }
 
-    /// Reads the objects below a directory with a catalog's credentials from now on, through all clones of this registry. The directory has
-    /// to lie in a source. Stores other than S3 and GCS keep their own credentials.
+    /// Makes all clones of this registry read the objects below `directory` with a catalog's credentials from now on. The
+    /// directory must be in a source. Stores other than S3 and GCS keep their own credentials.
     pub fn vend(&self, directory: &str, credentials: &ExpiringKeys, renewer: &Renewer) -> Result<()> {
         let around = self.source_of_directory(directory)?;
         let within =
@@ -251,8 +257,10 @@ impl SourceRegistry {
         Ok(source.object(path.map_err(|e| Error::invalid(format!("{url:?} is not a valid object key: {e}")))?))
     }
 
-    /// The source of a checked URL that the caller may read. Sources and roles have no wildcard characters, so they cover a key with such
-    /// characters exactly if they cover its scope.
+    /// Returns the source of a validated URL, after checking that the caller may read the URL.
+    ///
+    /// Sources and roles contain no wildcard characters, so they cover a key with such characters exactly if they cover its
+    /// scope, which is the directory before the first wildcard.
     fn source_of(&self, url: &str, caller: &Caller) -> Result<&Arc<Source>> {
         let scope = scope_of(url);
         caller.check_read(scope)?;
@@ -271,7 +279,7 @@ impl SourceRegistry {
         })
     }
 
-    /// The end of a sentence that names what a caller may read.
+    /// Returns a suffix for an error message that lists the URLs which the caller may read.
     fn readable_by(&self, caller: &Caller) -> String {
         let mut readable: Vec<String> = self.sources.iter().flat_map(|source| caller.readable_within(&source.root)).collect();
         readable.sort_unstable();
@@ -286,7 +294,7 @@ impl SourceRegistry {
     }
 }
 
-/// The canonical URL of a source, ending in `/`.
+/// Validates the URL of a source, and returns its canonical form, ending in `/`.
 fn root_of(url: &str) -> Result<String> {
     if url.starts_with(SCRATCH_ROOT) {
         return Err(Error::invalid(format!("source {url:?}: scratch:// is not declared as a source; set --scratch-capacity")));
@@ -296,7 +304,7 @@ fn root_of(url: &str) -> Result<String> {
     if RequestUrl::parse(&root)?.kind != UrlKind::Prefix {
         return Err(Error::invalid(format!("source {url:?} is not a plain prefix")));
     }
-    // The bucket becomes a part of a request's URL as it stands.
+    // The bucket name is inserted into request URLs without escaping.
     let authority = root.split('/').nth(2).unwrap_or_default();
     if !authority.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._@$:".contains(&byte)) {
         return Err(Error::invalid(format!("source {url:?}: {authority:?} is no name of a bucket or container")));

@@ -1,12 +1,13 @@
-//! Serving from the cache while a store is down: `--stale-if-error`.
+//! Serves stale values from the cache while a store is down, which implements `--stale-if-error`.
 //!
-//! A cache that holds a value beyond its freshness bound, but within the window after it, calls [`Revalidation::serve`]:
+//! A cache calls [`Revalidation::serve`] for a value that is past its freshness bound but still within the stale window:
 //!
-//! 1. The revalidation starts in the background, and the request waits for it. All waits of one request take two seconds at most.
-//! 2. Any result but `Unavailable` is the store's response, and the request gets it. A cache invalidates what such an error is about.
-//! 3. Otherwise the request gets the cached value, whose age stays as it is, and its statistics say `stale`.
+//! 1. The revalidation starts in the background, and the request waits for it. One request waits at most two seconds in total.
+//! 2. Any result except `Unavailable` counts as the store's response and is returned to the request. If that result is an
+//!    error, the cache invalidates the affected value.
+//! 3. Otherwise the request gets the cached value, and its statistics report `stale`. The value's age is not reset.
 //!
-//! `origin.rs` knows when a store is down. Then requests do not wait, and share one revalidation.
+//! `origin.rs` tracks whether a store is down. While it is down, requests do not wait, and they share one revalidation.
 
 mod origin;
 #[cfg(test)]
@@ -24,13 +25,13 @@ use tokio::time::Instant;
 pub use self::origin::{Origin, Outcome, Subject};
 use super::freshness::Freshness;
 
-/// A source counts as serving stale for this long after its last stale response, unless a revalidation succeeds.
+/// How long a source is reported as serving stale data after its last stale response, unless a revalidation succeeds first.
 const SHOWN_FOR: Duration = Duration::from_mins(1);
 
 /// How the cached values of one source are revalidated.
 #[derive(Debug)]
 pub struct Revalidation {
-    /// How long after its freshness bound a value may be served. Zero is off.
+    /// How long after its freshness bound a value may be served during an outage. Zero disables stale serving.
     window: Duration,
     store: Arc<Origin>,
     /// When a stale value was last served. The lock guards this field only.
@@ -43,7 +44,7 @@ impl Revalidation {
         Self { window, store: Arc::default(), served_at: Mutex::default(), stale_responses: OnceLock::new() }
     }
 
-    /// Has stale responses counted. Only the first call counts.
+    /// Sets the metric that counts stale responses. Calls after the first have no effect.
     pub fn count_in(&self, stale_responses: &IntCounter) {
         let _ = self.stale_responses.set(stale_responses.clone());
     }
@@ -52,17 +53,17 @@ impl Revalidation {
         !self.window.is_zero()
     }
 
-    /// Whether a stale value was served in the last minute, and no revalidation has succeeded since.
+    /// Returns whether a stale value was served in the last minute, and no revalidation has succeeded since.
     pub fn is_serving_stale(&self) -> bool {
         self.served_at().is_some_and(|at| at.elapsed() < SHOWN_FOR)
     }
 
-    /// The source's object store.
+    /// Returns the outage tracker of the source's object store.
     pub fn store(&self) -> &Arc<Origin> {
         &self.store
     }
 
-    /// The bound on the age of a value that is served during an outage.
+    /// Returns `freshness` extended by the stale window, which bounds the age of a value that is served during an outage.
     pub fn extend(&self, freshness: Freshness) -> Freshness {
         match freshness {
             Freshness::Ttl(ttl) => Freshness::Ttl(ttl.saturating_add(self.window)),
@@ -71,20 +72,21 @@ impl Revalidation {
         }
     }
 
-    /// Whether a value with this TTL and age may be served during an outage.
+    /// Returns whether a value with this TTL and age may be served during an outage.
     pub fn covers(&self, ttl: Duration, age: Duration) -> bool {
         self.is_on() && age < ttl.saturating_add(self.window)
     }
 
-    /// Whether a failed revalidation has to invalidate the cached value, so that a later outage does not serve it.
+    /// Returns whether a revalidation that failed with `error` must invalidate the cached value, so that it is not served in a
+    /// later outage.
     pub fn is_invalidated_by(&self, error: &Error) -> bool {
         self.is_on() && error.kind != ErrorKind::Unavailable
     }
 
-    /// The result of `revalidate`, or else the `cached` value if `origin` does not respond in time.
+    /// Returns the result of `revalidate`, or the `cached` value if `origin` is unavailable or does not respond in time.
     ///
-    /// `revalidate` has to ask the origin and update the cache. `cached` is called after the wait, so a value that was invalidated meanwhile
-    /// is not served: without one, the request waits for the origin after all.
+    /// `revalidate` must query the origin and update the cache. `cached` is called after the wait, so a value that was
+    /// invalidated in the meantime is not served. If `cached` returns `None`, the request keeps waiting for the origin.
     pub async fn serve<T: Send + 'static>(
         self: &Arc<Self>,
         origin: &Arc<Origin>,

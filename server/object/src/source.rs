@@ -11,22 +11,22 @@ use super::freshness::Freshness;
 use super::revalidation::Revalidation;
 use super::status::Health;
 
-/// One declared root.
+/// A declared root in an object store, with its client and settings.
 #[derive(Clone)]
 pub struct Source {
     /// Canonical URL, ending in `/`.
     pub(super) root: String,
-    /// `s3://bucket/` or `file:///`: what stands before an object's key.
+    /// The part of a URL before an object's key, such as `s3://bucket/` or `file:///`.
     pub(super) base: String,
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) freshness: Freshness,
     pub(super) backend: Backend,
     pub(super) health: Arc<Health>,
     pub(super) revalidation: Arc<Revalidation>,
-    /// Whether the source has its own window for outages.
+    /// Whether the source sets its own `stale_if_error` window, which overrides the server's.
     pub(super) has_own_window: bool,
     pub(super) int96: Int96Unit,
-    /// The roots and units of the sources that lie within this one. Their objects are reached through its listings too.
+    /// The root and INT96 unit of each source nested within this source. Listings of this source also return their objects.
     pub(super) int96_within: Vec<(String, Int96Unit)>,
     #[doc(hidden)]
     pub tables: super::TableOptions,
@@ -35,10 +35,10 @@ pub struct Source {
 /// The unit in which the INT96 timestamps of Spark, Hive and Impala are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Int96Unit {
-    /// Any year fits.
+    /// Microseconds, which can represent any year.
     #[default]
     Microseconds,
-    /// The years 1677 to 2262 fit. Another value is an error.
+    /// Nanoseconds, which can represent the years 1677 to 2262. A value outside that range is an error.
     Nanoseconds,
 }
 
@@ -63,22 +63,23 @@ impl fmt::Debug for ObjectRef {
 }
 
 impl Source {
-    /// Canonical root URL, ending in `/`.
+    /// Returns the canonical root URL, which ends in `/`.
     pub fn root(&self) -> &str {
         &self.root
     }
 
-    /// The stated bound on staleness.
+    /// Returns the configured bound on the staleness of the source's cached data.
     pub fn freshness(&self) -> Freshness {
         self.freshness
     }
 
-    /// Decides what is served from the cache while the store is down.
+    /// Returns the policy that decides what is served from the cache while the store is down.
     pub fn revalidation(&self) -> &Arc<Revalidation> {
         &self.revalidation
     }
 
-    /// The unit in which an object's INT96 timestamps are read: that of its innermost source, by whichever URL it is reached.
+    /// Returns the unit in which the INT96 timestamps of the object at `url` are read. The innermost source that contains the
+    /// object decides, even if the object was found through an outer source.
     pub fn int96(&self, url: &str) -> Int96Unit {
         let around = self.int96_within.iter().filter(|(root, _)| url.starts_with(root));
         around.max_by_key(|(root, _)| root.len()).map_or(self.int96, |(_, unit)| *unit)
@@ -90,7 +91,7 @@ impl Source {
         }
     }
 
-    /// The object at a store path.
+    /// Returns a reference to the object at `path` in the store.
     pub(super) fn object(self: &Arc<Self>, path: Path) -> ObjectRef {
         let url = [self.base.as_str(), path.as_ref()].concat().into();
         ObjectRef { source: Arc::clone(self), path, url }
@@ -98,27 +99,28 @@ impl Source {
 }
 
 impl ObjectRef {
-    /// Canonical URL.
+    /// Returns the object's canonical URL.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Its URL below its source's root. The directories above it are the operator's, and never partition values.
+    /// Returns the object's URL relative to its source's root. Directories above the root are chosen by the operator, and are
+    /// never partition values.
     pub fn path_in_source(&self) -> &str {
         &self.url[self.source().root().len()..]
     }
 
-    /// Canonical URL, shared.
+    /// Returns the object's canonical URL as a shared string.
     pub fn shared_url(&self) -> Arc<str> {
         Arc::clone(&self.url)
     }
 
-    /// The key within the bucket (or the path without its leading `/`).
+    /// Returns the object's key within its bucket, or a local file's path without the leading `/`.
     pub fn key(&self) -> &str {
         self.path.as_ref()
     }
 
-    /// The source it lies in.
+    /// Returns the source that contains the object.
     pub fn source(&self) -> &Arc<Source> {
         &self.source
     }

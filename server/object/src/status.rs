@@ -18,9 +18,9 @@ pub enum SourceStatus {
 
 #[derive(Default)]
 pub(super) struct Health {
-    /// The lock guards reading and replacing only.
+    /// The result of the last check or successful read. The lock is held only to read or replace the value.
     status: Mutex<SourceStatus>,
-    /// Knows of outages, where the store is reached by HTTP.
+    /// The admission control that tracks the store's outages. `None` if the store does not use HTTP.
     pub(super) admission: Option<Arc<Admission>>,
 }
 

@@ -1,4 +1,4 @@
-//! What a source says of the tables in it.
+//! The options of a source that apply to the tables in it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub struct TableOptions {
 #[derive(Clone, Debug, Default)]
 pub struct NamePatterns {
     globs: Arc<GlobSet>,
-    /// It tells these patterns from others.
+    /// A hash of the patterns, which distinguishes this set of patterns from other sets.
     pub id: u64,
 }
 
@@ -42,7 +42,7 @@ impl TableOptions {
 }
 
 impl NamePatterns {
-    /// A pattern may end in a slash.
+    /// Compiles `patterns`, each of which matches one folder name. A trailing slash is ignored.
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         let names: Vec<&str> = patterns.into_iter().map(|pattern| pattern.strip_suffix('/').unwrap_or(pattern)).collect();
         let text = names.join("/");

@@ -1,13 +1,16 @@
-//! Writing one object: by one request if it is small, and otherwise by a multipart upload.
+//! Writes one object, with a single request if it is small, and otherwise with a multipart upload.
 //!
-//! | store | an object that has to be new |
+//! | store | how a put ensures that the object is new |
 //! |---|---|
 //! | AWS | `If-None-Match: *`, on the request or on the upload's completion |
 //! | GCS, Azure, S3 with an endpoint | one conditional request, so its size is limited |
 //! | files | a hard link |
 //!
-//! Each object has the id of its put in its metadata. A commit whose response was lost finds out by that whether it took effect.
-//! The owner of an [`Upload`] calls [`Upload::close`] whatever happened, also after cancelling a write. A commit must not be cancelled.
+//! Each object has the id of its put in its metadata. If the response to a commit is lost, that id shows whether the commit
+//! took effect.
+//!
+//! The owner of an [`Upload`] must always call [`Upload::close`], even after cancelling a write. A commit must not be
+//! cancelled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,31 +30,35 @@ use super::local::StagedFile;
 use super::source::ObjectRef;
 use super::transport::complete_if_absent;
 
-/// Parts double in size after each [`PARTS_OF_ONE_SIZE`], so an object may have 484 GiB.
+/// Size of the first parts of an upload, in bytes. The size doubles after every [`PARTS_OF_ONE_SIZE`] parts, which allows
+/// objects of up to 484 GiB.
 const FIRST_PART_BYTES: usize = 8 << 20;
 const PARTS_OF_ONE_SIZE: usize = 2_000;
-/// Where all parts need one size, an object may have 156 GiB.
+/// Part size in bytes for stores that require equal parts. It allows objects of up to 156 GiB.
 const EQUAL_PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: usize = 10_000;
 const MAX_PARTS_IN_FLIGHT: usize = 6;
-/// The largest object that is sent in one request because its store cannot complete an upload conditionally.
+/// Maximum size in bytes of an object that must be sent in one request, because its store cannot complete a multipart upload
+/// conditionally.
 const MAX_SINGLE_BYTES: usize = 64 << 20;
-/// A part that arrives after the abort would stay in the store. So an abort waits this long for the parts in flight.
+/// How long an abort waits for the parts in flight. A part that arrives after the abort would stay in the store.
 const PARTS_PATIENCE: Duration = Duration::from_secs(5);
-/// Azure allows no hyphen in it, and proxies drop headers with an underscore.
+/// The metadata key that holds the id of the put. It has no separator, because Azure forbids hyphens and proxies drop headers
+/// with underscores.
 const PUT_ID: &str = "flightcacheput";
 
-/// What a commit does if the key has an object.
+/// What a commit does if an object already exists at the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfExists {
     Overwrite,
-    /// It fails with `Changed`.
+    /// The commit fails with `Changed`.
     Fail,
-    /// The object has the same rows. The commit fails with `Changed` if the store can check, and overwrites it otherwise.
+    /// The commit fails with `Changed` if the store can check the condition, and overwrites the object otherwise. This is for
+    /// an existing object that would have the same rows.
     PreferToFail,
 }
 
-/// The current version of an object.
+/// The metadata of an object's current version.
 pub struct ObjectHead {
     pub version: Option<Version>,
     pub size: u64,
@@ -62,14 +69,15 @@ pub struct Upload {
     object: ObjectRef,
     if_exists: IfExists,
     id: String,
-    /// Takes all bytes if the source is a directory.
+    /// The temporary file that receives all bytes, if the source is a local directory.
     file: Option<Arc<StagedFile>>,
-    /// Bytes that all uploads may hold beyond one part each.
+    /// The memory budget, in bytes, that all uploads share for buffers beyond one part each.
     shared_bytes: Arc<Semaphore>,
     unsent: Vec<Bytes>,
     unsent_bytes: usize,
     unsent_permits: Vec<OwnedSemaphorePermit>,
-    /// A task, so that the upload's id is not lost if a write is cancelled.
+    /// The request that starts the multipart upload. It runs as a task, so that the upload's id is not lost if a write is
+    /// cancelled.
     starting: Option<JoinHandle<object_store::Result<Box<dyn MultipartUpload>>>>,
     multipart: Option<Box<dyn MultipartUpload>>,
     parts: usize,
@@ -77,7 +85,7 @@ pub struct Upload {
 }
 
 impl ObjectRef {
-    /// Asks the store for the current version; `None` if there is no such object.
+    /// Requests the metadata of the current version from the store. Returns `None` if the object does not exist.
     pub async fn head(&self) -> Result<Option<ObjectHead>> {
         let response = self.source.store.get_opts(&self.path, GetOptions { head: true, ..GetOptions::default() }).await;
         match response.map_err(|error| store_error(&self.url, "look-up", &error)) {
@@ -138,7 +146,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Sends all that can be sent before the commit.
+    /// Sends the buffered bytes of a multipart upload, and waits for all parts in flight. A single-request upload is sent by
+    /// the commit instead.
     pub async fn flush(&mut self) -> Result<()> {
         if self.multipart.is_some() {
             self.send_part().await?;
@@ -152,7 +161,7 @@ impl Upload {
         if let Some(file) = &self.file {
             return file.commit(must_be_new).await;
         }
-        // Not every store has a condition for a completion.
+        // Check for an existing object first, because not every store supports a conditional completion.
         if must_be_new && self.multipart.is_some() && self.object.head().await?.is_some() {
             return Err(Error::new(ErrorKind::Changed, format!("{} already exists", self.object.url)));
         }
@@ -168,7 +177,7 @@ impl Upload {
             }
         };
         let version = match committed {
-            // The body of a completion may lack the quotes that readers see in the header.
+            // The ETag in a completion's body may lack the quotes that readers see in the header, so add them.
             Ok(put) if self.multipart.is_some() => {
                 Version::new(put.e_tag.map(|tag| format!("\"{}\"", tag.trim_matches('"'))).as_deref(), put.version.as_deref())
             }
@@ -177,7 +186,8 @@ impl Upload {
                 let mut error = self.error(&error);
                 match self.object.head().await {
                     Ok(Some(head)) if head.put_id.as_ref() == Some(&self.id) => head.version,
-                    // Azure discards the blocks of the other uploads to a key when one is committed.
+                    // Report any such error as a conflict: when one upload to a key is committed, Azure discards the blocks of
+                    // the others.
                     Ok(Some(_)) if must_be_new && error.kind != ErrorKind::Denied => {
                         return Err(Error { kind: ErrorKind::Changed, ..error });
                     }
@@ -193,7 +203,7 @@ impl Upload {
         Ok(version)
     }
 
-    /// Removes from the store whatever was sent and not committed.
+    /// Removes any data that was sent to the store but not committed.
     pub async fn close(mut self) {
         if let Some(file) = self.file.take() {
             let _ = tokio::task::spawn_blocking(move || file.discard()).await;
@@ -272,7 +282,7 @@ impl Upload {
         Ok(())
     }
 
-    /// The size of the next part.
+    /// Returns the size of the next part, in bytes.
     fn part_bytes(&self) -> usize {
         if self.s3().is_some_and(S3Store::needs_equal_parts) {
             return EQUAL_PART_BYTES;

@@ -1,7 +1,7 @@
-//! URLs of requests, checked before any I/O.
+//! Validates the URLs of requests before any I/O.
 //!
-//! Keys are taken literally, as the store has them: nothing is percent-decoded. What another layer could decode into a
-//! way out of a source (`..`, `%2e%2e`) is therefore refused instead of interpreted.
+//! Keys are taken literally, as they are stored, and are never percent-decoded. So segments that another layer could decode
+//! into a path traversal (`..`, `%2e%2e`) are rejected instead of interpreted.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub(super) enum Cloud {
 }
 
 impl Cloud {
-    /// The cloud of a canonical scheme.
+    /// Returns the cloud that a canonical URL scheme belongs to.
     pub(super) fn of_scheme(scheme: &str) -> Option<Self> {
         match scheme {
             "s3" => Some(Self::S3),
@@ -27,7 +27,7 @@ impl Cloud {
         }
     }
 
-    /// What the names of its variables begin with.
+    /// Returns the prefix of this cloud's environment variables.
     pub(super) fn variable_prefix(self) -> &'static str {
         match self {
             Self::S3 => "AWS_",
@@ -62,13 +62,13 @@ pub(crate) enum UrlKind {
     Glob,
 }
 
-/// Keys have at most 1,024 bytes; globs may need more.
+/// Maximum length of a URL, in bytes. Keys have at most 1,024 bytes, but globs may need more.
 const MAX_URL_BYTES: usize = 4 << 10;
 
 pub(super) const GLOB_CHARS: [char; 4] = ['*', '?', '[', '{'];
 
 impl<'a> RequestUrl<'a> {
-    /// Checks the shape; which source it belongs to is decided by [`super::SourceRegistry::resolve`].
+    /// Validates the syntax of a request URL. [`super::SourceRegistry::resolve`] decides which source the URL belongs to.
     pub fn parse(text: &'a str) -> Result<Self> {
         if text.len() <= MAX_URL_BYTES && text.contains('\\') {
             return Err(Error::new(ErrorKind::Denied, format!("{text:?}: backslashes are not allowed")));
@@ -76,7 +76,8 @@ impl<'a> RequestUrl<'a> {
         Self::parse_literal(text)
     }
 
-    /// The same for the URL of an object that the store listed. Its key may have backslashes, though not around `.` or `..`.
+    /// Validates the URL of an object that the store listed. Unlike in `parse`, the key may contain backslashes, though not
+    /// around `.` or `..`.
     pub(crate) fn parse_literal(text: &'a str) -> Result<Self> {
         let denied = |why: &str| Err(Error::new(ErrorKind::Denied, format!("{text:?}: {why}")));
         if text.len() > MAX_URL_BYTES {
@@ -115,8 +116,8 @@ impl<'a> RequestUrl<'a> {
     }
 }
 
-/// What all objects of a URL begin with, so that whoever may read that may read them: the URL itself; of a glob, the longest part that
-/// ends in `/` before the first wildcard.
+/// Returns the prefix that all objects of `url` share, so that permission to read the prefix covers them all. For a glob this
+/// is the directory before the first wildcard, and otherwise it is `url` itself.
 pub(super) fn scope_of(url: &str) -> &str {
     let Some(wildcard) = url.find(GLOB_CHARS) else { return url };
     let slash = url[..wildcard].rfind('/').map_or(0, |at| at + 1);

@@ -1,7 +1,8 @@
-//! The clients that read with credentials which a catalog vends for a table's directory.
+//! The clients that read with the credentials which a catalog vends for a table's directory.
 //!
-//! A store chooses one for each request, by the longest prefix of the key. So they also serve the footers, listings and plans that were
-//! cached before the catalog was asked. Nothing but credentials comes from a catalog: endpoint, region and limits are the source's.
+//! A store chooses the client for each request by the longest matching prefix of the key. So vended credentials also apply to
+//! footers, listings and plans that were cached before the catalog was queried. A catalog supplies only credentials: the
+//! endpoint, region and limits are those of the source.
 
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,16 +13,18 @@ use object_store::path::Path;
 use crate::aws::{ExpiringKeys, RenewedKeys, Renewer};
 use crate::transport::Failure;
 
-/// Prefixes of one source that have credentials. The least recently used one loses them, until its table is loaded again.
+/// Maximum number of prefixes with vended credentials in one source. The least recently used prefix loses its credentials until
+/// its table is loaded again.
 const MAX_PREFIXES: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
 /// A store that takes vended credentials.
 pub(crate) trait Vend: Send + Sync {
-    /// Reads the keys below a prefix with these credentials from now on.
+    /// Makes the store read the keys below `prefix` with these credentials from now on.
     fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer);
 }
 
-/// Clients by key prefix, which is empty or ends in `/`. Clones share them. The lock guards map operations only.
+/// A map from key prefix to client. Each prefix is empty or ends in `/`. Clones share the map, whose lock is held only for map
+/// operations.
 #[derive(Clone)]
 pub(crate) struct VendedClients<C>(Arc<Mutex<LruCache<String, (RenewedKeys, C)>>>);
 
@@ -34,7 +37,7 @@ impl<C: Clone> VendedClients<C> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).put(prefix.to_owned(), (keys, client));
     }
 
-    /// The client of a key, with valid credentials; `None` if the source's own apply.
+    /// Returns the client for `key`, renewing its credentials if needed. Returns `None` if the source's own credentials apply.
     pub(crate) async fn client_for(&self, key: &str) -> object_store::Result<Option<C>> {
         let Some((keys, client)) = self.longest_prefix(key) else { return Ok(None) };
         match keys.current().await {

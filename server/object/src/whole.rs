@@ -1,4 +1,4 @@
-//! Objects that are read whole, and listings of their names: the metadata of table formats.
+//! Reads whole objects and lists their names. Table formats use this for their metadata files.
 
 use std::time::Instant;
 
@@ -12,30 +12,31 @@ use super::fetch::{FetchLimits, store_error};
 use super::listing::metas_beginning;
 use super::source::ObjectRef;
 
-/// An object, as a listing states it.
+/// The name and metadata of an object, as a listing reports them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListedName {
-    /// Its key below the directory that was listed.
+    /// The object's key, relative to the directory that was listed.
     pub name: String,
     pub version: Option<Version>,
     pub size: u64,
-    /// When it was written, in milliseconds since 1970.
+    /// When the object was last modified, in milliseconds since the Unix epoch.
     pub modified_ms: i64,
 }
 
 /// Which objects of a directory are listed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NameRange<'a> {
-    /// Their names begin with this.
+    /// The prefix that listed names must start with.
     pub beginning: &'a str,
-    /// Their names sort after this.
+    /// Only names that sort after this name are listed.
     pub after: &'a str,
-    /// The listing stops at so many.
+    /// Maximum number of objects to list.
     pub limit: usize,
 }
 
 impl ObjectRef {
-    /// All bytes of the current version, and that version. One request.
+    /// Reads the whole object with one request, and returns its bytes and version. Fails if the object is larger than
+    /// `max_bytes`.
     pub async fn whole(&self, max_bytes: u64, limits: &FetchLimits, meter: &ScanMeter) -> Result<(Bytes, Option<Version>)> {
         let read = |response: GetResult| async move {
             if response.meta.size > max_bytes { Ok(None) } else { response.bytes().await.map(Some) }
@@ -50,7 +51,7 @@ impl ObjectRef {
         }
     }
 
-    /// The objects in the directory of the same name, sorted by name. The directory's key is taken literally.
+    /// Lists the objects in the directory that has this object's name, sorted by name. The directory's key is taken literally.
     pub async fn list_names(&self, range: NameRange<'_>, meter: &ScanMeter) -> Result<Vec<ListedName>> {
         let mut names = Vec::new();
         self.visit_names(range, meter, |name| names.push(name)).await?;

@@ -1,4 +1,4 @@
-//! The library's client of a bucket, in the region that S3 says the bucket is in.
+//! Builds the `object_store` client of a bucket, and rebuilds it when S3 reports that the bucket is in another region.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,20 +9,20 @@ use super::renewal::RenewedKeys;
 use super::settings::AwsSettings;
 use crate::transport::{Failure, Transport};
 
-/// Every bucket of AWS's main partition tells its region to a request here.
+/// The region to use if none is configured. S3 reports the region of any bucket in AWS's main partition to a request sent here.
 pub(super) const DEFAULT_REGION: &str = "us-east-1";
 
-/// What all clients of a source share, whatever their credentials.
+/// The configuration and state that all clients of a source share, whatever their credentials.
 pub(super) struct Bucket {
     template: AmazonS3Builder,
     pub(super) transport: Transport,
     is_express: bool,
     pub(super) has_endpoint: bool,
-    /// All parts of an upload but the last need one size.
+    /// Whether the store requires all parts of an upload except the last to have the same size.
     pub(super) needs_equal_parts: bool,
-    /// Where a directory bucket's sessions are created, if the source has an endpoint.
+    /// The URL of `CreateSession` requests, if this is a directory bucket and the source has a custom endpoint.
     session_url: Option<String>,
-    /// The lock guards reading and replacing only.
+    /// The bucket's region, as last known. The lock is held only to read or replace the value.
     region: Mutex<String>,
 }
 
@@ -34,7 +34,7 @@ impl Bucket {
         for (key, value) in options.iter() {
             template = match (key, value) {
                 (Key::Endpoint | Key::S3Endpoint | Key::Bucket, _) => template,
-                // As the AWS command line spells it.
+                // The AWS command line uses the value `requester`, where `object_store` expects a boolean.
                 (Key::RequestPayer, "requester") => template.with_request_payer(true),
                 _ => template.with_config(key, value),
             };
@@ -75,13 +75,13 @@ impl Bucket {
     }
 }
 
-/// A bucket with one set of credentials.
+/// A client that accesses a bucket with one set of credentials.
 pub(super) struct Client {
     bucket: Arc<Bucket>,
     pub(super) keys: RenewedKeys,
-    /// Vended credentials sign even where the source itself is anonymous.
+    /// Whether a catalog vended the credentials. Vended credentials sign requests even if the source itself is anonymous.
     is_vended: bool,
-    /// The client and its region. The lock is held while a client is built, which does no I/O.
+    /// The cached client and the region that it was built for. The lock is held while a client is built, which does no I/O.
     built: Mutex<Option<(AmazonS3, String)>>,
 }
 
@@ -112,7 +112,7 @@ impl Client {
         Ok(built.insert((builder.build()?, region)).clone())
     }
 
-    /// Runs an operation. It runs once more if S3 names another region, and once more if the credentials have expired early.
+    /// Runs `operation`, retrying once if S3 reports another region, and once if the credentials have expired early.
     pub(super) async fn run<T, F>(&self, operation: impl Fn(AmazonS3) -> F) -> object_store::Result<T>
     where
         F: Future<Output = object_store::Result<T>>,
@@ -146,10 +146,10 @@ impl Client {
         }
     }
 
-    /// Returns whether the next request has other credentials.
+    /// Renews credentials that the store rejected as expired. Returns whether the next request will use different credentials.
     async fn replace_refused(&self, refused: &Arc<AwsCredential>) -> bool {
         if self.bucket.is_express {
-            // A directory bucket's session lives in the library's client.
+            // The `object_store` client caches a directory bucket's session, so dropping the client discards the session.
             *self.built.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
         self.keys.replace_refused(refused).await || self.bucket.is_express

@@ -1,6 +1,7 @@
-//! Finds AWS credentials as every AWS tool does: `aws-config`'s default chain, run over variables that a source's options have changed.
+//! Finds AWS credentials as other AWS tools do, with the default provider chain of `aws-config`. The chain reads the
+//! environment variables, overridden by the source's options.
 //!
-//! The chain is built anew for each renewal, so changed profile files and a new `aws sso login` take effect without a restart.
+//! The chain is rebuilt for each renewal, so changed profile files and a new `aws sso login` take effect without a restart.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,14 +30,15 @@ use crate::transport::{CREDENTIALS_TIMEOUT, Failure, TokenService, describe};
 use crate::url::Cloud;
 
 const SESSION_NAME: &str = "flightcache";
-/// A search that outlasts its renewal goes on for this long, for the next renewals to wait for. The SDK never kills a `credential_process`.
+/// Maximum duration of a search for credentials. If a renewal times out, its search keeps running and later renewals wait for
+/// that search, because the SDK never kills a `credential_process`.
 const MAX_SEARCH_TIME: Duration = Duration::from_mins(5);
-/// How the SDK's messages name a `credential_process`.
+/// The text that identifies a `credential_process` in the SDK's error messages.
 const PROCESS: &str = "external process";
 const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const MALFORMED: &str = "the AWS access key id or session token has a character that none has, such as a space or a line break";
 
-/// The options that the chain reads as variables.
+/// The options that are passed to the provider chain, each with the environment variable that the chain reads it from.
 const CHAIN_VARIABLES: [(Key, &str); 11] = [
     (Key::AccessKeyId, "AWS_ACCESS_KEY_ID"),
     (Key::SecretAccessKey, "AWS_SECRET_ACCESS_KEY"),
@@ -52,7 +54,7 @@ const CHAIN_VARIABLES: [(Key, &str); 11] = [
 ];
 const CONTAINER_URIS: [Key; 2] = [Key::ContainerCredentialsRelativeUri, Key::ContainerCredentialsFullUri];
 
-/// A source's credentials. Makes no request.
+/// Returns the credentials of a source: static keys, or a provider that fetches keys on first use. Sends no request.
 pub(super) fn find(settings: &AwsSettings) -> Result<RenewedKeys, String> {
     let mut options = settings.options.clone();
     let has_own_issuer = options.has_own(&CONTAINER_URIS) || options.has_own(&[Key::WebIdentityTokenFile]);
@@ -83,7 +85,7 @@ pub(super) fn find(settings: &AwsSettings) -> Result<RenewedKeys, String> {
 
     let mut variables = settings.variables.clone();
     for (key, name) in CHAIN_VARIABLES {
-        // The role that the source names is assumed afterwards, with the credentials of the variables' role.
+        // The chain gets the environment's role. The source's own role is assumed afterwards, with the chain's credentials.
         let value = if key == Key::RoleArn && role.is_some() { options.inherited(key) } else { options.get(key) };
         match value {
             Some(value) => variables.insert(name.to_owned(), value.to_owned()),
@@ -104,13 +106,13 @@ pub(super) fn find(settings: &AwsSettings) -> Result<RenewedKeys, String> {
     if let Some(profile) = options.extra(PROFILE) {
         variables.insert("AWS_PROFILE".to_owned(), profile.to_owned());
     } else if has_keys || has_own_issuer || has_web_identity && !variables.contains_key("AWS_PROFILE") {
-        // The chain would prefer the default profile.
+        // Hide the profile files, because the chain would otherwise prefer the default profile.
         variables.remove("AWS_PROFILE");
         variables
             .extend(["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name.to_owned(), "/dev/null".to_owned())));
     }
     if has_web_identity {
-        // It is the store's. The token must not go there.
+        // This endpoint belongs to the object store, which must not receive the web identity token.
         variables.remove("AWS_ENDPOINT_URL");
     }
     let chain = Arc::new(Chain {
@@ -139,17 +141,19 @@ struct Chain {
     has_web_identity: bool,
     service: TokenService,
     allows_imds_v1: bool,
-    /// The agent to which the token of a token file is sent.
+    /// The URI of the container credential agent, which receives the token from the authorization token file.
     container_uri: Option<Uri>,
-    /// After a success, a metadata service that does not respond and a process that fails are outages.
+    /// Whether the chain has ever returned credentials. If so, an unresponsive metadata service or a failing
+    /// `credential_process` is reported as an outage instead of as missing credentials.
     has_issued: AtomicBool,
-    /// The lock guards taking and replacing only. Renewals run one at a time.
+    /// The search that was still running when the last renewal timed out. The lock is held only to take or replace the value.
+    /// Renewals run one at a time.
     unfinished: Mutex<Option<Search>>,
 }
 
-/// One run of the chain.
+/// One run of the credential provider chain, in a background task.
 struct Search {
-    /// Ends with `None` at `ends_at`.
+    /// The task that runs the chain. It returns `None` if the chain has not finished by `ends_at`.
     task: JoinHandle<Option<Result<Credentials, CredentialsError>>>,
     client: CredentialClient,
     ends_at: Instant,
@@ -160,7 +164,7 @@ impl Chain {
         self.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The search that the last renewal left unfinished, or a new one.
+    /// Returns the search that the last renewal left unfinished, or starts a new search.
     fn search(self: &Arc<Self>) -> Search {
         let unfinished = self.unfinished().take();
         unfinished.filter(|search| Instant::now() < search.ends_at).unwrap_or_else(|| {
@@ -169,7 +173,7 @@ impl Chain {
             let chain = Arc::clone(self);
             let of_task = client.clone();
             let found = async move { timeout_at(ends_at, Box::pin(chain.credentials(&of_task))).await.ok() };
-            // The SDK logs whole requests and responses.
+            // Disable tracing in the task, because the SDK logs whole requests and responses.
             Search { task: tokio::spawn(found.with_subscriber(tracing::Dispatch::none())), client, ends_at }
         })
     }
@@ -212,7 +216,8 @@ impl Chain {
         Ok(ExpiringKeys { keys: Arc::new(keys), expires_at: credentials.expiry() })
     }
 
-    /// The SDK's message, unless it may quote a response or the output of a process.
+    /// Converts an SDK error to a failure. The SDK's message is replaced if it might quote a response or the output of a
+    /// process.
     fn failure_of(&self, error: &CredentialsError, has_response: bool) -> Failure {
         let source = std::error::Error::source(error);
         let cause = source.map_or_else(|| error.to_string(), describe);
@@ -233,14 +238,15 @@ impl Chain {
         Failure::new(if is_outage { ErrorKind::Unavailable } else { ErrorKind::Denied }, message)
     }
 
-    /// The chain would pass over a misspelt profile or `source_profile`, and read with the instance's rights.
+    /// Checks that the selected profile and each `source_profile` that it refers to exist. The chain would skip a misspelt
+    /// profile, and read with the instance's permissions instead.
     fn check_profile(&self) -> Result<(), String> {
         let profiles = profiles(&self.variables, None)?;
         let mut name = profiles.selected_profile();
         if name == "default" && profiles.get_profile(name).is_none() {
             return Ok(());
         }
-        // Bounded, since profiles may form a loop. The chain reports that.
+        // The loop is bounded because profiles may form a cycle. The chain reports such a cycle itself.
         for _ in 0..=profiles.profiles().count() {
             let missing = || format!("the profile {name:?} is not in the AWS config or credentials file");
             let profile = profiles.get_profile(name).ok_or_else(missing)?;
@@ -253,7 +259,7 @@ impl Chain {
     async fn credentials(&self, client: &CredentialClient) -> Result<Credentials, CredentialsError> {
         let Some(role) = &self.role else { return provide(&self.config(self.variables.clone(), client).await).await };
         if self.has_web_identity && role.external_id.is_none() {
-            // The role may trust the token's issuer itself.
+            // Try to assume the role directly with the web identity token, because the role may trust the token's issuer.
             let mut variables = self.variables.clone();
             variables.insert("AWS_ROLE_ARN".to_owned(), role.arn.clone());
             let direct = provide(&self.config(variables, client).await).await;
@@ -271,7 +277,7 @@ impl Chain {
         builder.build_from_provider(base).await.provide_credentials().await
     }
 
-    /// With a region, loading makes no request.
+    /// Loads the SDK configuration from `variables`. The region is set explicitly, so loading sends no request.
     async fn config(&self, variables: Variables, client: &CredentialClient) -> SdkConfig {
         let loader = aws_config::defaults(BehaviorVersion::latest()).env(Env::from(variables));
         Box::pin(loader.region(self.region.clone()).http_client(client.clone()).load()).await

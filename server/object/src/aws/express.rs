@@ -18,7 +18,7 @@ pub(crate) fn is_directory_bucket(bucket: &str) -> bool {
     zone_of(bucket).is_some()
 }
 
-/// The region that a zone's id abbreviates: `apne1-az4` is in `ap-northeast-1`.
+/// Returns the region of a directory bucket, from the zone id in its name. For example, `apne1-az4` is in `ap-northeast-1`.
 pub(super) fn region_of_zone(bucket: &str) -> Option<String> {
     let (area, rest) = zone_of(bucket)?.split('-').next()?.split_at_checked(2)?;
     let (directions, number) = rest.split_at(rest.find(|c: char| c.is_ascii_digit())?);
@@ -26,7 +26,8 @@ pub(super) fn region_of_zone(bucket: &str) -> Option<String> {
     Some(format!("{area}-{}-{number}", directions.chars().map(direction).collect::<Option<String>>()?))
 }
 
-/// Sends `CreateSession` to a source's own endpoint. The library sends it to AWS's public one in any case.
+/// An HTTP service that sends `CreateSession` to the source's custom endpoint. `object_store` always addresses that request to
+/// the public AWS endpoint.
 #[derive(Clone, Debug)]
 pub(super) struct SessionAtEndpoint {
     url: String,

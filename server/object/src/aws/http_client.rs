@@ -1,4 +1,4 @@
-//! The HTTP client of `aws-config`. Its own would bring a second library of cryptography.
+//! The HTTP client that `aws-config` uses here. Its default client would add a second cryptography library to the build.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,9 +18,11 @@ use crate::transport::{Failure, TokenService};
 const IMDS_TOKEN_PATH: &str = "/latest/api/token";
 const IMDS_TOKEN_HEADER: &str = "x-aws-ec2-metadata-token";
 const IMDS_TTL_HEADER: &str = "x-aws-ec2-metadata-token-ttl-seconds";
-/// The SDK has no version 1 of the metadata service. It is given this token instead, which is taken off its requests.
+/// A placeholder token for version 1 of the instance metadata service, which the SDK does not support. The SDK is given this
+/// token, and the token is removed from its requests before they are sent.
 const IMDS_V1_TOKEN: &str = "imds-v1";
-/// The SDK refuses `http://` for a container's agent on another host. It is given this address instead, which is replaced in its requests.
+/// A placeholder URI for the container credential agent. The SDK rejects `http://` for an agent on another host, so the SDK is
+/// given this URI, which is replaced with the real URI in its requests.
 pub(super) const CONTAINER_STAND_IN: &str = "http://127.0.0.1:9/container-credentials";
 const SSO_PATHS: [&str; 2] = ["/federation/credentials", "/token"];
 pub(super) const SSO_ADVICE: &str = "run `aws sso login`";
@@ -30,18 +32,18 @@ pub(super) const SSO_ADVICE: &str = "run `aws sso login`";
 pub(super) enum Outcome {
     Responded,
     Failed(Failure),
-    /// The instance's metadata service cannot be reached or has no role, so this may be no instance.
+    /// The instance metadata service is unreachable or has no role, so this host may not be an EC2 instance.
     NoInstance(Failure),
 }
 
-/// The client of one search for credentials.
+/// The HTTP client for one search for credentials. It records the outcome of its last request.
 #[derive(Clone, Debug)]
 pub(super) struct CredentialClient {
     service: TokenService,
     allows_imds_v1: bool,
-    /// What [`CONTAINER_STAND_IN`] stands for.
+    /// The real URI that replaces [`CONTAINER_STAND_IN`] in requests.
     container_uri: Option<Uri>,
-    /// The lock guards reading and replacing only.
+    /// The outcome of the most recent request. The lock is held only to read or replace the value.
     last_outcome: Arc<Mutex<Option<Outcome>>>,
 }
 
@@ -50,7 +52,7 @@ impl CredentialClient {
         Self { service, allows_imds_v1, container_uri, last_outcome: Arc::default() }
     }
 
-    /// `None` before the first request.
+    /// Returns the outcome of the most recent request, or `None` before the first request.
     pub(super) fn last_outcome(&self) -> Option<Outcome> {
         self.last_outcome.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -82,7 +84,7 @@ impl CredentialClient {
         *self.last_outcome.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
         let mut response = match exchanged {
             Ok((response, _)) => response,
-            // The SDK does not retry this kind. A metadata service that cannot be reached is not there.
+            // The SDK does not retry this kind of error. An unreachable metadata service is assumed not to exist.
             Err(failure) if is_of_instance => return Err(ConnectorError::other(failure.into(), None)),
             Err(failure) => return Err(ConnectorError::io(failure.into())),
         };

@@ -34,7 +34,7 @@ use super::options::{SourceConfig, check_endpoint, variables};
 use super::transport::{Failure, Transport, describe};
 use super::url::Cloud;
 
-/// Makes no request.
+/// Creates the store and the transport of an S3 source. Sends no request.
 pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -> Result<(S3Store, Transport), String> {
     let settings = AwsSettings::read(source.options, variables())?;
     check_endpoint(settings.endpoint.as_deref())?;
@@ -43,17 +43,17 @@ pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -
     Ok((S3Store::new(bucket, credentials::find(&settings)?)?, transport))
 }
 
-/// The credentials of this process, for AWS services other than S3. Makes no request.
+/// Returns the default credential provider of this process, for AWS services other than S3. Sends no request.
 pub fn default_credentials() -> Result<AwsCredentialProvider, String> {
     Ok(Arc::new(credentials::find(&AwsSettings::read(&BTreeMap::new(), variables())?)?))
 }
 
-/// The region of this process, by its variables or its profile.
+/// Returns the AWS region from the environment variables or the profile of this process.
 pub fn default_region() -> Option<String> {
     AwsSettings::read(&BTreeMap::new(), variables()).ok()?.region
 }
 
-/// Why [`default_credentials`] has none.
+/// Converts an error from the provider of [`default_credentials`] to a typed error.
 pub fn credentials_error(error: &object_store::Error) -> Error {
     Failure::find(error).map_or_else(|| Error::internal(describe(error)), |failure| failure.clone().into())
 }

@@ -1,4 +1,4 @@
-//! Credentials that are renewed before they expire: a source's own for AWS, and those that a catalog vends.
+//! Credentials that are renewed before they expire: a source's own AWS credentials, and credentials that a catalog vends.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,27 +15,29 @@ use tokio::time::Instant;
 
 use crate::transport::Failure;
 
-/// The lifetime of credentials that state none: the shortest that AWS STS grants.
+/// The lifetime assumed for credentials without an expiry time. This is the shortest lifetime that AWS STS grants.
 const ASSUMED_LIFETIME: Duration = Duration::from_mins(15);
 const MAX_LIFETIME: Duration = Duration::from_hours(24);
-/// Renewal begins this long before expiry, or at half of a short lifetime.
+/// How long before expiry a background renewal starts. The margin is capped at half of the credentials' lifetime.
 const RENEWAL_MARGIN: Duration = Duration::from_mins(5);
-/// Requests wait for the renewal from this long before expiry, or in the last quarter of a short lifetime.
+/// How long before expiry requests start to wait for the renewal. The margin is capped at a quarter of the lifetime.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
-/// The least time between two renewals, if they fail or bring credentials that have expired by this host's clock.
+/// Minimum time between two renewals. It matters if renewals fail, or return credentials that have already expired by this
+/// host's clock.
 pub(super) const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// Keys for S3, or a token for GCS in `keys.token`.
+/// Credentials and their expiry time: access keys for S3, or a bearer token for GCS in `keys.token`.
 #[derive(Clone)]
 pub struct ExpiringKeys {
     pub keys: Arc<AwsCredential>,
     pub expires_at: Option<SystemTime>,
 }
 
-/// Gets new credentials. `None` says that a catalog vends none any more, so the source's own apply again.
+/// A function that fetches new credentials. It returns `None` if the catalog no longer vends any, in which case the source's
+/// own credentials apply again.
 pub type Renewer = Arc<dyn Fn() -> BoxFuture<'static, Result<Option<ExpiringKeys>>> + Send + Sync>;
 
-/// Whether the library can sign with these keys. It panics on characters that a header cannot have.
+/// Returns whether `object_store` can sign with `keys`. Signing panics on characters that are invalid in an HTTP header.
 pub fn are_well_formed(keys: &AwsCredential) -> bool {
     fits_a_header(&keys.key_id) && keys.token.as_deref().is_none_or(fits_a_header)
 }
@@ -44,27 +46,27 @@ pub fn fits_a_header(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// Clones share the credentials and their renewal.
+/// Credentials that are renewed automatically. Clones share the credentials and their renewal.
 #[derive(Clone)]
 pub(crate) struct RenewedKeys(Arc<Shared>);
 
 struct Shared {
     renewer: Renewer,
-    /// Never held across an await.
+    /// The current credentials and their renewal times. The lock is never held across an await.
     state: Mutex<State>,
-    /// Held by the task that renews. That task is spawned, so a paused or cancelled reader holds up nobody.
+    /// The lock that the renewing task holds. That task is spawned, so a paused or cancelled reader cannot block other readers.
     renewal: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone)]
 struct State {
-    /// `None` before the first renewal, and once a catalog has withdrawn them.
+    /// The latest credentials. `None` before the first renewal, and after a catalog has withdrawn them.
     keys: Option<Arc<AwsCredential>>,
     renew_at: Instant,
     usable_until: Instant,
-    /// Why the last renewal failed.
+    /// The error of the last renewal, if it failed.
     failure: Option<Error>,
-    /// When the store's refusal last forced a renewal.
+    /// When a renewal was last forced because the store rejected the credentials.
     refused_at: Option<Instant>,
 }
 
@@ -81,7 +83,7 @@ impl State {
 }
 
 impl RenewedKeys {
-    /// Without `first`, the first use gets them.
+    /// Creates credentials that `renewer` renews. If `first` is `None`, the credentials are fetched on first use.
     pub(crate) fn new(first: Option<ExpiringKeys>, renewer: Renewer) -> Self {
         let now = Instant::now();
         let mut state = State { keys: None, renew_at: now, usable_until: now, failure: None, refused_at: None };
@@ -100,12 +102,13 @@ impl RenewedKeys {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The latest credentials, which may have expired. No I/O.
+    /// Returns the latest credentials, which may have expired. Does no I/O.
     pub(crate) fn latest(&self) -> Option<Arc<AwsCredential>> {
         self.state().keys.clone()
     }
 
-    /// Valid credentials. They are renewed in the background while they last, and waited for after that.
+    /// Returns valid credentials. Shortly before they expire, this starts a background renewal. Once they are no longer usable,
+    /// this waits for the renewal.
     pub(crate) async fn current(&self) -> Result<Option<Arc<AwsCredential>>> {
         let mut state = self.state().clone();
         let now = Instant::now();
@@ -126,11 +129,12 @@ impl RenewedKeys {
             renewal.await.map_err(|e| Error::internal(e.to_string()))?;
             state = self.state().clone();
         }
-        // If the newest credentials look expired, the clocks may differ. The store decides.
+        // Return the newest credentials even if they look expired: this host's clock may be wrong, so the store decides.
         state.failure.map_or(Ok(state.keys), Err)
     }
 
-    /// The store has said that these credentials have expired. Returns whether there are others now.
+    /// Forces a renewal after the store has rejected `refused` as expired. Returns whether different credentials are now
+    /// available.
     pub(super) async fn replace_refused(&self, refused: &Arc<AwsCredential>) -> bool {
         {
             let mut state = self.state();
@@ -157,7 +161,7 @@ impl RenewedKeys {
                 state.failure = None;
             }
             Err(error) => {
-                // Otherwise the request that waits reports it.
+                // Log only the first failure to renew existing keys. Without keys, the waiting request reports the error.
                 if state.keys.is_some() && state.failure.is_none() {
                     flightcache_base::log!(warn, %error, "credentials were not renewed");
                 }

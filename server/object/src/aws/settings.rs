@@ -1,4 +1,4 @@
-//! The settings of an S3 source: its options over the `AWS_*` variables over the profile.
+//! The settings of an S3 source. Its options override the `AWS_*` environment variables, which override the profile.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +26,11 @@ pub(super) struct AwsSettings {
 }
 
 impl AwsSettings {
-    /// Reads the profile's files, and the CA bundle.
+    /// Merges `options`, `variables` and the profile. Reads the profile files and the CA bundle from disk.
     pub(super) fn read(options: &BTreeMap<String, String>, variables: Variables) -> Result<Self, String> {
         let mut options = Options::<Key>::read(Cloud::S3, options, &[PROFILE, EXTERNAL_ID], &variables)?;
-        // Half a key pair is completed by a variable, so that a secret can stay out of the file. Two different pairs are never mixed.
+        // An environment variable may complete half a key pair, so that the secret can stay out of the configuration file. Keys
+        // from two different pairs are never mixed.
         let fits = |key| options.own(key).zip(options.inherited(key)).is_none_or(|(own, inherited)| own == inherited);
         let pair = [Key::AccessKeyId, Key::SecretAccessKey];
         let is_complete = pair.iter().all(|key| options.own(*key).is_some());
@@ -43,13 +44,13 @@ impl AwsSettings {
         }
 
         let own_profile = options.extra(PROFILE).map(str::to_owned);
-        // Keys that are given without a profile need not belong to the store of the default one.
+        // Ignore the default profile if keys are given without a profile, because the keys may be for a different store.
         let uses_profile = own_profile.is_some()
             || !options.has_own(&KEYS) && (variables.contains_key("AWS_PROFILE") || options.get(Key::AccessKeyId).is_none());
-        // Files that cannot be parsed are reported when credentials are looked for in them.
+        // A profile file that cannot be parsed is reported later, when credentials are looked up in it.
         let profiles = uses_profile.then(|| profiles(&variables, own_profile.clone()).ok()).flatten();
         let of_profile = |name: &str| profiles.as_ref().and_then(|profiles| profiles.get(name));
-        // A source's own profile is one of its options, so it wins over the variables.
+        // A profile that the source names counts as one of its options, so that profile overrides the environment variables.
         let choose = |keys: [Key; 2], of_profile: Option<&str>| {
             let own = keys.iter().find_map(|key| options.own(*key)).or(of_profile.filter(|_| own_profile.is_some()));
             own.or_else(|| keys.iter().find_map(|key| options.inherited(*key))).or(of_profile).map(str::to_owned)
@@ -66,17 +67,18 @@ impl AwsSettings {
     }
 }
 
-/// The profiles in `~/.aws/config` and `~/.aws/credentials`, or where the variables say. Blocks.
+/// Loads the profiles from `~/.aws/config` and `~/.aws/credentials`, or from the files that `variables` name. Blocks on file
+/// I/O.
 pub(super) fn profiles(variables: &Variables, selected: Option<String>) -> Result<ProfileSet, String> {
     let (fs, env, files) = (Fs::real(), Env::from(variables.clone()), EnvConfigFiles::default());
-    // The function is async in name only: it reads with `std::fs`.
+    // `load` is async but never yields, because it reads with `std::fs`.
     let load = aws_config::profile::load(&fs, &env, &files, selected.map(Into::into));
     let loaded = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || futures::FutureExt::now_or_never(load));
     let loaded = loaded.ok_or("the AWS profile files could not be read at once")?;
     loaded.map_err(|error| crate::transport::describe(&error))
 }
 
-/// The `endpoint_url` of `s3` in the `[services NAME]` section that the selected profile names.
+/// Returns the `endpoint_url` of `s3` in the `[services NAME]` section that the selected profile names.
 fn s3_endpoint_of_services(profiles: &ProfileSet) -> Option<&str> {
     let section = PropertiesKey::builder().section_key("services").section_name(profiles.get("services")?);
     let key = section.property_name("s3").sub_property_name("endpoint_url").build().ok()?;

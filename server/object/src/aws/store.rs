@@ -1,4 +1,5 @@
-//! A bucket that is read with the credentials that a catalog vends for a table's directory, and otherwise with the source's own.
+//! The object store of an S3 bucket. It reads a table's directory with the credentials that a catalog vends for that directory,
+//! and everything else with the source's own credentials.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,12 +34,13 @@ impl S3Store {
         Ok(Self { own, vended: VendedClients::new() })
     }
 
-    /// False if the source's options say that its store has no conditional writes.
+    /// Returns whether the store supports conditional writes, which is assumed unless the source's options disable them.
     pub(crate) fn has_conditional_put(&self) -> bool {
         self.own.bucket().has_conditional_put()
     }
 
-    /// Only AWS is trusted to check the condition of a multipart upload atomically. With `SeaweedFS`, two racing completions may both succeed.
+    /// Returns whether the store checks the condition of a multipart upload atomically. Only AWS is trusted to do so: with
+    /// `SeaweedFS`, two racing completions may both succeed.
     pub(crate) fn has_atomic_completion(&self) -> bool {
         !self.own.bucket().has_endpoint
     }
@@ -175,7 +177,8 @@ mod tests {
         ExpiringKeys { keys: Arc::new(keys), expires_at: Some(SystemTime::now() + lifetime) }
     }
 
-    /// Vends `first` for an hour. Renewals take the results of the returned script, which must have one for each.
+    /// Vends the key `first`, valid for an hour. Each renewal pops its result from the returned script, which must not run
+    /// empty.
     fn vend(store: &S3Store, prefix: &str, first: &str) -> Script {
         let script = Script::default();
         let results = Arc::clone(&script);

@@ -1,4 +1,5 @@
-//! Listings of `scratch://`. They are flat: every node has all names in memory, and a prefix would hide its datasets' health.
+//! Listings of `scratch://`. They are flat, because every node has all names in memory, and grouping datasets under a prefix
+//! would hide their health.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use futures::StreamExt as _;
 use super::EntryPages;
 use crate::url::{RequestUrl, UrlKind};
 
-/// The datasets at or below a URL that the caller may read. Denied, before any look-up, if the caller's rights cover nothing there.
+/// Lists the datasets at or below `url` that the caller may read. Fails with `Denied`, before any lookup, if the caller may
+/// read nothing there.
 pub(super) fn browse(scratch: Arc<Scratch>, url: String, caller: Caller) -> Result<EntryPages> {
     if url != SCRATCH_ROOT && RequestUrl::parse(&url)?.kind == UrlKind::Glob {
         return Err(Error::invalid(format!("{url:?}: list datasets by a prefix such as scratch://team/, without wildcards")));

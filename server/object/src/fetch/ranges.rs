@@ -20,46 +20,49 @@ use tokio::task::spawn_blocking;
 use super::{FetchLimits, store_error};
 use crate::source::ObjectRef;
 
-/// Ranges closer than this are read in one request: at 100 MB/s the gap costs 2.6 ms, a request some 30 ms and money.
+/// Maximum gap, in bytes, between ranges that are read in one request. At 100 MB/s such a gap costs 2.6 ms, while another
+/// request costs about 30 ms and a fee.
 const COALESCE_GAP_BYTES: u64 = 256 << 10;
-/// Larger reads are split, since stores serve several medium ranges faster than one large; unless enough is under way.
+/// Maximum size of a request, in bytes, while few requests are in flight. Larger reads are split, because stores serve several
+/// medium ranges faster than one large range.
 const MAX_REQUEST_BYTES: u64 = 16 << 20;
-/// With so many requests under way, splitting no longer makes reads faster, only more.
+/// Number of requests in flight at which splitting a read only adds requests, without making the read faster.
 const BUSY_REQUESTS: usize = 6;
-/// Larger reads are split even then, to be tried again in parts.
+/// Maximum size of a request, in bytes, while many requests are in flight. Larger reads are still split, so that a retry
+/// repeats only a part.
 const MAX_BUSY_REQUEST_BYTES: u64 = 128 << 20;
-/// Requests one call keeps under way.
+/// Maximum number of requests that one call keeps in flight.
 const MAX_REQUESTS_PER_CALL: usize = 16;
-/// The smallest page of memory.
+/// The smallest size of a memory page, in bytes.
 const PAGE_BYTES: usize = 4 << 10;
-/// Memory is mapped so many bytes at a time, between which other tasks run. That takes about 0.1 ms.
+/// Number of bytes of a buffer that are pre-faulted before yielding to other tasks. One step takes about 0.1 ms.
 const MAP_STEP_BYTES: usize = 128 << 10;
 
-/// Somebody who waits for ranges of an object.
+/// A reader that waits for ranges of an object.
 struct RangeWaiter<T> {
     who: T,
-    /// How many parts the ranges were cut into, by the requests that read them.
+    /// Number of parts that the reader's ranges were split into at request boundaries.
     parts: usize,
-    /// Those that are there.
+    /// The parts that have arrived so far.
     read: Vec<RangePart>,
 }
 
-/// What one request reads of a range.
+/// The part of a range that one request reads.
 struct RangePart {
-    /// Who waits for the range, and which of theirs it is.
+    /// The index of the waiter, and the index of the range among that waiter's ranges.
     of: (usize, usize),
     range: Range<u64>,
-    /// Its place in the memory of the whole range, which fills as bytes come.
+    /// This part's slice of the whole range's buffer. It is filled as bytes arrive.
     bytes: BytesMut,
 }
 
-/// Whole ranges, a piece each.
+/// Joins `parts` into one contiguous segment for each range.
 fn joined(mut parts: Vec<RangePart>) -> ByteSegments {
     parts.sort_unstable_by_key(|part| (part.of, part.range.start));
     let mut ranges: Vec<RangePart> = Vec::new();
     for part in parts {
         match ranges.last_mut() {
-            // They are neighbours in memory: nothing is copied.
+            // The parts are adjacent in memory, so joining them copies nothing.
             Some(before) if before.of == part.of => before.bytes.unsplit(part.bytes),
             _ => ranges.push(part),
         }
@@ -73,7 +76,7 @@ impl FetchLimits {
     }
 }
 
-/// The reads that cover `ranges`: neighbours merged across small gaps, large ones split.
+/// Returns the reads that cover `ranges`. Ranges with small gaps between them are merged, and large ranges are split.
 fn coalesce(ranges: &[Range<u64>], max_request_bytes: u64) -> Vec<Range<u64>> {
     let mut sorted: Vec<_> = ranges.iter().filter(|range| range.start < range.end).cloned().collect();
     sorted.sort_by_key(|range| range.start);
@@ -92,12 +95,12 @@ fn coalesce(ranges: &[Range<u64>], max_request_bytes: u64) -> Vec<Range<u64>> {
     merged.into_iter().flat_map(split).collect()
 }
 
-/// Bytes that reading `ranges` brings: the ranges, and the gaps that are read along.
+/// Returns the number of bytes that reading `ranges` transfers, including the gaps between coalesced ranges.
 pub fn read_bytes(ranges: &[Range<u64>]) -> u64 {
     reads_of(ranges).bytes
 }
 
-/// The fewest requests that read `ranges`, and their bytes.
+/// Returns the minimum number of requests needed to read `ranges`, and the bytes that those requests transfer.
 pub fn reads_of(ranges: &[Range<u64>]) -> StoreReads {
     let reads = coalesce(ranges, u64::MAX);
     StoreReads {
@@ -107,7 +110,7 @@ pub fn reads_of(ranges: &[Range<u64>]) -> StoreReads {
 }
 
 impl ObjectRef {
-    /// The bytes of `ranges` of one version, and of the small gaps between them. See [`ObjectRef::read`].
+    /// Reads `ranges` of one version of the object, including the small gaps between them. See [`ObjectRef::read`].
     pub async fn ranges(
         &self,
         version: Option<&Version>,
@@ -120,14 +123,19 @@ impl ObjectRef {
         read
     }
 
-    /// Reads ranges of one version, in few concurrent requests, for each of those who are `waiting`. `done` is given their bytes as soon as all of
-    /// them are there. A failed request fails those who need it. An overwritten object is [`ErrorKind::Changed`].
+    /// Reads the ranges of each waiter in `waiting` from one version of the object, using few concurrent requests.
     ///
-    /// 1. The ranges of all are merged and split into requests: 0..10 for `a` and 12..30 for `b` may be read as 0..15 and 15..30.
-    /// 2. Each range has memory of its own. What a request answers is copied there as it comes: 0..10 for `a`, 12..15 for `b`.
-    /// 3. So `a` has its bytes after the first request, and `b` after both. What lay between them is gone.
+    /// `done` is called for a waiter as soon as all its bytes have arrived. A failed request fails every waiter that needs it.
+    /// If the object was overwritten, the error is [`ErrorKind::Changed`].
     ///
-    /// All requests that were begun are seen through, unless the caller goes: one that nobody polls would keep its place among the others.
+    /// 1. The ranges of all waiters are merged and split into requests: 0..10 for `a` and 12..30 for `b` may be read as 0..15
+    ///    and 15..30.
+    /// 2. Each range has its own buffer, into which responses are copied as they arrive. The first response supplies 0..10 for
+    ///    `a` and 12..15 for `b`.
+    /// 3. So `a` has its bytes after the first request, and `b` after both. The bytes in the gap are discarded.
+    ///
+    /// Every started request is driven to completion unless this future is dropped, because a request that is not polled would
+    /// keep its concurrency permit.
     pub async fn read<T>(
         &self,
         version: Option<&Version>,
@@ -189,7 +197,7 @@ impl ObjectRef {
         }
     }
 
-    /// One request, which fills `parts` of its range. They are sorted by where they begin.
+    /// Reads `range` with one request, and copies the response into `parts`, which must be sorted by start offset.
     async fn range(
         &self,
         version: Option<&Version>,
@@ -242,9 +250,10 @@ impl ObjectRef {
     }
 }
 
-/// Has the system map the memory of large parts, until the store has responded.
+/// Pre-faults the buffers of large parts until the store has responded.
 ///
-/// The first write to each page is a page fault. These take longer than copying the bytes, and here they fall into the store's latency.
+/// The first write to each page causes a page fault. The faults take longer than copying the bytes, so they are triggered here,
+/// while the request is waiting for the store anyway.
 async fn map_pages(mut parts: Vec<RangePart>, has_responded: &AtomicBool) -> Vec<RangePart> {
     'parts: for part in &mut parts {
         for step in part.bytes.spare_capacity_mut().chunks_exact_mut(MAP_STEP_BYTES) {
@@ -260,11 +269,11 @@ async fn map_pages(mut parts: Vec<RangePart>, has_responded: &AtomicBool) -> Vec
     parts
 }
 
-/// Copies what an answer brings of `range` to the parts that it belongs to.
+/// Copies the body of the response for `range` into the `parts` that it overlaps.
 async fn fill(mut parts: Vec<RangePart>, answer: GetResult, range: Range<u64>) -> object_store::Result<Vec<RangePart>> {
     let mut body = match answer.payload {
         GetResultPayload::Stream(body) => body,
-        // The library would read 8 KiB at a time.
+        // Read the file directly, because `object_store` would read it 8 KiB at a time.
         GetResultPayload::File(file, _) => {
             let read = move || {
                 for RangePart { range, bytes, .. } in &mut parts {
@@ -277,7 +286,7 @@ async fn fill(mut parts: Vec<RangePart>, answer: GetResult, range: Range<u64>) -
             return read.map_err(|error| object_store::Error::Generic { store: "file", source: error.into() });
         }
     };
-    // So many of the first parts are complete.
+    // `at` is the offset of the next byte of the body, and `complete` is the number of leading parts that are full.
     let (mut at, mut complete) = (range.start, 0);
     while let Some(bytes) = body.try_next().await? {
         let end = at + bytes.len() as u64;

@@ -1,4 +1,4 @@
-//! Reads the end of an object, which also tells its size and its current version.
+//! Reads the end of an object. The response also reports the object's size and current version.
 
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -11,26 +11,27 @@ use crate::source::ObjectRef;
 use crate::transport::Failure;
 use crate::url::Cloud;
 
-/// Times that an object may be overwritten between asking for its size and reading its end.
+/// Maximum number of retries when an object is overwritten between the request for its size and the read of its end.
 const SIZED_SUFFIX_RETRIES: usize = 2;
 
-/// Answer to [`ObjectRef::suffix`].
+/// The result of [`ObjectRef::suffix`].
 pub enum Suffix {
-    /// The version asked about is still current.
+    /// The version that the caller already knows is still current.
     NotModified,
     /// The last bytes of the current version.
     Read {
-        /// They end where the object ends.
+        /// The bytes that were read, which end at the end of the object.
         bytes: Bytes,
-        /// Size of the object.
+        /// Size of the whole object, in bytes.
         size: u64,
-        /// Its version, if it has one.
+        /// The object's version, if the store reports one.
         version: Option<Version>,
     },
 }
 
 impl ObjectRef {
-    /// The last `len` bytes of whatever version is current, unless that is `known`. One request, and two on Azure.
+    /// Reads the last `len` bytes of the object's current version, unless that version is `known`. This takes one request, or
+    /// two on Azure.
     pub async fn suffix(&self, len: u64, known: Option<&Version>, limits: &FetchLimits, meter: &ScanMeter) -> Result<Suffix> {
         let options = GetOptions {
             range: Some(GetRange::Suffix(len)),
@@ -55,7 +56,7 @@ impl ObjectRef {
                 Ok(Suffix::Read { bytes, size: meta.size, version })
             }
             Err(object_store::Error::NotModified { .. }) => Ok(Suffix::NotModified),
-            // Nothing can be read of an empty object, not even that it is empty.
+            // A range read of an empty object fails without saying why, so check the size with a separate request.
             Err(error) if is_about_the_range(&error) && meter.paying(self.is_empty()).await => {
                 Err(Error::new(ErrorKind::Corrupt, format!("{}: an empty object is no Parquet file", self.url)))
             }
@@ -63,7 +64,7 @@ impl ObjectRef {
         }
     }
 
-    /// The end of an object in a store that has no suffix ranges: the size first, then a range of that version.
+    /// Reads the end of an object from a store without suffix ranges: requests the size first, then a range of that version.
     async fn sized_suffix(
         &self,
         len: u64,
@@ -93,8 +94,8 @@ impl ObjectRef {
     }
 }
 
-/// Whether a store may have refused a read because of its range. The library has no type for it; a name that looks like it costs
-/// a look at the object's size.
+/// Returns whether the store may have rejected a read because of its range. `object_store` has no error type for this, so the
+/// message is searched. A false match only costs a request for the object's size.
 fn is_about_the_range(error: &object_store::Error) -> bool {
     match Failure::find(error) {
         Some(failure) => failure.status == Some(http::StatusCode::RANGE_NOT_SATISFIABLE),

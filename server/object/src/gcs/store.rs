@@ -1,4 +1,4 @@
-//! A bucket that is read with the tokens that a catalog vends, and otherwise with the source's own credentials.
+//! The object store of a GCS bucket. It reads with a token that a catalog vends, or else with the source's own credentials.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) struct GcsStore {
     vended: VendedClients<GoogleCloudStorage>,
 }
 
-/// A vended token, which is the `token` of its keys.
+/// A credential provider that supplies the `token` field of vended keys as a GCS bearer token.
 #[derive(Debug)]
 struct Token(RenewedKeys);
 

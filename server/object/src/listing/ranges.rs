@@ -1,11 +1,12 @@
-//! Lists ranges of keys side by side, in a store that can start a listing after any key.
+//! Lists several key ranges concurrently, in a store that can start a listing after any key.
 //!
-//! 1. The first range starts at the beginning. An earlier listing may supply more ranges at once.
-//! 2. In each round, every open range requests its next page. A range that turns out long is split (`splits.rs`).
-//! 3. A range ends when it meets the first key of another range, or the end of the listing.
+//! 1. The first range starts at the beginning. An earlier listing may supply more initial ranges.
+//! 2. In each round, every open range requests its next page. A range that turns out to be long is split (`splits.rs`).
+//! 3. A range ends when it reaches the first key of another range, or the end of the listing.
 //!
-//! Step 3 compares keys only for equality. So no key is lost in a store that sorts them in its own way, or ignores where a range
-//! starts. A key comes twice if a range starts among keys that were read already, or if its first key is deleted meanwhile.
+//! Step 3 compares keys only for equality, so no key is lost if a store has its own sort order or ignores the start key. A key
+//! is returned twice if a range starts among keys that were already read, or if a range's first key is deleted during the
+//! listing.
 
 use std::collections::HashSet;
 
@@ -16,24 +17,24 @@ use object_store::path::Path;
 
 use super::splits::Outlook;
 
-/// Ranges that are open at a time.
+/// Maximum number of ranges that are listed concurrently.
 pub(super) const MAX_RANGES: usize = 32;
-/// With so many open ranges, no request is spent on finding more.
+/// Number of open ranges at which the listing stops spending requests on finding more split points.
 const ENOUGH_RANGES: usize = 8;
-/// Nothing is split while more than one range for so many pages has been in vain.
+/// Splitting pauses while the listing has wasted more than one range per this many pages.
 const PAGES_PER_WASTED_RANGE: usize = 4;
 
 /// The keys that one round has found.
 pub(super) struct Round {
     pub(super) objects: Vec<ObjectMeta>,
-    /// All keys up to this one have been found. `None` after the last round.
+    /// The key up to which all keys have been found. `None` in the last round.
     pub(super) passed: Option<String>,
 }
 
 struct KeyRange {
-    /// The key after which it starts. The first range has none.
+    /// The key after which this range starts. `None` for the first range.
     after: Option<String>,
-    /// It starts after a key, and has had no response yet.
+    /// Whether this range has a start key and has not yet received a response.
     is_new: bool,
     page_token: Option<String>,
     is_open: bool,
@@ -59,20 +60,23 @@ impl KeyRange {
             let (prefix, after) = self.outlook.survey().filter(|_| may_survey)?;
             let options =
                 PaginatedListOptions { offset: Some(after.to_owned()), delimiter: Some("/".into()), ..Default::default() };
-            // The range can do without it.
+            // The survey only helps to split the range, so its errors are ignored.
             list(prefix, options).await.ok()
         };
         Some(futures::join!(page, survey))
     }
 }
 
-/// The library drops the slash of a directory's marker, so only the size tells that from an object of the same name.
+/// Returns the path and size that identify a listed object. `object_store` drops the trailing slash of a directory marker, so
+/// only the size distinguishes the marker from an object of the same name.
 fn identity(meta: &ObjectMeta) -> (Path, u64) {
     (meta.location.clone(), meta.size)
 }
 
-/// The objects whose keys have this beginning. A further range starts after each of `starts`, which are ascending. No range is
-/// split before `unsplit_pages` have come. Dropping the stream cancels all requests.
+/// Lists the objects whose keys start with `beginning`, in rounds of concurrent requests.
+///
+/// An additional range starts after each key in `starts`, which must be ascending. No range is split until `unsplit_pages`
+/// pages have arrived. Dropping the stream cancels all requests.
 pub(super) fn rounds<'a>(
     store: &'a dyn PaginatedListStore,
     beginning: &'a str,
@@ -97,9 +101,9 @@ pub(super) fn rounds<'a>(
 }
 
 struct RangeListing {
-    /// In the order of their keys.
+    /// The ranges, in key order.
     ranges: Vec<KeyRange>,
-    /// The first object of each range but the first.
+    /// The identity of the first object of each range, except for the first range.
     firsts: HashSet<(Path, u64)>,
     pages: usize,
     unsplit_pages: usize,
@@ -115,10 +119,10 @@ impl RangeListing {
         self.pages >= self.unsplit_pages && self.wasted_ranges * PAGES_PER_WASTED_RANGE <= self.pages
     }
 
-    /// Takes one response for each range. Returns the objects that no other range has.
+    /// Processes one response for each range. Returns the listed objects, without those that belong to a later range.
     fn take(&mut self, responses: Vec<Option<Response>>) -> object_store::Result<Vec<ObjectMeta>> {
         let mut ranges: Vec<_> = std::mem::take(&mut self.ranges).into_iter().zip(responses).collect();
-        // Of two ranges with the same first key, the later one goes on.
+        // Go through the ranges in reverse, so that if two ranges have the same first key, the later range continues.
         ranges.reverse();
         ranges.retain_mut(|(range, response)| {
             let Some((page, _)) = response.as_ref().filter(|_| range.is_new) else { return true };
@@ -128,7 +132,7 @@ impl RangeListing {
                 self.wasted_ranges += 1;
                 range.is_open = false;
             }
-            // Without a first key, nothing shows where it starts. The range before it goes on in its place.
+            // Drop a range without a first key, because its start cannot be recognized. The preceding range covers its keys.
             first.is_some()
         });
         let mut found = Vec::new();
@@ -161,7 +165,7 @@ impl RangeListing {
             let end = self.ranges.get(at + 1).and_then(|next| next.after.clone());
             let range = &mut self.ranges[at];
             if range.is_open && room > 0 {
-                // Nothing tells where the keys end, so the listing guesses ahead in proportion to what it has found.
+                // The end of the keys is unknown, so the number of guessed split points grows with the pages read so far.
                 let guesses = if has_enough && end.is_some() { 0 } else { self.pages / 2 };
                 let parts = range.outlook.split(end.as_deref(), room, guesses);
                 room -= parts.len();

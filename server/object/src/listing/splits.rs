@@ -1,22 +1,23 @@
-//! Where to split a range of keys, so that each part has about four pages. A bad guess costs a request, and loses no key.
+//! Chooses where to split a key range, so that each part has about four pages. A bad guess costs a request but loses no key.
 //!
-//! Nothing is requested for a range until it has read three pages within one directory, so short listings cost nothing more.
-//! Then:
+//! No extra request is sent for a range until it has read three pages within one directory, so short listings cost nothing
+//! more. After that, the range is split in one of two ways:
 //!
-//! - If its keys lie in subdirectories, a *survey* lists those with a delimiter. With 100 keys in each `day=…/`, every 37th day
-//!   starts a part.
-//! - Otherwise the names are read as numbers. After a page from `part-02000` to `part-02999`, a part starts at `part-06745`.
+//! - If its keys are in subdirectories, a *survey* request lists the subdirectories with a delimiter. With 100 keys in each
+//!   `day=…/`, every 37th day starts a part.
+//! - Otherwise the names are interpreted as numbers. After a page from `part-02000` to `part-02999`, a part starts at
+//!   `part-06745`.
 
 use object_store::ObjectMeta;
 use object_store::list::PaginatedListResult;
 
-/// A part ends within its last page, whose rest is wasted. So it is somewhat shorter than four pages, in quarters of a page.
+/// Target length of a part, in quarter pages. The rest of a part's last page is wasted, so the target is just under four pages.
 const PART_QUARTERS: usize = 15;
-/// A range is long once it has read so many pages within one directory.
+/// Number of pages within one directory after which a range counts as long.
 const LONG_PAGES: usize = 3;
-/// With more directories than this in a page, a survey would not reach the next part.
+/// Maximum number of directories per page for which a survey is useful. With more, one survey would not reach the next part.
 const MAX_DIRECTORIES_PER_PAGE: usize = 200;
-/// Names are read as numbers in the first of these that has their characters. Each is ascending.
+/// The digit sets for interpreting names as numbers, each in ascending order. The first set that covers the names is used.
 const ALPHABETS: [&[u8]; 5] = [
     b"0123456789",
     b"0123456789abcdef",
@@ -24,30 +25,31 @@ const ALPHABETS: [&[u8]; 5] = [
     b"0123456789abcdefghijklmnopqrstuvwxyz",
     b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz",
 ];
-/// Digits of such a number up to the first one that changes within a page, and from there on. Together they fit 128 bits.
+/// Maximum number of digits of a name's number before the first digit that changes within a page. `CHANGING_DIGITS` more digits
+/// follow, and together they fit in 128 bits.
 const LEADING_DIGITS: usize = 12;
 const CHANGING_DIGITS: usize = 4;
 
-/// What a range knows of the keys ahead of it.
+/// What is known about the keys that a range has yet to list. It is used to choose split points.
 #[derive(Clone, Default)]
 pub(super) struct Outlook {
-    /// Bytes that all keys of the listing begin with.
+    /// Length in bytes of the prefix that all keys of the listing share.
     beginning_bytes: usize,
-    /// The last key that it has read, or else its start.
+    /// The last key that the range has read, or its start key if it has read none.
     last: String,
-    /// The level of the known directories. 0 is the listing itself, and 1 its subdirectories.
+    /// The depth of `directories`: 0 is the listed prefix itself, and 1 is its subdirectories.
     level: usize,
-    /// The known directories after `last`, ascending, each with its closing slash.
+    /// The known directories after `last`, in ascending order, each with its trailing slash.
     directories: Vec<String>,
-    /// The survey has stopped before the last directory of its level.
+    /// Whether the last survey was truncated, so that more directories may follow at this level.
     has_more: bool,
-    /// Directories of that level that begin in one page, as a moving average in quarters.
+    /// Moving average of the number of directories at `level` that begin in one page, multiplied by four.
     quarters_per_page: usize,
-    /// Pages in a row in which none has begun.
+    /// Number of consecutive pages in which no directory at `level` began.
     long_pages: usize,
-    /// The last page has subdirectories that are worth a survey.
+    /// Whether the last page has subdirectories that are worth a survey.
     has_subdirectories: bool,
-    /// The names of the last page as numbers.
+    /// The keys of the last page, interpreted as numbers.
     numbers: Option<Numbers>,
 }
 
@@ -60,7 +62,7 @@ impl Outlook {
         &self.last
     }
 
-    /// The prefix whose directories should be listed, and the key after which.
+    /// Returns the prefix and the start key of the next survey request, or `None` if no survey is needed.
     pub(super) fn survey(&self) -> Option<(&str, &str)> {
         Some((self.directory(&self.last, self.surveyed_level()? - 1)?, &self.last))
     }
@@ -72,7 +74,7 @@ impl Outlook {
         (self.long_pages >= LONG_PAGES && self.has_subdirectories).then_some(self.level + 1)
     }
 
-    /// Takes a page of the range, and the response to [`Outlook::survey`].
+    /// Updates the estimates with a page of the range, and with the response to [`Outlook::survey`].
     pub(super) fn note(&mut self, page: &[ObjectMeta], survey: Option<PaginatedListResult>) {
         let Some(last) = page.last() else { return };
         if let Some((survey, level)) = survey.zip(self.surveyed_level()) {
@@ -93,14 +95,15 @@ impl Outlook {
         self.numbers = Numbers::of(page);
     }
 
-    /// Splits off up to `room` parts that start before `end`. No more than `guesses` of them start at a number.
+    /// Splits off at most `room` parts that start before `end`. At most `guesses` parts start at a key that is extrapolated
+    /// from numeric names.
     pub(super) fn split(&mut self, end: Option<&str>, room: usize, guesses: usize) -> Vec<Self> {
         let is_before_end = |key: &String| end.is_none_or(|end| key.as_str() < end);
         let known = self.directories.len();
         self.directories.retain(is_before_end);
         self.has_more &= self.directories.len() == known;
         let step = (self.quarters_per_page * PART_QUARTERS / 16).max(self.directories.len().div_ceil(room)).max(1);
-        // The range itself goes on with its current directory. A last part of less than half a step is not worth its request.
+        // This range keeps its current directory. A last part that is shorter than half a step is not worth a request.
         let usable = &self.directories[..self.directories.len().saturating_sub(step / 2)];
         let mut starts: Vec<String> = usable.iter().skip(step - 1).step_by(step).cloned().collect();
         let is_by_number = starts.is_empty() && self.long_pages >= LONG_PAGES && !self.has_subdirectories;
@@ -120,14 +123,14 @@ impl Outlook {
         parts
     }
 
-    /// The directory of a level that a key lies in.
+    /// Returns the directory at depth `level` that contains `key`.
     fn directory<'a>(&self, key: &'a str, level: usize) -> Option<&'a str> {
         let (beginning, rest) = key.split_at_checked(self.beginning_bytes)?;
         let Some(skipped) = level.checked_sub(1) else { return Some(beginning) };
         rest.match_indices('/').nth(skipped).map(|(slash, _)| &key[..=beginning.len() + slash])
     }
 
-    /// How many directories of a level begin within a page.
+    /// Returns the number of directories at depth `level` that begin within `page`.
     fn directories_in(&self, page: &[ObjectMeta], level: usize) -> usize {
         let directories: Vec<_> = page.iter().filter_map(|meta| self.directory(meta.location.as_ref(), level)).collect();
         directories.windows(2).filter(|pair| pair[0] != pair[1]).count()
@@ -157,7 +160,7 @@ impl Numbers {
         let leading = last[..changed].iter().rev().take(LEADING_DIGITS).take_while(|byte| alphabet.contains(byte)).count();
         let start = changed - leading;
         let digits = leading + CHANGING_DIGITS;
-        // A number that ends early is filled with zeros, which keeps the order of the keys.
+        // A shorter number is padded on the right with zeros, which preserves the order of the keys.
         let number = |key: &[u8]| {
             let values = key[start..].iter().map_while(|byte| alphabet.iter().position(|digit| digit == byte));
             values.chain(std::iter::repeat(0)).take(digits).fold(0, |sum, value| sum * alphabet.len() as u128 + value as u128)
@@ -166,7 +169,7 @@ impl Numbers {
         Some(Self { prefix, alphabet, digits: digits as u32, first: number(first), last: number(last) })
     }
 
-    /// Where further parts start, if the keys go on as in the page.
+    /// Returns the start keys of further parts, assuming that the keys continue at the same density as in the page.
     fn starts(&self) -> impl Iterator<Item = String> {
         let radix = self.alphabet.len() as u128;
         let step = self.last.saturating_sub(self.first) * PART_QUARTERS as u128 / 4;

@@ -18,7 +18,7 @@ enum Quirk {
 }
 
 struct Bucket {
-    /// In the store's order.
+    /// The keys, in the order in which the store lists them.
     keys: Vec<String>,
     quirk: Quirk,
     requests: AtomicUsize,
@@ -37,7 +37,7 @@ impl Bucket {
         if self.quirk == Quirk::SortsByName { key.replace('/', "\0") } else { key.to_owned() }
     }
 
-    /// Checks that every key is found once. Returns the requests and the round trips.
+    /// Lists the bucket and checks that every key is found exactly once. Returns the numbers of requests and of round trips.
     async fn list(&self, starts: Vec<String>) -> (usize, usize) {
         let rounds: Vec<_> = ranges::rounds(self, "t/", starts, 0).try_collect().await.unwrap();
         let found: Vec<&str> = rounds.iter().flat_map(|round| &round.objects).map(|meta| meta.location.as_ref()).collect();
@@ -89,7 +89,7 @@ fn day(number: usize) -> chrono::NaiveDate {
     chrono::NaiveDate::from_ymd_opt(2022, 3, 5).unwrap() + chrono::Days::new(number as u64)
 }
 
-/// The key of the file with this number.
+/// A function that maps a file's number to its key.
 type Layout = fn(usize) -> String;
 
 const LAYOUTS: [(&str, Layout); 10] = [

@@ -1,6 +1,8 @@
-//! Writing and deleting files. No symbolic link below the source's root is followed: it could lead out of the writable prefix.
+//! Writes and deletes local files. No symbolic link below the source's root is followed, because it could lead out of the
+//! writable prefix.
 //!
-//! A file is written under a hidden name, and gets its own at the commit. Dropping a [`StagedFile`] removes the hidden name.
+//! A file is written under a hidden temporary name, and gets its final name when it is committed. Dropping a [`StagedFile`]
+//! removes the temporary name.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind as IoErrorKind, Write as _};
@@ -35,7 +37,7 @@ impl SourceDirectory {
 
 impl LocalFiles {
     pub(crate) async fn stage(&self, location: &Path) -> Result<Arc<StagedFile>> {
-        // The library reads no file with a name such as `a#1`.
+        // Reject names such as `a#1`, which `object_store` could not read back.
         self.files.path_to_filesystem(location).map_err(|e| Error::invalid(format!("file:///{location}: {e}")))?;
         let files = self.clone();
         let target = file_path(location);
@@ -50,7 +52,7 @@ impl LocalFiles {
         .await
     }
 
-    /// Deletes files, and the directories that this empties from `top` down. Directories that are `kept` stay.
+    /// Deletes the files at `locations`, and any directories at or below `top` that become empty, except those in `kept`.
     pub(crate) async fn remove(&self, locations: &[Path], top: &Path, kept: Vec<PathBuf>) -> Result<()> {
         let root = Arc::clone(&self.root);
         let paths: Vec<PathBuf> = locations.iter().map(file_path).collect();
@@ -77,16 +79,18 @@ impl StagedFile {
         on_file(&self.target, move || (&this.file).write_all(&bytes)).await
     }
 
-    /// Gives the file its name. Fails with `Changed` if it has to be new and the name is taken.
+    /// Syncs the file and gives it its final name. Fails with `Changed` if `must_be_new` is set and the name already exists.
     pub(crate) async fn commit(self: &Arc<Self>, must_be_new: bool) -> Result<Option<Version>> {
         let this = Arc::clone(self);
         on_file(&self.target, move || {
-            // The time is part of the version, and the kernel's own is coarse. Not every file system lets it be set.
+            // The modification time is part of the version, and the kernel's timestamp is coarse, so set a precise time. Errors
+            // are ignored because not every file system allows this.
             let _ = this.file.set_modified(SystemTime::now());
             this.file.sync_all()
         })
         .await?;
-        // A file keeps its version when it is renamed. Afterwards the name may already be another writer's.
+        // Read the version before the rename, which preserves it. After the rename, another writer may already have replaced
+        // the file.
         let meta = async { self.files.files.head(&location_of(self.staged.clone())?).await }.await;
         let this = Arc::clone(self);
         on_file(&self.target, move || {
@@ -98,7 +102,7 @@ impl StagedFile {
             })?;
             if must_be_new { fs::hard_link(staged, target) } else { fs::rename(staged, target) }?;
             for changed in directory.ancestors().take_while(|above| staged.parent().is_some_and(|top| above.starts_with(top))) {
-                // Not every file system syncs directories.
+                // Errors are ignored because not every file system can sync a directory.
                 let _ = File::open(changed).and_then(|changed| changed.sync_all());
             }
             Ok(())
@@ -108,7 +112,7 @@ impl StagedFile {
     }
 
     pub(crate) fn discard(&self) {
-        // It is gone already after a rename.
+        // Errors are ignored because the temporary name no longer exists after a rename.
         let _ = fs::remove_file(&self.staged);
     }
 }

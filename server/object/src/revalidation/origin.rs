@@ -1,8 +1,8 @@
-//! What revalidations have shown of an object store or a catalog, and how long a request waits for it.
+//! Tracks whether an origin (an object store or a catalog) is down, and limits how long a request waits for a revalidation.
 //!
-//! An origin is *down* if its last revalidation has just failed, or if one is overdue and no other has had a response since it began. While it
-//! is down, requests do not wait, and one revalidation at a time probes it. Both signs expire after a quiet time, so a request that comes long
-//! after an outage asks first.
+//! An origin is *down* if its last revalidation has just failed, or if a revalidation is overdue and no other has had a
+//! response since it began. While the origin is down, requests do not wait, and one revalidation at a time probes it. Both
+//! signs of an outage expire after a quiet period, so a request that arrives long after an outage tries the origin first.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,13 +14,14 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use tokio::time::Instant;
 
-/// How long one request waits for all its revalidations together.
+/// Maximum total time that one request waits for its revalidations.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a sign of an outage holds without another one.
+/// How long an origin counts as down after the last sign of an outage.
 pub(super) const QUIET: Duration = Duration::from_secs(3);
 /// The least time between the starts of two probes.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Revalidations that may outlast their requests, beside the probe. Further ones end with their request.
+/// Maximum number of revalidations that may outlive their requests, not counting the probe. Any further revalidation is
+/// cancelled with its request.
 pub(super) const MAX_BACKGROUND: usize = 64;
 
 /// What is revalidated, by its URL or name. One subject has one background revalidation at most.
@@ -36,15 +37,17 @@ pub enum Subject {
     Table(Arc<str>),
 }
 
-/// How a request's wait for a revalidation ended.
+/// The outcome of a request's wait for a revalidation.
 pub enum Outcome<T> {
     /// The origin responded: with a value, or with an error other than `Unavailable`.
     Responded(Result<T>),
-    /// It failed, is late, or is known to be down. The future gives the result to a request that cannot do without.
+    /// The origin failed, is late, or is known to be down. A request without a cached value can await the future for the
+    /// result.
     Unavailable(BoxFuture<'static, Result<T>>),
 }
 
-/// An object store or a catalog. The lock is never held across an await, and no other is taken under it.
+/// The outage tracker of an object store or a catalog. Its lock is never held across an await, and no other lock is taken while
+/// it is held.
 #[derive(Debug, Default)]
 pub struct Origin(Mutex<State>);
 
@@ -63,23 +66,23 @@ struct State {
 #[derive(Debug)]
 struct Background {
     began_at: Instant,
-    /// [`State::responses`] when it began.
+    /// The value of [`State::responses`] when this revalidation began.
     responses: u64,
     is_probe: bool,
 }
 
-/// One revalidation, until it ends or is dropped.
+/// A guard that tracks one revalidation until it ends or is dropped.
 struct Attempt {
     origin: Arc<Origin>,
     responses: u64,
-    /// Set if it runs in the background.
+    /// The subject of the revalidation if it runs in the background, and `None` otherwise.
     subject: Option<Subject>,
 }
 
 impl Origin {
-    /// Runs a revalidation, and waits for it as long as the request of `meter` has patience left.
+    /// Runs a revalidation, and waits for it until the request of `meter` has used up its total waiting time.
     ///
-    /// A background revalidation, such as a probe, is a task of its own. It outlives a cancelled request.
+    /// A background revalidation, such as a probe, runs in its own task and outlives a cancelled request.
     pub async fn ask<T: Send + 'static>(
         self: &Arc<Self>,
         subject: Subject,
@@ -135,7 +138,8 @@ impl Origin {
 }
 
 impl State {
-    /// An overdue revalidation says nothing of other subjects once the origin has responded to something else: a large listing is just slow.
+    /// Returns whether the origin counts as down for `subject`. Once the origin has responded to something else, an overdue
+    /// revalidation affects only its own subject, because a large listing may simply be slow.
     fn is_down(&self, subject: &Subject, now: Instant) -> bool {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.duration_since(at) < QUIET);
         let is_silent = |(other, running): (&Subject, &Background)| {
@@ -159,7 +163,7 @@ impl Attempt {
             state.failed_at = None;
             return;
         };
-        // A response since it began shows that the origin is up.
+        // Ignore the failure if the origin has responded since this attempt began, because that shows that the origin is up.
         let is_first = state.responses == self.responses && state.failed_at.replace(Instant::now()).is_none();
         drop(state);
         if is_first {

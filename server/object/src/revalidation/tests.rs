@@ -1,4 +1,4 @@
-//! Waits and probes, on a paused clock.
+//! Tests of revalidation waits and probes, on a paused clock.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -51,7 +51,7 @@ impl Fixture {
         self.revalidation.serve(self.revalidation.store(), subject, revalidate, || cached, meter).await
     }
 
-    /// What a request of its own gets, and after how many whole seconds.
+    /// Serves `subject` in a new request. Returns the value served, and the wait in whole seconds.
     async fn request(&self, subject: usize) -> (&'static str, u64) {
         let began_at = Instant::now();
         let meter = ScanMeter::default();
@@ -145,7 +145,7 @@ async fn two_seconds_bound_all_waits_of_a_request() {
     assert_eq!(began_at.elapsed().as_secs(), PATIENCE.as_secs());
     assert_eq!(served.iter().filter(|served| **served == FRESH).count(), 64);
     assert_eq!(store.in_flight(), MAX_BACKGROUND);
-    // The store is not down, so other requests wait for it. So does the next one of an exchange.
+    // The store is not down, so other requests wait for it. The next request of the same exchange waits too.
     assert_eq!(store.request(5_000).await, (FRESH, 0));
     meter.begin_request();
     assert_eq!(store.serve(5_000, Some(STALE), &meter).await, Ok(FRESH));

@@ -1,13 +1,15 @@
-//! When a request may go to a source's store: fewer at a time while the store throttles, and only probes while it is down.
+//! Admission control for a source's store. It lowers concurrency while the store throttles, and sends only probes while the
+//! store is down.
 //!
-//! The limit follows TCP's rule, additive increase and multiplicative decrease. It halves once for all requests that were in flight together,
-//! and grows by one for each limit's worth of responses.
+//! The concurrency limit uses additive increase and multiplicative decrease, as TCP does. Throttling halves the limit once for
+//! all requests that were in flight together. The limit grows by one after as many responses as its current value.
 //!
-//! An outage begins with five failures in a row, or with silence. It ends with any response, a 403 or 404 too. Meanwhile one of the waiting
-//! requests is sent as a probe from time to time, and its failure counts as an attempt of all that have failed before.
+//! An outage begins after five consecutive failures, or when the store stops responding. Any response ends the outage, even a
+//! 403 or 404. During an outage, one waiting request is periodically sent as a probe. A failed probe counts as a failed attempt
+//! for every waiting request whose path has already failed.
 //!
-//! A few broken objects look like an outage too, if nothing else is read. So requests for paths that have not failed take turns of their own,
-//! and the first that succeeds ends it.
+//! A few broken objects also look like an outage if nothing else is read. So requests for paths that have not failed are probed
+//! on a separate schedule, and the first success ends the outage.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,14 +27,14 @@ pub(super) const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The time between probes of paths that have not failed.
 const UNTRIED_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_FAILED_PATHS: usize = 4096;
-/// Time that a request waits in a long outage: until the next probe, and a second for its response.
+/// How long a request waits during a long outage: the time until the next probe, plus one second for the probe's response.
 const LONG_OUTAGE_WAIT: Duration = Duration::from_secs(3);
-/// The limit is lifted this long after the store last throttled.
+/// How long after the store last throttled a request the concurrency limit is removed.
 const THROTTLING_MEMORY: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(crate) struct Admission {
-    /// Never held across an await.
+    /// The throttling and outage state. The lock is never held across an await.
     state: Mutex<State>,
     changed: Notify,
     contact: watch::Sender<Contact>,
@@ -42,27 +44,27 @@ pub(crate) struct Admission {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contact {
-    /// The store has responded since the server started.
+    /// Whether the store has responded since the server started.
     pub(crate) is_reached: bool,
-    /// Only checks are sent to the store, until it responds.
+    /// Whether reads fail immediately. Only health checks are then sent, until the store responds.
     pub(crate) is_failing_fast: bool,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Attempts that await their response, and have not been silent for long.
+    /// Number of attempts that await a response, excluding probes and attempts that have been silent for too long.
     in_flight: usize,
-    /// The last response, or the start of an attempt while none was in flight.
+    /// The time of the last response, or of the last attempt that started while none was in flight, whichever is later.
     silent_since: Option<Instant>,
     failed_at: Option<Instant>,
     throttled: Option<Throttled>,
     failures_in_a_row: u32,
-    /// Counts up, so that a ticket can tell whether the store has responded since it was issued.
+    /// Total number of responses. A ticket compares it to detect whether the store has responded since the ticket was issued.
     responses: u64,
     failed_probes: u64,
-    /// When a path last failed, by its hash. A response removes it.
+    /// The time of each path's last failure, keyed by the path's hash. A response for the path removes its entry.
     failed_paths: HashMap<u64, Instant>,
-    /// Counts the times that the limit was lowered.
+    /// Number of times that the concurrency limit was lowered.
     decreases: u64,
     outage: Option<Outage>,
 }
@@ -84,11 +86,11 @@ struct Outage {
 
 pub(super) enum Turn {
     Send(Ticket),
-    /// Another request probed the store while this one waited.
+    /// Another request probed the store while this request waited, and the probe failed.
     ProbeFailed(Failure),
 }
 
-/// The right to one attempt. Dropping it reports nothing about the store.
+/// A permit to send one attempt. Dropping it records neither a success nor a failure of the store.
 pub(super) struct Ticket {
     admission: Arc<Admission>,
     path: u64,
@@ -112,11 +114,11 @@ impl Admission {
     }
 
     pub(crate) async fn until(&self, condition: fn(&Contact) -> bool) {
-        // The sender lives as long as this does.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.contact.subscribe().wait_for(condition).await;
     }
 
-    /// Whether the store is down, or has left all attempts without a response for so long.
+    /// Returns whether the store is down, or has left all attempts without a response for at least `patience`.
     pub(crate) fn is_stalled(&self, patience: Duration) -> bool {
         let is_failing_fast = self.contact().is_failing_fast;
         let state = self.state();
@@ -124,7 +126,7 @@ impl Admission {
         is_failing_fast || is_silent || state.outage.is_some()
     }
 
-    /// Whether an attempt has failed within that time.
+    /// Returns whether an attempt has failed within the last `time`.
     pub(crate) fn has_failed_within(&self, time: Duration) -> bool {
         self.state().failed_at.is_some_and(|at| at.elapsed() < time)
     }
@@ -133,12 +135,13 @@ impl Admission {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The latest failure, while the store is down.
+    /// Returns the latest failure if the store is down, and `None` otherwise.
     pub(crate) fn outage(&self) -> Option<Failure> {
         self.state().outage.as_ref().map(|outage| outage.failure.clone())
     }
 
-    /// A request's deadline, counted from the beginning of an outage. Otherwise each step of a scan would wait anew.
+    /// Returns a request's deadline, shortened during an outage so that it counts from the start of the outage. Otherwise each
+    /// step of a scan would wait for the full time again.
     pub(super) fn shorten(&self, deadline: Instant, arrived_at: Instant) -> Instant {
         match &self.state().outage {
             Some(outage) if arrived_at < outage.next_probe_at + self.deadline => {
@@ -148,7 +151,8 @@ impl Admission {
         }
     }
 
-    /// Waits until a request may be sent, or a probe has failed. `path` is the hash of what it asks for. Cancelling it loses nothing.
+    /// Waits until a request may be sent, or until a probe has failed. `path` is the hash of the request's path and query. This
+    /// method is cancel safe.
     pub(super) async fn turn(self: &Arc<Self>, path: u64, is_first_attempt: bool, progress: &Progress) -> Turn {
         let failed_probes = self.state().failed_probes;
         loop {
@@ -167,7 +171,8 @@ impl Admission {
                         let probe_at = if has_failed { outage.next_probe_at } else { outage.next_untried_probe_at };
                         if now >= probe_at {
                             if now > outage.next_probe_at + self.deadline {
-                                // Nothing has probed the store for long, so this may be another outage, or none.
+                                // The store has not been probed for a long time, so the old outage may have ended. Restart its
+                                // clock.
                                 outage.since = now;
                             }
                             outage.probe_interval = MAX_PROBE_INTERVAL.min(outage.probe_interval * 2);
@@ -192,7 +197,7 @@ impl Admission {
                 }
             } else {
                 changed.await;
-                // The queue of a throttled store moves, however long it is.
+                // The queue of a throttled store keeps moving, so waiting in it counts as progress and extends the deadline.
                 if is_first_attempt && self.state().failures_in_a_row == 0 {
                     progress.advance();
                 }
@@ -242,7 +247,7 @@ impl Ticket {
         self.is_probe
     }
 
-    /// The store has responded, with data or with a refusal that a retry would not change.
+    /// Records that the store has responded, with data or with an error that a retry would not change.
     pub(super) fn responded(self) {
         let reached = Contact { is_reached: true, is_failing_fast: false };
         self.admission.contact.send_if_modified(|contact| std::mem::replace(contact, reached) != reached);
@@ -266,7 +271,7 @@ impl Ticket {
             state.throttled = Some(Throttled { limit: (before / 2.0).max(1.0), at: now });
             state.decreases += 1;
         }
-        // The store has responded to a request since, so it is not down.
+        // The store has responded to another request since this ticket was issued, so it is not down.
         if state.responses > self.responses_before {
             return;
         }
@@ -277,7 +282,8 @@ impl Ticket {
         }
     }
 
-    /// The attempt has had no response for `silence`, and no longer counts against the limit. Returns whether the store is down.
+    /// Records that the attempt has had no response for `silence`, and stops counting it against the limit. Returns whether the
+    /// store is down.
     pub(super) fn silent(&mut self, failure: Failure, silence: Duration) -> bool {
         let is_down = {
             let mut state = self.admission.state();

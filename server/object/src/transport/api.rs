@@ -1,7 +1,7 @@
-//! HTTP to a JSON API, such as a catalog: bounded in time, size and concurrency.
+//! An HTTP client for a JSON API, such as a catalog, with limits on time, response size and concurrency.
 //!
-//! Retries, the reading of error responses and the masking of secrets are those of the stores. Attempts are not hedged, follow no redirect,
-//! and count in no metric of the stores.
+//! It shares retries, the parsing of error responses and the masking of secrets with the object stores. Attempts are not
+//! hedged, do not follow redirects, and are not counted in the store metrics.
 
 use std::time::Duration;
 
@@ -21,16 +21,16 @@ use super::failure::{code_and_message, error_body, root_cause};
 use super::redact::Secrets;
 use super::retry::with_retries;
 
-/// Requests in flight to one API.
+/// Maximum number of requests in flight to one API.
 const MAX_REQUESTS: usize = 16;
 const RETRIES: usize = 3;
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(2);
-/// A catalog's response has a table's whole metadata, with all snapshots.
+/// Maximum size of a response, in bytes. It is large because a catalog returns a table's whole metadata, with all snapshots.
 const MAX_RESPONSE_BYTES: usize = 128 << 20;
-/// Larger responses are received one at a time, and parsed on a blocking thread.
+/// Size in bytes above which responses are received one at a time, and parsed on a blocking thread.
 const LARGE_RESPONSE_BYTES: usize = 2 << 20;
 
-/// All requests to one API.
+/// The client through which all requests to one API are sent.
 pub struct ApiClient {
     client: HttpClient,
     timeout: Duration,
@@ -39,12 +39,12 @@ pub struct ApiClient {
     large_response: Mutex<()>,
 }
 
-/// Signs each attempt anew, since signatures and keys expire.
+/// Signs requests. Each attempt is signed again, because signatures and keys expire.
 pub trait Sign: Sync {
     fn sign(&self, request: &mut HttpRequest) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// A GET request. Header values that are marked as sensitive are masked in errors, like all credentials.
+/// Builds a GET request. Header values that are marked as sensitive are masked in errors, like all credentials.
 pub fn get(url: &Url, headers: HeaderMap) -> Result<HttpRequest> {
     let mut request = HttpRequest::new(HttpRequestBody::empty());
     *request.uri_mut() = url.as_str().parse().map_err(|e| Error::invalid(format!("the request's URL: {e}")))?;
@@ -52,7 +52,7 @@ pub fn get(url: &Url, headers: HeaderMap) -> Result<HttpRequest> {
     Ok(request)
 }
 
-/// A POST request. Credentials in a form or in JSON are masked in errors too.
+/// Builds a POST request. Credentials in a form or JSON body are masked in errors too.
 pub fn post(url: &Url, mut headers: HeaderMap, content_type: &'static str, body: String) -> Result<HttpRequest> {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     let mut request = get(url, headers)?.map(|_| body.into());
@@ -61,7 +61,7 @@ pub fn post(url: &Url, mut headers: HeaderMap, content_type: &'static str, body:
 }
 
 impl ApiClient {
-    /// `timeout` bounds each attempt, with its response's body.
+    /// Creates a client. `timeout` limits each attempt, including the time to receive the response body.
     pub fn new(timeout: Duration) -> Result<Self> {
         let builder = reqwest::Client::builder().user_agent(concat!("flightcache/", env!("CARGO_PKG_VERSION"))).timeout(timeout);
         let client = without_redirects(builder).map_err(|e| Error::invalid(format!("no HTTP client: {}", root_cause(&e))))?;
@@ -112,7 +112,7 @@ impl ApiClient {
         Ok(tokio::task::spawn_blocking(move || parse(&body)).await.map_err(|e| Error::internal(e.to_string()))??)
     }
 
-    /// A timeout is not retried: the caller has waited long enough.
+    /// Converts a transport error to a failure. A timeout is not retried, because the caller has already waited long enough.
     fn unreached(&self, uri: &Uri, error: &HttpError) -> Failure {
         let server = Url::parse(&uri.to_string()).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
         let is_timeout = error.kind() == HttpErrorKind::Timeout;
@@ -129,7 +129,8 @@ fn number(header: &HeaderValue) -> Option<u64> {
     header.to_str().ok()?.parse().ok()
 }
 
-/// The parser's own messages quote values, which may be credentials. Only the name of a missing field is passed on.
+/// Parses a JSON response. The parser's messages quote values, which may be credentials, so an error reports only a position or
+/// the name of a missing field.
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         let text = error.to_string();
@@ -139,7 +140,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     })
 }
 
-/// An error response of Iceberg's REST API, of an OAuth server, or of AWS.
+/// Converts an error response from Iceberg's REST API, an OAuth server or AWS to a failure.
 fn refusal(head: &Parts, body: &[u8], secrets: &Secrets) -> Failure {
     let (code, stated) = code_and_message(head, body);
     let kind = match (head.status.as_u16(), code.as_str()) {
@@ -161,7 +162,7 @@ fn refusal(head: &Parts, body: &[u8], secrets: &Secrets) -> Failure {
         _ => ErrorKind::InvalidRequest,
     };
     let stated = if head.status.is_redirection() { "redirects are not followed, so configure the final URL" } else { &stated };
-    // Further lines are a stack trace.
+    // Keep only the first line of the message, because further lines are a stack trace.
     let texts = [secrets.redact(&code), secrets.redact_before(stated, "\n")];
     let text = texts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(": ");
     let retry_after = head.headers.get(RETRY_AFTER).and_then(number).map(Duration::from_secs).unwrap_or_default();

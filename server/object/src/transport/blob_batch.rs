@@ -1,7 +1,8 @@
-//! Deletes for stores that speak Azure's protocol without its Blob Batch, as `OneLake` does.
+//! Deletes blobs in stores that implement Azure's protocol without Blob Batch, such as `OneLake`.
 //!
-//! The library deletes only in batches, even one blob. Each part of a batch is a whole request with its own authorization. So the
-//! parts of a refused batch are sent by themselves, and their statuses are put together as the batch's response.
+//! `object_store` always deletes in batches, even for one blob. Each part of a batch is a complete request with its own
+//! authorization. So if a batch is rejected, its parts are sent individually, and their statuses are combined into a batch
+//! response.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::header::CONTENT_TYPE;
@@ -39,7 +40,7 @@ impl Shared {
     }
 }
 
-/// The requests in a batch, in order. Their paths are encoded, so none has a line break.
+/// Extracts the delete requests from a batch, in order. Their paths are percent-encoded, so no path contains a line break.
 fn deletes_of(batch: &HttpRequest) -> Option<Vec<HttpRequest>> {
     let body = std::str::from_utf8(batch.body().as_bytes()?).ok()?;
     let uri = batch.uri();
@@ -47,7 +48,7 @@ fn deletes_of(batch: &HttpRequest) -> Option<Vec<HttpRequest>> {
     let delete = |part: &str| {
         let mut lines = part.split("\r\n").take_while(|line| !line.is_empty());
         let path = lines.next()?.split(' ').next()?;
-        // A part's path leaves out that of an endpoint which ends in a slash.
+        // If the endpoint ends in a slash, a part's path omits the endpoint's path, which has to be restored.
         let before =
             (0..container.len()).find(|&at| container.get(at..).is_some_and(|rest| path.starts_with(&format!("{rest}/"))))?;
         let request = http::Request::delete(format!("{}://{}{}{path}", uri.scheme()?, uri.authority()?, &container[..before]));

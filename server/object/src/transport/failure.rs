@@ -13,32 +13,34 @@ use serde_json::Value;
 use super::redact::Secrets;
 use crate::url::Cloud;
 
-/// Of an error's body, so much is read, and for so long.
+/// Number of bytes after which reading the body of an error response stops. `BODY_TIMEOUT` limits the time.
 const MAX_BODY_BYTES: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_REGION_BYTES: usize = 32;
 
-/// Why a request failed.
+/// The reason why a request failed.
 ///
-/// Travels through the errors of `object_store` as their innermost source. Its message has no secret, and does not name the object.
+/// It is passed through the errors of `object_store` as their innermost source. Its message contains no secret, and does not
+/// name the object.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     pub kind: ErrorKind,
     pub(crate) message: String,
-    /// The same request may succeed later.
+    /// Whether the same request may succeed if it is retried.
     pub(super) is_transient: bool,
-    /// The least pause before that.
+    /// Minimum delay before a retry.
     pub(super) retry_after: Duration,
     /// The status of the response, if there was one.
     pub status: Option<StatusCode>,
     /// The region that S3 says the bucket is in.
     pub(crate) region: Option<String>,
-    /// Renewed credentials may succeed.
+    /// Whether the store rejected the credentials as expired, so that renewed credentials may succeed.
     pub(crate) has_expired_credentials: bool,
     /// The response's error code, such as `AccessDenied`.
     pub(crate) code: String,
-    /// The store's own words, if the message reports a missing object. A listing shows them with other advice.
+    /// The store's own error text, if the failure reports a missing object. A failed listing shows this text with different
+    /// advice.
     pub(crate) of_missing_object: Option<String>,
 }
 
@@ -56,7 +58,7 @@ impl From<Failure> for Error {
 
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> Self {
-        // The library does not retry errors of this kind.
+        // `object_store` does not retry errors of this kind.
         Self::new(HttpErrorKind::Unknown, failure)
     }
 }
@@ -90,7 +92,8 @@ impl Failure {
         matches!(self.status, Some(StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS))
     }
 
-    /// This failure, as the reason for which other requests fail. A store's message may name an object that their callers may not read.
+    /// Returns a copy of this failure to report to other requests. The store's message is removed, because it may name an
+    /// object that their callers may not read.
     pub(super) fn for_others(&self) -> Self {
         match self.status {
             Some(status) => Self { message: format!("the store is down: it responds with {status}"), ..self.clone() },
@@ -126,14 +129,14 @@ impl Failure {
         Self { is_transient: true, ..Self::new(ErrorKind::Unavailable, message) }
     }
 
-    /// A request that got no response.
+    /// Creates the failure for a request that got no response.
     pub(super) fn unreached(service: &str, uri: &Uri, error: &HttpError) -> Self {
         if let Some(failure) = Self::find(error) {
             return failure.clone();
         }
         let cause = root_cause(error);
         let is_certificate = cause.contains("certificate");
-        // What TLS makes of a response in plain HTTP.
+        // The TLS library reports this error when the server responds in plain HTTP.
         let is_plain = cause.contains("InvalidContentType");
         let advice = if is_certificate {
             "for a private authority set the source's option ca_bundle, or AWS_CA_BUNDLE"
@@ -147,12 +150,12 @@ impl Failure {
         Self { is_transient: !is_certificate && !is_plain, ..Self::new(ErrorKind::Unavailable, message) }
     }
 
-    /// An error response of a store.
+    /// Creates a failure from a store's error response to a read or a listing.
     pub(super) async fn of_store(cloud: Cloud, response: HttpResponse, secrets: &Secrets) -> Self {
         Self::of_response(cloud, response, secrets, classify).await
     }
 
-    /// An error response of a store to a write or a delete.
+    /// Creates a failure from a store's error response to a write or a delete.
     pub(super) async fn of_write(cloud: Cloud, response: HttpResponse, secrets: &Secrets) -> Self {
         Self::of_response(cloud, response, secrets, classify_write).await
     }
@@ -180,7 +183,7 @@ impl Failure {
         }
     }
 
-    /// An error response of a service that issues credentials.
+    /// Creates a failure from the error response of a service that issues credentials.
     pub(super) fn of_token_service(service: &str, head: &http::response::Parts, body: &[u8], secrets: &Secrets) -> Self {
         let refusal = Refusal::read(head, body, secrets);
         let kind = if refusal.is_transient() { ErrorKind::Unavailable } else { ErrorKind::Denied };
@@ -188,7 +191,7 @@ impl Failure {
     }
 }
 
-/// The beginning of an error's body: what arrives in time.
+/// Reads the body of an error response, up to the size and time limits, and returns what has arrived.
 pub(super) async fn error_body(mut body: object_store::client::HttpResponseBody) -> Vec<u8> {
     let mut bytes = Vec::new();
     let read = async {
@@ -198,12 +201,13 @@ pub(super) async fn error_body(mut body: object_store::client::HttpResponseBody)
             bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
         }
     };
-    // The status says enough without the body.
+    // A timeout is ignored, because the status alone is enough to report the error.
     let _ = tokio::time::timeout(BODY_TIMEOUT, read).await;
     bytes
 }
 
-/// The fields of an error response. Nothing else of a body is passed on: S3 echoes tokens and canonical requests beside them.
+/// The fields that are extracted from an error response. The rest of the body is never reported, because S3 echoes tokens and
+/// canonical requests in it.
 struct Refusal {
     status: StatusCode,
     code: String,
@@ -214,7 +218,7 @@ struct Refusal {
 impl Refusal {
     fn read(head: &http::response::Parts, body: &[u8], secrets: &Secrets) -> Self {
         let (code, message) = code_and_message(head, body);
-        // The region becomes a part of a host name.
+        // Validate the region, because it becomes part of a host name.
         let is_region = |region: &String| {
             (1..=MAX_REGION_BYTES).contains(&region.len())
                 && region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -241,7 +245,8 @@ impl Refusal {
     }
 }
 
-/// What an error response states in XML, in JSON or in its headers. Either may be empty, and neither is masked yet.
+/// Extracts the error code and message from a response's XML, JSON or headers. Either may be empty, and secrets are not yet
+/// masked.
 pub(super) fn code_and_message(head: &http::response::Parts, body: &[u8]) -> (String, String) {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let in_json = |pointers: &[&str]| pointers.iter().find_map(|pointer| Some(json.pointer(pointer)?.as_str()?.to_owned()));
@@ -260,7 +265,7 @@ fn header(head: &http::response::Parts, name: &str) -> Option<String> {
     Some(head.headers.get(name)?.to_str().ok()?.to_owned())
 }
 
-/// The text of the first element of this name. The document may be cut off after it.
+/// Returns the text of the first XML element called `name`. The document may be truncated after that element.
 pub(super) fn xml_field(xml: &[u8], name: &str) -> Option<String> {
     let mut reader = quick_xml::Reader::from_reader(xml);
     loop {
@@ -304,7 +309,7 @@ fn classify_write(cloud: Cloud, refusal: &Refusal) -> (ErrorKind, &'static str) 
     }
 }
 
-/// The kind of a refusal, and what to check.
+/// Returns the error kind of an error response, and advice on what to check.
 fn classify(cloud: Cloud, refusal: &Refusal) -> (ErrorKind, &'static str) {
     use ErrorKind::{Changed, Denied, InvalidRequest, NotFound, Unavailable, Unsupported};
     let message = refusal.message.to_ascii_lowercase();
@@ -356,12 +361,12 @@ fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (
     std::iter::successors(Some(error), |error| (*error).source())
 }
 
-/// The innermost cause of an error, as one bounded line.
+/// Formats the innermost cause of `error` as one line of bounded length.
 pub(super) fn root_cause(error: &(dyn StdError + 'static)) -> String {
     Secrets::default().redact(&causes(error).last().map(ToString::to_string).unwrap_or_default())
 }
 
-/// An error of a library with its causes, each said once, as one bounded line.
+/// Formats `error` and its causes as one line of bounded length, omitting repeated causes.
 pub(crate) fn describe(error: &(dyn StdError + 'static)) -> String {
     let mut text = String::new();
     for cause in causes(error).map(ToString::to_string) {

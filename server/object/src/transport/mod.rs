@@ -6,7 +6,7 @@
 //!     +------- retry, hedge -----------+-- failure.rs ---> one sentence
 //! ```
 //!
-//! The library retries nothing itself. It only resumes a body that broke off, with a new request through this module.
+//! `object_store` retries no request itself. It only resumes an interrupted body, with a new request through this module.
 //! `token_service.rs` is the client for the services that issue credentials. `write.rs` sends the requests that change a store.
 //! `api.rs` is the client for catalogs.
 
@@ -57,27 +57,28 @@ use crate::aws::RenewedKeys;
 /// The defaults of `--store-timeout` and `--store-retries`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_RETRIES: usize = 10;
-/// With the default settings, a request fails this long after its last progress. With the wait for a permit, that is less than 30 s.
+/// How long after its last progress a request fails, with the default settings. Together with the wait for a permit, this stays
+/// under 30 s.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(22);
 const MIN_SILENCE: Duration = Duration::from_secs(5);
 
-/// How long a request waits, and how often it is sent.
+/// The timeouts and the retry limit of requests to a store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryPolicy {
     retries: usize,
-    /// One attempt fails without a response in this time.
+    /// Time without a response after which one attempt fails.
     timeout: Duration,
-    /// After this time without a response, another attempt runs beside the first.
+    /// Time without a response after which another attempt is sent in parallel with the first.
     silence: Duration,
-    /// A body is resumed by a new request after this time without a byte.
+    /// Time without a new byte after which a response body is resumed with a new request.
     body_idle: Duration,
-    /// The request fails after this time without progress.
+    /// Time without progress after which the whole request fails.
     deadline: Duration,
 }
 
 impl RetryPolicy {
     pub(super) fn new(timeout: Duration, retries: usize) -> Self {
-        // Bounded, so that it can be added to an instant.
+        // Cap the timeout, so that adding it to an `Instant` cannot overflow.
         let timeout = timeout.min(Duration::from_hours(24));
         let is_raised = timeout > DEFAULT_TIMEOUT || retries > DEFAULT_RETRIES;
         let all_attempts = timeout.max(MAX_BACKOFF) * (retries.min(10_000) as u32 + 1);
@@ -91,7 +92,7 @@ impl RetryPolicy {
     }
 }
 
-/// All requests to one source's store. Clones share connections and admission.
+/// The HTTP transport for all requests to one source's store. Clones share the connections and the admission control.
 #[derive(Clone, Debug)]
 pub(super) struct Transport(Arc<Shared>);
 
@@ -106,7 +107,7 @@ struct Shared {
     counter: StoreCounter,
     retried: IntCounter,
     throttled: IntCounter,
-    /// The store has refused an upload without a checksum, as a bucket with Object Lock does.
+    /// Whether the store has rejected an upload for lacking a checksum, as a bucket with Object Lock does.
     needs_checksums: AtomicBool,
     /// The keys that sign uploads to S3.
     upload_keys: OnceLock<RenewedKeys>,
@@ -141,7 +142,7 @@ impl Transport {
         }))
     }
 
-    /// Sets the keys that sign an upload again once it has been given a checksum.
+    /// Sets the keys with which an upload is signed again after a checksum has been added to it.
     pub(super) fn sign_checksums_with(&self, keys: RenewedKeys) {
         self.0.upload_keys.get_or_init(|| keys);
     }
@@ -150,15 +151,17 @@ impl Transport {
         Arc::clone(&self.0.admission)
     }
 
-    /// How often the library resumes a body that broke off.
+    /// Returns the retry configuration with which `object_store` resumes an interrupted response body.
     pub(super) fn resumption(&self) -> RetryConfig {
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
         RetryConfig { max_retries: self.0.policy.retries, retry_timeout: Duration::MAX, backoff }
     }
 
-    /// Sends a request until it has a response, or its attempts or its time are used up. Dropping the future cancels all attempts but probes.
+    /// Sends a request, retrying until it has a response or runs out of attempts or time. Dropping the future cancels all
+    /// attempts except probes.
     ///
-    /// An attempt that stays silent is not cancelled, since the store may only be slow. The next one runs beside it, and the first response wins.
+    /// An attempt that gets no response is not cancelled, because the store may only be slow. The next attempt runs in
+    /// parallel, and the first response wins.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let Shared { cloud, policy, admission, .. } = &*self.0;
         if request.uri().scheme_str() == Some("http") && !self.0.allows_http {
@@ -192,7 +195,7 @@ impl Transport {
                 Some(outcome) = pending.next() => match outcome {
                     Err(failure) if failure.is_transient => {
                         last_failure = Some(failure);
-                        // During an outage the probes set the pace.
+                        // No backoff is needed during an outage, because the probe interval already paces the attempts.
                         send_at = Instant::now() + if admission.outage().is_some() { Duration::ZERO } else { backoff(attempts) };
                     }
                     outcome => return outcome,
@@ -227,7 +230,8 @@ impl Transport {
     }
 }
 
-/// Others wait for a probe's outcome, so it goes on when its request leaves. The attempt's timeout bounds it.
+/// Runs a probe in its own task, so that it continues if its request is dropped, because other requests wait for its outcome.
+/// The attempt's timeout bounds the task.
 fn detached(
     attempt: impl Future<Output = Result<HttpResponse, Failure>> + Send + 'static,
 ) -> BoxFuture<'static, Result<HttpResponse, Failure>> {
@@ -235,7 +239,7 @@ fn detached(
     async move { task.await.unwrap_or_else(|panic| Err(flightcache_proto::Error::internal(panic.to_string()).into())) }.boxed()
 }
 
-/// What a store charges a request as.
+/// Returns the class of operation that a store bills `request` as.
 fn verb_of(request: &HttpRequest) -> Verb {
     let has = |parameters: &[&str]| request.uri().query().unwrap_or_default().split('&').any(|part| parameters.contains(&part));
     match *request.method() {
@@ -248,13 +252,13 @@ fn verb_of(request: &HttpRequest) -> Verb {
 }
 
 impl Shared {
-    /// Counts one attempt, whatever becomes of it.
+    /// Counts one attempt in the metrics, regardless of its outcome.
     fn count(&self, request: &HttpRequest) {
         self.requests.inc();
         self.counter.count_request(verb_of(request));
     }
 
-    /// One HTTP request. Its outcome is reported to the admission.
+    /// Sends one HTTP request, and reports its outcome to the admission control through `ticket`.
     async fn attempt(
         self: Arc<Self>,
         request: HttpRequest,

@@ -1,4 +1,4 @@
-//! What the HTTP requests of one read share. It travels in the extensions of the read's options.
+//! The state that the HTTP requests of one read share. It is passed in the extensions of the read's options.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use flightcache_base::fair_queue::FairPermit;
 use tokio::time::Instant;
 
-/// The lock guards field accesses only.
-/// It may be taken inside the lock of `Admission`, never the other way round.
+/// The shared progress of one read. Its lock is held only to access fields. The lock may be taken while holding the lock of
+/// `Admission`, but never the other way round.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress(Arc<Mutex<State>>);
 
@@ -16,13 +16,13 @@ struct State {
     /// When the read began, or last received a byte.
     advanced_at: Instant,
     attempts: u64,
-    /// The read's share of `--store-requests`.
+    /// The read's permit, which counts against `--store-requests`.
     permit: Option<FairPermit>,
-    /// Retries and time, where they are less than the source's.
+    /// A retry limit and a time limit for this read. Each applies only if it is lower than the source's limit.
     bounds: Option<(usize, Duration)>,
 }
 
-/// Releases a read's permit when the read ends, even if a probe of it goes on.
+/// A guard that releases a read's permit when the read ends, even if a probe that the read started is still running.
 pub(crate) struct PermitGuard(Progress);
 
 impl Drop for PermitGuard {
@@ -53,7 +53,8 @@ impl Progress {
         PermitGuard(self.clone())
     }
 
-    /// A read that waits for a store that is down must not keep reads of other stores waiting.
+    /// Releases the read's permit early, so that a read that waits for a store that is down does not block reads of other
+    /// stores.
     pub(super) fn release_permit(&self) {
         self.state().permit = None;
     }
@@ -75,7 +76,7 @@ impl Progress {
         self.state().bounds.map_or(of_source, |(retries, _)| retries.min(of_source))
     }
 
-    /// Whether this is a check of the source, which alone has bounds of its own.
+    /// Returns whether this read is a health check of the source. Only health checks have their own limits.
     pub(super) fn is_check(&self) -> bool {
         self.state().bounds.is_some()
     }
@@ -84,7 +85,7 @@ impl Progress {
         self.state().attempts += 1;
     }
 
-    /// HTTP requests after the first.
+    /// Returns the number of HTTP requests that were sent after the first.
     pub(crate) fn retried(&self) -> u64 {
         self.state().attempts.saturating_sub(1)
     }

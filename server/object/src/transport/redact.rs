@@ -1,4 +1,5 @@
-//! Keeps the credentials of a request out of the text of its response. Stores, proxies and login services echo what they refuse.
+//! Masks a request's credentials in the text of its response. Stores, proxies and login services echo the credentials that they
+//! reject.
 //!
 //! Tests: `ci/tests/test_aws_secrets.py`, `ci/tests/test_cloud_credentials.py`.
 
@@ -8,9 +9,10 @@ use object_store::client::HttpRequest;
 use serde_json::Value;
 use url::form_urlencoded;
 
-/// A word that has so many bytes in a row of a secret is masked. So an echo that is cut off or percent-encoded is masked too.
+/// A word is masked if it contains this many consecutive bytes of a secret. This also catches an echo that is truncated or
+/// percent-encoded.
 const RUN_BYTES: usize = 10;
-/// A shorter value is no secret, and masking it would garble a message.
+/// Minimum length of a secret, in bytes. A shorter value is not masked, because masking it would garble messages.
 const MIN_SECRET_BYTES: usize = 4;
 const MAX_TEXT_CHARS: usize = 300;
 const MASK: &str = "********";
@@ -20,7 +22,7 @@ const BEARER: &str = "Bearer ";
 pub(super) struct Secrets(Vec<String>);
 
 impl Secrets {
-    /// The credentials in a request's headers, query and body.
+    /// Collects the credentials in a request's headers, query and body.
     pub(super) fn of(request: &HttpRequest) -> Self {
         let mut secrets = Vec::new();
         for (name, value) in request.headers() {
@@ -29,7 +31,7 @@ impl Secrets {
                 let key_id = text.split_once("Credential=").and_then(|(_, scope)| scope.split('/').next());
                 secrets.extend(key_id.into_iter().chain(text.rsplit("Signature=").next()).map(str::to_owned));
             } else if name == http::header::AUTHORIZATION && !text.starts_with(BEARER) {
-                // After the scheme, or after Azure's `SharedKey account:`.
+                // The secret follows the scheme, or Azure's `SharedKey account:`.
                 secrets.extend(text.rsplit([' ', ':']).next().map(str::to_owned));
             }
             if text.starts_with(BEARER) || value.is_sensitive() || is_secret(name.as_str()) {
@@ -51,7 +53,8 @@ impl Secrets {
         Self(secrets)
     }
 
-    /// A text from outside as one bounded line, without control characters, and without the words that have a part of a secret.
+    /// Returns untrusted `text` as one line of bounded length, without control characters. Words that contain part of a secret
+    /// are masked.
     pub(super) fn redact(&self, text: &str) -> String {
         let text = self.mask_phrases(text);
         let runs: HashSet<&[u8]> = self.0.iter().flat_map(|secret| secret.as_bytes().windows(RUN_BYTES)).collect();
@@ -68,12 +71,12 @@ impl Secrets {
         line
     }
 
-    /// [`Secrets::redact`] for the text before the first `end`.
+    /// Applies [`Secrets::redact`] to the text before the first occurrence of `end`.
     pub(super) fn redact_before(&self, text: &str, end: &str) -> String {
         self.redact(self.mask_phrases(text).split(end).next().unwrap_or_default())
     }
 
-    /// Masks the secrets of several words, which no single word contains.
+    /// Masks the secrets that span several words, which the word-by-word check would miss.
     fn mask_phrases(&self, text: &str) -> String {
         self.0.iter().filter(|secret| secret.contains(ends_word)).fold(text.to_owned(), |text, secret| text.replace(secret, MASK))
     }
@@ -83,7 +86,7 @@ fn ends_word(c: char) -> bool {
     c.is_whitespace() || c.is_control()
 }
 
-/// Whether a header, a parameter or a field of this name holds a credential.
+/// Returns whether a header, a parameter or a field called `name` holds a credential.
 fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_setting = name.ends_with("ttl-seconds") || name.ends_with("_type");

@@ -1,4 +1,4 @@
-//! Successful responses, made into what the library expects.
+//! Adapts successful responses to the form that `object_store` expects.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -19,10 +19,10 @@ use super::progress::Progress;
 use crate::odd_keys::mark_keys;
 use crate::url::Cloud;
 
-/// A page of a listing has 5,000 keys of 1,024 bytes at most.
+/// Maximum size of one listing page, in bytes. A page has at most 5,000 keys of 1,024 bytes each.
 const MAX_PAGE_BYTES: usize = 64 << 20;
 
-/// A whole page of a listing, whose keys the library can parse.
+/// Reads a whole listing page, checks that it is a listing, and marks the keys that `object_store` could not parse.
 pub(super) async fn listing(cloud: Cloud, uri: &Uri, response: HttpResponse) -> Result<HttpResponse, Failure> {
     let (head, body) = response.into_parts();
     let page = Limited::new(body, MAX_PAGE_BYTES).collect().await.map_err(|error| match error.downcast::<HttpError>() {
@@ -32,20 +32,21 @@ pub(super) async fn listing(cloud: Cloud, uri: &Uri, response: HttpResponse) -> 
     let page = page.to_bytes();
     let page = String::from_utf8_lossy(&page);
     let (root, key) = if cloud == Cloud::Azure { ("EnumerationResults", "Name") } else { ("ListBucket", "Key") };
-    // The library would take any other XML, such as a proxy's login page, for an empty listing.
+    // `object_store` would treat any other XML, such as a proxy's login page, as an empty listing.
     if !page.contains(root) && !page.contains("ListObjects") {
         let message = format!("the response is no listing of {cloud}; check the source's endpoint and the proxy");
         return Err(Failure::new(ErrorKind::InvalidRequest, message));
     }
     let mut marked = mark_keys(&page, key);
-    // The directories of a listing with a delimiter. Azure has them in the element of its keys.
+    // Also mark the directories of a listing with a delimiter. Azure uses the same element for them as for keys.
     if marked.contains("<CommonPrefixes>") {
         marked = mark_keys(&marked, "Prefix");
     }
     Ok(HttpResponse::from_parts(head, marked.into()))
 }
 
-/// HTTP lets a server answer a range request with 200 and the whole object. The library insists on 206.
+/// Converts a 200 response to a range request into a 206 response, which `object_store` requires. HTTP allows a server to
+/// respond with 200 and the whole object. Fails if the store ignored the range and sent more than was requested.
 pub(super) fn as_partial(cloud: Cloud, request: &HttpRequest, mut response: HttpResponse) -> Result<HttpResponse, Failure> {
     let range = request.headers().get(RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes=")?.split_once('-'));
     let Some((first, last)) = range.filter(|_| response.status() == StatusCode::OK) else { return Ok(response) };
@@ -73,7 +74,7 @@ pub(super) fn as_partial(cloud: Cloud, request: &HttpRequest, mut response: Http
     Ok(response)
 }
 
-/// A response whose body fails when it stops flowing. `broken` counts the failures.
+/// Wraps `response` so that its body fails if no data arrives in time. `broken` counts the bodies that fail.
 pub(super) fn with_idle_timeout(
     response: HttpResponse,
     policy: RetryPolicy,
@@ -92,7 +93,7 @@ struct WatchedBody {
     progress: Progress,
     broken: Option<IntCounter>,
     timer: Pin<Box<Sleep>>,
-    /// Whether the timer runs. It starts when the reader has to wait, so a reader's own pause does not count.
+    /// Whether the idle timer is running. It starts only when the reader has to wait, so the reader's own pauses do not count.
     is_waiting: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The pause between two attempts, and the loop of requests that are never hedged.
+//! The backoff between attempts, and the retry loop for requests that are never hedged.
 
 use std::time::Duration;
 
@@ -7,13 +7,14 @@ use super::failure::Failure;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// Exponential, with jitter.
+/// Returns the delay after `attempts` failed attempts. The delay grows exponentially and has random jitter.
 pub(super) fn backoff(attempts: usize) -> Duration {
     let longest = FIRST_BACKOFF * (1 << attempts.saturating_sub(1).min(8));
     longest.min(MAX_BACKOFF).mul_f64(rand::random_range(0.5..=1.0))
 }
 
-/// Runs one attempt after the other. After each transient failure, `may_retry` is called with the number of attempts so far.
+/// Runs `attempt` until it succeeds or fails permanently. After each transient failure, `may_retry` is called with the number
+/// of attempts so far, and decides whether to retry.
 pub(super) async fn with_retries<T, F: Future<Output = Result<T, Failure>>>(
     attempt: impl Fn() -> F,
     mut may_retry: impl FnMut(usize) -> bool,

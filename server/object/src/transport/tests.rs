@@ -1,4 +1,4 @@
-//! The transport over a scripted store, on a paused clock.
+//! Tests of the transport against a scripted store, on a paused clock.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -21,12 +21,12 @@ enum Behaviour {
     Refuses,
     Hangs,
     Status(u16),
-    /// Only for the object that `request` names.
+    /// Responds with this status, but only for the object that `request` names.
     Broken(u16),
     Slow(Duration),
-    /// Throttles beyond so many requests at a time.
+    /// Throttles when more than this many requests are in flight.
     Capacity(usize),
-    /// Sends so many bytes, ten seconds apart, and then nothing.
+    /// Sends this many bytes, ten seconds apart, and then stalls.
     Trickles(usize),
 }
 
@@ -92,7 +92,7 @@ async fn requests_to_a_store_that_is_down_share_probes_and_fail_in_time() {
         let (transport, store) = transport(behaviour);
         let began = Instant::now();
         assert_eq!(join_all((0..200).map(|_| get(&transport))).await, [Err(ErrorKind::Unavailable); 200], "{behaviour:?}");
-        // A second step of the same scan.
+        // This request simulates a second step of the same scan.
         assert_eq!(get(&transport).await, Err(ErrorKind::Unavailable));
         assert!(began.elapsed() < 30 * SECOND, "{behaviour:?} took {:?}", began.elapsed());
         let probes = store.requests.load(Relaxed) - 200;

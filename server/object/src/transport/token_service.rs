@@ -16,20 +16,23 @@ use super::failure::{Failure, describe};
 use super::redact::Secrets;
 use crate::url::Cloud;
 
-/// Finding credentials takes at most this long, with all its requests.
+/// Maximum time to obtain credentials, including all the requests that this takes.
 pub(crate) const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// A metadata service is on the same host. Without one, its address may swallow packets.
+/// Connect timeout for a metadata service. It is short because the service is local, and on a host without the service, packets
+/// to its address may be dropped silently.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Most sources never ask such a service, so the clients are made on first use.
+/// The HTTP client for credential services. Most sources never call such a service, so the inner clients are built on first
+/// use.
 #[derive(Clone)]
 pub(crate) struct TokenService {
     options: Arc<ClientOptions>,
-    /// For `https://`, with the source's proxy and certificate authorities.
+    /// The client for `https://` URLs, with the source's proxy and certificate authorities.
     remote: Arc<OnceLock<HttpClient>>,
-    /// For `http://`, which only metadata services speak. A proxy would see their credentials, or answer with its own host's.
+    /// The client for `http://` URLs, which only metadata services use. It bypasses proxies, because a proxy would see the
+    /// credentials, or respond with those of its own host.
     direct: Arc<OnceLock<HttpClient>>,
 }
 
@@ -58,7 +61,7 @@ impl TokenService {
         Ok(slot.get_or_init(|| client))
     }
 
-    /// A whole response, and what it means if it is an error.
+    /// Sends `request` and reads the whole response. Also returns the parsed failure if the response has an error status.
     pub(crate) async fn exchange(&self, request: HttpRequest) -> Result<(http::Response<Bytes>, Option<Failure>), Failure> {
         const SERVICE: &str = "the credential service";
         let uri = request.uri().clone();
@@ -78,7 +81,8 @@ impl TokenService {
     }
 }
 
-/// For `object_store`'s own providers of GCS and Azure. They get no error's body, which they would pass on whole.
+/// Serves the GCS and Azure credential providers of `object_store`. They never receive the body of an error response, because
+/// they would quote all of it.
 #[async_trait]
 impl HttpService for TokenService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -87,7 +91,8 @@ impl HttpService for TokenService {
             Ok((response, None)) => return Ok(response.map(Into::into)),
             Ok((_, Some(failure))) | Err(failure) => failure,
         };
-        // The library retries this kind. A metadata service that cannot be reached is not there.
+        // `object_store` retries errors of the kind `Request`. An unreachable metadata service is assumed not to exist, and is
+        // not retried.
         let is_retried = failure.kind == ErrorKind::Unavailable && (is_remote || failure.status.is_some());
         Err(HttpError::new(if is_retried { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, failure))
     }
@@ -99,11 +104,12 @@ impl HttpConnector for TokenService {
     }
 }
 
-/// A provider of `object_store` with a bound on time, and with errors that say what to check.
+/// A wrapper around an `object_store` credential provider that adds a timeout, and errors that say what to check.
 pub(crate) struct BoundedCredentials<T> {
     provider: Arc<dyn CredentialProvider<Credential = T>>,
     cloud: Cloud,
-    /// Whether anything but the metadata service is configured, or that has issued credentials before.
+    /// Whether a credential issuer is known to exist: either one is configured, or the metadata service has issued credentials
+    /// before.
     has_issuer: std::sync::atomic::AtomicBool,
 }
 
@@ -140,10 +146,11 @@ impl<T: Send + Sync> CredentialProvider for BoundedCredentials<T> {
 }
 
 impl Cloud {
-    /// Why a source has no credentials. Without an issuer, a metadata service that does not respond is no outage: this is no instance.
+    /// Returns the failure to report when a source gets no credentials. If no issuer is known to exist, an unresponsive
+    /// metadata service is not an outage: it means that this host is not a cloud instance.
     pub(crate) fn without_credentials(self, cause: Failure, has_issuer: bool) -> Failure {
         let Failure { kind, message, .. } = cause;
-        // Glue and other catalogs use the credentials of AWS too.
+        // Name AWS instead of S3, because Glue and other catalogs use these credentials too.
         let provider = if self == Self::S3 { "AWS".to_owned() } else { self.to_string() };
         if has_issuer {
             return Failure::new(

@@ -1,6 +1,8 @@
-//! Requests that change a store. Unlike reads they are never hedged, and their silence is no sign of an outage: a large body takes long.
+//! Sends the requests that modify a store. Unlike reads, they are never hedged, and a slow response does not indicate an
+//! outage, because a large body takes long to send.
 //!
-//! A retry may follow an attempt that took effect. `upload.rs` recognises its own object then.
+//! An attempt that appeared to fail may have taken effect before it is retried. `upload.rs` detects this by recognising its own
+//! object.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,9 +24,10 @@ use super::retry::with_retries;
 use super::{Failure, Progress, RetryPolicy, Secrets, Shared, response};
 use crate::aws::RenewedKeys;
 
-/// An attempt's timeout is extended by the time that its body takes at this rate.
+/// The slowest upload rate that is tolerated. An attempt's timeout is extended by the time that its body takes at this rate.
 const SLOWEST_BYTES_PER_SECOND: u64 = 256 << 10;
-/// S3 sends the head of its response at once, and may then take minutes to assemble an object.
+/// Timeout for completing a multipart upload. S3 sends the response headers immediately, but may then take minutes to assemble
+/// the object.
 const COMPLETION_TIMEOUT: Duration = Duration::from_mins(5);
 const MAX_COMPLETION_BYTES: usize = 1 << 20;
 const CONTENT_MD5: &str = "content-md5";
@@ -33,13 +36,15 @@ tokio::task_local! {
     static IF_ABSENT: ();
 }
 
-/// Completes a multipart upload to S3 only if its key has no object. The library has no option for that, and passes no extensions on.
+/// Runs `completion` so that the S3 multipart upload completes only if its key has no object yet. This uses a task-local flag,
+/// because `object_store` has no such option and does not pass request extensions on.
 pub(crate) async fn complete_if_absent<T>(completion: impl Future<Output = T>) -> T {
     IF_ABSENT.scope((), completion).await
 }
 
 impl Shared {
-    /// Uploads get a checksum once the store has asked for one: it costs time, and directory buckets refuse it.
+    /// Sends a write or delete request. Uploads carry a checksum only after the store has demanded one, because checksums cost
+    /// time and directory buckets reject them.
     pub(super) async fn send_write(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         if is_batch(&request) {
             return self.send_batch(request).await;
@@ -56,8 +61,8 @@ impl Shared {
         self.send_with_retries(self.signed_again(with_checksum(request).await)).await
     }
 
-    /// AWS refuses a `Content-MD5` that the signature does not cover. Region, service and the body's digest stay those of the
-    /// first signature.
+    /// Signs `request` again, because AWS rejects a `Content-MD5` header that the signature does not cover. The region, the
+    /// service and the body's digest are taken from the first signature.
     fn signed_again(&self, mut request: HttpRequest) -> HttpRequest {
         let text = |name: &str| Some(request.headers().get(name)?.to_str().ok()?.to_owned());
         let authorization = text(AUTHORIZATION.as_str()).unwrap_or_default();
@@ -122,7 +127,8 @@ fn is_completion(request: &HttpRequest) -> bool {
     request.method() == Method::POST && request.uri().query().is_some_and(|query| query.contains("uploadId="))
 }
 
-/// S3 sends 200 before it assembles an object, and any error in the body. That gets the status which its code has otherwise.
+/// Gives the response of a multipart completion the status that matches its body. S3 sends 200 before it assembles the object,
+/// and reports any later error in the body.
 async fn with_true_status(response: HttpResponse) -> Result<HttpResponse, HttpError> {
     let (mut head, body) = response.into_parts();
     let body = Limited::new(body, MAX_COMPLETION_BYTES).collect().await.map_err(|error| {
@@ -144,7 +150,8 @@ async fn with_true_status(response: HttpResponse) -> Result<HttpResponse, HttpEr
     Ok(HttpResponse::from_parts(head, body.into()))
 }
 
-/// AWS names the header in an `InvalidRequest`, and `MinIO` says `MissingContentMD5`.
+/// Returns whether the store rejected an upload for lacking a checksum. AWS names the header in an `InvalidRequest` error, and
+/// `MinIO` reports `MissingContentMD5`.
 fn asks_for_checksum(failure: &Failure) -> bool {
     let message = failure.message.to_ascii_lowercase().replace('-', "");
     failure.status == Some(StatusCode::BAD_REQUEST) && (message.contains("contentmd5") || message.contains("xamzchecksum"))

@@ -16,13 +16,13 @@ use proptest::prelude::*;
 use super::*;
 use crate::{Freshness, SourceRegistry};
 
-/// The object `t` of a source.
+/// Returns the object `t` of a source that `store` backs.
 fn object_of(root: &str, store: Arc<dyn ObjectStore>) -> ObjectRef {
     let sources = SourceRegistry::default().with_store(root, store, Freshness::Immutable).unwrap();
     sources.object(&format!("{root}t"), &Caller::everybody()).unwrap()
 }
 
-/// An object whose bytes come in frames of `frame_bytes`.
+/// Returns an object whose body arrives in frames of `frame_bytes` bytes.
 fn object(bytes: &Bytes, frame_bytes: usize) -> ObjectRef {
     let store = InMemory::new();
     block_on(store.put(&Path::from("t"), PutPayload::from(bytes.clone()))).unwrap();
@@ -95,7 +95,7 @@ proptest! {
     #[test]
     fn every_range_is_found_again(ranges in proptest::collection::vec((0_u64..30 << 20, 1_u64..9 << 20), 1..6)) {
         static BYTES: LazyLock<Bytes> = LazyLock::new(|| vec![[1_u8, 2, 3, 4, 5, 6, 7]; 6 << 20].concat().into());
-        // Frames end anywhere within what is wanted.
+        // With this frame size, frame boundaries fall at arbitrary offsets within the requested ranges.
         static OBJECT: LazyLock<ObjectRef> = LazyLock::new(|| object(&BYTES, 1_000_003));
         let ranges: Vec<_> = ranges.into_iter().map(|(start, len)| start..start + len).collect();
         let slice = |range: &Range<u64>| BYTES.slice(range.start as usize..range.end as usize);

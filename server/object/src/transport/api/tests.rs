@@ -16,7 +16,8 @@ impl Sign for CountingSigner {
     }
 }
 
-/// The result of a GET, and the number of its attempts. A server on loopback sends each of `responses`. Without any, it refuses connections.
+/// Sends a GET to a loopback server that replies with each of `responses` in turn, and returns the result and the number of
+/// attempts. If `responses` is empty, the server refuses connections.
 async fn ask(responses: Vec<String>, timeout: Duration) -> (Result<u8>, usize) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -40,7 +41,7 @@ async fn ask(responses: Vec<String>, timeout: Duration) -> (Result<u8>, usize) {
     (result.map_err(|failure| Error::new(failure.kind, failure.message.replace(&server, "SERVER"))), signer.0.into_inner())
 }
 
-/// A response that states a body of one byte.
+/// Returns an HTTP response that declares a content length of one byte.
 fn response(status: u16, body: &str) -> String {
     format!("HTTP/1.1 {status} X\r\nconnection: close\r\nlocation: /moved\r\ncontent-length: 1\r\n\r\n{body}")
 }
