@@ -11,27 +11,29 @@ use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 
 static LIMIT: OnceLock<NonZero<usize>> = OnceLock::new();
 
-/// Limits the count for the rest of the process; 0 is no limit. The program calls this once, before it starts a runtime.
+/// Limits the core count for the rest of the process. Zero means no limit. The program calls this once, before it starts a
+/// runtime.
 pub fn limit(cores: usize) {
     if let Some(cores) = NonZero::new(cores) {
         LIMIT.get_or_init(|| cores);
     }
 }
 
-/// The cores that the system offers, or the limit if that is lower. At least 1.
+/// Returns the number of cores that the system offers, or the configured limit if that is lower. The result is at least 1.
 pub fn count() -> usize {
     let offered = std::thread::available_parallelism().map_or(2, NonZero::get);
     LIMIT.get().map_or(offered, |limit| limit.get().min(offered))
 }
 
-/// Runs long work where the caller cannot wait asynchronously. The runtime's other tasks move to another thread, unless this is a
-/// job's.
+/// Runs long, blocking `work` where the caller cannot await. On a multi-threaded runtime, the worker's other tasks move to
+/// another thread, unless the current thread belongs to a job.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_workers && Guard::current().is_none() { tokio::task::block_in_place(work) } else { work() }
 }
 
-/// A runtime with one worker thread for each core. Without a limit Tokio decides, and heeds `TOKIO_WORKER_THREADS`.
+/// Returns a builder for a runtime with one worker thread per core. If no limit is set, Tokio chooses the number, and honours
+/// `TOKIO_WORKER_THREADS`.
 pub fn runtime() -> Builder {
     let mut builder = Builder::new_multi_thread();
     if LIMIT.get().is_some() {

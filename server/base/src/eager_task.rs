@@ -1,17 +1,18 @@
-//! Work that begins in the current task, and moves to a task of its own when it first waits.
+//! Futures that start in the current task, and are spawned as their own task only if they have to wait.
 
 use futures::FutureExt as _;
 use futures::future::{Either, Ready, ready};
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
-/// A result that is there already, or the task that makes it. Dropping it stops the work.
+/// A future that is either a ready result or the task that computes the result. Dropping it aborts the task.
 pub type EagerTask<T> = Either<Ready<Result<T, JoinError>>, AbortOnDropHandle<T>>;
 
-/// Begins work that goes on whether its result is polled or not. What is resident needs no task.
+/// Polls `work` once, and spawns it if it is not ready, so that it progresses even if the result is not polled. Work that finds
+/// its data cached therefore needs no task.
 ///
-/// A future that nobody polls keeps the locks, permits and chunks that it was granted meanwhile. So work must not depend on being polled by a
-/// reader that may pause.
+/// A future that is not polled keeps the locks, permits and chunks that it has been granted. So work must not depend on being
+/// polled by a reader that may pause.
 pub fn begin<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> EagerTask<T> {
     let mut work = work.boxed();
     match (&mut work).now_or_never() {
@@ -20,7 +21,7 @@ pub fn begin<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) 
     }
 }
 
-/// The same for work that is not to hold up the current task.
+/// Spawns `work` without polling it first, so that it does not delay the current task.
 pub fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> EagerTask<T> {
     Either::Right(AbortOnDropHandle::new(tokio::spawn(work)))
 }

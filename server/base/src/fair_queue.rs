@@ -1,7 +1,8 @@
-//! A semaphore that is fair between users, for statements and for reads of the store.
+//! A semaphore that is fair between users. It limits concurrent statements and store reads.
 //!
-//! The next permit goes to the waiting user who holds the fewest for their weight. Equals take turns. An eighth more permits, and at least one,
-//! are spare: only users who hold few get those. So one user cannot make all others wait.
+//! The next permit goes to the waiting user who holds the fewest permits relative to their weight. Tied users take turns. There
+//! are also spare permits, an eighth of the regular number and at least one, which only users who hold few permits can get. So
+//! one user cannot make all the others wait.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,11 +12,14 @@ use tokio::sync::oneshot;
 
 const SPARE_SHARE: usize = 8;
 
-/// The lock guards the queue only. A permit is sent outside it, since dropping an unwanted permit takes the lock.
+/// A semaphore that shares its permits between users by weight.
+///
+/// The lock guards only the queue. Permits are sent after the lock is released, because dropping an unwanted permit takes the
+/// lock.
 #[derive(Debug)]
 pub struct FairQueue {
     permits: usize,
-    /// A user who holds fewer than this may take a spare permit.
+    /// A user who holds fewer than this many permits may take a spare permit.
     spare_for_each: usize,
     queue: Mutex<Queue>,
 }
@@ -32,12 +36,12 @@ struct User {
     held: usize,
     weight: f64,
     limit: usize,
-    /// When the user came, or last returned a permit.
+    /// The queue's sequence number when the user joined or last returned a permit. The lower number wins a tie.
     sequence: u64,
     waiting: VecDeque<oneshot::Sender<FairPermit>>,
 }
 
-/// Returns to its queue when it is dropped.
+/// A permit from a `FairQueue`. Dropping it returns it to the queue.
 #[derive(Debug)]
 pub struct FairPermit {
     queue: Arc<FairQueue>,
@@ -49,17 +53,18 @@ impl FairQueue {
         Arc::new(Self { permits, spare_for_each, queue: Mutex::default() })
     }
 
-    /// Permits that are held now.
+    /// Returns the number of permits that all users currently hold.
     pub fn held(&self) -> usize {
         self.lock().held
     }
 
-    /// Permits that a user holds now.
+    /// Returns the number of permits that `user` currently holds.
     pub fn held_by(&self, user: &str) -> usize {
         self.lock().users.get(user).map_or(0, |user| user.held)
     }
 
-    /// Waits for a permit, of which the user may hold `limit`. Dropping the future leaves the queue.
+    /// Waits for a permit for the user of `share`, who may hold at most `limit` permits. Dropping the future gives up its place
+    /// in the queue.
     pub async fn acquire(self: &Arc<Self>, share: &Share, limit: Option<usize>) -> FairPermit {
         let (sender, permit) = oneshot::channel();
         self.change(|Queue { users, sequence, .. }| {
@@ -73,12 +78,12 @@ impl FairQueue {
         });
         match permit.await {
             Ok(permit) => permit,
-            // The queue drops only the senders of futures that are gone.
+            // This does not happen, because the queue drops a sender only after its future was dropped.
             Err(_) => std::future::pending().await,
         }
     }
 
-    /// Changes the queue, and hands out the permits that are free then.
+    /// Applies `change` to the queue, and then grants all the permits that are available.
     fn change(self: &Arc<Self>, change: impl FnOnce(&mut Queue)) {
         exempt(|| {
             let mut queue = self.lock();
@@ -87,7 +92,7 @@ impl FairQueue {
             let granted: Vec<_> = std::iter::from_fn(|| self.grant(&mut queue)).collect();
             drop(queue);
             for (user, sender) in granted {
-                // If the waiter has left meanwhile, the permit returns at once.
+                // If the waiter has been dropped in the meantime, the permit is dropped here and returns to the queue.
                 drop(sender.send(FairPermit { queue: Arc::clone(self), user }));
             }
         });
@@ -135,7 +140,7 @@ mod tests {
 
     use super::*;
 
-    /// Joins the queue at once.
+    /// Requests a permit, and polls the future once so that it joins the queue immediately.
     fn ask(queue: &Arc<FairQueue>, user: &str, weight: f64, limit: Option<usize>) -> BoxFuture<'static, FairPermit> {
         let (queue, share) = (Arc::clone(queue), Share::new(user, weight, None));
         let mut asking = async move { queue.acquire(&share, limit).await }.boxed();

@@ -1,5 +1,5 @@
-//! What every part of the Flightcache server stands on: the [`caller`] and its rights, [`telemetry`], and what the machine offers ([`cores`],
-//! [`memory_limit`], [`clock`]). It knows nothing of Parquet, stores or SQL.
+//! The foundations that every part of the Flightcache server uses: the [`caller`] and its rights, [`telemetry`], and the
+//! machine's resources ([`cores`], [`memory_limit`], [`clock`]). This crate does not depend on Parquet, stores or SQL.
 
 pub mod caller;
 pub mod clock;

@@ -3,7 +3,8 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// The lowest memory limit of this process's cgroup and of those above it, or the host's memory if that is less. `None` without `/proc`.
+/// Returns the lowest memory limit of this process's cgroup and its ancestors, or the host's memory if that is less. Returns
+/// `None` if `/proc` is not available.
 pub fn memory_limit_bytes() -> Option<u64> {
     limit_below(Path::new("/"))
 }
@@ -13,9 +14,10 @@ fn limit_below(root: &Path) -> Option<u64> {
     cgroups.lines().filter_map(|line| cgroup_limit(root, line)).chain(host_memory(root)).min()
 }
 
-/// The limit for one line of `/proc/self/cgroup`: `0::/path` in version 2, and `4:memory:/path` in version 1.
+/// Returns the memory limit for one line of `/proc/self/cgroup`, such as `0::/path` in cgroup v2 or `4:memory:/path` in v1.
 ///
-/// A container may see its own group mounted as the root, while the line has the host's path. Going up to the root finds that too.
+/// A container may see its own cgroup mounted as the root, while the line has the host's path. Checking every ancestor up to
+/// the root covers that case too.
 fn cgroup_limit(root: &Path, line: &str) -> Option<u64> {
     let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
     let (mount, file) = if controllers.is_empty() {
@@ -25,7 +27,7 @@ fn cgroup_limit(root: &Path, line: &str) -> Option<u64> {
     } else {
         return None;
     };
-    // Without a limit, version 2 says `max`, and version 1 a number above any host's memory.
+    // Without a limit, cgroup v2 reports `max`, and v1 reports a number larger than any host's memory.
     let limit = |group: &Path| read_to_string(root.join(mount).join(group).join(file)).ok()?.trim().parse::<u64>().ok();
     Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit).min()
 }

@@ -1,13 +1,14 @@
-//! Values into whose types the compiler need not look.
+//! A wrapper that hides a value's type from the compiler's `Send` and `Sync` checks, to shorten compile times.
 
 use std::any::Any;
 use std::marker::PhantomData;
 use std::ops::Deref;
 
-/// A value of a type that refers to hundreds of others, as `DataFusion`'s expressions refer to all of SQL's syntax.
+/// A type-erased box for a value whose type refers to hundreds of other types, as `DataFusion`'s expressions refer to the whole
+/// SQL syntax tree.
 ///
-/// Wherever the compiler has to know whether something may go to another thread, it looks at the types of all that it holds: for a quarter of a
-/// minute each time, with those. Here it sees at once that this may.
+/// To prove that a type is `Send`, the compiler visits every type that it contains, which takes about 15 seconds each time for
+/// such types. This wrapper is `Send` and `Sync` without that traversal.
 pub struct Opaque<T> {
     value: Box<dyn Any + Send + Sync>,
     of: PhantomData<fn() -> T>,

@@ -1,13 +1,16 @@
-//! What rights and stores must agree on about a URL: its one spelling, and whether it leads out of its directory or off this host.
+//! URL rules that access checks and stores must agree on: the canonical form, path traversal, and whether a URL is safe to send
+//! secrets to.
 
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode;
 use url::{Host, Url};
 
-/// Whether a path has a segment `.` or `..`, or a NUL, as it stands or after any number of percent-decodings. `k=Asia%2FTokyo` has none.
+/// Returns whether `path` contains a `.` or `..` segment or a NUL byte, either literally or after any number of
+/// percent-decodings. For example, `k=Asia%2FTokyo` contains none.
 pub fn has_way_out(path: &str) -> bool {
-    /// No layer decodes as often. A path that still changes then is refused, which bounds the work.
+    /// Maximum number of decodings, which is more than any layer performs. A path that still changes after that is rejected,
+    /// which bounds the work.
     const MAX_DECODINGS: usize = 4;
     let mut bytes = Cow::Borrowed(path.as_bytes());
     for _ in 0..=MAX_DECODINGS {
@@ -22,7 +25,7 @@ pub fn has_way_out(path: &str) -> bool {
     true
 }
 
-/// The one spelling of a URL. A bucket alone, or a dataset's name of one segment, ends in `/`.
+/// Returns the canonical form of `url`. A bucket alone, or a dataset name with one segment, gets a trailing `/`.
 ///
 /// | spellings | canonical |
 /// |---|---|
@@ -49,7 +52,7 @@ pub fn canonical(url: &str) -> Cow<'_, str> {
     format!("{canonical}://{authority}/{}", key.unwrap_or_default()).into()
 }
 
-/// Whether nobody can read or change what is sent to a URL, nor what it answers: HTTPS, or this host.
+/// Returns whether traffic to `url` is safe from eavesdropping and tampering, because the URL uses HTTPS or a loopback host.
 pub fn is_trusted_url(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| match url.host() {
         Some(_) if url.scheme() == "https" => true,

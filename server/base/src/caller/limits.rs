@@ -1,4 +1,4 @@
-//! A caller's part of a shared server: their weight, and the limits of their roles.
+//! A caller's share of the server: the scheduling weight and the limits that the caller's roles set.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -8,33 +8,33 @@ use serde::{Deserialize, Serialize};
 
 use super::Caller;
 
-/// How much of the cores and of the store's reads a user gets while others want them too. The default is 1.
+/// A user's relative share of the cores and of store reads when users compete for them. The default is 1.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Weight(pub f64);
 
-/// The settings are refused if a weight is NaN.
+/// `Eq` holds because a configuration with a NaN weight is rejected.
 impl Eq for Weight {}
 
 impl Weight {
     pub const RANGE: RangeInclusive<f64> = 0.01..=100.0;
-    /// Of work that nobody waits for, such as encoding and warming.
+    /// The weight of background work that no request waits for, such as encoding and warming.
     pub const BACKGROUND: Self = Self(0.1);
 }
 
-/// What one user's statements may take on one node. The server's own limits hold too.
+/// The limits on one user's statements on one node. The server's own limits also apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Statements that run at a time.
+    /// Maximum number of concurrent statements.
     pub statements: Option<usize>,
-    /// The memory of all of them.
+    /// Maximum memory of all the user's statements together, in bytes.
     pub memory_bytes: Option<usize>,
-    /// The time of one.
+    /// Maximum duration of one statement.
     pub timeout: Option<Duration>,
 }
 
 impl Caller {
-    /// Each limit is the greatest that one of the caller's roles states.
+    /// Returns the caller's limits. Each limit is the highest that any of the caller's roles sets.
     pub fn limits(&self) -> Limits {
         self.rights.roles.iter().fold(Limits::default(), |all, role| Limits {
             statements: all.statements.max(role.limits.statements),
@@ -43,7 +43,8 @@ impl Caller {
         })
     }
 
-    /// The name under which the caller shares the server. Where callers are not authenticated, a host stands for its users.
+    /// Returns the user name under which the caller is scheduled and accounted. Without authentication, each client host counts
+    /// as one user.
     pub fn user(&self) -> String {
         match self.address().rsplit_once(':') {
             Some((host, _)) if self.is_everybody() => format!("{}@{host}", self.name()),
@@ -51,13 +52,13 @@ impl Caller {
         }
     }
 
-    /// The share of a new request.
+    /// Returns the scheduler share for a new request of this caller, with the highest weight of the caller's roles.
     pub fn share(&self) -> Share {
         let weight = self.rights.roles.iter().filter_map(|role| Some(role.weight?.0)).reduce(f64::max);
         Share::new(self.user(), weight.unwrap_or(1.0), self.limits().memory_bytes)
     }
 
-    /// Whether the caller may read an object or a directory, whose URL lacks the closing slash.
+    /// Returns whether the caller may read `url` as an object or as a directory. `url` has no trailing slash.
     pub fn may_read_table(&self, url: &str) -> bool {
         self.may_read(url) || self.may_read(&format!("{url}/"))
     }

@@ -1,8 +1,8 @@
-//! What the URLs of a role cover.
+//! Decides which URLs the prefixes of a role cover.
 //!
-//! URLs are compared as text, by whole segments: `s3://lake/risk` covers `s3://lake/risk/a`, and not `s3://lake/risky`. Nothing is decoded
-//! or resolved. What another layer could read as a way out (`..`, `%2e%2e`, `a%2F..`, empty segments, backslashes) is therefore covered by
-//! nothing.
+//! URLs are compared as text, by whole segments: `s3://lake/risk` covers `s3://lake/risk/a`, but not `s3://lake/risky`. Nothing
+//! is decoded or resolved. So no prefix covers a URL that another layer could interpret as a path traversal (`..`, `%2e%2e`,
+//! `a%2F..`, empty segments, backslashes).
 
 use flightcache_proto::write::SCRATCH_ROOT;
 
@@ -10,8 +10,8 @@ use crate::url::{canonical, has_way_out};
 
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
 
-/// What everything that a URL stands for begins with: the URL itself; of a glob, its part before the first wildcard, up to the last `/`.
-/// None where the URL is ambiguous.
+/// Returns the prefix that all objects of `url` share. For a glob this is the directory before the first wildcard, and
+/// otherwise it is `url` itself. Returns `None` if the URL is ambiguous, as with `..` or an empty segment.
 pub fn literal_part(url: &str) -> Option<&str> {
     let (scheme, rest) = url.split_once("://")?;
     // Files have no host.
@@ -26,7 +26,8 @@ pub fn literal_part(url: &str) -> Option<&str> {
     url[..wildcard].rfind('/').map(|slash| &url[..=slash])
 }
 
-/// A role's URL in the spelling that requests are checked in. A scheme alone, such as `s3://`, stands for all of its buckets.
+/// Returns a role's URL in the canonical form that requests are checked against. A scheme alone, such as `s3://`, covers all
+/// its buckets.
 pub fn canonical_prefix(url: &str) -> String {
     if url.starts_with(SCRATCH_ROOT) && !url.ends_with('/') {
         return format!("{url}/");
@@ -34,7 +35,7 @@ pub fn canonical_prefix(url: &str) -> String {
     if url.ends_with("://") { url.to_owned() } else { canonical(url).into_owned() }
 }
 
-/// Whether all that begins with `part` is `allowed`, or lies below it. A dataset is the same with and without a closing slash.
+/// Returns whether `part` equals `allowed` or lies below it. A dataset's URL means the same with and without a trailing slash.
 pub(super) fn covers(allowed: &str, part: &str) -> bool {
     part.strip_prefix(allowed).is_some_and(|rest| rest.is_empty() || allowed.ends_with('/') || rest.starts_with('/'))
         || part.starts_with(SCRATCH_ROOT) && allowed.strip_suffix('/') == Some(part)
@@ -94,7 +95,7 @@ mod tests {
         }
     }
 
-    /// Segments, most of them alike, some of them ways out.
+    /// Generates path segments. Most are similar plain names, and some are wildcards or path traversals.
     fn segments() -> impl Strategy<Value = Vec<&'static str>> {
         let plain = prop::sample::select(vec!["risk", "risky", "ris", "a", "b.parquet"]);
         let other =
@@ -103,7 +104,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a model that knows segments and no text.
+        /// Compares the text-based check with a model that works on lists of segments.
         #[test]
         fn text_is_compared_as_segments_would_be(
             allowed in prop::collection::vec(prop::sample::select(vec!["risk", "risky", "a"]), 1..4),
@@ -111,7 +112,7 @@ mod tests {
             url in segments(),
             url_is_prefix: bool,
         ) {
-            // That is how a prefix is written.
+            // An empty last segment is just a trailing slash, which is how a prefix is written.
             prop_assume!(url.last() != Some(&""));
             let text = |segments: &[&str], is_prefix: bool| format!("s3://lake/{}{}", segments.join("/"), if is_prefix { "/" } else { "" });
             let is_way_out = |segment: &&str| ["", ".", "..", "%2e%2E", "a%2F..", "a\\b"].contains(segment);

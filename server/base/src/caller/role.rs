@@ -11,40 +11,44 @@ use super::{Limits, Weight};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Role {
-    /// For people.
+    /// The role's name, which also identifies the role as the owner of a view.
     pub name: String,
-    /// URLs that may be read: all below one that ends in `/`; else the object of that name, or all below the directory of that name.
+    /// URLs that the role may read. A URL that ends in `/` covers everything below it. Any other URL covers the object of that
+    /// name, and everything below the directory of that name.
     pub read: Vec<String>,
     /// Iceberg and Delta tables of catalogs that may be read, by name: `prod.sales.orders`, `prod.sales.*` or `prod.*`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<String>,
-    /// URLs that may be written and deleted, in the same form, as far as the server has writing turned on. It does not imply `read`.
+    /// URLs that the role may write and delete, in the same form as `read`, if the server has writing enabled. This does not
+    /// imply `read`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub write: Vec<String>,
-    /// May evict, resize, drain, and, who may read all sources, create tables.
+    /// Whether the role may evict, resize and drain. If it may also read all sources, it may create tables.
     pub manage: bool,
-    /// API tokens by their names: `sha256:` and the digest of the secret, in lowercase hexadecimal digits.
+    /// The API tokens that have this role, by name. Each value is `sha256:` followed by the secret's digest in lowercase
+    /// hexadecimal.
     pub tokens: BTreeMap<String, String>,
-    /// Values of the claim `groups` of JSON Web Tokens.
+    /// The values of a JSON Web Token's `groups` claim that grant this role.
     pub groups: Vec<String>,
     /// Claims of JSON Web Tokens, such as `sub` or `realm_access.roles`, and their accepted values. A token needs one value of each claim.
     #[serde(deserialize_with = "claims", skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, Vec<String>>,
-    /// Names in client certificates: a URI or a DNS name; of those that have neither, the common name.
+    /// The names in client certificates that grant this role: a URI or a DNS name, or the common name if a certificate has
+    /// neither.
     pub certificates: Vec<String>,
-    /// The weight of each of its users.
+    /// The scheduling weight of each user with this role.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<Weight>,
-    /// Statements that each of its users may run at a time on a node.
+    /// Maximum number of statements that each user with this role may run concurrently on a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sql_statements: Option<usize>,
-    /// The memory of those statements together, such as `2GiB`.
+    /// Maximum total memory of one user's statements on a node, such as `2GiB`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sql_memory: Option<String>,
-    /// The time that one of them may take, such as `30s`.
+    /// Maximum duration of one statement, such as `30s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sql_timeout: Option<String>,
-    /// The values of the three settings above. The server fills this in.
+    /// The parsed values of `sql_statements`, `sql_memory` and `sql_timeout`. The server fills this in.
     #[serde(skip)]
     pub limits: Limits,
 }

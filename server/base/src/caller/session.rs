@@ -1,4 +1,4 @@
-//! The settings that a caller has made. A door reads them from its protocol, and statements read and change them.
+//! A caller's session settings. Each protocol front end reads them from its requests, and statements read and change them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,17 +9,19 @@ use flightcache_proto::{Error, ErrorKind, Result};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionState {
-    /// With the canonical name of its `TimeZone`, if that is set.
+    /// The session is usable. Holds the canonical name of its `TimeZone`, if that is set.
     Open(Option<Arc<str>>),
-    /// Its settings are gone, for a reason such as "has expired". Statements that need them fail until they are set again.
+    /// The session's settings were lost, for a reason such as "has expired". Statements that need them fail until they are set
+    /// again.
     Lost(&'static str),
 }
 
-/// The lock guards one read or one write of the state. The flag says whether later requests are in `PostgreSQL`'s dialect.
+/// A caller's session. Its lock is held only for one read or write of the state. The atomic flag records whether later requests
+/// use `PostgreSQL`'s dialect.
 #[derive(Debug)]
 pub struct Session(Mutex<SessionState>, Option<Arc<PostgresSession>>, Option<StartTimes>, AtomicBool);
 
-/// When a statement of a `PostgreSQL` connection and its transaction began.
+/// The start times of a statement and of its transaction on a `PostgreSQL` connection.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct StartTimes {
@@ -27,13 +29,14 @@ pub struct StartTimes {
     pub statement: SystemTime,
 }
 
-/// What the statements of a `PostgreSQL` connection see of it. The door makes a new one when a setting changes.
+/// The state of a `PostgreSQL` connection that its statements can see. The front end replaces it whenever a setting changes.
 #[derive(Debug, Default)]
 pub struct PostgresSession {
     pub database: String,
     pub search_path: Vec<String>,
     pub settings: BTreeMap<String, String>,
-    /// What calls of `set_config` ask of the door: name, value, and whether it ends with the transaction. The lock guards one push or take.
+    /// The changes that `set_config` calls have requested, for the front end to apply. Each has a name, a value, and whether it
+    /// lasts only until the transaction ends. The lock is held only for one push or take.
     pub requests: Mutex<Vec<(String, String, bool)>>,
 }
 
@@ -48,12 +51,13 @@ impl Session {
         Arc::new(Self(Mutex::new(state), postgres.map(Arc::new), None, is_postgres.into()))
     }
 
-    /// A session whose statements are in `PostgreSQL`'s dialect.
+    /// Creates a session whose statements use `PostgreSQL`'s dialect.
     pub fn of_postgres(zone: Arc<str>, postgres: PostgresSession) -> Arc<Self> {
         Self::in_dialect(SessionState::Open(Some(zone)), Some(postgres))
     }
 
-    /// A copy for one statement, which keeps its times even if its cursor outlives the transaction.
+    /// Returns a copy of the session for one statement. The copy keeps `times` even if the statement's cursor outlives the
+    /// transaction.
     #[doc(hidden)]
     pub fn started_at(&self, times: StartTimes) -> Arc<Self> {
         Arc::new(Self(Mutex::new(self.state()), self.1.clone(), Some(times), self.1.is_some().into()))
@@ -73,11 +77,11 @@ impl Session {
     }
 
     pub fn set_time_zone(&self, zone: Option<&str>) {
-        // The name outlives the statement's job.
+        // The zone's name outlives the statement's job, so it is allocated outside the job's guard.
         flightcache_guard::exempt(|| *self.lock() = SessionState::Open(zone.map(Arc::from)));
     }
 
-    /// Chooses the dialect of later requests. This request keeps its own.
+    /// Sets whether later requests use `PostgreSQL`'s dialect. The current request keeps its dialect.
     #[doc(hidden)]
     pub fn choose_postgres(&self, is_postgres: bool) {
         self.3.store(is_postgres, Ordering::Relaxed);

@@ -8,18 +8,18 @@ use flightcache_proto::ErrorKind;
 use super::prefix::covers;
 use super::{Caller, CallerKind, literal_part};
 
-/// Beyond this many needs, a request depends on the whole prefixes of its roles instead of single URLs.
+/// Number of recorded needs after which a request depends on whole prefixes of its roles instead of single URLs.
 const MAX_NEEDS: usize = 256;
-/// Unknown names that a request remembers.
+/// Maximum number of unknown names that a request records.
 const MAX_UNKNOWN: usize = 16;
 
-/// Something that a request reads, and so must stay allowed to read.
+/// A resource that a request reads. The caller must remain allowed to read it for as long as the request runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
     Url(String),
     View {
         name: String,
-        /// The query that a grant let the caller read. A later grant of another query does not stand in for it.
+        /// The view's query when a grant let the caller read it. A later grant of a different query does not satisfy this need.
         granted_query: Option<String>,
     },
     /// A catalog's table, which is allowed by its name or by its location.
@@ -29,20 +29,21 @@ pub enum Need {
     },
 }
 
-/// The record of one request. All of its callers share it, also those with the rights of a view's owner.
+/// The audit record of one request. All callers derived for the request share it, including those with the rights of a view's
+/// owner.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Trail {
     /// The statement, scan or action.
     pub what: String,
     pub urls: String,
-    /// Each need has the role of the view's owner, if it arose within a granted view.
+    /// The resources that the request reads, each with the role of the view's owner if it is read inside a granted view.
     pub needs: Vec<(Option<Arc<str>>, Need)>,
-    /// Names that were not found. The caller is not told if one of them exists.
+    /// The names that were reported as not found. The caller is not told whether such a name exists but is hidden.
     pub unknown: Vec<String>,
     /// The reason in the last audit line of a denial.
     pub refusal: Option<String>,
-    /// An audit line already tells of a failure.
+    /// Whether a failure of this request has already been written to the audit log.
     pub has_failure_line: bool,
     /// The kind of the error that ended the request when its caller lost a right.
     pub revocation: Option<ErrorKind>,
@@ -50,25 +51,27 @@ pub struct Trail {
 
 #[doc(hidden)]
 impl Caller {
-    /// This caller with an empty trail. Only clients have one: the others are not audited, and have no rights to lose.
+    /// Returns this caller with an empty trail. Only clients get a trail, because other callers are not audited and have no
+    /// rights to lose.
     #[must_use]
     pub fn with_new_trail(self) -> Self {
         Self { trail: (self.kind() == CallerKind::Client).then(Arc::<Mutex<Trail>>::default), ..self }
     }
 
-    /// This caller as a part of another's request.
+    /// Returns this caller sharing the trail of `other`, so that it acts as part of that caller's request.
     #[must_use]
     pub fn with_trail_of(self, other: &Self) -> Self {
         Self { trail: other.trail.clone(), ..self }
     }
 
-    /// Reads or changes the trail, if there is one. Its lock is held meanwhile, so `visit` must not call this again.
+    /// Calls `visit` on the trail, if the caller has one. The trail's lock is held during the call, so `visit` must not call
+    /// this method again.
     pub fn trail<T>(&self, visit: impl FnOnce(&mut Trail) -> T) -> Option<T> {
         let trail = self.trail.as_ref()?;
         Some(exempt(|| visit(&mut trail.lock().unwrap_or_else(PoisonError::into_inner))))
     }
 
-    /// Notes what the request asks for, as the audit log will show it.
+    /// Records the request's text and URLs, as the audit log will show them.
     pub fn asks(&self, what: &str, urls: &str) {
         self.trail(|trail| {
             super::shortened(what).clone_into(&mut trail.what);
@@ -76,7 +79,7 @@ impl Caller {
         });
     }
 
-    /// Notes a name that the caller was not shown.
+    /// Records a name that was reported to the caller as not found.
     pub fn misses(&self, name: &str) {
         self.trail(|trail| {
             if trail.unknown.len() < MAX_UNKNOWN && !trail.unknown.iter().any(|known| known == name) {
@@ -85,7 +88,7 @@ impl Caller {
         });
     }
 
-    /// Notes that the request ends if this caller may no longer read something.
+    /// Records a resource that the request reads, so that the request ends if this caller loses the right to read it.
     pub fn needs(&self, need: impl FnOnce() -> Need) {
         self.trail(|trail| {
             let need = (self.owner.clone(), need());
@@ -95,7 +98,7 @@ impl Caller {
         });
     }
 
-    /// Notes a URL that the caller may read, unless it lies within an earlier need, as a table's files do.
+    /// Records `url` as a need of the request, unless an earlier need already covers it, as a table's URL covers its files.
     pub(super) fn needs_url(&self, url: &str) {
         let Some(url) = literal_part(url).filter(|_| self.kind() == CallerKind::Client) else { return };
         self.trail(|trail| {

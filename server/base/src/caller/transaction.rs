@@ -1,32 +1,34 @@
-//! What `BEGIN`, `COMMIT` and `ROLLBACK` mean on a server without transactions.
+//! Defines `BEGIN`, `COMMIT` and `ROLLBACK` for a server without transactions.
 //!
-//! A change of a name takes effect at once. So a change after `BEGIN` is refused, and a `ROLLBACK` after a change fails. The state belongs to
-//! a connection and ends with it. It only ever refuses: no result depends on it.
+//! A change to a name takes effect immediately. So a change after `BEGIN` is rejected, and a `ROLLBACK` after a change fails.
+//! The transaction state belongs to a connection and ends with it. The state is only used to reject statements, and no result
+//! depends on it.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 use flightcache_proto::{Error, ErrorKind, Result};
 
-/// The states of one connection, by user: a proxy may send several users' requests over it. The default state has no entry.
+/// The transaction states of one connection, by user, because a proxy may send several users' requests over one connection. A
+/// user in the default state has no entry.
 ///
-/// The lock guards map operations only.
+/// The lock is held only for map operations.
 #[derive(Debug, Default)]
 pub struct Transactions(Mutex<HashMap<String, State>>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct State {
     has_begun: bool,
-    /// `default_transaction_read_only`.
+    /// The value of the setting `default_transaction_read_only`.
     is_read_only: bool,
     /// The last change since `BEGIN`, `COMMIT` or `ROLLBACK`.
     last_change: Option<String>,
 }
 
-/// One user's state on one connection.
+/// A handle to one user's transaction state on one connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Transaction<'a> {
-    /// `None` for callers within the process.
+    /// The states of the caller's connection, or `None` for a caller inside this process.
     pub(super) connection: Option<&'a Transactions>,
     pub(super) user: &'a str,
 }
@@ -43,7 +45,8 @@ impl Transaction<'_> {
         self.end();
     }
 
-    /// Fails if there is a change that it cannot undo. The transaction ends in either case.
+    /// Ends the transaction. Fails if a change was made since the last `BEGIN`, `COMMIT` or `ROLLBACK`, because changes cannot
+    /// be undone.
     pub fn roll_back(self) -> Result<()> {
         let Some(change) = self.end() else { return Ok(()) };
         let message = format!("ROLLBACK has undone nothing: there are no transactions, and {change} took effect at once");
@@ -58,7 +61,8 @@ impl Transaction<'_> {
         self.update(|state| state.is_read_only = is_read_only);
     }
 
-    /// Refuses a change, such as `DROP VIEW "v"`, that its sender may expect to be atomic or forbidden.
+    /// Checks that a change such as `DROP VIEW "v"` may run. It is rejected after `BEGIN`, where the client expects atomicity,
+    /// and on a read-only connection.
     pub fn check_change(self, change: &str) -> Result<()> {
         let reason = match self.update(|state| (state.has_begun, state.is_read_only)) {
             (true, _) => "after BEGIN: there are no transactions, so ROLLBACK could not undo it. Send COMMIT or ROLLBACK first",
@@ -72,7 +76,7 @@ impl Transaction<'_> {
         self.update(|state| state.last_change = Some(change));
     }
 
-    /// Returns the last change.
+    /// Ends the transaction, and returns the last recorded change.
     fn end(self) -> Option<String> {
         self.update(|state| {
             state.has_begun = false;

@@ -1,4 +1,4 @@
-//! What the log, the metrics, the audit log and the list of slow requests are told of an answer.
+//! Reports a finished scan or statement to the log, the metrics, the audit log and the list of slow requests.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,7 +19,7 @@ pub enum Question {
     Statement { text: String, urls: Vec<String> },
 }
 
-/// Says how an answer ended when it is dropped, so that no way to end is missed.
+/// A guard that reports how a response ended. It reports when it is dropped, so that every way of ending is covered.
 pub struct AnswerReport {
     question: Question,
     caller: Caller,
@@ -27,12 +27,13 @@ pub struct AnswerReport {
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
     started_at: Instant,
-    /// Until something else is known: the stream was dropped.
+    /// The error that ended the response, or `None` on success. It starts as `Cancelled`, which is reported if the stream is
+    /// dropped early.
     outcome: Option<ErrorKind>,
 }
 
 impl AnswerReport {
-    /// Of an answer that is about to be read.
+    /// Creates the report for a response that is about to be streamed, and counts the request as active.
     pub fn new(
         question: Question,
         metrics: &Arc<Metrics>,
@@ -60,7 +61,7 @@ impl AnswerReport {
         }
     }
 
-    /// It was read to its end, or failed.
+    /// Records that the response was read to its end, or that it failed with `error`.
     pub fn ended(&mut self, error: Option<ErrorKind>) {
         self.outcome = error;
     }

@@ -1,6 +1,7 @@
-//! What each user has used of each table on this node. A request's meter adds to it when the request has ended.
+//! Tracks each user's usage of each table on this node. A request's meter adds to the ledger when the request has ended.
 //!
-//! Each node counts only its own work, under the user that the work is for. So the cluster's totals are the sums over its nodes.
+//! Each node counts only its own work, under the user that the work is for. So the cluster's totals are the sums over its
+//! nodes.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,19 +15,19 @@ use super::store_use::{StorePrices, StoreUse};
 use super::table_problems::TableProblems;
 use crate::caller::{Caller, CallerKind, Weight};
 
-/// Further tables of a user count as no table.
+/// Maximum number of rows in the ledger. Usage of any further table is recorded in the user's row without a table.
 const MAX_ROWS: usize = 10_000;
-/// Further users count as [`OTHER_USERS`].
+/// Maximum number of users in the ledger. Any further user is recorded as [`OTHER_USERS`].
 const MAX_USERS: usize = 1_000;
 const MAX_HEADER_BYTES: usize = 4 << 10;
 const CONTROLS_AND_SEPARATORS: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 const OTHER_USERS: &str = "(others)";
 
-/// The lock guards the maps only. Its holder is exempt from any job's guard.
+/// This node's usage totals by user and table. The lock guards only the maps, and is held outside any job's guard.
 #[derive(Debug, Default)]
 pub struct Ledger(Mutex<State>, TableProblems);
 
-/// A table, and whether the requests read a granted view.
+/// The key of a user's row: the table's URL, and whether the requests read a granted view.
 type RowKey = (Option<Arc<str>>, bool);
 
 #[derive(Debug, Default)]
@@ -52,13 +53,13 @@ impl Ledger {
         self.lock().prices
     }
 
-    /// The ledger holds them, since each request's meter reaches it.
+    /// Returns the node's table problems. The ledger holds them because every request's meter can reach the ledger.
     #[doc(hidden)]
     pub fn table_problems(&self) -> &TableProblems {
         &self.1
     }
 
-    /// Charges the server with the use of stores that no meter has paid for.
+    /// Charges the user `(server)` with the store usage that was not attributed to any meter.
     #[doc(hidden)]
     pub fn charge_unpaid(&self, metrics: &Metrics) {
         let unpaid = std::mem::take(&mut *metrics.unpaid_store_use.lock().unwrap_or_else(PoisonError::into_inner));
@@ -80,12 +81,12 @@ impl Ledger {
         row.1 += used;
     }
 
-    /// Each row has a flag: whether it counts requests that read a granted view.
+    /// Returns all usage rows, each with a flag that is true if the row counts requests that read a granted view.
     pub fn rows(&self) -> Vec<(UsageRow, bool)> {
         self.rows_with_savings().into_iter().map(|(row, is_concealed)| (row.base, is_concealed)).collect()
     }
 
-    /// Like [`Ledger::rows`], with what the cache saved.
+    /// Returns the same rows as [`Ledger::rows`], together with the cache's savings.
     #[doc(hidden)]
     pub fn rows_with_savings(&self) -> Vec<(WithSavings<UsageRow>, bool)> {
         let state = self.lock();
@@ -104,21 +105,23 @@ impl Ledger {
     }
 }
 
-/// Whom a request is charged to.
+/// The user and the ledger that a request is charged to.
 #[derive(Debug)]
 pub(super) struct Bill {
     pub(super) share: Share,
     pub(super) ledger: Arc<Ledger>,
-    /// Another node asks for its user. That node counts the statement or scan, and the bytes that the user gets.
+    /// Whether another node sent the request on behalf of its user. That node counts the statement or scan, and the bytes sent
+    /// to the user.
     pub(super) is_forwarded: bool,
-    /// The tables that the other node reads. Its requests name only objects.
+    /// The tables that the forwarding node reads. They are needed because its requests name only objects.
     tables: Vec<Arc<str>>,
-    /// The other node's request reads a granted view.
+    /// Whether the forwarding node's request reads a granted view.
     pub(super) is_concealed: bool,
 }
 
 impl Bill {
-    /// `forwarded` is what [`Bill::header`] returned on another node. It counts only if the caller may be one.
+    /// Creates the bill for a request of `caller`. `forwarded` is the value that [`Bill::header`] returned on another node. It
+    /// is ignored if the caller is an authenticated client rather than a possible node.
     pub(super) fn new(ledger: &Arc<Ledger>, caller: &Caller, forwarded: Option<&str>) -> Self {
         let forwarded =
             forwarded.filter(|text| caller.kind() != CallerKind::Client && text.len() <= MAX_HEADER_BYTES).and_then(parse_header);
@@ -127,7 +130,8 @@ impl Bill {
         Self { share, ledger: Arc::clone(ledger), is_forwarded, tables, is_concealed }
     }
 
-    /// The value of [`flightcache_proto::route::USER_HEADER`], for a request that reads these tables. It has as many as fit.
+    /// Returns the value of [`flightcache_proto::route::USER_HEADER`] for a request that reads `tables`. Tables that do not fit
+    /// in the header are left out.
     pub(super) fn header(&self, tables: &[Arc<str>], is_concealed: bool) -> String {
         let Share { user, weight, memory_bytes, .. } = &self.share;
         let encoded = |text: &str| utf8_percent_encode(text, CONTROLS_AND_SEPARATORS).to_string();
@@ -140,14 +144,14 @@ impl Bill {
         header + "-"
     }
 
-    /// The table that a URL counts for.
+    /// Returns the table that usage of `url` is attributed to, or `url` itself if the bill has no forwarded tables.
     pub(super) fn table_of<'a>(&'a self, url: &'a str) -> &'a str {
         let holds = |table: &&Arc<str>| url.strip_prefix(&***table).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        // The files of an Iceberg table may lie outside its location.
+        // Fall back to the first table, because the files of an Iceberg table may be outside its location.
         self.tables.iter().filter(holds).max_by_key(|table| table.len()).or(self.tables.first()).map_or(url, |table| table)
     }
 
-    /// Adds a request's figures to the ledger, divided between its tables.
+    /// Adds a request's usage to the ledger, divided evenly between its tables.
     pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, is_concealed: bool, mut totals: Totals, used: StoreUse) {
         if self.is_forwarded {
             totals = Totals { statements: 0, reads: 0, sent_bytes: 0, ..totals };
@@ -174,7 +178,7 @@ impl Bill {
     }
 }
 
-/// Later releases may append fields.
+/// Parses a header that `Bill::header` produced. Extra fields are ignored, so that later releases can append fields.
 fn parse_header(text: &str) -> Option<(Share, Vec<Arc<str>>, bool)> {
     let mut fields = text.split(' ');
     let user = percent_decode_str(fields.next()?).decode_utf8().ok()?;

@@ -15,54 +15,55 @@ use std::time::Duration;
 use prometheus::IntCounter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that wait to be written.
+/// Maximum number of lines that wait to be written.
 const MAX_LINES: usize = 4_096;
-/// Characters of a statement, a filter, a URL or an error that a line shows.
+/// Maximum number of characters of a statement, filter, URL or error that a log line shows.
 const MAX_EXCERPT_CHARS: usize = 1_000;
 /// How long the end of the program may wait for the last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where lines go that are to be written. Never blocks.
+/// A writer that queues log lines for a background thread. It never blocks.
 #[derive(Clone, Debug)]
 pub struct LogWriter {
     queue: SyncSender<LogEntry>,
     dropped: Arc<DroppedLines>,
-    /// Escape sequences are colours.
+    /// Whether the output shows escape sequences as colours, in which case the escape character is written unchanged.
     has_colours: bool,
 }
 
-/// What the writing thread takes.
+/// A message to the thread that writes the log.
 #[derive(Debug)]
 enum LogEntry {
     Line(Vec<u8>),
-    /// Says so when all lines before it are written.
+    /// A request to flush. The thread replies on the channel once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// Counts lines that found no room.
+/// Counts the lines that were dropped because the queue was full.
 #[derive(Debug, Default)]
 struct DroppedLines {
-    /// Before there was a metric.
+    /// Number of lines that were dropped before `metric` was set.
     early: AtomicU64,
     metric: OnceLock<IntCounter>,
 }
 
 impl LogWriter {
-    /// Lines for `output`, written by a thread of their own. `has_colours` says that it shows escape sequences as colours.
+    /// Starts a thread that writes log lines to `output`. `has_colours` says whether `output` shows escape sequences as
+    /// colours.
     pub fn new(output: impl Write + Send + 'static, has_colours: bool) -> io::Result<Self> {
         let (queue, entries) = sync_channel(MAX_LINES);
         std::thread::Builder::new().name("log".to_owned()).spawn(move || write(output, &entries))?;
         Ok(Self { queue, dropped: Arc::default(), has_colours })
     }
 
-    /// Counts dropped lines by `metric` from now on.
+    /// Counts dropped lines in `metric`, including the lines that were dropped before this call.
     pub fn count_dropped(&self, metric: IntCounter) {
         metric.inc_by(self.dropped.early.swap(0, Ordering::Relaxed));
-        // A second server of the same process has no log of its own.
+        // A second server in the same process shares the log, so the first server's metric is kept.
         let _ = self.dropped.metric.set(metric);
     }
 
-    /// Waits for the lines so far to be written, a second at most.
+    /// Waits at most one second for the queued lines to be written.
     pub fn flush(&self) {
         let (written, is_written) = sync_channel(1);
         if self.queue.try_send(LogEntry::Flush(written)).is_ok() {
@@ -71,11 +72,11 @@ impl LogWriter {
     }
 }
 
-/// Writes until nobody is left who logs.
+/// Writes entries to `output` until all senders have been dropped.
 fn write(mut output: impl Write, entries: &Receiver<LogEntry>) {
     for entry in entries {
         match entry {
-            // There is nowhere to tell of a failure.
+            // Write errors are ignored, because there is nowhere to report them.
             LogEntry::Line(line) => drop(output.write_all(&line)),
             LogEntry::Flush(written) => {
                 let _ = output.flush();
@@ -85,7 +86,7 @@ fn write(mut output: impl Write, entries: &Receiver<LogEntry>) {
     }
 }
 
-/// Takes one event at a time, as `tracing-subscriber` writes it.
+/// Each call of `write` must pass one whole event, as `tracing-subscriber` does.
 impl Write for LogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let line = LogEntry::Line(on_one_line(event, self.has_colours));
@@ -111,7 +112,7 @@ impl<'a> MakeWriter<'a> for LogWriter {
     }
 }
 
-/// An event whose control characters are escaped, but for the end of its line.
+/// Returns `event` as a single line, with all control characters escaped except the final newline.
 fn on_one_line(event: &[u8], has_colours: bool) -> Vec<u8> {
     let text = event.strip_suffix(b"\n").unwrap_or(event);
     let mut line = Vec::with_capacity(event.len() + 1);
@@ -126,7 +127,7 @@ fn on_one_line(event: &[u8], has_colours: bool) -> Vec<u8> {
     line
 }
 
-/// The beginning of a text that clients or files determine, short enough for a line.
+/// Truncates `text` to a length that suits a log line. Use this for text that comes from clients or files.
 pub fn excerpt(text: &str) -> &str {
     text.char_indices().nth(MAX_EXCERPT_CHARS).map_or(text, |(end, _)| &text[..end])
 }
@@ -137,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes lines only when it is told to.
+    /// An output that accepts a line only when the test allows it.
     struct StalledOutput {
         go_on: Receiver<()>,
         written: Sender<Vec<u8>>,
@@ -165,7 +166,7 @@ mod tests {
         }
         let metric = IntCounter::new("dropped", "lines").unwrap();
         log.count_dropped(metric.clone());
-        // One is being written.
+        // The writer thread may already have taken one line from the queue.
         assert!((99..=100).contains(&metric.get()), "{}", metric.get());
         log.write_all(b"one more\n").unwrap();
         for _ in 0..sent - 100 {

@@ -1,4 +1,5 @@
-//! What one request took: rows, chunks by tier, and time by stage. The meter also says whose request it is, for the scheduler and the ledger.
+//! Measures the work of one request: rows, chunks by tier, and time by stage. The meter also identifies the request's user for
+//! the scheduler and the ledger.
 
 mod account;
 mod demand;
@@ -28,36 +29,36 @@ use crate::caller::{Caller, Weight, literal_part};
 use crate::telemetry::ledger::{Bill, Ledger};
 use crate::telemetry::spans::RequestTrace;
 
-/// Further tables of one request count with these.
+/// Maximum number of tables that one request's usage is divided between. Usage of further tables is attributed to those tables.
 const MAX_TABLES: usize = 64;
-/// A table with a longer URL counts as no table.
+/// Maximum length of a table's URL, in bytes. A table with a longer URL is not recorded for the request.
 const MAX_TABLE_BYTES: usize = 1 << 10;
 
-/// The server's own work that nobody waits for.
+/// Returns the scheduler's payer for the server's background work, which no request waits for.
 pub fn background() -> Payer {
     static BACKGROUND: LazyLock<Payer> = LazyLock::new(|| Arc::new(Share::new("(background)", Weight::BACKGROUND.0, None)));
     Arc::clone(&BACKGROUND)
 }
 
-/// The URL by which usage is counted: without the closing slash, and of a glob its directory.
+/// Returns the URL under which a table's usage is counted: `url` without a trailing slash, or the directory of a glob.
 pub fn table_key(url: &str) -> &str {
     literal_part(url).unwrap_or(url).trim_end_matches('/')
 }
 
-/// What a request is charged with, beside its meter's counters.
+/// The accounting state of a request, apart from its meter's counters.
 #[derive(Debug, Default)]
 struct Charges {
     tables: Vec<Arc<str>>,
-    /// What other meters have counted, and are charged with.
+    /// The totals that were added from other meters. Those meters are charged for them, so this meter is not.
     added: Totals,
-    /// Whether it is a statement, if it returned rows to a client.
+    /// `Some(true)` for a statement and `Some(false)` for a scan, if the request returns rows to a client.
     is_statement: Option<bool>,
     demand: RequestDemand,
     /// The request's warnings, each with its subject.
     warnings: Vec<(String, Warning)>,
 }
 
-/// The figures of the ledger that a meter counts where the work is done.
+/// Returns the chunk counts of `stats` as ledger totals. They are charged by the meter that did the work.
 fn loads(stats: &ScanStats) -> Totals {
     Totals {
         chunks: stats.chunks_hit + stats.chunks_missed,
@@ -66,7 +67,7 @@ fn loads(stats: &ScanStats) -> Totals {
     }
 }
 
-/// One more for each meter.
+/// A number that identifies a meter. Each new meter gets the next number.
 #[derive(Debug)]
 struct MeterNumber(u64);
 
@@ -81,9 +82,9 @@ impl Default for MeterNumber {
 #[derive(Debug, Default)]
 struct Waits {
     open: usize,
-    /// Since when any has been open.
+    /// When the current period of waiting began, or `None` if no wait is in progress.
     since: Option<tokio::time::Instant>,
-    /// The time before that.
+    /// Total duration of the earlier periods of waiting.
     closed: Duration,
 }
 
@@ -93,7 +94,7 @@ impl Waits {
     }
 }
 
-/// One wait for a revalidation. It ends when this is dropped.
+/// A guard for one wait for a revalidation. The wait ends when the guard is dropped.
 pub struct RevalidationWait<'a>(&'a ScanMeter);
 
 impl Drop for RevalidationWait<'_> {
@@ -108,50 +109,52 @@ impl Drop for RevalidationWait<'_> {
 
 macro_rules! meter {
     ($($field:ident),*) => {
-        /// What one scan took, counted from whichever task works for it.
+        /// The counters of one scan or statement, updated by every task that works for it.
         #[derive(Debug, Default)]
         pub struct ScanMeter {
             $(pub $field: AtomicU64,)*
             number: MeterNumber,
             /// The trace that the scan belongs to.
             trace: Option<Arc<RequestTrace>>,
-            /// The meter of the request that this counts a part of.
+            /// The meter of the whole request, if this meter counts only a part of that request.
             whole: Option<Arc<Self>>,
             is_stale: AtomicBool,
             is_concealed: AtomicBool,
-            /// The metric of stale responses has counted the request.
+            /// Whether the request has already been counted in the metric of stale responses.
             is_counted_stale: AtomicBool,
-            /// The lock guards this field only.
+            /// The time spent waiting for revalidations. The lock guards only this field.
             waits: Mutex<Waits>,
-            /// Where the request evaluates open-ended expressions, while it does. The lock is held while they are leased.
+            /// The threads on which the request is evaluating expressions of unbounded cost, if any. The lock is held while new
+            /// threads are being leased.
             threads: Mutex<Weak<Threads>>,
             bill: OnceLock<Arc<Bill>>,
             account: Arc<Account>,
-            /// The lock guards this field only.
+            /// The request's tables, demand and warnings. The lock guards only this field.
             charges: Mutex<Charges>,
-            /// The lock guards this field only.
+            /// The counts of named events for `EXPLAIN ANALYZE`. The lock guards only this field.
             events: Mutex<BTreeMap<&'static str, u64>>,
         }
 
         impl ScanMeter {
-            /// Tells one request from another.
+            /// Returns a number that identifies this meter within the process.
             pub fn number(&self) -> u64 {
                 self.number.0
             }
 
-            /// The statistics so far, also those of hidden rows.
+            /// Returns the statistics so far, including those of rows that are hidden from the caller.
             pub(super) fn raw(&self) -> RawStats {
                 let mut stats = ScanStats { $($field: self.$field.load(Ordering::Relaxed),)* stale: self.is_stale.load(Ordering::Relaxed) };
                 stats.store_requests += self.account.requests.load(Ordering::Relaxed);
                 RawStats(stats)
             }
 
-            /// Counts what a scan took that is part of this, but for what is told of its own answer.
+            /// Adds the statistics of a scan that is part of this request, except for `rows`, `bytes` and `versions`, which
+            /// describe that scan's own response.
             pub fn add(&self, part: &ScanStats) {
                 self.add_since(part, &ScanStats::default());
             }
 
-            /// The same of what it took since an earlier look.
+            /// Adds the difference between `part` and an earlier snapshot `before`, with the same exceptions as `add`.
             pub fn add_since(&self, part: &ScanStats, before: &ScanStats) {
                 let part = ScanStats { rows: before.rows, bytes: before.bytes, versions: before.versions, ..*part };
                 let part = ScanStats { $($field: part.$field - before.$field,)* stale: part.stale };
@@ -189,13 +192,14 @@ meter!(
 );
 
 impl ScanMeter {
-    /// Counts an event that `EXPLAIN ANALYZE` shows by its name. [`ScanStats`] is released, and can gain no field for it.
+    /// Counts an event that `EXPLAIN ANALYZE` shows under `name`. Events exist because [`ScanStats`] is a released type that
+    /// cannot gain fields.
     #[doc(hidden)]
     pub fn count_event(&self, name: &'static str) {
         self.count_events(name, 1);
     }
 
-    /// Counts several such events.
+    /// Adds `count` to the event that `EXPLAIN ANALYZE` shows under `name`.
     #[doc(hidden)]
     pub fn count_events(&self, name: &'static str, count: u64) {
         *self.events.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default() += count;
@@ -207,28 +211,29 @@ impl ScanMeter {
         std::mem::take(&mut self.events.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Of a request that belongs to a trace, if there is one.
+    /// Creates a meter for a request that belongs to `trace`, if a trace is given.
     pub fn within(trace: Option<Arc<RequestTrace>>) -> Self {
         let mut meter = Self::default();
         meter.trace = trace;
         meter
     }
 
-    /// Of a part of the same request, which is counted apart.
+    /// Creates a meter that separately counts one part of this meter's request.
     pub fn part(self: &Arc<Self>) -> Self {
         let mut part = Self::within(self.trace.clone());
         part.whole = Some(Arc::clone(self));
         part
     }
 
-    /// Of a look-up that its request repeats with its own meter. It is no response of its own.
+    /// Creates a meter for a preliminary lookup, which the request later repeats with its own meter. The lookup is never
+    /// counted as a stale response.
     pub fn preliminary() -> Self {
         let meter = Self::default();
         meter.is_counted_stale.store(true, Ordering::Relaxed);
         meter
     }
 
-    /// This meter charges a caller for work that has no response of its own.
+    /// Creates a meter that charges `caller` for work that has no response of its own.
     #[doc(hidden)]
     pub fn charged_to(ledger: &Arc<Ledger>, caller: &Caller) -> Arc<Self> {
         let meter = Self::preliminary();
@@ -236,8 +241,8 @@ impl ScanMeter {
         Arc::new(meter)
     }
 
-    /// Says whose request this is, before any work is done for it. Only the first call counts. `forwarded` is the [`Self::user_header`] of
-    /// another node's request.
+    /// Sets the caller that this request is charged to. Call this before any work is done. Later calls have no effect.
+    /// `forwarded` is the [`Self::user_header`] of another node's request.
     pub fn charge_to(&self, ledger: &Arc<Ledger>, caller: &Caller, forwarded: Option<&str>) {
         if self.bill().is_none() {
             exempt(|| self.bill.get_or_init(|| Arc::new(Bill::new(ledger, caller, forwarded))));
@@ -248,17 +253,17 @@ impl ScanMeter {
         self.whole.as_deref().map_or_else(|| self.bill.get(), Self::bill)
     }
 
-    /// Tells another node whom to charge.
+    /// Returns the header value that tells another node which user to charge for a forwarded request.
     pub fn user_header(&self) -> Option<String> {
         exempt(|| Some(self.own_or_inherited_bill()?.header(&self.charges().tables, self.is_concealed())))
     }
 
-    /// For the scheduler.
+    /// Returns the payer that the scheduler charges for this request's work.
     pub fn payer(self: &Arc<Self>) -> Payer {
         Arc::clone(self.whole.as_ref().unwrap_or(self)) as Payer
     }
 
-    /// Notes that the request reads a table.
+    /// Records that the request reads the table at `url`.
     pub fn reads(&self, url: &str) {
         self.whole.as_ref().inspect(|whole| whole.reads(url));
         let url = table_key(self.bill().map_or(url, |bill| bill.table_of(url)));
@@ -270,7 +275,7 @@ impl ScanMeter {
         });
     }
 
-    /// Notes that the request returns rows to a client: those of a statement, or else of a scan.
+    /// Records that the request returns rows to a client, from a statement if `is_statement` is true and otherwise from a scan.
     pub fn responds(&self, is_statement: bool) {
         self.charges().is_statement = Some(is_statement);
     }
@@ -279,7 +284,8 @@ impl ScanMeter {
         self.charges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The threads that all jobs of the request's scans share, which bounds how many cores they take.
+    /// Returns the threads that all jobs of the request's scans share, calling `lease` if the request has no usable threads.
+    /// Sharing them limits how many cores the request takes.
     pub fn threads(&self, lease: fn() -> Result<Arc<Threads>>) -> Result<Arc<Threads>> {
         if let Some(whole) = &self.whole {
             return whole.threads(lease);
@@ -290,30 +296,31 @@ impl ScanMeter {
         Ok(threads)
     }
 
-    /// Notes that the request reads rows that its caller may not know of.
+    /// Records that the request reads rows that are hidden from its caller.
     pub fn conceal(&self) {
         self.is_concealed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether its figures would tell its caller of hidden rows.
+    /// Returns whether the request's statistics must be withheld, because they would reveal hidden rows to the caller.
     pub fn is_concealed(&self) -> bool {
         self.is_concealed.load(Ordering::Relaxed)
             || self.whole.as_deref().is_some_and(Self::is_concealed)
             || self.bill.get().is_some_and(|bill| bill.is_concealed)
     }
 
-    /// The statistics so far, as the caller may see them.
+    /// Returns the statistics so far, limited to what the caller may see.
     pub fn snapshot(&self) -> ScanStats {
         let RawStats(stats) = self.raw();
         if self.is_concealed() { ScanStats { rows: stats.rows, stale: stats.stale, ..ScanStats::default() } } else { stats }
     }
 
-    /// The same as [`Self::snapshot`].
+    /// Returns the same statistics as [`Self::snapshot`].
     pub fn shown(&self) -> ScanStats {
         self.snapshot()
     }
 
-    /// Notes that the response is stale. Returns whether this is the first time for the request.
+    /// Marks the response as stale. Returns whether the request has yet to be counted as stale, which is true at most once per
+    /// request.
     pub fn mark_stale(&self) -> bool {
         self.is_stale.store(true, Ordering::Relaxed);
         self.whole.as_deref().map_or_else(|| !self.is_counted_stale.swap(true, Ordering::Relaxed), Self::mark_stale)
@@ -328,7 +335,8 @@ impl ScanMeter {
         (RevalidationWait(self), waited)
     }
 
-    /// Begins another request of an exchange, whose requests share one meter. It has not waited yet, and counts by itself if it is stale.
+    /// Starts the next request of an exchange, whose requests share one meter. This resets the time spent waiting for
+    /// revalidations, and lets the new request be counted as stale again.
     pub fn begin_request(&self) {
         self.is_counted_stale.store(false, Ordering::Relaxed);
         let mut waits = self.waits();
@@ -340,12 +348,12 @@ impl ScanMeter {
         self.waits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The trace, if its spans are exported. Elsewhere, what is told of spans costs nothing.
+    /// Returns the trace if its spans are exported. Otherwise the methods that record spans do nothing.
     pub fn sampled(&self) -> Option<&Arc<RequestTrace>> {
         self.trace.as_ref().filter(|trace| trace.context.is_sampled)
     }
 
-    /// The request's span: other servers that are asked for its sake are told.
+    /// Returns the context of the request's span, which is propagated to other servers that work for the request.
     pub fn span(&self) -> Option<SpanContext> {
         self.trace.as_ref().map(|trace| trace.context)
     }
@@ -371,18 +379,18 @@ impl ScanMeter {
         }
     }
 
-    /// Chunks that came from another server.
+    /// Counts chunks that came from another server.
     pub fn pulled(&self, chunks: u64) {
         self.chunks_pulled.fetch_add(chunks, Ordering::Relaxed);
     }
 
-    /// One read from a store.
+    /// Counts one read from a store, with its bytes and duration.
     pub fn fetched(&self, bytes: u64, elapsed: Duration) {
         self.store_requests.fetch_add(1, Ordering::Relaxed);
         self.received(bytes, elapsed);
     }
 
-    /// The same of a read that was counted as it was sent.
+    /// Counts the bytes and duration of a store read whose request was already counted when it was sent.
     #[doc(hidden)]
     pub fn received(&self, bytes: u64, elapsed: Duration) {
         self.store_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -397,7 +405,7 @@ impl AsRef<Share> for ScanMeter {
     }
 }
 
-/// All work for a request holds its meter, so nothing is counted after this.
+/// Settles the request's usage in the ledger. All work for a request holds its meter, so nothing is counted after the drop.
 impl Drop for ScanMeter {
     fn drop(&mut self) {
         let Some(bill) = self.bill() else { return };

@@ -6,7 +6,7 @@ use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, 
 
 use super::store_use::StoreUse;
 
-/// Stage latencies: 50 µs to 26 s, in steps of two.
+/// The histogram buckets for stage latencies, as start in seconds, factor and count. They double from 50 µs to 26 s.
 const STAGE_BUCKETS: (f64, f64, usize) = (50e-6, 2.0, 20);
 
 macro_rules! metrics {
@@ -21,7 +21,7 @@ macro_rules! metrics {
         #[derive(Debug)]
         pub struct Metrics {
             registry: Registry,
-            /// The use of stores that no meter pays for, until the ledger takes it.
+            /// Store usage that was not attributed to any meter, and that the ledger has not yet collected.
             pub(super) unpaid_store_use: Arc<Mutex<StoreUse>>,
             $(#[doc = $counter_help] $(#[$counter_attribute])* pub $counter: IntCounter,)*
             $(#[doc = $labelled_help] $(#[$labelled_attribute])* pub $labelled: IntCounterVec,)*
@@ -31,7 +31,7 @@ macro_rules! metrics {
         }
 
         impl Metrics {
-            /// Registers everything. Fails only if two metrics share a name.
+            /// Creates and registers all metrics. Fails only if two metrics share a name.
             pub fn new() -> Result<Self, prometheus::Error> {
                 let registry = Registry::new();
                 $(let $counter = IntCounter::new($counter_name, $counter_help)?; registry.register(Box::new($counter.clone()))?;)*
@@ -171,7 +171,7 @@ metrics! {
 }
 
 impl Metrics {
-    /// Prometheus' text format.
+    /// Renders all metrics in the Prometheus text format.
     pub fn render(&self) -> Result<String, String> {
         TextEncoder::new().encode_to_string(&self.registry.gather()).map_err(|e| e.to_string())
     }

@@ -1,5 +1,6 @@
-//! What observes the server: [`metrics`] of the process, a [`meter`] for each request, [`spans`], the [`log`], access traces ([`record`]),
-//! usage by user and table ([`ledger`]), the stores' bill (`store_use`), slow requests, problems with tables, and the report that ends an answer.
+//! The server's observability: process [`metrics`], a [`meter`] for each request, [`spans`], the [`log`], access traces
+//! ([`record`]), usage by user and table ([`ledger`]), store costs (`store_use`), slow requests, table problems, and the report
+//! at the end of a response.
 
 pub mod answer_report;
 pub mod ledger;

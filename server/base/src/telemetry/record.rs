@@ -1,20 +1,21 @@
-//! Recording what is asked of the cache: one line for each row group that a request reads, in the format of
-//! [`flightcache_traces::trace`]. Which columns, how many bytes and rows, found or not, when; no data, no filters.
+//! Records an access trace, with one line for each row group that a request reads, in the format of
+//! [`flightcache_traces::trace`]. A line has the time, the columns, their bytes, the rows and the cache hits. It has no data
+//! and no filters.
 //!
 //! ```text
 //!  scan: look-ups, rows --> RequestRecord --batches--> queue --> writer --> file
 //!                           (its lines)             (bounded)  (a thread)
 //! ```
 //!
-//! - **A request** is one ticket's stream, one row read or one warming. Its lines are handed on when it ends, however it ends,
-//!   or in batches when they take 256 KiB. So the file has requests in the order of their ends, and batches of
-//!   a long one between others; reading a trace puts that in order.
-//! - **Serving never waits.** The queue is bounded by bytes. A request that finds it full is dropped: all of its lines, or
-//!   those from that batch on if others were handed on before. The same goes for all requests after a write has failed: the
-//!   file is cut back to its last whole batch and recording ends.
-//! - **Memory**: of a request, one batch and the lines of row groups it has under way; of all together, the queue.
+//! - **A request** is one ticket's stream, one row read or one warming. Its lines are sent to the writer when it ends for any
+//!   reason, or in batches once they take 256 KiB. So the file has requests in the order in which they ended, and the batches
+//!   of a long request are interleaved with other requests. Reading a trace restores the order.
+//! - **Serving never waits.** The queue has a limit in bytes. A request that finds the queue full is dropped from the trace,
+//!   except for batches that were already written. After a failed write, all requests are dropped: the file is truncated to its
+//!   last whole batch, and recording ends.
+//! - **Memory** is limited to the queue, plus one batch and the lines of the row groups in flight for each request.
 //!
-//! Reading order: `request`, `writer`.
+//! Read `request` first, and then `writer`.
 
 mod request;
 #[cfg(test)]
@@ -42,17 +43,17 @@ const LOG_TARGET: &str = "flightcache_server::record";
 
 /// How long [`Recorder::close`] waits for the writer.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
-/// A full queue is logged once in this time.
+/// Minimum time between two warnings about a full queue.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// What a recorder may hold in memory, and for how long.
 #[derive(Clone, Copy, Debug)]
 struct RecorderLimits {
-    /// A request hands its finished lines on when they take this many bytes.
+    /// Size in bytes at which a request sends its finished lines to the writer.
     batch_bytes: u64,
-    /// Batches that wait for the writer take this many bytes, and that of one batch each request more.
+    /// Maximum bytes of the batches that wait for the writer. Each request may exceed this limit by one batch.
     queue_bytes: u64,
-    /// Age at which a handed-on line is in the file, if the file takes it.
+    /// Maximum time that the writer buffers a line before writing it to the file.
     flush_every: Duration,
 }
 
@@ -68,22 +69,22 @@ pub struct Recorder {
     messages: mpsc::Sender<WriterCommand>,
     queue: Arc<Queue>,
     warned_at: Mutex<Option<Instant>>,
-    /// The lines of requests that have not ended, by request.
+    /// The pending lines of each request that has not ended, by request number.
     live: Mutex<HashMap<u64, Arc<Mutex<RequestLines>>>>,
 }
 
-/// What the two ends of the queue share.
+/// The queue's state, shared between the recorder and the writer thread.
 struct Queue {
     bytes: AtomicU64,
-    /// Nothing is taken any more: a write has failed.
+    /// Whether a write has failed, after which no more lines are accepted.
     failed: AtomicBool,
-    /// Nothing is taken any more: the recorder was closed.
+    /// Whether the recorder was closed, after which no more lines are accepted.
     closed: AtomicBool,
     dropped: IntCounter,
 }
 
 impl Queue {
-    /// Counts a request as dropped, once.
+    /// Marks a request as dropped, and counts it unless it was already marked.
     fn drop_request(&self, dropped: &AtomicBool) {
         if !dropped.swap(true, Ordering::AcqRel) {
             self.dropped.inc();
@@ -92,13 +93,15 @@ impl Queue {
 }
 
 impl Recorder {
-    /// Starts recording to `path`, which is created, or an empty file. `dropped` counts requests that could not be recorded.
+    /// Starts recording to `path`, which must be missing or an empty file. `dropped` counts the requests that could not be
+    /// recorded.
     ///
     /// # Errors
-    /// The file cannot be written, or something is in it already: times count from the start of one recording.
+    /// Fails if the file cannot be written or is not empty. A file holds only one recording, because times are relative to its
+    /// start.
     pub fn create(path: &Path, dropped: IntCounter) -> Result<Arc<Self>> {
         let refused = |why: &dyn std::fmt::Display| Error::invalid(format!("cannot record to {}: {why}", path.display()));
-        // Opening something else, such as a pipe, might not even return.
+        // Check before opening, because opening something other than a file, such as a pipe, might block forever.
         if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
             return Err(refused(&"it is not a regular file"));
         }
@@ -119,15 +122,16 @@ impl Recorder {
         Ok(Arc::new(Self { started_at: Instant::now(), bounds, messages, queue, warned_at, live }))
     }
 
-    /// A request that begins; its number is its own. Dropping what this returns, and every row group's record made of it,
-    /// ends it.
+    /// Starts recording a request with the unique id `number`. The request ends when the returned record and all its row group
+    /// records have been dropped.
     pub fn request(self: &Arc<Self>, number: u64) -> Arc<RequestRecord> {
         let lines = Arc::new(Mutex::new(RequestLines::new(number)));
         lock(&self.live).insert(number, Arc::clone(&lines));
         Arc::new(RequestRecord::new(Arc::clone(self), lines))
     }
 
-    /// Writes what there is, requests that have not ended included, and takes nothing more. Gives the file five seconds.
+    /// Writes all pending lines, including those of unfinished requests, and stops recording. Waits at most five seconds for
+    /// the write.
     pub async fn close(&self) {
         let live: Vec<_> = lock(&self.live).values().cloned().collect();
         for lines in live {
@@ -135,7 +139,7 @@ impl Recorder {
         }
         self.queue.closed.store(true, Ordering::Release);
         let (written, done) = oneshot::channel();
-        // Without a writer there is nothing to wait for.
+        // If the writer has already exited, there is nothing to wait for.
         if self.messages.send(WriterCommand::Close(written)).is_ok() && tokio::time::timeout(CLOSE_WAIT, done).await.is_err() {
             tracing::warn!(target: LOG_TARGET, "the end of the access trace could not be written in time");
         }
@@ -145,7 +149,7 @@ impl Recorder {
         self.started_at.elapsed().as_micros() as u64
     }
 
-    /// Passes a batch to the writer, or drops its request.
+    /// Sends a batch to the writer, or drops the batch's request from the trace if the queue is full or a write has failed.
     fn hand_on(&self, batch: LineBatch) {
         let queue = &self.queue;
         if batch.lines.is_empty() || batch.dropped.load(Ordering::Acquire) || queue.closed.load(Ordering::Acquire) {
@@ -155,13 +159,13 @@ impl Recorder {
             return queue.drop_request(&batch.dropped);
         }
         let bytes = batch.bytes;
-        // What one batch exceeds the bound by is bounded itself.
+        // The last batch may exceed the limit, which is acceptable because the size of a batch is limited too.
         if queue.bytes.fetch_add(bytes, Ordering::AcqRel) >= self.bounds.queue_bytes {
             queue.bytes.fetch_sub(bytes, Ordering::AcqRel);
             queue.drop_request(&batch.dropped);
             return self.warn();
         }
-        // Without a writer, the recorder was closed.
+        // Sending fails only if the writer has exited because the recorder was closed.
         let _ = self.messages.send(WriterCommand::Lines(batch));
     }
 
@@ -174,7 +178,7 @@ impl Recorder {
     }
 }
 
-/// No code of others runs under these locks: what a panic leaves behind is whole.
+/// Locks `mutex`, ignoring poisoning. No foreign code runs under these locks, so the data is consistent even after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,33 +13,34 @@ use crate::telemetry::log::excerpt;
 const KEPT: usize = 50;
 const KEPT_FOR: Duration = Duration::from_hours(1);
 
-/// The slowest requests of the last hour. Requests that are faster than all of them only read a number.
+/// The slowest requests of the last hour. A request that is too fast for the list costs only one atomic load.
 #[derive(Debug, Default)]
 pub struct SlowRequests {
     requests: Mutex<Vec<(Instant, Caller, SlowRequest)>>,
-    /// Faster ones are not kept. Zero while there is room.
+    /// Minimum duration in milliseconds that a request needs to enter the list. It is zero while the list has room.
     floor_ms: AtomicU64,
 }
 
 /// A request that has ended.
 #[derive(Clone, Debug, Serialize)]
 pub struct SlowRequest {
-    /// Who asked.
+    /// The name of the caller.
     pub caller: String,
     /// The beginning of a statement, or a scan's URL and filter.
     pub text: String,
-    /// How it ended: `ok` or the kind of its error.
+    /// The request's outcome: `ok` or the kind of its error.
     pub status: &'static str,
-    /// Milliseconds since 1970.
+    /// When the request ended, in milliseconds since the Unix epoch.
     pub ended_at_ms: u64,
-    /// From the request to the last byte.
+    /// Time from the request's arrival to the last byte of its response, in milliseconds.
     pub elapsed_ms: u64,
-    /// What it took.
+    /// The request's statistics.
     pub stats: ScanStats,
 }
 
 impl SlowRequests {
-    /// Keeps a request that has just ended, if it is among the slowest. Not those of other servers: these have told their users'.
+    /// Records a request that has just ended, if it is among the slowest. Requests from other servers are skipped, because
+    /// those servers record their users' requests themselves.
     pub fn add(&self, text: &str, caller: &Caller, status: &'static str, elapsed: Duration, stats: ScanStats) {
         let elapsed_ms = elapsed.as_millis() as u64;
         if elapsed_ms < self.floor_ms.load(Ordering::Relaxed) || caller.is_server() {
@@ -52,7 +53,8 @@ impl SlowRequests {
         self.forget();
     }
 
-    /// Those that a caller may see, the slowest first: their own, or all if they may manage.
+    /// Returns the requests that `caller` may see, slowest first: all requests if the caller may manage the server, and
+    /// otherwise only the caller's own.
     pub fn of(&self, caller: &Caller) -> Vec<SlowRequest> {
         self.forget();
         let requests = self.lock();
@@ -60,7 +62,7 @@ impl SlowRequests {
         seen.map(|(_, _, request)| request.clone()).collect()
     }
 
-    /// Forgets those that are too old or too fast.
+    /// Removes the requests that are older than an hour or no longer among the slowest.
     pub fn forget(&self) {
         let mut requests = self.lock();
         requests.retain(|(ended, _, _)| ended.elapsed() < KEPT_FOR);

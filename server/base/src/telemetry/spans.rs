@@ -1,4 +1,4 @@
-//! Spans for OpenTelemetry: what became of a request at clients, servers and stores, as one trace.
+//! OpenTelemetry spans, which show a request's path through clients, servers and stores as one trace.
 //!
 //! ```text
 //!  flight/port.rs: a request, with its traceparent --> RequestTrace, which its ScanMeter carries wherever somebody works for it
@@ -8,7 +8,7 @@
 //!
 //! - **Without `otlp`** there is no [`SpanQueue`], and meters carry nothing.
 //! - **Serving never waits.** The queue is bounded. Spans that find it full are dropped, and counted.
-//! - **Of what is asked**, spans hold as much as the log does: URLs, filters and statements, cut as there.
+//! - **Spans reveal no more than the log.** They hold URLs, filters and statements, truncated to the same length.
 
 pub mod otlp;
 
@@ -26,46 +26,47 @@ use tokio::sync::mpsc;
 use self::otlp::{KeyValue, Span, Status};
 use crate::telemetry::log::excerpt;
 
-/// Spans of stages that one request may have. Of one that reads thousands of row groups, the others would tell nothing new.
+/// Maximum number of stage spans for one request. If a request reads thousands of row groups, more spans would add no
+/// information.
 const MAX_STAGES: usize = 256;
-/// The statuses of gRPC that are the server's fault, as OpenTelemetry has it:
+/// The gRPC status codes that OpenTelemetry treats as server errors:
 /// <https://opentelemetry.io/docs/specs/semconv/rpc/grpc/#grpc-status>.
 const FAULTS: [u64; 6] = [2, 4, 12, 13, 14, 15];
 
-/// Spans that wait to be exported, and which requests have any.
+/// The queue of spans that wait to be exported. It also decides which requests are sampled.
 #[derive(Debug)]
 pub struct SpanQueue {
     spans: mpsc::Sender<Span>,
     dropped: IntCounter,
-    /// Of requests without a `traceparent`, the share that is traced.
+    /// The fraction of requests without a `traceparent` header that is traced.
     ratio: f64,
 }
 
-/// A request's place in its trace. Shared by all who work for the request.
+/// The tracing state of one request, shared by all tasks that work for the request.
 #[derive(Debug)]
 pub struct RequestTrace {
     /// The span of the request itself.
     pub(crate) context: SpanContext,
-    /// The span of whoever asks.
+    /// The id of the caller's span, from the `traceparent` header.
     parent: Option<NonZeroU64>,
     began: Instant,
-    /// The same in nanoseconds since 1970.
+    /// The time of `began`, in nanoseconds since the Unix epoch.
     began_unix_ns: u64,
-    /// What the request's span says beside figures.
-    /// The lock guards this list only.
+    /// The text attributes of the request's span. The lock guards only this list.
     described: Mutex<Vec<KeyValue>>,
-    /// How many have ended.
+    /// Number of stages that have ended, including those that got no span.
     stages: AtomicUsize,
     queue: Arc<SpanQueue>,
 }
 
 impl SpanQueue {
-    /// A queue that sends to `spans`, and counts what finds no room there. It traces `ratio` of the requests without a `traceparent`.
+    /// Creates a queue that sends to `spans`, and counts in `dropped` the spans that do not fit. It traces the fraction `ratio`
+    /// of the requests without a `traceparent`.
     pub fn new(spans: mpsc::Sender<Span>, dropped: IntCounter, ratio: f64) -> Self {
         Self { spans, dropped, ratio }
     }
 
-    /// The trace of a request that begins: that of its `traceparent`, or else a new one.
+    /// Starts tracing a request. The request joins the trace in its `traceparent` header, or else starts a new trace.
     pub fn begin(self: &Arc<Self>, headers: &HeaderMap) -> Arc<RequestTrace> {
         let parent = headers.get(TRACEPARENT_HEADER).and_then(|parent| parent.to_str().ok()?.parse::<SpanContext>().ok());
         let context = SpanContext {
@@ -87,7 +88,7 @@ impl SpanQueue {
 }
 
 impl RequestTrace {
-    /// Has the request's span say what is asked. Of several texts by the same key, the first counts.
+    /// Adds a text attribute that describes the request to its span. If `key` is set more than once, the first value is kept.
     pub fn describe(&self, key: &str, text: &str) {
         let mut described = self.described();
         if !described.iter().any(|known| known.key == key) {
@@ -100,7 +101,8 @@ impl RequestTrace {
         self.add_stage(otlp::INTERNAL, name, from, &[], figures);
     }
 
-    /// The same for a request to the object store: for an object or a prefix, and for which part of it.
+    /// Adds a span for a store request that began at `from` and has just ended. `url` is the object or prefix, and `part` says
+    /// which part of it was requested.
     pub fn store_request(&self, name: &str, from: Instant, url: &str, part: &str, figures: &[(&str, u64)]) {
         self.add_stage(otlp::CLIENT, name, from, &[("flightcache.url", url), ("flightcache.part", part)], figures);
     }
@@ -121,8 +123,10 @@ impl RequestTrace {
         self.push(span, from);
     }
 
-    /// Adds the request's own span, which ends now. `path` is the method's: `/arrow.flight.protocol.FlightService/DoGet`. `code` is the status
-    /// of gRPC, and `status` how the log calls it. A path without a slash names another door than Flight.
+    /// Ends the request's own span and queues it.
+    ///
+    /// `path` is the gRPC method, such as `/arrow.flight.protocol.FlightService/DoGet`. A path without a slash names a protocol
+    /// other than Flight. `code` is the gRPC status, and `status` is its name in the log.
     pub fn end(&self, path: &str, code: u64, status: &str, stats: &ScanStats) {
         let rpc = path.rsplit_once('/');
         let method = rpc.map_or(path, |(_, method)| method);
@@ -171,12 +175,12 @@ impl RequestTrace {
     }
 }
 
-/// As OTLP has it.
+/// Encodes a span id as big-endian bytes, as OTLP requires.
 fn bytes_of(span_id: NonZeroU64) -> Vec<u8> {
     span_id.get().to_be_bytes().to_vec()
 }
 
-/// What a request took, by the names of attributes. Chunks are told by the tier that had them.
+/// Returns a request's statistics as span attributes. Chunks are counted by the tier that supplied them.
 fn figures(stats: &ScanStats) -> [(&'static str, u64); 19] {
     let from_store = stats.chunks_missed.saturating_sub(stats.chunks_from_disk + stats.chunks_pulled);
     [

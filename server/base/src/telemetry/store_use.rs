@@ -1,11 +1,12 @@
-//! This module counts and prices the requests to object stores, and computes the cache's savings.
+//! Counts and prices the requests to object stores, and computes the cache's savings.
 //!
-//! The transport counts each request with a [`StoreCounter`] as it sends it. The request is charged to the meter in whose
-//! [`ScanMeter::paying`](super::meter::ScanMeter::paying) it runs. What nobody pays for, such as the check of a source, is the
-//! server's.
+//! The transport counts each request with a [`StoreCounter`] when it sends the request. The request is charged to the meter in
+//! whose [`ScanMeter::paying`](super::meter::ScanMeter::paying) it runs. A request without a payer, such as the check of a
+//! source, is charged to the server.
 //!
-//! Savings are net: the reads that callers *needed* for their column chunks, less all reads and listings that were sent. Writes
-//! and deletes would be sent without a cache too, so they change no savings. Bytes between zones count against the saved cost.
+//! Savings are net: the reads that callers *needed* for their column chunks, minus all reads and listings that were sent.
+//! Writes and deletes would also be sent without a cache, so they do not affect savings. The cost of bytes sent between zones
+//! is subtracted from the saved cost.
 
 use std::ops::AddAssign;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +17,8 @@ use prometheus::IntCounter;
 use super::meter::charge_current;
 use super::metrics::Metrics;
 
-/// A listing or a write costs as much as so many reads. S3 charges $5 and $0.40 for a million.
+/// The price of a listing or a write, as a multiple of the price of a read. S3 charges $5 per million listings or writes, and
+/// $0.40 per million reads.
 const LISTING_IN_READS: f64 = 12.5;
 
 /// The kinds of requests that stores price differently.
@@ -31,17 +33,17 @@ pub enum Verb {
     Delete,
 }
 
-/// The labels of the verbs, in their order.
+/// The metric label of each verb, in the order of the variants of `Verb`.
 const VERBS: [&str; 4] = ["read", "list", "write", "delete"];
 
-/// Requests and bytes that add up over meters, tables and users.
+/// Counts of store requests and bytes, which can be summed over meters, tables and users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreUse {
-    /// By [`Verb`].
+    /// Number of requests sent, indexed by [`Verb`].
     sent: [u64; 4],
     /// Bytes that were read.
     pub bytes: u64,
-    /// The column chunks would have taken these reads without a cache.
+    /// The reads that the requested column chunks would have needed without a cache.
     pub needed: StoreReads,
     /// The needed bytes that came from the cache.
     pub saved_bytes: u64,
@@ -57,7 +59,7 @@ pub struct StorePrices {
 }
 
 impl StoreUse {
-    /// Reads that a caller needed, of which the cache had `saved_bytes`.
+    /// Creates a usage of `needed` reads, of which the cache supplied `saved_bytes`.
     pub fn of_needed(needed: StoreReads, saved_bytes: u64) -> Self {
         Self { needed, saved_bytes, ..Self::default() }
     }
@@ -66,7 +68,7 @@ impl StoreUse {
         self.sent[verb as usize]
     }
 
-    /// The requests of all verbs.
+    /// Returns the total number of requests of all verbs.
     pub fn requests(&self) -> u64 {
         self.sent.iter().sum()
     }
@@ -76,7 +78,7 @@ impl StoreUse {
         in_reads * prices.per_read + self.bytes as f64 * prices.per_byte
     }
 
-    /// Negative if the cache has sent more requests than it has spared.
+    /// Returns the number of requests that the cache saved. It is negative if the cache sent more requests than it avoided.
     pub fn saved_requests(&self) -> i64 {
         self.needed.requests.cast_signed() - (self.sent(Verb::Read) + self.sent(Verb::List)).cast_signed()
     }
@@ -87,7 +89,7 @@ impl StoreUse {
             - self.cross_zone_bytes as f64 * prices.per_cross_zone_byte
     }
 
-    /// Adds the savings to other figures.
+    /// Returns `base` together with the bytes, requests and cost that the cache saved.
     pub fn with_savings<T>(&self, base: T, prices: StorePrices) -> WithSavings<T> {
         WithSavings::new(base, self.saved_bytes, self.saved_requests(), self.saved_cost(prices))
     }
@@ -119,7 +121,7 @@ impl AddAssign for StoreUse {
 pub struct StoreCounter {
     sent: [IntCounter; 4],
     bytes: IntCounter,
-    /// The lock guards this field only.
+    /// Store usage that no meter pays for. The lock guards only this field.
     unpaid: Arc<Mutex<StoreUse>>,
 }
 
@@ -150,10 +152,10 @@ impl StoreCounter {
 
 #[doc(hidden)]
 impl Metrics {
-    /// All use of the stores by this node, since it started.
+    /// Returns this node's total store usage since it started.
     pub fn store_use(&self) -> StoreUse {
         StoreUse {
-            // It is read first, since requests are counted before the need that they serve.
+            // Read the needed counters first, because a request is counted before the need that it serves.
             needed: StoreReads { requests: self.needed_requests.get(), bytes: self.needed_bytes.get() },
             saved_bytes: self.saved_bytes.get(),
             sent: VERBS.map(|verb| self.store_verbs.with_label_values(&[verb]).get()),

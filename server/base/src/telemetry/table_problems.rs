@@ -1,4 +1,4 @@
-//! The problems with tables that this node's requests have met, for the status page. Nothing here asks a store.
+//! The table problems that this node's requests have encountered, for the status page. This module sends no request to a store.
 //!
 //! Tests: `ci/tests/test_table_problems.py`.
 
@@ -19,19 +19,20 @@ const KEPT_FOR: Duration = Duration::from_hours(1);
 #[derive(Clone, Debug)]
 pub struct TableProblem {
     pub code: &'static str,
-    /// Tells a table's problems of one code apart.
+    /// What the problem is about. It distinguishes a table's problems that have the same code.
     pub subject: String,
     pub message: String,
-    /// When a request last met it.
+    /// When a request last encountered the problem.
     pub met_at: Instant,
 }
 
-/// Each table's problems, the newest first. A table's URL has no closing slash. The lock guards the map only.
+/// The problems of each table, newest first, keyed by the table's URL without a trailing slash. The lock guards only the map.
 #[derive(Debug, Default)]
 pub struct TableProblems(Mutex<BTreeMap<String, Vec<TableProblem>>>);
 
 impl TableProblems {
-    /// Adds a problem, or replaces the one with the same code and subject. The oldest make room.
+    /// Adds a problem, or replaces the problem with the same code and subject. The oldest problems and tables are evicted when
+    /// a limit is reached.
     pub fn add(&self, table: &str, code: &'static str, subject: &str, message: &str) {
         let subject = excerpt(subject);
         self.with(|tables| {
@@ -51,7 +52,7 @@ impl TableProblems {
         self.with(|tables| tables.get_mut(table.trim_end_matches('/')).map(|known| known.retain(|problem| !is_fixed(problem))));
     }
 
-    /// The problems of the last hour, each with its table, whatever a caller's rights.
+    /// Returns the problems of the last hour, each with its table's URL. The result is not filtered by any caller's rights.
     pub fn recent(&self) -> Vec<(String, TableProblem)> {
         let all = self.with(|tables| tables.clone()).into_iter();
         let all = all.flat_map(|(url, problems)| problems.into_iter().map(move |problem| (url.clone(), problem)));

@@ -3,7 +3,7 @@
 //! Operators filter and search the log by those paths, which must not depend on the crate that a module is in. A crate that uses the macro
 //! states the public path of its root in a constant `LOG_PATH`.
 
-/// A module's path below another root, computed at compile time.
+/// A log target: a module's path with its crate name replaced, computed at compile time.
 pub struct Target {
     bytes: [u8; 128],
     len: usize,

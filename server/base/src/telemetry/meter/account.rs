@@ -1,4 +1,5 @@
-//! Who pays for the requests to a store. `object_store` passes no context on to most of them, so the task has it.
+//! Attributes store requests to the meter that pays for them. `object_store` passes no context to most requests, so the payer
+//! is kept in a task-local variable.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -18,15 +19,15 @@ fn current() -> Option<Arc<Account>> {
     CURRENT.try_with(Clone::clone).ok().flatten()
 }
 
-/// One meter's use of the stores. Work that outlives the meter holds it too.
+/// The store usage of one meter. Work that outlives the meter keeps the account alive.
 #[derive(Debug)]
 pub(super) struct Account {
-    /// The payer of the task that made the meter. It pays if the meter is charged to nobody.
+    /// The payer of the task that created the meter. It pays if the meter has no bill of its own.
     inherited: Option<Arc<Bill>>,
     payer: OnceLock<Arc<Bill>>,
-    /// All requests, for the meter's statistics.
+    /// Total number of store requests, for the meter's statistics.
     pub(super) requests: AtomicU64,
-    /// This use of the store is not in the ledger yet. The lock guards this field only.
+    /// The store usage that has not yet been added to the ledger. The lock guards only this field.
     unsettled: Mutex<StoreUse>,
 }
 
@@ -52,14 +53,15 @@ impl Drop for Account {
     }
 }
 
-/// Charges the meter that pays in the current task. Returns whether that reaches the ledger.
+/// Charges `used` to the current task's account. Returns whether there is an account with a payer, so that the usage will reach
+/// the ledger.
 pub(in super::super) fn charge_current(used: StoreUse) -> bool {
     let Some(account) = current() else { return false };
     account.requests.fetch_add(used.requests(), Ordering::Relaxed);
     account.payer.get().inspect(|_| *account.unsettled() += used).is_some()
 }
 
-/// Has the current task's payer pay for work that is spawned, or polled later.
+/// Wraps `work` so that the current task's payer is charged for it, even if it is spawned or polled later.
 pub fn with_current_payer<F: Future>(work: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(current(), work)
 }
@@ -70,7 +72,8 @@ impl ScanMeter {
         self.bill().or(self.of_request().account.inherited.as_ref())
     }
 
-    /// Charges this meter with the requests that `work` sends to stores, unless another meter pays for them within it.
+    /// Wraps `work` so that this meter is charged for the store requests that it sends, unless a nested call names another
+    /// meter.
     pub fn paying<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         if let Some(bill) = self.own_or_inherited_bill() {
             self.account.payer.get_or_init(|| Arc::clone(bill));

@@ -1,8 +1,8 @@
-//! A request's demand is the store reads that it would make without a cache. Savings are measured against it.
+//! A request's demand is the store reads that it would make without a cache. Savings are measured against the demand.
 //!
-//! The *demand* adds up in the meter of the whole request, over its parts and over other nodes, so that an answer can remember
-//! it. *Savings* stay in the meter that counts them, and reach the ledger from there. So no sum over meters or nodes has them
-//! twice.
+//! The *demand* of a request's parts, and of other nodes, is summed in the meter of the whole request, so that it can be stored
+//! with a cached result. *Savings* stay in the meter that counts them, and go from there to the ledger. So no sum over meters
+//! or nodes counts savings twice.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -14,15 +14,17 @@ use flightcache_proto::action::StoreReads;
 use super::ScanMeter;
 use crate::telemetry::store_use::StoreUse;
 
-/// A request remembers so many reads for the access trace.
+/// Maximum number of reads that a request keeps for the access trace.
 const MAX_TRACED: usize = 1 << 16;
 
 /// A request's demand so far.
 #[derive(Clone, Debug, Default)]
 pub struct RequestDemand {
-    /// `None` stands for reads whose table is not known here, such as those of a stage on another node.
+    /// The demand by table URL. The key `None` holds reads whose table is not known here, such as those of a stage on another
+    /// node.
     by_table: BTreeMap<Option<Arc<str>>, StoreReads>,
-    /// The reads on this node, while a trace is recorded. Only the engine knows their type.
+    /// The reads on this node, kept while an access trace is recorded. They are type-erased because only the engine knows their
+    /// type.
     traced: Vec<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -33,7 +35,7 @@ impl RequestDemand {
         total
     }
 
-    /// About the memory that it takes.
+    /// Returns the approximate memory size of this value, in bytes.
     pub fn weight_bytes(&self) -> u64 {
         (self.by_table.len() * 64 + self.traced.len() * 128) as u64
     }
@@ -55,25 +57,28 @@ impl ScanMeter {
         });
     }
 
-    /// The demand of the whole request.
+    /// Returns the demand of the whole request so far.
     pub fn demand(&self) -> RequestDemand {
         exempt(|| self.of_request().charges().demand.clone())
     }
 
-    /// Begins a statement. Its answer must not stand for the reads of earlier statements of the same request.
+    /// Resets the demand at the start of a statement, so that the statement's cached result does not include the reads of
+    /// earlier statements in the same request.
     pub fn clear_demand(&self) {
         exempt(|| self.charges().demand = RequestDemand::default());
     }
 
-    /// Counts reads that were needed, of which the cache had `saved_bytes`.
+    /// Counts reads that would be needed without a cache, of which the cache supplied `saved_bytes`.
     pub fn add_needed(&self, needed: StoreReads, saved_bytes: u64) {
         *self.account.unsettled() += StoreUse::of_needed(needed, saved_bytes);
     }
 
-    /// Raises the request's demand to that of a reused answer, and counts the difference as saved. Returns the difference.
+    /// Raises the request's demand to that of a reused result, and counts the difference as saved. Returns the difference, and
+    /// the traced reads that were added.
     ///
-    /// An answer remembers the demand of its whole request until then. So a subquery counts once, although its value and the
-    /// answer both stand for it, and however often either is looked up.
+    /// A cached result stores the demand of its whole request up to that point. Raising the demand, instead of adding to it,
+    /// counts a subquery only once, even though both its value and the final result include it, and however often either is
+    /// looked up.
     pub fn raise_demand(self: &Arc<Self>, answer: &RequestDemand) -> (StoreReads, Vec<Arc<dyn Any + Send + Sync>>) {
         let own = self.demand();
         let saved = answer.total().saturating_sub(own.total());
@@ -82,7 +87,7 @@ impl ScanMeter {
             let lacking = reads.saturating_sub(own.by_table.get(table).copied().unwrap_or_default());
             let reads = StoreReads { requests: lacking.requests.min(left.requests), bytes: lacking.bytes.min(left.bytes) };
             left = left.saturating_sub(reads);
-            // A part charges its own table when it is dropped.
+            // Use a separate meter for each table, which charges that table when it is dropped.
             let part = table.as_ref().map(|table| (self.part(), table)).inspect(|(part, table)| part.reads(table));
             let meter = part.as_ref().map_or(&**self, |(part, _)| part);
             meter.add_demand(reads, None);

@@ -1,24 +1,24 @@
-//! Statistics that count hidden rows too. They can tell what a granted view hides, so only `telemetry` can look into them. It
-//! gives them to the log, the ledger, spans and other nodes.
+//! Statistics that include hidden rows. They could reveal what a granted view hides, so only `telemetry` can read them. It
+//! passes them to the log, the ledger, spans and other nodes.
 
 use flightcache_proto::ScanStats;
 use flightcache_proto::action::NodeScanStats;
 
 use super::ScanMeter;
 
-/// A meter's statistics at one time. No door can read or serialise them.
+/// A snapshot of a meter's unfiltered statistics. The protocol front ends can neither read nor serialise it.
 #[derive(Clone, Copy, Default)]
 pub struct RawStats(pub(in super::super) ScanStats);
 
 #[doc(hidden)]
 impl ScanMeter {
-    /// Adds what a part has counted since `added` to its request's meter, and updates `added`.
+    /// Adds what this part has counted since the snapshot `added` to the whole request's meter, and updates `added`.
     pub fn add_to_request(&self, added: &mut RawStats) {
         let before = std::mem::replace(added, self.raw());
         self.whole.iter().for_each(|whole| whole.add_since(&added.0, &before.0));
     }
 
-    /// The statistics for a response. Only another node gets the raw ones, and the demand.
+    /// Returns the statistics to send with a response. Only another node receives the unfiltered statistics and the demand.
     pub fn for_response(&self) -> NodeScanStats {
         if self.bill().is_some_and(|bill| bill.is_forwarded) {
             NodeScanStats { stats: self.raw().0, demand: Some(self.charges().demand.total()) }

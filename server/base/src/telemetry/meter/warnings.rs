@@ -6,15 +6,16 @@ use flightcache_proto::Warning;
 use super::ScanMeter;
 use crate::telemetry::table_problems::TableProblems;
 
-/// Further warnings of one request are dropped.
+/// Maximum number of warnings for one request. Further warnings are dropped.
 const MAX_WARNINGS: usize = 8;
-/// The code of the warning about data files that are not Parquet, or are taken for copies.
+/// The code of the warning about data files that are left out because they are not Parquet or appear to be copies.
 pub const LEFT_OUT: &str = "left_out";
-/// The code of the warning about files that are read, though their paths are unlike the others of their table.
+/// The code of the warning about files that are read even though their paths differ in form from the table's other paths.
 #[doc(hidden)]
 pub const OFF_SHAPE: &str = "off_shape";
 
-/// The warning for the reader of a granted view. It follows from the code alone, as the message may name what the view hides.
+/// Returns the warning to show to the reader of a granted view. It is built from `code` alone, because the original message may
+/// name what the view hides.
 fn concealed(code: &str) -> Warning {
     let what = match code {
         LEFT_OUT => "a table has data files that are copies or not Parquet, and their rows are left out".to_owned(),
@@ -48,12 +49,12 @@ impl ScanMeter {
         self.table_problems().inspect(|problems| problems.add(table, code, subject, message));
     }
 
-    /// The node's problems with tables, if the request is charged to anybody.
+    /// Returns this node's table problems, or `None` if the request is not charged to any user.
     pub fn table_problems(&self) -> Option<&TableProblems> {
         Some(self.own_or_inherited_bill()?.ledger.table_problems())
     }
 
-    /// The request's warnings so far, as its caller may see them.
+    /// Returns the request's warnings so far, in the form that its caller may see.
     pub fn warnings(&self) -> Vec<Warning> {
         let is_concealed = self.is_concealed();
         exempt(|| {

@@ -1,4 +1,4 @@
-//! What one request reads, gathered line by line.
+//! Collects the trace lines of one request, one for each row group that it reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicBool;
@@ -8,40 +8,40 @@ use arrow::datatypes::SchemaRef;
 
 use super::{Recorder, lock};
 
-/// Bytes a line takes in memory, apart from what follows; roughly.
+/// Approximate memory size of a line in bytes, excluding its URL and columns.
 const LINE_BYTES: usize = 160;
-/// Bytes a column of it takes; roughly.
+/// Approximate memory size of each column of a line, in bytes.
 const COLUMN_BYTES: usize = 32;
 
-/// A row group, as a trace names it.
+/// The identity of a row group in a trace.
 pub struct TracedRowGroup<'a> {
-    /// Canonical URL of its object.
+    /// The canonical URL of the object that contains the row group.
     pub url: &'a str,
     pub row_group: u32,
-    /// Names the file's columns.
+    /// The file's schema, which supplies the column names.
     pub schema: &'a SchemaRef,
 }
 
-/// What a look-up found of one column.
+/// The result of a cache lookup for one column.
 #[derive(Clone, Copy, Debug)]
 pub struct ColumnLookup {
-    /// Place among the file's columns.
+    /// The column's index among the file's columns.
     pub column: u32,
-    /// What it weighs in the cache, or will by estimate.
+    /// The column chunk's size in the cache, in bytes. It is an estimate if the chunk is not cached yet.
     pub bytes: u64,
     pub hit: bool,
 }
 
-/// A line that may still grow.
+/// The trace line of one row group. It may be updated until it is finished.
 pub(super) struct TraceLine {
     pub(super) at_us: u64,
     pub(super) url: String,
     pub(super) row_group: u32,
     pub(super) schema: SchemaRef,
-    /// By file column: bytes in the cache, and whether it was resident.
+    /// For each column index: the chunk's size in the cache in bytes, and whether the lookup was a hit.
     pub(super) columns: BTreeMap<u32, (u64, bool)>,
     pub(super) rows: u64,
-    /// Whether anything of it was looked up: otherwise it is no line.
+    /// Whether any column of the row group was looked up. If not, the line is not written.
     is_looked_up: bool,
     is_finished: bool,
 }
@@ -56,17 +56,17 @@ pub(super) struct LineBatch {
     pub(super) request: u64,
     pub(super) lines: Vec<TraceLine>,
     pub(super) bytes: u64,
-    /// Whether the request is dropped: no more of it is written.
+    /// Whether the request was dropped from the trace, so that no more of its lines are written.
     pub(super) dropped: Arc<AtomicBool>,
 }
 
-/// The lines of one request that are not handed on yet, in the order of the request.
+/// The lines of one request that have not yet been sent to the writer, in the order in which they were created.
 pub(super) struct RequestLines {
     number: u64,
     waiting: VecDeque<TraceLine>,
-    /// Lines handed on, which is the number of the first one here.
+    /// Number of lines already removed from `waiting`, which is also the number of its first line.
     handed_on: u64,
-    /// Bytes of those that are finished.
+    /// Total size in bytes of the finished lines in `waiting`.
     finished_bytes: u64,
     dropped: Arc<AtomicBool>,
 }
@@ -76,17 +76,17 @@ impl RequestLines {
         Self { number, waiting: VecDeque::new(), handed_on: 0, finished_bytes: 0, dropped: Arc::default() }
     }
 
-    /// A line, unless it was handed on.
+    /// Returns the line with this number, or `None` if it was already sent to the writer.
     fn get(&mut self, number: u64) -> Option<&mut TraceLine> {
         self.waiting.get_mut(usize::try_from(number.checked_sub(self.handed_on)?).ok()?)
     }
 
-    /// All lines, finished or not.
+    /// Removes and returns all lines, whether they are finished or not.
     pub(super) fn take_all(&mut self) -> LineBatch {
         self.take(self.waiting.len())
     }
 
-    /// The finished lines before the first one that is not.
+    /// Removes and returns the finished lines that precede the first unfinished line.
     fn take_finished(&mut self) -> LineBatch {
         self.take(self.waiting.iter().take_while(|line| line.is_finished).count())
     }
@@ -111,12 +111,12 @@ impl RequestRecord {
         Self { recorder, lines }
     }
 
-    /// A row group that may be read: it gets a line if something of it is looked up.
+    /// Starts the record of a row group that may be read. Its line is written only if a column is looked up.
     pub fn row_group(self: &Arc<Self>, place: &TracedRowGroup<'_>) -> Arc<RowGroupRecord> {
         let mut lines = lock(&self.lines);
         let number = lines.handed_on + lines.waiting.len() as u64;
         lines.waiting.push_back(TraceLine {
-            // Under the lock: no line is earlier than the one before.
+            // The time is taken under the lock, so that the times of a request's lines never decrease.
             at_us: self.recorder.now_us(),
             url: place.url.to_owned(),
             row_group: place.row_group,
@@ -138,15 +138,15 @@ impl Drop for RequestRecord {
     }
 }
 
-/// Where the reading of one row group is recorded. Its line is finished when the last of its holders drops it.
+/// A handle for recording the read of one row group. Its line is finished when the handle is dropped.
 pub struct RowGroupRecord {
     request: Arc<RequestRecord>,
-    /// Of its line.
+    /// The number of this row group's line within the request.
     number: u64,
 }
 
 impl RowGroupRecord {
-    /// Columns were looked up. What was looked up here before stays as it is.
+    /// Records cache lookups of `columns`. A column that was already recorded keeps its first result.
     pub fn looked_up(&self, columns: impl Iterator<Item = ColumnLookup>) {
         self.update(|line| {
             line.is_looked_up = true;
@@ -156,7 +156,7 @@ impl RowGroupRecord {
         });
     }
 
-    /// Sets what columns take in the cache. Those that were looked up keep whether they were found then.
+    /// Sets the cached sizes of `columns`. A column that was already looked up keeps its hit or miss.
     #[doc(hidden)]
     pub fn weighed(&self, columns: Vec<ColumnLookup>) {
         self.update(|line| {
@@ -167,7 +167,7 @@ impl RowGroupRecord {
         });
     }
 
-    /// Rows of the answer that came from here.
+    /// Adds to the number of rows that this row group contributed to the response.
     pub fn rows(&self, rows: u64) {
         self.update(|line| line.rows += rows);
     }

@@ -6,15 +6,15 @@ use flightcache_traces::{Access, Trace};
 
 use super::*;
 
-/// What the outputs of a test wrote, and what they are told to do.
+/// A fake disk that holds what a test's outputs have written, and may have a size limit.
 #[derive(Clone, Default)]
 struct Disk {
     written: Arc<Mutex<Vec<u8>>>,
-    /// Writes beyond this many bytes fail, what fits having been written.
+    /// The capacity in bytes. A write that exceeds it stores what fits, and then fails.
     size: Option<usize>,
 }
 
-/// An output that waits before each write until it is told to go on, if somebody may tell.
+/// An output that waits for a signal on `gate` before each write, if it has a gate.
 struct TestOutput {
     disk: Disk,
     gate: Option<Receiver<()>>,
@@ -23,7 +23,7 @@ struct TestOutput {
 impl Write for TestOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(gate) = &self.gate {
-            // The other end is gone: all may pass.
+            // Once the sender is dropped, all writes proceed.
             let _ = gate.recv();
         }
         let mut written = lock(&self.disk.written);
@@ -85,7 +85,7 @@ fn look_up(record: &RowGroupRecord, columns: &[(u32, u64, bool)]) {
     record.looked_up(columns.iter().map(|&(column, bytes, hit)| ColumnLookup { column, bytes, hit }));
 }
 
-/// A request that reads one column of `row_groups` row groups, and ends.
+/// Records a complete request that reads one column of `row_groups` row groups.
 fn small(recorder: &Arc<Recorder>, number: u64, row_groups: u32) {
     let request = recorder.request(number);
     let schema = schema(["a".to_owned()]);
@@ -105,7 +105,7 @@ async fn requests_are_read_in_the_order_of_their_starts() {
     small(&recorder, 8, 1);
     look_up(&one, &[(2, 100, true)]);
     zero.rows(3);
-    // The answer's columns, the filter's among them, which is resident by now.
+    // Look up the response's columns. They include the filter's column, which is cached by now.
     look_up(&zero, &[(0, 40, true), (2, 90, true)]);
     zero.rows(2);
     drop((zero, one, untouched, first));
@@ -156,13 +156,13 @@ async fn a_long_request_is_written_in_pieces_and_read_as_one() {
 async fn a_stuck_writer_drops_requests_whole_and_stops_nobody() {
     let disk = Disk::default();
     let (open, gate): (Sender<()>, _) = channel();
-    // Each batch is written at once; the queue takes another one while one of them waits.
+    // Each batch is written immediately, and the queue holds one more batch while a write is blocked.
     let bounds = RecorderLimits { batch_bytes: 250, queue_bytes: 1, flush_every: Duration::ZERO };
     let (recorder, dropped) = disk.gated(bounds, Some(gate));
     let taken = || recorder.queue.bytes.load(Ordering::Acquire) == 0;
     small(&recorder, 1, 1);
     until(taken);
-    // The writer is in its first write now, and the queue takes one batch more.
+    // The writer is now blocked in its first write, and the queue accepts one more batch.
     let long = recorder.request(2);
     let names = schema(["a".to_owned()]);
     look_up(&row_group(&long, 0, &names), &[(0, 8, true)]);
@@ -173,7 +173,7 @@ async fn a_stuck_writer_drops_requests_whole_and_stops_nobody() {
     assert_eq!(dropped.get(), 2);
     drop(open);
     until(taken);
-    // There is room again, but not for what lacks its middle.
+    // The queue has room again, but a request that has lost a batch stays dropped.
     look_up(&row_group(&long, 4, &names), &[(0, 8, true)]);
     look_up(&row_group(&long, 5, &names), &[(0, 8, true)]);
     drop(long);

@@ -1,4 +1,4 @@
-//! The writer: a thread that makes text of lines, and puts it into the file.
+//! The writer thread, which formats trace lines as text and writes them to the file.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -16,12 +16,12 @@ use super::request::{LineBatch, TraceLine};
 /// Operators filter the log by this name, so it does not follow the module's path.
 const LOG_TARGET: &str = "flightcache_server::record::writer";
 
-/// Text is written when there is this much of it, or when it is old enough.
+/// Number of buffered bytes at which the text is written, even if the flush interval has not passed.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Where the text goes.
+/// The destination of the trace's text.
 pub(super) trait Output: Write + Send + 'static {
-    /// Cuts what was written back to its first `bytes`.
+    /// Truncates the output to its first `bytes` bytes.
     fn cut(&mut self, bytes: u64) -> io::Result<()>;
 }
 
@@ -33,7 +33,7 @@ impl Output for File {
 
 pub(super) enum WriterCommand {
     Lines(LineBatch),
-    /// Write what there is, say so, and end.
+    /// Tells the writer to write all buffered text, reply on the channel, and exit.
     Close(oneshot::Sender<()>),
 }
 
@@ -41,9 +41,9 @@ pub(super) struct TraceWriter<W> {
     output: W,
     queue: Arc<Queue>,
     flush_every: Duration,
-    /// Whole batches that are still to be written.
+    /// The text of whole batches that have not been written yet.
     text: Vec<u8>,
-    /// Whose they are.
+    /// The `dropped` flags of the requests whose batches are in `text`.
     requests: Vec<Arc<AtomicBool>>,
     written_bytes: u64,
 }
@@ -53,7 +53,7 @@ impl<W: Output> TraceWriter<W> {
         Self { output, queue, flush_every, text: Vec::new(), requests: Vec::new(), written_bytes: 0 }
     }
 
-    /// Works until it is told to close, or nobody is left to tell it.
+    /// Processes commands until it receives `Close`, or until all senders have been dropped.
     pub(super) fn run(mut self, messages: &Receiver<WriterCommand>) {
         let mut flush_at: Option<Instant> = None;
         loop {
@@ -68,7 +68,7 @@ impl<W: Output> TraceWriter<W> {
                 }
                 Ok(WriterCommand::Close(written)) => {
                     self.flush();
-                    // Nobody waits any more.
+                    // Sending fails only if the recorder has stopped waiting.
                     let _ = written.send(());
                     return;
                 }
@@ -102,7 +102,7 @@ impl<W: Output> TraceWriter<W> {
         self.requests.push(batch.dropped);
     }
 
-    /// Writes what there is. After a failure nothing is ever written again: what follows would lack what comes before.
+    /// Writes the buffered text. After a failure nothing more is written, because the trace would have a gap.
     fn flush(&mut self) {
         let written = self.output.write_all(&self.text).and_then(|()| self.output.flush());
         match written {
@@ -110,7 +110,7 @@ impl<W: Output> TraceWriter<W> {
             Err(error) => {
                 self.queue.failed.store(true, Ordering::Release);
                 self.requests.iter().for_each(|dropped| self.queue.drop_request(dropped));
-                // The last line may be there in part.
+                // Truncate the file, because the last line may have been written only in part.
                 let is_whole = self.output.cut(self.written_bytes).is_ok();
                 let bytes = self.written_bytes;
                 tracing::error!(target: LOG_TARGET, %error, bytes, is_whole, "the access trace cannot be written: recording ends");
@@ -135,7 +135,8 @@ fn access(request: u64, line: TraceLine) -> Access {
     }
 }
 
-/// Adds an access as one line, or as several, each with some of its columns, the first with its rows.
+/// Appends `access` to `text` as one line. If that line is too long, the columns are split over several lines, and only the
+/// first line has the row count.
 fn push(mut access: Access, text: &mut Vec<u8>) -> Result<(), Problem> {
     match access.to_recorded_line() {
         Ok(line) => {

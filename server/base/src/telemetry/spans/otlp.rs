@@ -1,6 +1,6 @@
 //! OTLP's messages, as far as spans need them: the field numbers are those of <https://github.com/open-telemetry/opentelemetry-proto>.
 //!
-//! The crate `opentelemetry-proto` has all of them, and brings a whole SDK along, which is of no use here.
+//! They are defined here because the crate `opentelemetry-proto` would add a whole SDK as a dependency.
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ExportRequest {
@@ -10,15 +10,15 @@ pub struct ExportRequest {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ExportResponse {
-    /// Where it did not take all.
+    /// Set if the collector rejected some of the spans, or has a warning.
     #[prost(message, optional, tag = "1")]
     pub partial_success: Option<PartialSuccess>,
 }
 
-/// What a collector did not take, and will not take later either.
+/// The collector's report of spans that it rejected, and that must not be sent again.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PartialSuccess {
-    /// So many. With none of them, the message is a warning.
+    /// Number of rejected spans. If it is zero, `error_message` is a warning.
     #[prost(int64, tag = "1")]
     pub rejected_spans: i64,
     #[prost(string, tag = "2")]
@@ -35,59 +35,59 @@ pub struct ResourceSpans {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Resource {
-    /// Such as `service.name`.
+    /// The attributes of the service that produced the spans, such as `service.name`.
     #[prost(message, repeated, tag = "1")]
     pub attributes: Vec<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ScopeSpans {
-    /// In no order.
+    /// The spans, in no particular order.
     #[prost(message, repeated, tag = "2")]
     pub spans: Vec<Span>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Span {
-    /// 16 bytes.
+    /// The id of the trace, which has 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub trace_id: Vec<u8>,
-    /// 8 bytes.
+    /// The id of this span, which has 8 bytes.
     #[prost(bytes = "vec", tag = "2")]
     pub span_id: Vec<u8>,
-    /// 8 bytes; none for the first span of a trace.
+    /// The 8-byte id of the parent span. It is empty for the root span of a trace.
     #[prost(bytes = "vec", tag = "4")]
     pub parent_span_id: Vec<u8>,
     #[prost(string, tag = "5")]
     pub name: String,
-    /// [`INTERNAL`], [`SERVER`] or [`CLIENT`].
+    /// The kind of the span: [`INTERNAL`], [`SERVER`] or [`CLIENT`].
     #[prost(int32, tag = "6")]
     pub kind: i32,
-    /// Nanoseconds since 1970.
+    /// The start time, in nanoseconds since the Unix epoch.
     #[prost(fixed64, tag = "7")]
     pub start_time_unix_nano: u64,
-    /// Nanoseconds since 1970.
+    /// The end time, in nanoseconds since the Unix epoch.
     #[prost(fixed64, tag = "8")]
     pub end_time_unix_nano: u64,
     #[prost(message, repeated, tag = "9")]
     pub attributes: Vec<KeyValue>,
-    /// How it ended, if that is the server's fault.
+    /// The error status, which is set only if the request failed through the server's fault.
     #[prost(message, optional, tag = "15")]
     pub status: Option<Status>,
 }
 
-/// A span's kind: a step within the program.
+/// The span kind of an operation inside this program.
 pub const INTERNAL: i32 = 1;
-/// An answer to another program.
+/// The span kind of a request that this program serves.
 pub const SERVER: i32 = 2;
-/// A request to another program.
+/// The span kind of a request that this program sends.
 pub const CLIENT: i32 = 3;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Status {
     #[prost(string, tag = "2")]
     pub message: String,
-    /// [`FAILED`].
+    /// The status code. Only [`FAILED`] is sent.
     #[prost(int32, tag = "3")]
     pub code: i32,
 }
@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    /// As OpenTelemetry's package for Python writes it.
+    /// An export request as encoded by OpenTelemetry's Python package.
     const REQUEST: &[u8] = b"\x0aq\x0a\x15\x0a\x13\x0a\x0cservice.name\x12\x03\x0a\x01x\x12X\x12V\x0a\x10\x00\x01\x02\x03\x04\
         \x05\x06\x07\x08\x09\x0a\x0b\x0c\x0d\x0e\x0f\x12\x0812345678\x22\x0887654321*\x05DoGet0\x029\x01\x00\x00\x00\x00\x00\x00\
         \x00A\x02\x01\x00\x00\x00\x00\x00\x00J\x0b\x0a\x04rows\x12\x03\x18\xac\x02z\x06\x12\x02no\x18\x02";
