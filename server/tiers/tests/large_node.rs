@@ -1,4 +1,5 @@
-//! Times a tenth of a node with 512 GiB of memory, 8 TB of disk and ten million chunks, without their values.
+//! Times cache operations at a tenth of the scale of a node with 512 GiB of memory, 8 TB of disk and ten million
+//! chunks. The chunks have no values.
 //! docs/reference/limits.md has the command and the results.
 
 use std::collections::{HashMap, HashSet};
@@ -15,10 +16,10 @@ const ROW_GROUPS: u32 = 16;
 const COLUMNS: u32 = 20;
 const CAPACITY_BYTES: u64 = (512 << 30) / 10;
 const CHUNK_BYTES: u64 = CAPACITY_BYTES / CHUNKS as u64;
-/// Ten million chunks fill 131,072 segments.
+/// Number of chunks per segment, chosen so that ten million chunks fill 131,072 segments.
 const CHUNKS_PER_SEGMENT: usize = 76;
 
-/// It is hashed and partitioned as the engine's key is.
+/// A cache key that is hashed and partitioned in the same way as the engine's key.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key(Arc<ObjectId>, u32, u32);
 

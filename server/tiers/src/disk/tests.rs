@@ -43,12 +43,12 @@ fn config(directory: &Path, capacity_bytes: u64) -> DiskConfig {
     DiskConfig { directories: vec![directory.to_owned()], capacity_bytes, write_limit }
 }
 
-/// Opens a directory, once whoever had it before has let it go, and waits until its records are known.
+/// Opens a cache as soon as its previous owner has unlocked the directory, and waits until its indexes are loaded.
 async fn open(directory: &Path, capacity_bytes: u64) -> Arc<DiskCache> {
     open_in(&memory(), directory, capacity_bytes).await
 }
 
-/// The same, whose index is in a given memory.
+/// Like `open`, but counts the index against the given `memory`.
 async fn open_in(memory: &Arc<Memory>, directory: &Path, capacity_bytes: u64) -> Arc<DiskCache> {
     loop {
         match DiskCache::open(&config(directory, capacity_bytes), memory, &metrics()) {
@@ -62,7 +62,7 @@ async fn open_in(memory: &Arc<Memory>, directory: &Path, capacity_bytes: u64) ->
     }
 }
 
-/// A cache whose file operations may fail.
+/// Opens a cache that calls `fault` before each file operation, so that the operation can fail or block.
 async fn open_with(directory: &Path, fault: impl Fn(Operation) -> io::Result<()> + Send + Sync + 'static) -> DiskCache {
     let mut files = Files::new(directory.join(DIRECTORY));
     files.fault = Some(Arc::new(fault));
@@ -72,7 +72,7 @@ async fn open_with(directory: &Path, fault: impl Fn(Operation) -> io::Result<()>
     DiskCache::new(vec![opened], budget)
 }
 
-/// A cache on a device that has no room while `is_full` is set.
+/// Opens a cache whose writes fail with a full device while `is_full` is set.
 async fn open_fillable(directory: &Path, is_full: &Arc<AtomicBool>) -> DiskCache {
     let is_full = Arc::clone(is_full);
     open_with(directory, move |operation| {
@@ -96,7 +96,7 @@ async fn read(cache: &DiskCache, key: &RecordKey) -> Option<Vec<u8>> {
     cache.read(key, |record| Ok(record.to_vec())).await
 }
 
-/// Has time pass for those who ask the cache; its own threads see none of that.
+/// Advances Tokio's clock, which the cache's callers use. The cache's own threads are not affected.
 async fn pass(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
@@ -109,11 +109,11 @@ async fn forget_all(cache: &DiskCache) -> Result<()> {
 
 fn size_of(directory: &Path) -> u64 {
     let files = std::fs::read_dir(directory.join(DIRECTORY)).unwrap();
-    // A file may go while it is looked at.
+    // A file may be removed while the directory is being listed.
     files.map(|file| file.unwrap().metadata().map_or(0, |metadata| metadata.len())).sum()
 }
 
-/// What is left after `kill -9`.
+/// Copies a cache directory as it is now, which simulates the state after `kill -9`.
 fn copy_of(directory: &Path) -> TempDir {
     let copy = TempDir::new().unwrap();
     std::fs::create_dir(copy.path().join(DIRECTORY)).unwrap();
@@ -155,16 +155,18 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// What was flushed is found as it was written last, as long as there is room. What was not may be found, but never once it was forgotten.
+    /// A flushed record reads back as it was last written, as long as the disk has room. An unflushed record may be
+    /// readable, but an invalidated record never is.
     #[test]
     fn records_are_those_that_were_written_last(steps in steps()) {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let mut directory = TempDir::new().unwrap();
             let mut cache = open(directory.path(), CAPACITY).await;
-            // By object: its version, and by column what was written, and what of that was flushed.
+            // For each object, its version and the bytes written to each column. `flushed` is the same as of the last
+            // flush.
             let mut written: HashMap<u8, (u8, HashMap<u32, Vec<u8>>)> = HashMap::new();
             let mut flushed = written.clone();
-            // All that was accepted and not forgotten: object, version, column and bytes.
+            // Every write that was accepted and not invalidated, as object, version, column and bytes.
             let mut accepted: HashSet<(u8, u8, u32, Vec<u8>)> = HashSet::new();
             let mut unflushed = accepted.clone();
             for (at, step) in steps.into_iter().enumerate() {
@@ -215,7 +217,7 @@ proptest! {
                 for (object, (version, columns)) in &flushed {
                     for (column, bytes) in columns {
                         let found = read(&cache, &key(*object, *version, *column)).await;
-                        // What was written since is found as soon as the writer has got to it.
+                        // A write since the last flush is readable as soon as the writer thread has processed it.
                         let is_newer = |found: &Vec<u8>| unflushed.contains(&(*object, *version, *column, found.clone()));
                         assert!(found.is_some_and(|found| found == *bytes || is_newer(&found)), "object {object} version {version} column {column}");
                     }
@@ -243,7 +245,7 @@ async fn records_are_found_before_their_segment_is_finished() {
         }
     }
     assert_eq!((read(&cache, &first).await, cache.usage().records), (Some(vec![1; 5_000]), 0));
-    // One that is written anew is found meanwhile.
+    // A record stays readable while it is being rewritten.
     assert!(write(&cache, &first, vec![3; 5_000], WriteReason::Improved));
     assert!(read(&cache, &first).await.is_some());
     forget_all(&cache).await.unwrap();
@@ -403,7 +405,7 @@ async fn segments_of_another_format_are_removed() {
     drop(cache);
     let segment = directory.path().join(DIRECTORY).join(segment::name(0));
     let mut bytes = std::fs::read(&segment).unwrap();
-    // The format stands before the last eight bytes.
+    // The format version precedes the eight magic bytes at the end of the file.
     let format = bytes.len() - 16;
     bytes[format] += 1;
     std::fs::write(&segment, bytes).unwrap();
@@ -489,7 +491,7 @@ async fn a_full_disk_takes_what_is_loaded_again() {
         loaded += 1;
     }
     assert!((12..=16).contains(&loaded), "{loaded} records fill it");
-    // The refusal comes first. While the writer replaces a segment, the disk has room for a moment.
+    // Check the rejection first, because the disk briefly has room while the writer replaces a segment.
     assert!(!load(loaded + 1));
     assert!(load(loaded));
 }
@@ -513,7 +515,7 @@ async fn a_new_version_survives_what_forgets_the_old_one() {
         write(&cache, &key(0, version, 0), vec![version; 10], WriteReason::Reused);
         cache.flush().await;
     }
-    // The third version is still to be written when the second is forgotten.
+    // The third version is still queued for writing when the second version is invalidated.
     write(&cache, &key(0, 2, 0), vec![2; 10], WriteReason::Reused);
     let new = key(0, 2, 0).object;
     let is_old = |id: &ObjectId| id.url == new.url && id.version != new.version;
@@ -534,7 +536,7 @@ async fn a_disk_that_hangs_keeps_nobody_waiting() {
     files.fault = Some(Arc::new(move |_| hang.lock().unwrap().recv().or(Ok(()))));
     let opened = open_within(Duration::from_millis(10), files, CAPACITY, &budget(), &memory(), &metrics());
     assert_eq!(opened.err().map(|error| error.kind), Some(ErrorKind::Unavailable));
-    // What was opened too late is let go.
+    // A directory that finishes opening after the timeout is unlocked again.
     drop(release);
     open(directory.path(), CAPACITY).await;
 }
@@ -549,7 +551,7 @@ async fn what_was_forgotten_in_vain_is_forgotten_the_next_time() {
     is_full.store(true, Ordering::Relaxed);
     forget_all(&cache).await.unwrap_err();
     is_full.store(false, Ordering::Relaxed);
-    // Nothing matches any more, and yet it is not over.
+    // No record matches any more, but this call must still write the tombstones that failed before.
     forget_all(&cache).await.unwrap();
     let copy = copy_of(directory.path());
     assert_eq!(read(&*open(copy.path(), CAPACITY).await, &key(1, 1, 0)).await, None);

@@ -128,8 +128,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         self.remove_among(0..self.partitions.len() as u64, matches)
     }
 
-    /// Like [`Cache::remove_if`], but searches only the partitions of the given [partition
-    /// hashes](CacheKey::partition_hash). Every matching key must have one of these hashes.
+    /// Like [`Cache::remove_if`], but searches only the partitions of the given [partition hashes](CacheKey::partition_hash).
+    /// Every matching key must have one of these hashes.
     #[doc(hidden)]
     pub fn remove_among(&self, hashes: impl Iterator<Item = u64>, matches: impl Fn(&K) -> bool) -> (u64, u64) {
         let partitions: BTreeSet<usize> = hashes.map(|hash| (hash % self.partitions.len() as u64) as usize).collect();

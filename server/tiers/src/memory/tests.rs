@@ -1,4 +1,4 @@
-//! What the tests share; each file below tests one promise of the cache.
+//! Shared test helpers. Each submodule tests one guarantee of the cache.
 
 mod budget;
 mod disk_admission;
@@ -32,7 +32,8 @@ fn cache(capacity_bytes: u64, reserve_bytes: u64, partitions: usize, protected_s
     Cache::new(&Memory::new(MemoryConfig { capacity_bytes, reserve_bytes, reserve_timeout, policy }), partitions)
 }
 
-/// Looks a key up, and loads it as its own value if it is missing. Returns whether it was found.
+/// Looks up a key, and on a miss loads the key's own number as its value. Returns whether the lookup hit, and the
+/// entry.
 fn get(cache: &Arc<TestCache>, key: u64, request: u64, weight: u64) -> (bool, Pinned<u64>) {
     match cache.lookup(&Key(key), request, true, &LoadGroup::new()) {
         Lookup::Hit { entry, .. } => (true, entry),
@@ -62,7 +63,7 @@ fn the_hottest_are_those_used_again_then_those_used_last() {
         for (request, key) in [4, 2].into_iter().enumerate() {
             assert!(get(&cache, key, 10 + request as u64, 10).0);
         }
-        // Asked for once more by the request that loaded it, which is no re-use.
+        // A second use by the request that loaded the key does not count as reuse.
         assert!(get(&cache, 1, 0, 10).0);
         let keys = || cache.hottest_first().into_iter().map(|key| key.0).collect::<Vec<_>>();
         assert_eq!(keys(), [2, 4, 1, 5, 3]);

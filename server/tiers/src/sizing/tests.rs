@@ -16,7 +16,7 @@ fn chunk(key: u64, bytes: u64) -> ChunkUse {
     }
 }
 
-/// Chunks of 4 to 256 KiB, of which few are popular.
+/// Returns uses of chunks of 4 to 256 KiB, skewed so that a few chunks are popular.
 fn skewed(uses: u64) -> impl Iterator<Item = ChunkUse> {
     (0..uses).map(|at| {
         let random = chunk(at, 0).hash as f64 / u64::MAX as f64;
@@ -58,7 +58,7 @@ async fn a_loop_misses_what_neither_tier_holds() {
         sizing.extra_misses().disk
     };
     let (before, after) = (rounds(0..3), rounds(3..4));
-    // A disk holds 30 of its 32 segments.
+    // A disk fills only 30 of its 32 segments with data.
     for (at, fewer) in [(1, -120.0), (2, 0.0), (3, 160.0), (5, 160.0)] {
         assert!(((before[at] - after[at]) / MIB as f64 - fewer).abs() <= 12.0, "{at}: {before:?} {after:?}");
     }

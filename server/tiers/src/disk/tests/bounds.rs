@@ -1,4 +1,4 @@
-//! Bounds: on files, on memory, and on what is written.
+//! Tests the disk tier's limits on file sizes, memory use and bytes written.
 
 use super::*;
 
@@ -9,7 +9,7 @@ async fn the_index_takes_at_most_half_of_the_memory() {
     let cache = open_in(&memory, directory.path(), CAPACITY).await;
     for number in 0..30 {
         let object = key(number, 0, 0).object;
-        // Knowing them takes 10 KB.
+        // The index of these 100 records takes 10 KB of memory.
         for column in 0..100 {
             let key = RecordKey { object: Arc::clone(&object), part: RecordPart::Chunk { row_group: 0, column } };
             assert!(write(&cache, &key, vec![1; 10], WriteReason::Reused));
@@ -47,7 +47,7 @@ async fn what_moves_on_counts_in_the_write_limit() {
     let (directory, metrics) = (TempDir::new().unwrap(), metrics());
     let limited = DiskConfig { write_limit: "1GiB,20MB".parse().unwrap(), ..config(directory.path(), 8 << 20) };
     let cache = DiskCache::open(&limited, &memory(), &metrics).unwrap();
-    // Once the disk is full, as much is copied as is new.
+    // Once the disk is full, eviction copies as many bytes as are newly written.
     cache.keep_in_use(|_| true);
     let mut column = 0;
     while write(&cache, &key(0, 0, column), vec![1; 100_000], WriteReason::Reused) {
@@ -75,12 +75,12 @@ async fn a_disk_that_hangs_keeps_a_small_part_of_the_memory_and_is_switched_off(
     })
     .await;
     let accepted = (0..64).filter(|column| write(&cache, &key(0, 0, *column), vec![1; 1 << 20], WriteReason::Reused)).count();
-    // An eighth of 128 MiB, and the one that exceeds it.
+    // The queue takes an eighth of 128 MiB, plus the record that exceeds that limit.
     assert_eq!(accepted, 17);
     let footer = |object| RecordKey { part: RecordPart::Footer, ..key(object, 0, 0) };
     assert!(write(&cache, &footer(0), vec![1; 10], WriteReason::Loaded), "they are small");
 
-    // For half a minute it may be busy.
+    // For the first half minute, a disk without progress only counts as busy.
     assert_eq!(cache.usage().directories_off, 0);
     pass(Duration::from_secs(31)).await;
     assert_eq!((0..3).filter(|column| write(&cache, &key(1, 0, *column), vec![1; 10], WriteReason::Reused)).count(), 0);
@@ -105,7 +105,7 @@ async fn directories_share_the_capacity_and_one_that_is_lost_leaves_the_others()
     cache.close().await;
     drop(cache);
 
-    // A file stands where one of them was.
+    // Replace one of the directories with a file, so that it cannot be opened.
     std::fs::remove_dir_all(&two[0]).unwrap();
     std::fs::write(&two[0], "").unwrap();
     let cache = DiskCache::open(&config, &memory(), &metrics()).unwrap();
@@ -117,7 +117,7 @@ async fn directories_share_the_capacity_and_one_that_is_lost_leaves_the_others()
     }
     cache.flush().await;
     assert_eq!(cache.usage().records, 32);
-    // What the lost one holds may be found once it is back.
+    // Invalidation fails, because the records of the missing directory could reappear with it.
     forget_all(&cache).await.unwrap_err();
 }
 

@@ -1,4 +1,4 @@
-//! What is forgotten does not return, whatever happened to it before.
+//! Tests that an invalidated record never reappears, whatever failures preceded the invalidation.
 
 use super::*;
 
@@ -26,7 +26,7 @@ async fn what_was_taken_for_damaged_is_forgotten_as_well() {
     let key = key(0, 0, 0);
     write(&cache, &key, vec![1; 10], WriteReason::Reused);
     cache.flush().await;
-    // It lies there whole, and was read otherwise.
+    // The record is intact on disk, but fails to parse and so is treated as damaged.
     let damaged = cache.read(&key, |_| Err::<(), _>(Error::internal("damaged"))).await;
     assert_eq!((damaged, cache.usage().records), (None, 0));
     forget_all(&cache).await.unwrap();
@@ -44,7 +44,7 @@ async fn what_was_taken_for_damaged_is_forgotten_after_the_rest_of_its_object_is
         cache.flush().await;
     }
     assert_eq!(cache.read(&keys[1], |_| Err::<(), _>(Error::internal("damaged"))).await, None);
-    // A full disk loses its oldest segment, which holds the other record.
+    // A full disk evicts its oldest segment, which holds the object's other record.
     is_full.store(true, Ordering::Relaxed);
     write(&cache, &key(1, 0, 0), vec![1; 10], WriteReason::Reused);
     cache.flush().await;

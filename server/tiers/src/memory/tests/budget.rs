@@ -1,4 +1,4 @@
-//! Bytes: counted, bounded, waited for.
+//! Tests how the memory budget counts bytes, enforces its limits, and makes reservations wait.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -50,7 +50,7 @@ fn what_is_never_evicted_leaves_entries_less_room() {
     get(&cache, 1, 1, 30);
     let index = cache.memory().charge_resident(80);
     assert_eq!((resident(&cache), cache.memory().usage()), (vec![], usage(80, 0, 0)));
-    // Nothing could make room for it.
+    // No eviction can make room for key 2, so it is not cached.
     get(&cache, 2, 2, 30);
     get(&cache, 3, 3, 20);
     assert_eq!((resident(&cache), cache.memory().limit_bytes()), (vec![3], 30));
@@ -68,7 +68,7 @@ fn a_value_takes_the_place_of_its_reservation() {
         permit.complete(key, 40, reservation.split(50));
     }
     assert_eq!((reservation.bytes(), cache.memory().usage()), (0, usage(80, 0, 0)));
-    // Heavier than reserved: what is resident makes room.
+    // The value is larger than its reservation, so a resident entry is evicted.
     let reservation = cache.memory().try_reserve(20).unwrap();
     let Lookup::Lead(permit, _flight) = cache.lookup(&Key(2), 0, true, &LoadGroup::new()) else { panic!() };
     permit.complete(2, 30, reservation);
@@ -96,7 +96,7 @@ fn reservations_grow_shrink_and_split() {
     one.shrink_to(10);
     drop(two);
     assert_eq!(cache.memory().usage(), usage(30, 10, 0));
-    // Evicts if that is enough, and not if it is not.
+    // A reservation evicts entries only if that frees enough memory.
     assert!(cache.memory().try_reserve(111).is_none());
     assert_eq!(cache.len(), 1);
     let all = cache.memory().try_reserve(110).unwrap();
@@ -132,14 +132,14 @@ async fn waiting_for_memory_ends() {
     get(&impatient, 1, 1, 10);
     assert_eq!(impatient.memory().reserve(100).await.unwrap_err(), ReserveError::TimedOut { wanted: 100 });
     assert_eq!(impatient.len(), 1, "evicting would not have helped");
-    // Who gave up is out of the way.
+    // A waiter that timed out does not block later reservations.
     drop(held);
     drop(impatient.memory().reserve(110).await.unwrap());
 
     let held = patient.memory().reserve(20).await.unwrap();
     let mut waiting = Box::pin(patient.memory().reserve(100));
     assert!(poll!(&mut waiting).is_pending());
-    // What can never fit does not queue.
+    // A reservation that can never fit fails without queueing.
     assert_eq!(
         poll!(Box::pin(patient.memory().reserve(111))).map(Result::err),
         Poll::Ready(Some(ReserveError::TooLarge { wanted: 111, limit: 110 }))
@@ -178,13 +178,13 @@ async fn the_budget_holds_under_concurrency() {
     stress(1, 500).await;
 }
 
-/// A request that waits for one key while it holds another needs a reserve for what all of them can hold.
+/// If requests hold one entry while they wait for another, the reserve must cover what all requests can hold together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_budget_holds_for_batches() {
     stress(3, 16 * 2 * 209 + 3 * 209).await;
 }
 
-/// More requests than memory: every count is checked at every step.
+/// Runs concurrent requests that need more than the available memory, and checks the limits at every step.
 async fn stress(keys_per_request: usize, reserve: u64) {
     const KEYS: u64 = 64;
     let cache = cache(1_000, reserve, 7, 0.8);
@@ -218,7 +218,7 @@ async fn stress(keys_per_request: usize, reserve: u64) {
                     }
                     check();
                 }
-                // Whoever waits for memory while holding some may wait for others who do the same.
+                // Drop the entries first, because tasks that wait for memory while holding some can deadlock.
                 drop(pins);
                 let (loader, checker) = (Arc::clone(&cache), check.clone());
                 group.spawn(async move {
@@ -234,7 +234,7 @@ async fn stress(keys_per_request: usize, reserve: u64) {
                     }
                 });
                 drop(group);
-                // Some leave early.
+                // Some requests are cancelled before their loads finish.
                 if request % 10 == 0 {
                     continue;
                 }
@@ -252,7 +252,7 @@ async fn stress(keys_per_request: usize, reserve: u64) {
     for task in join_all(tasks).await {
         task.unwrap();
     }
-    // Aborted loads end within moments.
+    // Aborted loads release their memory shortly, so this reservation succeeds.
     let everything = cache.memory().reserve(1_000 + reserve).await.unwrap();
     assert_eq!(cache.memory().usage(), usage(0, 1_000 + reserve, 0));
     drop(everything);

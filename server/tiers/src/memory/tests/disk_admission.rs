@@ -1,10 +1,10 @@
-//! What is loaded again before the disk could have forgotten it is written there.
+//! Tests that an entry is admitted to disk if it is loaded again before the disk would have evicted it.
 
 use crate::memory::DiskAdmission;
 
 const MIB: u64 = 1 << 20;
 
-/// Hashes that differ in all parts.
+/// Returns a hash of `key` whose high and low bits both vary.
 fn hash(key: u64) -> u64 {
     (key + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -1,11 +1,11 @@
-//! Data that is larger than the cache and is read again and again.
+//! Tests looping scans, which repeatedly read more data than the cache holds.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Key, TestCache, cache, get, resident};
 
-/// Reads keys of one byte, each by a request of its own.
+/// Reads entries of one byte, each in a separate request.
 struct Reader {
     cache: Arc<TestCache>,
     requests: u64,
@@ -16,7 +16,7 @@ impl Reader {
         Self { cache: cache(capacity_bytes, 1_000, partitions, 0.8), requests: 0 }
     }
 
-    /// Returns the hits of the last round.
+    /// Reads all `keys` in order, `rounds` times. Returns the number of hits in the last round.
     fn rounds(&mut self, keys: Range<u64>, rounds: usize) -> u64 {
         let mut round = || {
             let hits = keys.clone().filter(|&key| {
@@ -35,7 +35,7 @@ fn a_loop_hits_a_whole_capacity_from_its_third_round() {
         let mut reader = Reader::new(100, partitions);
         assert_eq!(reader.rounds(0..keys, 3), 100, "{keys} keys");
         assert_eq!(reader.rounds(0..keys, 5), 100, "{keys} keys");
-        // Another loop takes over as quickly.
+        // A different loop takes over the cache just as quickly.
         assert_eq!(reader.rounds(10_000..10_000 + keys, 3), 100, "{keys} keys");
     }
 }
@@ -75,7 +75,7 @@ fn a_hot_set_outlasts_tables_that_are_scanned_twice_and_a_loop() {
     assert_eq!(reader.rounds(0..25, 1), 25);
     reader.rounds(0..25, 3);
     assert_eq!(reader.rounds(20_000..20_150, 6), 75);
-    // It need not be used quickly again.
+    // The hot set stays cached even without further quick reuses.
     for _ in 0..6 {
         assert_eq!(reader.rounds(0..25, 1), 25);
         reader.rounds(20_000..20_150, 2);
@@ -86,7 +86,7 @@ fn a_hot_set_outlasts_tables_that_are_scanned_twice_and_a_loop() {
 fn a_hot_set_that_is_not_used_any_more_goes() {
     let mut reader = Reader::new(100, 4);
     reader.rounds(0..50, 10);
-    // Three degrees of heat last for twelve capacities.
+    // Three levels of heat expire after twelve times the capacity has been read.
     assert_eq!(reader.rounds(1_000..1_200, 12), 100);
 }
 

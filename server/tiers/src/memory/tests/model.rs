@@ -1,4 +1,4 @@
-//! The cache against a naive model of its rules.
+//! Compares the cache with a naive model of its rules.
 
 use std::collections::HashMap;
 
@@ -147,7 +147,7 @@ proptest! {
         partitions in 1..8_usize,
         share in prop_oneof![Just(0.0), Just(0.5), Just(0.8), Just(1.0)],
     ) {
-        // A reserve that large keeps values that were refused from pushing anything out.
+        // The reserve is so large that a rejected value never causes an eviction.
         let cache = cache(200, 1_000_000, partitions, share);
         let mut model = Model { capacity: 200, share, ..Model::default() };
         for step in steps {
@@ -189,7 +189,7 @@ fn a_hot_partition_takes_space_from_a_cold_one() {
     for key in (10..28).step_by(2) {
         get(&cache, key, key, 10);
     }
-    // Only key 9 of the odd partition is younger than what had to go.
+    // Of the partition with the odd keys, only key 9 is recent enough to have survived.
     assert_eq!(resident(&cache), [9, 10, 12, 14, 16, 18, 20, 22, 24, 26]);
 }
 

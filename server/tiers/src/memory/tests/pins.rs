@@ -1,8 +1,8 @@
-//! Pins outlast other work, keep to their share, and stop no load.
+//! Tests that pinned entries survive other work, stay within their share, and never block a load.
 
 use super::*;
 
-/// Of 100 bytes, the entries 0 to 4 pin 50.
+/// Returns a cache of 100 bytes in which the entries 0 to 4 are pinned, and take 50 bytes.
 fn half_pinned() -> Arc<TestCache> {
     let cache = cache(100, 0, 4, 0.8);
     cache.memory().set_pin_share(0.5);

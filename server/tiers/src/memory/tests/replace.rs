@@ -1,10 +1,11 @@
-//! An entry that changes its form keeps its rank, and the residents stay within the capacity meanwhile.
+//! Tests that a replaced entry keeps its eviction rank, and that resident bytes stay within the capacity during the
+//! replacement.
 
 use std::sync::Arc;
 
 use super::{Cache, Key, Memory, cache, get, resident, usage};
 
-/// Checks the residents when it is evicted.
+/// A value that asserts, when it is dropped, that the resident bytes are within the capacity.
 struct Witness(Arc<Memory>);
 
 impl Drop for Witness {

@@ -1,4 +1,4 @@
-//! What the protected segment buys, and what it costs. Run with `--nocapture` to see the rates.
+//! Tests the benefit and the cost of the protected segment. Run with `--nocapture` to see the hit rates.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use super::{TestCache, cache, get};
 const ENTRY_BYTES: u64 = 1;
 const CAPACITY: u64 = 1_000;
 
-/// Share of `keys` found, one request a key.
+/// Looks up each of `keys` in a separate request, and returns the fraction of hits.
 fn hit_rate(cache: &Arc<TestCache>, keys: impl Iterator<Item = u64>, requests: &mut u64) -> f64 {
     let (mut hits, mut total) = (0_u32, 0_u32);
     for key in keys {
@@ -26,8 +26,8 @@ fn after_a_scan(protected_share: f64) -> f64 {
     hit_rate(&cache, hot(), &mut requests)
 }
 
-/// Two working sets of `size` entries, the second read after the first has filled the protected segment: in rounds, or in
-/// random order as often.
+/// Fills the protected segment with one working set, and returns the hit rate of a second working set of `size`
+/// entries. The second set is read four times in order, or equally often at `random`.
 fn after_a_shift(protected_share: f64, size: u64, random: bool) -> f64 {
     let (cache, mut requests) = (cache(CAPACITY, 0, 4, protected_share), 0);
     let mut state = 1_u64;
@@ -58,7 +58,7 @@ fn a_new_working_set_takes_a_round_longer() {
         if random {
             assert!(segmented > plain - 0.1);
         } else {
-            // At most one round more than the first misses.
+            // Plain LRU misses only the first round. Segmented LRU misses at most one more round.
             assert!((plain - 0.75).abs() < 0.001);
             assert!(segmented > if percent > 20 { 0.499 } else { 0.749 });
         }
@@ -72,7 +72,7 @@ fn what_is_used_twice_and_then_never_needs_probation_as_long_as_the_gap() {
         let rates = [0.8, 0.5, 0.2, 0.0].map(|share| {
             let (cache, mut requests) = (cache(CAPACITY, 0, 4, share), 0);
             hit_rate(&cache, (0..4 * CAPACITY).map(|at| at % CAPACITY), &mut requests);
-            // A new key, then for the second and last time the one that was new `gap` keys ago.
+            // Each step uses a new key, and then uses the key from `gap` steps earlier for the second and last time.
             hit_rate(&cache, 10_000..10_000 + gap, &mut requests);
             let keys = (10_000..10_000 + 10 * CAPACITY).flat_map(|key| [key + gap, key]);
             hit_rate(&cache, keys, &mut requests)

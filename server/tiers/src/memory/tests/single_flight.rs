@@ -1,4 +1,4 @@
-//! One load a key, whoever asks, leaves, fails or panics.
+//! Tests that a key is loaded only once, even if callers are cancelled or the load fails or panics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,7 +26,8 @@ fn join(cache: &Arc<TestCache>, key: u64, populate: bool) -> TestLoad {
     }
 }
 
-/// Leads a load that completes when told to. The receiver sees its sender dropped when the task ends, permit first.
+/// Starts a load that completes when the returned sender fires. The returned receiver closes when the load's task has
+/// ended and dropped its permit.
 fn gated(cache: &Arc<TestCache>, key: u64) -> (TestLoad, oneshot::Sender<()>, oneshot::Receiver<()>) {
     let group = LoadGroup::new();
     let (permit, load) = lead(cache, key, true, &group);
@@ -239,12 +240,13 @@ async fn waiters_do_not_protect() {
     assert_eq!(resident(&cache), [2, 3]);
 }
 
-/// The promise is about threads, so it is tried often: a batch within one partition is led by one of two callers.
+/// If two callers look up the same batch within one partition, one caller loads all of it. This is a race, so the test
+/// repeats it.
 #[test]
 fn of_two_batches_one_leads_all_that_is_missing() {
     for round in 0..500 {
         let cache = cache(1_000, 1_000, 4, 0.8);
-        // All in partition 1.
+        // All these keys are in partition 1.
         let keys: Vec<Key> = (0..20).map(|i| Key(1 + 4 * i)).collect();
         let start = std::sync::Barrier::new(2);
         let led = AtomicUsize::new(0);
@@ -257,7 +259,7 @@ fn of_two_batches_one_leads_all_that_is_missing() {
                     let leads = found.iter().filter(|found| matches!(found, Lookup::Lead(..))).count();
                     assert!(leads == 0 || leads == keys.len(), "round {round}: {leads}");
                     led.fetch_add(leads, Ordering::SeqCst);
-                    // Neither leaves before both have looked.
+                    // Neither thread drops its permits until both have done their lookups.
                     start.wait();
                 });
             }

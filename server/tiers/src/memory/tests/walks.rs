@@ -1,4 +1,4 @@
-//! Walks over large caches: which partitions they visit, on which thread, and how often.
+//! Tests iteration over large caches: which partitions it visits, on which thread it runs, and how often.
 
 use std::cell::Cell;
 use std::sync::mpsc;
