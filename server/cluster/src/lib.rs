@@ -264,8 +264,7 @@ impl Cluster {
         !self.nodes_that_reached(root).is_empty()
     }
 
-    /// Returns the other nodes to which a source's store has responded, excluding nodes that currently report the store
-    /// as unreached.
+    /// Returns the other nodes to which a source's store has responded, excluding nodes that lag on that source.
     #[doc(hidden)]
     pub fn nodes_that_reached(&self, root: &str) -> Vec<Node> {
         // A joining node may not have published its unreached sources yet.

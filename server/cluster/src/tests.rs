@@ -1,4 +1,4 @@
-//! Clusters in simulated time, on a network that misbehaves.
+//! Tests clusters in simulated time, on an unreliable network.
 
 mod network;
 mod sealed;
@@ -25,7 +25,7 @@ fn all<'a>(nodes: impl IntoIterator<Item = &'a SimulatedNode>) -> Vec<&'a Simula
     nodes.into_iter().collect()
 }
 
-/// Checks, from now on, that a node's epoch never falls, and grows with what the map says of owners.
+/// Spawns a task that asserts that the node's epoch never decreases, and increases whenever a slot's owner changes.
 fn watched(node: &SimulatedNode) {
     let mut current = node.cluster.status.current.subscribe();
     let mut last = current.borrow_and_update().map.clone();
@@ -53,7 +53,7 @@ async fn nodes_that_join_get_their_shares() {
         let before = nodes[0].map();
         let after = converged(&all(&nodes)).await;
         assert!(after.epoch() > before.epoch());
-        // What moved, moved to the new one, who knows from whom.
+        // Slots move only to the new node, which knows their previous owners.
         let new = nodes.last().unwrap();
         for slot in Slot::all() {
             let (had, has) = (before.owner(slot), after.owner(slot));
@@ -105,7 +105,7 @@ async fn who_leaves_is_gone_at_once() {
     until("it is gone", || nodes.iter().all(|node| node.map().nodes().len() == 2)).await;
     assert!(began.elapsed() < BOUND / 2, "{:?}", began.elapsed());
     assert!(Slot::all().all(|slot| nodes[0].cluster.previous_owners(slot).is_empty()));
-    // Those that stay still are one cluster long after.
+    // The remaining nodes still form one cluster much later.
     drop(leaving);
     let epoch = converged(&all(&nodes)).await.epoch();
     sleep(BOUND * 3).await;
@@ -136,7 +136,7 @@ async fn a_crash_is_seen_within_the_bound() {
     for seed in 10..16 {
         let network = Network::new(seed);
         let mut nodes = cluster(&network, 5).await;
-        // Long enough for the detectors to know what is usual.
+        // Wait for the failure detectors to learn the usual heartbeat interval.
         sleep(Duration::from_millis(seed * 1_000)).await;
         nodes.iter().for_each(watched);
         let before = nodes[0].map();
@@ -274,7 +274,7 @@ async fn clocks_may_step() {
     nodes.push(joined);
     let ahead = converged(&all(&nodes)).await.epoch();
     assert!(ahead > before);
-    // The clock that was ahead is right again, and its node gone: what it said still counts.
+    // Correct the fast clock and remove its node. New epochs must still exceed the epoch that this node published.
     nodes[1].set_clock_ahead(0);
     nodes.remove(1);
     assert!(converged(&all(&nodes)).await.epoch() > ahead);
@@ -284,7 +284,7 @@ async fn clocks_may_step() {
 async fn names_of_seeds_may_change_their_meaning() {
     let network = Network::new(30);
     let start = |port| StartOptions { port, seeds: &["cache.lake.svc:7"], ..StartOptions::default() };
-    // Not known to anybody yet; then the address of something else.
+    // The seed's name does not resolve at first, and then resolves to an address without a node.
     let first = SimulatedNode::start(&network, start(1)).await;
     converged(&[&first]).await;
     network.name("cache.lake.svc:7", &[address(99)]);
@@ -293,7 +293,7 @@ async fn names_of_seeds_may_change_their_meaning() {
     assert_eq!(first.map().nodes().len(), 1);
     network.name("cache.lake.svc:7", &[address(99), address(1), address(2)]);
     let both = converged(&[&first, &second]).await;
-    // It is gone, and comes to mean a new one only, which in turn knows of nobody else.
+    // The first node is gone. The name then resolves only to a new node, which knows no other nodes.
     drop(first);
     network.name("cache.lake.svc:7", &[]);
     assert!(converged(&[&second]).await.epoch() > both.epoch());
@@ -366,7 +366,7 @@ async fn the_last_one_answers_while_it_drains() {
     nodes[0].cluster.drain();
     converged(&[&nodes[1]]).await;
     nodes[1].cluster.drain();
-    // Somebody has to.
+    // If all nodes are draining, they keep owning the slots, because some node has to.
     let both = converged(&all(&nodes)).await;
     assert!(both.nodes().iter().all(|node| node.state == NodeState::Draining));
     drop(nodes.pop());
@@ -400,7 +400,7 @@ async fn a_hot_slot_gets_extra_owners_and_loses_them_again() {
     let hot = Slot::try_from(77).unwrap();
     let preferred = nodes.iter().find(|node| node.cluster.node_id() == before.owner(hot).id).unwrap();
     let owners = |node: &SimulatedNode| node.map().owners(hot).len();
-    // Those that own it share what is asked of it, as clients see to.
+    // The slot's owners share its load equally, as clients would arrange.
     let asked = async {
         loop {
             let owning: Vec<_> =
@@ -423,7 +423,7 @@ async fn a_hot_slot_gets_extra_owners_and_loses_them_again() {
     assert!(others.all(|slot| spread.owners(slot).eq(before.owners(slot))), "no other slot is touched");
     let extra = nodes.iter().filter(|node| !node.cluster.previous_owners(hot).is_empty());
     assert!(extra.count() >= 1, "extra owners know from whom they may have it");
-    // Nothing is asked of it any more.
+    // The slot gets no more requests.
     until("it has one owner", || nodes.iter().all(|node| owners(node) == 1)).await;
     assert_eq!(preferred.map().owner(hot), before.owner(hot));
     converged(&all(&nodes)).await;
@@ -434,7 +434,7 @@ async fn several_hot_slots_get_extra_owners_and_lose_them_again() {
     let network = Network::new(21);
     let nodes = cluster(&network, 4).await;
     let before = converged(&all(&nodes)).await;
-    // All of one node, which has to give some of each away.
+    // All hot slots belong to one node, which has to shed part of their load.
     let busy = nodes[0].cluster.node_id();
     let hot: Vec<Slot> = Slot::all().filter(|&slot| before.owner(slot).id == busy).take(5).collect();
     let asked = async |hot: &[Slot]| {
@@ -452,7 +452,7 @@ async fn several_hot_slots_get_extra_owners_and_lose_them_again() {
     let owners = |node: &SimulatedNode, slot: Slot| node.map().owners(slot).len();
     let is_spread = until("some have owners enough", || {
         let load_left: f64 = hot.iter().map(|&slot| 1.0 / owners(&nodes[0], slot) as f64).sum();
-        // Of five parts, a quarter is its share.
+        // The node's fair share is a quarter of the five slots' load.
         load_left < 5.0 / 4.0 * 1.4 + 0.2
     });
     tokio::select! {
@@ -463,7 +463,7 @@ async fn several_hot_slots_get_extra_owners_and_lose_them_again() {
     assert!(hot.iter().filter(|&&slot| spread.owners(slot).len() > 1).count() >= 2);
     assert!(Slot::all().filter(|slot| !hot.contains(slot)).all(|slot| spread.owners(slot).eq(before.owners(slot))));
     assert!(hot.iter().all(|&slot| spread.owner(slot) == before.owner(slot)));
-    // Of one only, nothing is asked any more: that one loses its extra owners.
+    // One slot gets no more requests, and only that slot is expected to lose its extra owners here.
     let extra: Vec<Slot> = hot.iter().copied().filter(|&slot| spread.owners(slot).len() > 1).collect();
     let (cool, still) = extra.split_first().unwrap();
     tokio::select! {

@@ -19,7 +19,7 @@ fn follow(current: &CurrentMap, view: &View, now: Instant) -> CurrentMap {
     current.next(mapped(view), uuid(ME), now)
 }
 
-/// Previous owners, as numbers, of the slots this node owns.
+/// Returns each slot that this node owns, with the UUID of its most recent previous owner as a number.
 fn previous(current: &CurrentMap, now: Instant) -> Vec<(Slot, Option<u128>)> {
     let me = uuid(ME).to_string();
     let number = |node: Node| Uuid::try_parse(&node.id).unwrap().as_u128();
@@ -44,16 +44,16 @@ fn a_slot_that_moved_twice_came_from_both() {
         });
         owners.collect::<Vec<_>>()
     };
-    // Who has been there for long has what is hot.
+    // If the previous owner has been running for long, it has the hot data, so it is the only node listed.
     for (previous, earlier) in chains((2..7).map(|node| since(node, 0)).collect()) {
         assert_eq!(previous, earlier[..1]);
     }
-    // One that came just before: then who had it before that one as well.
+    // If the previous owner joined just before this node, the owner before it is listed too.
     let newcomer = uuid(6).to_string();
     for (previous, earlier) in chains((2..6).map(|node| since(node, 0)).chain([since(6, 19)]).collect()) {
         assert_eq!(previous, earlier[..if earlier[0].id == newcomer { 2 } else { 1 }]);
     }
-    // No more than some, however many came.
+    // The list is limited in length, however many nodes joined recently.
     for (previous, earlier) in chains((2..7).map(|node| since(node, 15)).collect()) {
         assert_eq!(previous, earlier[..MAX_PREVIOUS_OWNERS]);
     }
@@ -86,7 +86,8 @@ fn hot_slots_have_more_owners() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]
 
-    /// In whatever order they see each other. Clients compute the same owners of what a node answers.
+    /// Nodes with the same members build the same map, in whatever order they see the members. A client computes the
+    /// same owners from a node's response.
     #[test]
     fn nodes_of_one_view_have_one_map(
         uuids in proptest::collection::btree_set(any::<u128>(), 1..8),
@@ -121,7 +122,7 @@ fn a_crash_moves_slots_to_their_second_owners_alone() {
 #[test]
 fn a_slot_that_is_new_here_came_from_its_owner() {
     let now = Instant::now();
-    // Alone, not yet part of it; then with others, whose map this node knows before it owns anything.
+    // The node first joins alone. Then it sees the other nodes, and so knows their map before it owns any slot.
     let alone = CurrentMap::new(mapped(&View::new([state(ME, NodeState::Joining)])));
     let watching = View::new([state(ME, NodeState::Joining), member(2), member(3)]);
     let seen = follow(&alone, &watching, now);
@@ -132,11 +133,11 @@ fn a_slot_that_is_new_here_came_from_its_owner() {
     for &(slot, from) in &mine {
         assert_eq!(uuid(from.unwrap()).to_string(), seen.map.owner(slot).id);
     }
-    // The same for one that knew nothing of the others.
+    // The result is the same for a node that never saw the other nodes' map.
     let at_once = follow(&alone, &View::new([member(ME), member(2), member(3)]), now);
     assert_eq!(previous(&at_once, now), mine);
 
-    // It is forgotten after a while, and kept until then.
+    // Previous owners are kept until `REMEMBERED` has passed, and then dropped.
     let view = View::new([member(ME), member(2), member(3), state(4, NodeState::Joining)]);
     let later = now + REMEMBERED - Duration::from_secs(1);
     let kept = follow(&joined, &view, later);
@@ -160,10 +161,10 @@ fn slots_of_who_drains_come_from_it_and_those_of_the_dead_from_nobody() {
     assert_eq!(others(&gone), [None].into());
     let crashed = follow(&three, &View::new([member(ME), member(2)]), now);
     assert_eq!(others(&crashed), [None].into());
-    // Heavier than before: from whoever had it.
+    // A node whose weight grows gains slots, and lists the nodes that owned them.
     let heavier = follow(&three, &View::new([Member { weight: 3, ..member(ME) }, member(2), member(3)]), now);
     assert_eq!(others(&heavier), [Some(2), Some(3)].into());
-    // What goes elsewhere, and what it had before, came from nobody.
+    // No previous owners are listed for slots that the node loses, or for slots that it always owned.
     let lighter = follow(&heavier, &View::new([member(ME), member(2), member(3)]), now);
     assert!(lighter.previous.is_empty());
 }
@@ -182,16 +183,16 @@ fn an_epoch_follows_the_clock_but_never_falls() {
     assert_eq!(epoch.of_view(3, published(1_500, 3), 7, true), 2_000);
     assert_eq!(epoch.of_view(3, published(3_000, 4), 7, true), 2_000, "of another view");
     assert_eq!(epoch.of_view(4, none(), 7, true), 3_001, "above all that were seen");
-    // One that joins takes what there is, and begins nothing.
+    // A joining node adopts published epochs, but never starts a new epoch.
     let mut joining = Epoch::default();
     assert_eq!(joining.of_view(4, published(9, 4), 7, false), 9);
     assert_eq!(joining.of_view(5, published(9, 4), 7, false), 9);
-    // There is an end, and no overflow.
+    // Epochs stop at their upper bound, and do not overflow.
     assert_eq!(joining.of_view(6, published(MAX_EPOCH - 1, 4), 7, true), MAX_EPOCH - 1);
     assert_eq!(joining.of_view(7, none(), u64::MAX, true), MAX_EPOCH - 1);
 }
 
-/// What nodes of a model do: one sees another view, or what another has published.
+/// An event in the model: a node's view changes, a node receives another node's epoch, or a node's clock jumps.
 #[derive(Clone, Debug)]
 enum Step {
     Sees(usize, u64),
@@ -234,7 +235,8 @@ proptest! {
                     at
                 }
                 Step::Hears(at, from) => {
-                    // What it says now; news that are older are never heard after newer ones.
+                    // The node receives the sender's current epoch, because gossip never delivers older state after
+                    // newer state.
                     nodes[at].heard[from] = Some(nodes[from].published());
                     at
                 }
@@ -245,7 +247,8 @@ proptest! {
             };
             nodes[at].step();
         }
-        // Then all see the same, and hear each other: once to know the highest, once more to have it everywhere.
+        // All nodes now get the same view, and exchange epochs twice: once to learn the highest epoch, and once to
+        // spread it.
         for node in &mut nodes {
             node.view = last_view;
             node.step();
@@ -261,7 +264,7 @@ proptest! {
         }
         let epochs: Vec<_> = nodes.iter().map(|node| node.value).collect();
         prop_assert!(epochs.iter().all(|&epoch| epoch == epochs[0]), "{:?}", epochs);
-        // And it stays.
+        // The epoch then stays the same, even as the clocks advance.
         for node in &mut nodes {
             node.clock += 10_000;
             node.step();

@@ -15,7 +15,7 @@ fn keys(secrets: &[u8]) -> GossipKeys {
     GossipKeys::read(&secrets.iter().copied().map(secret).collect::<Vec<_>>()).unwrap()
 }
 
-/// Seals what fits into one datagram.
+/// Seals a message that fits into one datagram, and returns that datagram.
 fn sealed(keys: &GossipKeys, message: &[u8]) -> Vec<u8> {
     let [datagram] = keys.seal(message, NOW_MS).unwrap().try_into().unwrap();
     datagram
@@ -29,7 +29,7 @@ fn who_has_the_secret_reads_it_once() {
     assert_eq!(receiver.open(&datagram, NOW_MS), Ok(Some(b"hello".to_vec())));
     assert_eq!(receiver.open(&datagram, NOW_MS), Err(Refusal::Replayed));
     assert_eq!(keys(&[2]).open(&datagram, NOW_MS), Err(Refusal::NotAuthentic));
-    // The same text again is another datagram.
+    // Sealing the same message again produces a different datagram.
     let again = sealed(&sender, b"hello");
     assert_ne!(datagram[HEADER_BYTES..], again[HEADER_BYTES..]);
     assert_eq!(receiver.open(&again, NOW_MS), Ok(Some(b"hello".to_vec())));
@@ -39,7 +39,7 @@ fn who_has_the_secret_reads_it_once() {
 fn no_bit_may_be_flipped() {
     let (sender, receiver) = (keys(&[1]), keys(&[1]));
     let datagram = sealed(&sender, b"hello");
-    // Once for a sender that is not known, once for one that is.
+    // Run once while the receiver does not know the sender, and once when it does.
     for _ in 0..2 {
         for bit in 0..datagram.len() * 8 {
             let mut flipped = datagram.clone();
@@ -66,7 +66,7 @@ fn after_a_restart_old_datagrams_are_refused() {
     for now_ms in [NOW_MS - MINUTE_MS, NOW_MS + MINUTE_MS] {
         assert!(keys(&[1]).open(&datagram, now_ms).is_ok());
     }
-    // A sender that is known is no exception.
+    // The time is also checked for a sender that the receiver already knows.
     let receiver = keys(&[1]);
     assert!(receiver.open(&datagram, NOW_MS).is_ok());
     assert!(receiver.open(&sealed(&sender, b"late"), NOW_MS + MINUTE_MS + 1).is_err());
@@ -78,7 +78,7 @@ fn a_secret_can_be_replaced_in_three_steps() {
     let before = sealed(&one, b"before");
     let lines = |secrets: &[u8]| secrets.iter().copied().map(secret).collect::<Vec<_>>();
     for secrets in [[1, 2].as_slice(), &[2, 1], &[2]] {
-        // One server after the other.
+        // Change the secrets on one server at a time.
         for changing in [&one, &other] {
             changing.replace(&lines(secrets)).unwrap();
             for (sender, receiver) in [(&one, &other), (&other, &one)] {
@@ -121,7 +121,7 @@ fn the_longest_messages_travel_in_two_parts() {
         assert_eq!(receiver.open(&first, NOW_MS), Ok(None));
         assert_eq!(receiver.open(&last, NOW_MS), Ok(Some(message(length))));
     }
-    // Parts of two messages do not make one, nor do those in the wrong order.
+    // Parts of different messages are not joined, and neither are parts that arrive out of order.
     let [first, last] = sender.seal(&message(MAX_DATAGRAM_BYTES), NOW_MS).unwrap().try_into().unwrap();
     let [other_first, other_last] = sender.seal(&message(MAX_DATAGRAM_BYTES), NOW_MS).unwrap().try_into().unwrap();
     for part in [first, other_last, last, other_first] {
@@ -162,7 +162,7 @@ proptest! {
         prop_assert_eq!(keys(&[1]).open(&datagram, NOW_MS), Err(Refusal::NotAuthentic));
     }
 
-    /// Against a model that remembers everything.
+    /// Compares the replay window with a model that remembers every counter.
     #[test]
     fn each_counter_is_new_once(steps in prop::collection::vec((any::<bool>(), 0_u64..200), 1..300), start in 0..u64::MAX / 2) {
         let (mut window, mut seen) = (ReplayWindow::default(), HashSet::new());

@@ -1,4 +1,4 @@
-//! A network in memory, that delays and loses messages as told, and nodes on it.
+//! A simulated in-memory network that delays and drops messages on demand, and the nodes that run on it.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -20,20 +20,20 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::super::{Cluster, ClusterConfig, Environment, GossipTiming, Identity, Profile};
 
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
-/// The default, which is what is promised.
+/// The default bound on the time to detect a failed node.
 pub(super) const BOUND: Duration = Duration::from_secs(5);
 const QUEUED_MESSAGES: usize = 256;
 
-/// What is wrong with the network.
+/// The faults that are currently injected into the network.
 #[derive(Default)]
 struct Faults {
-    /// Which side of a partition an address is on; all others are on side 0.
+    /// The side of the network partition that each address is on. Unlisted addresses are on side 0.
     sides: HashMap<SocketAddr, u32>,
-    /// Messages of a thousand that are lost.
+    /// Number of messages per thousand that are dropped.
     loss: u64,
 }
 
-/// A network, and the world around it. Time is tokio's, paused; chance is of a seed.
+/// A simulated network with its own clock and name resolution. It uses Tokio's paused time, and seeded randomness.
 pub(super) struct Network {
     faults: Mutex<Faults>,
     sockets: Mutex<HashMap<SocketAddr, mpsc::Sender<RecvOutcome>>>,
@@ -42,7 +42,7 @@ pub(super) struct Network {
     names: Mutex<HashMap<String, Vec<SocketAddr>>>,
     seed: u64,
     sent: AtomicU64,
-    /// Milliseconds at the world's beginning.
+    /// The simulated time at the start, in milliseconds since the Unix epoch.
     began_ms: u64,
     began: Instant,
 }
@@ -63,7 +63,7 @@ impl Network {
         })
     }
 
-    /// Parts these from all others.
+    /// Partitions `addresses` from all other addresses.
     pub(super) fn part(&self, addresses: &[SocketAddr]) {
         self.faults.lock().unwrap().sides.extend(addresses.iter().map(|&address| (address, 1)));
     }
@@ -76,7 +76,7 @@ impl Network {
         self.faults.lock().unwrap().loss = of_a_thousand;
     }
 
-    /// Stops a process: it neither sends nor takes anything, and what it waits for does not come, until it goes on.
+    /// Suspends the process at `address`: its sends and receives block until `go_on` is called.
     pub(super) fn stop(&self, address: SocketAddr) {
         self.stopped.send_modify(|stopped| _ = stopped.insert(address));
     }
@@ -85,12 +85,12 @@ impl Network {
         self.stopped.send_modify(|stopped| _ = stopped.remove(&address));
     }
 
-    /// Has the next message that an address sends panic.
+    /// Makes the next send from `address` panic.
     pub(super) fn break_down(&self, address: SocketAddr) {
         self.breaking.lock().unwrap().insert(address);
     }
 
-    /// What a name means from now on.
+    /// Makes `name` resolve to `addresses` from now on.
     pub(super) fn name(&self, name: &str, addresses: &[SocketAddr]) {
         self.names.lock().unwrap().insert(name.to_owned(), addresses.to_vec());
     }
@@ -99,7 +99,7 @@ impl Network {
         self.began_ms + self.began.elapsed().as_millis() as u64
     }
 
-    /// The next number of chance.
+    /// Returns the next pseudo-random number.
     fn draw(&self) -> u64 {
         xxh3_64_with_seed(&self.sent.fetch_add(1, Ordering::Relaxed).to_le_bytes(), self.seed)
     }
@@ -117,11 +117,11 @@ impl Network {
             return;
         }
         let Some(socket) = self.sockets.lock().unwrap().get(&to).cloned() else { return };
-        // Up to 20 ms: later messages overtake earlier ones.
+        // Delay each message by up to 20 ms, so that messages can be reordered.
         let delay = Duration::from_micros(drawn / 1_000 % 20_000);
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
-            // A queue that is full loses them.
+            // If the receiver's queue is full, the message is dropped.
             let _ = socket.try_send(RecvOutcome { from_addr: from, envelope, num_bytes_received: 0 });
         });
     }
@@ -166,7 +166,7 @@ impl Socket for SimulatedSocket {
     }
 }
 
-/// How a node is started.
+/// Options for starting a simulated node.
 pub(super) struct StartOptions<'a> {
     pub(super) cluster: &'a str,
     pub(super) port: u16,
@@ -182,17 +182,17 @@ impl Default for StartOptions<'_> {
     }
 }
 
-/// A node, and the clock it has.
+/// A node on the simulated network, with its own clock.
 pub(super) struct SimulatedNode {
     pub(super) cluster: Cluster,
     pub(super) address: SocketAddr,
     pub(super) metrics: Arc<Metrics>,
-    /// Milliseconds that its clock is ahead of the world's.
+    /// Milliseconds by which the node's clock is ahead of the simulated time.
     ahead_ms: Arc<Mutex<i64>>,
 }
 
 impl SimulatedNode {
-    /// Starts a node whose server serves at once.
+    /// Starts a node that is immediately ready to own slots.
     pub(super) async fn start(network: &Arc<Network>, start: StartOptions<'_>) -> Self {
         let node = Self::start_waiting(network, start).await;
         node.cluster.serve();
@@ -248,7 +248,7 @@ pub(super) fn address(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], port))
 }
 
-/// Nodes on ports 1 to `count`, who all see each other.
+/// Starts nodes on ports 1 to `count`, and waits until they all see each other.
 pub(super) async fn cluster(network: &Arc<Network>, count: u16) -> Vec<SimulatedNode> {
     let mut nodes = Vec::new();
     for port in 1..=count {
@@ -258,7 +258,7 @@ pub(super) async fn cluster(network: &Arc<Network>, count: u16) -> Vec<Simulated
     nodes
 }
 
-/// Waits until these nodes, and no others, own slots by one and the same map; returns it.
+/// Waits until all `nodes` have the same slot map, in which exactly these nodes own slots. Returns that map.
 pub(super) async fn converged(nodes: &[&SimulatedNode]) -> Arc<SlotMap> {
     let mut ids: Vec<_> = nodes.iter().map(|node| node.cluster.node_id()).collect();
     ids.sort_unstable();
@@ -274,7 +274,7 @@ pub(super) async fn converged(nodes: &[&SimulatedNode]) -> Arc<SlotMap> {
     nodes[0].map()
 }
 
-/// Waits, in simulated time, until a condition holds; fails when it does not within a minute.
+/// Waits in simulated time until `condition` holds. Panics if that takes more than a minute.
 pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_mins(1);
     while !condition() {

@@ -1,4 +1,4 @@
-//! Nodes that share a secret, over real sockets and in real time.
+//! Tests encrypted gossip between nodes that share a secret, over real sockets and in real time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ async fn nodes_with_one_secret_are_a_cluster() {
             node.keys.replace(&secrets).unwrap();
         }
     }
-    // With the new secret only.
+    // The third node has only the new secret.
     let third = SealedNode::start(2, &[second.address()]).await;
     until("all see each other", || [&first, &second, &third].iter().all(|node| node.active() == 3)).await;
 }
@@ -111,7 +111,7 @@ async fn a_datagram_counts_once() {
     let (length, _) = tap.recv_from(&mut buffer).await.unwrap();
     let recorded = &buffer[..length];
     tap.send_to(recorded, node.address()).await.unwrap();
-    // Whoever passes it on gets an answer, which only the secret opens.
+    // The first replay of the datagram gets a response, which can only be decrypted with the secret.
     let mut answer = vec![0; 65_507];
     loop {
         let (_, from) = tap.recv_from(&mut answer).await.unwrap();
@@ -124,7 +124,7 @@ async fn a_datagram_counts_once() {
     until("it is refused", || node.refused() == 1).await;
 }
 
-/// A greeting of chitchat's that is as long as a datagram, and a thousand times longer once it is decompressed.
+/// Returns a chitchat message that fills a datagram, and expands a thousandfold when it is decompressed.
 fn bomb() -> Vec<u8> {
     let block = zstd::bulk::compress(&vec![0; 65_535], 0).unwrap();
     let mut bomb = vec![0x53, 0xb0, 1, 0];
@@ -137,7 +137,7 @@ fn bomb() -> Vec<u8> {
     bomb
 }
 
-/// chitchat fills datagrams as far as UDP allows, and sealing makes them longer.
+/// chitchat fills datagrams up to the UDP limit, and sealing makes them longer still.
 #[tokio::test]
 async fn the_longest_messages_arrive() {
     let keys = || GossipKeys::read(&[secret_of(1)]).unwrap();
@@ -145,14 +145,14 @@ async fn the_longest_messages_arrive() {
     let open = async || SealedSocket::open(LOOPBACK, keys(), Arc::new(now_ms), refused.clone()).await.unwrap();
     let (mut sender, mut receiver) = (open().await, open().await);
     let (from, to) = (sender.local_addr().unwrap(), receiver.local_addr().unwrap());
-    // What a greeting has beside the name.
+    // A greeting has eight bytes in addition to the cluster's name.
     let longest = 65_507 - 8;
     for length in [0, longest - 51, longest - 50, longest - 49, longest] {
         sender.send(to, greeting(&"x".repeat(length))).await.unwrap();
         let received = receiver.recv().await.unwrap();
         assert!(received.envelope == greeting(&"x".repeat(length)) && received.from_addr == from, "{length}");
     }
-    // What is authentic and cannot be decoded holds nothing up.
+    // An authentic message that cannot be decoded does not block later messages.
     let strange = keys().seal(b"of another version", now_ms()).unwrap();
     UdpSocket::bind(LOOPBACK).await.unwrap().send_to(&strange[0], to).await.unwrap();
     sender.send(to, greeting("lake")).await.unwrap();

@@ -1,4 +1,4 @@
-//! A second process on a copy of a data directory.
+//! Tests starting a second process on a copy of a node's data directory.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ fn on(directory: &TempDir, port: u16) -> StartOptions<'_> {
     StartOptions { port, directory: Some(directory.path()), ..StartOptions::default() }
 }
 
-/// Three nodes, the data directory of the last, and a copy of that.
+/// Starts three nodes. Returns the nodes, the last node's data directory, and a copy of that directory.
 async fn with_copy(network: &Arc<Network>) -> (Vec<SimulatedNode>, TempDir, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
