@@ -56,9 +56,9 @@ pub fn two_column(input: impl BufRead, size_of: impl Fn(u64) -> Option<ObjectSiz
 
 /// The column positions and the delimiter of a libCacheSim CSV trace. Columns are counted from 1, as in libCacheSim.
 ///
-/// Parsed from libCacheSim's `--trace-type-params`: `time-col=2, obj-id-col=5, obj-size-col=4, delimiter=;,
-/// has-header=true`. Omitted parameters take their values from [`LibCacheSim::default`]. A header with known names, such as
-/// `size,key,time`, overrides the default column positions.
+/// Parsed from libCacheSim's `--trace-type-params`: `time-col=2, obj-id-col=5, obj-size-col=4, delimiter=;, has-header=true`.
+/// Omitted parameters take their values from [`LibCacheSim::default`]. A header with known names, such as `size,key,time`,
+/// overrides the default column positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LibCacheSim {
     /// The column that holds the request's time, in whole or fractional seconds since any epoch.
