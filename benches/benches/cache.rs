@@ -1,4 +1,5 @@
-//! Cache look-ups and inserts under threads: one partition against sixteen. Also the models of the sizing curve.
+//! Benchmarks concurrent cache lookups and inserts with one partition and with sixteen, and the models behind the sizing
+//! curve.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,7 +33,7 @@ fn get(cache: &Arc<TestCache>, key: u64, request: u64) {
     }
 }
 
-/// Time for `iterations` operations on each of `threads` threads, which work at the same time.
+/// Returns how long `threads` concurrent threads take to do `iterations` cache lookups each.
 fn timed(cache: &Arc<TestCache>, threads: u64, iterations: u64, keys: u64) -> Duration {
     let started = Instant::now();
     std::thread::scope(|scope| {
@@ -66,7 +67,8 @@ fn threads(criterion: &mut Criterion) {
     }
 }
 
-/// As many uses as the models take in one period, of 1 MiB chunks that fill four times the memory and half of the disk.
+/// Records as many chunk uses as the sizing models accept in one period. The 1 MiB chunks add up to several times the memory
+/// capacity.
 fn sizing(criterion: &mut Criterion) {
     let memory = cache(1 << 30, 1);
     criterion.bench_function("sizing/50,000 uses", |b| {

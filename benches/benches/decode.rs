@@ -1,4 +1,5 @@
-//! A column chunk on its way: decoded from Parquet as a first request has it, encoded for later ones, and read as those have it.
+//! Benchmarks the life of a column chunk: decoding it from Parquet for the first request, converting it to the cached
+//! encoding, and reading that encoding for later requests.
 
 use arrow::array::Array as _;
 use arrow::datatypes::DataType;
@@ -13,7 +14,7 @@ use parquet::file::properties::WriterProperties;
 
 const ROWS: usize = 4 * PIECE_ROWS;
 
-/// All rows of a chunk, some at a time; their number.
+/// Reads all rows of a chunk in batches, and returns the number of rows.
 fn read(chunk: &Chunk, data_type: &DataType) -> usize {
     let mut rest = Selection::all(chunk.rows());
     let mut reader = ColumnReader::open(chunk, &rest, PIECE_ROWS, data_type).unwrap();

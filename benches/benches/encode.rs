@@ -1,4 +1,4 @@
-//! Frames of a batch: this server's encoder against `arrow-flight`'s `FlightDataEncoder`.
+//! Benchmarks encoding batches into Flight frames: this server's encoder against `arrow-flight`'s `FlightDataEncoder`.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ fn encode(criterion: &mut Criterion) {
     ];
     let mut group = criterion.benchmark_group("encode");
     for (name, whole) in cases {
-        // As a scan hands them over.
+        // Slice the data into batches of the size that a scan produces.
         let batches: Vec<_> = (0..ROWS).step_by(8_192).map(|at| whole.slice(at, 8_192)).collect();
         group.throughput(Throughput::Bytes(whole.get_array_memory_size() as u64));
         group.bench_function(BenchmarkId::new("ours", name), |b| {

@@ -1,4 +1,5 @@
-//! Comparisons on encoded chunks against the same on arrays, and how many times as long those take.
+//! Benchmarks comparisons on encoded chunks against the same comparisons on Arrow arrays, and prints the ratio of their
+//! times.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ const ROWS: usize = 4 * PIECE_ROWS;
 
 type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<BooleanArray, ArrowError>;
 
-/// What was measured so far.
+/// The total time and the number of iterations that one benchmark has measured so far.
 #[derive(Default)]
 struct Measured {
     time: Duration,

@@ -1,4 +1,5 @@
-//! Receiving an answer: this client's receiver against tonic with `arrow-flight`'s decoder, over the same prepared frames.
+//! Benchmarks receiving a response: this client's receiver against tonic with `arrow-flight`'s decoder, on the same prepared
+//! frames.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -19,10 +20,10 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use tonic::body::Body;
 
-/// 16 columns of them are 64 MiB.
+/// Number of rows in a response. With 16 numeric columns, that is 64 MiB.
 const ROWS: usize = 524_288;
 
-/// Answers with these DATA frames, again and again.
+/// A service that responds to every request with the same HTTP/2 DATA frames.
 #[derive(Clone)]
 struct Canned(Arc<Vec<Bytes>>);
 
@@ -42,7 +43,7 @@ impl tower::Service<Request<Body>> for Canned {
     }
 }
 
-/// The answer with these batches, as our server sends it, in DATA frames of this size.
+/// Encodes `whole` as our server would send it, and splits the response into DATA frames of at most `frame_bytes`.
 fn canned(whole: &RecordBatch, frame_bytes: usize) -> Canned {
     let mut encoder = Encoder::new(&whole.schema(), None).unwrap();
     let mut messages = vec![encoder.schema()];
@@ -52,7 +53,7 @@ fn canned(whole: &RecordBatch, frame_bytes: usize) -> Canned {
     let mut frames = Vec::new();
     for message in messages {
         let mut message = message.into_message(b"", None);
-        // As h2 reads them: a header of nine bytes in front of each, in one buffer.
+        // Lay out each frame as h2 reads it: in one buffer, behind a header of nine bytes.
         while message.has_remaining() {
             let count = message.remaining().min(frame_bytes);
             let mut read = BytesMut::with_capacity(9 + count);

@@ -1,7 +1,8 @@
-//! `ask`: scans over and over, by one client that stays, of running servers: rows compared, every answer told.
+//! The `ask` command: repeats scans against running servers from one long-lived client, checks the rows, and reports every
+//! response.
 //!
-//! What servers that come, go and are killed do to a client shows in its answers, one JSON line each ([`RequestOutcome`]): how long
-//! it took and stood still, whether it failed, whether its rows were the right ones, and what the client has done so far to get them.
+//! The output shows how a client is affected when servers join, leave or are killed. Each request gives one JSON line
+//! ([`RequestOutcome`]) with its latency, its longest stall, any error or wrong rows, and the client's counters so far.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 use crate::load::{self, Arrivals};
 use crate::paced::paced;
 
-/// The pause after an error: a server that refuses at once is not to be asked in a tight loop.
+/// The pause after a failed request, which avoids a tight loop against a server that refuses requests immediately.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What is asked, and how often.
@@ -61,32 +62,32 @@ pub struct Options {
     pub duration: Option<Duration>,
 }
 
-/// What became of a request. The client's counts are those of all its requests so far.
+/// The outcome of one request. The last three fields are the client's totals over all its requests so far.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RequestOutcome {
-    /// When it was due, in seconds since 1970.
+    /// When the request was scheduled to be sent, in seconds since the Unix epoch.
     pub due_s: f64,
-    /// From then to its last row, or its error.
+    /// Milliseconds from the scheduled time until the last row or the error arrived.
     pub took_ms: f64,
-    /// The longest time in which no rows came.
+    /// The longest stall in milliseconds, during which no rows arrived.
     pub stood_ms: f64,
-    /// Rows that came.
+    /// Number of rows received.
     pub rows: u64,
-    /// Bytes on the wire.
+    /// Number of bytes received on the wire.
     pub bytes: u64,
-    /// Why it failed.
+    /// The error message, if the request failed.
     pub error: Option<String>,
-    /// In what its rows are not those that were expected.
+    /// The first difference from the expected rows, if there is any.
     pub wrong: Option<String>,
-    /// [`Client::failed_requests`].
+    /// The value of [`Client::failed_requests`] when the request ended.
     pub failed_requests: u64,
-    /// [`Client::hedged_requests`].
+    /// The value of [`Client::hedged_requests`] when the request ended.
     pub hedged_requests: u64,
-    /// [`Client::route_lookups`].
+    /// The value of [`Client::route_lookups`] when the request ended.
     pub route_lookups: u64,
 }
 
-/// Asks until told to stop, and writes a line for each answer to standard output.
+/// Sends requests until the duration ends or a signal arrives, and prints one JSON line for each to standard output.
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let requester = Arc::new(Requester::new(&options).await?);
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -119,7 +120,7 @@ async fn ask(
             && let Some(due) = due.next().await?
         {
             let (requester, outcomes) = (Arc::clone(&requester), outcomes.clone());
-            // Fails only when nobody listens any more.
+            // Sending fails only if the receiver was dropped.
             outstanding.spawn(async move { _ = outcomes.send(requester.ask(due).await) });
             while outstanding.try_join_next().is_some() {}
         }
@@ -143,13 +144,13 @@ async fn ask(
     Ok(())
 }
 
-/// The client, its scans, and the rows to be expected.
+/// Sends scans through one client, and compares the responses with the expected rows.
 struct Requester {
     client: Client,
     scans: Vec<ScanBuilder>,
     asked: AtomicUsize,
     expected: Option<RecordBatch>,
-    /// Since 1970, and now.
+    /// One moment, both as time since the Unix epoch and as an `Instant`. Used to convert instants to wall-clock times.
     epoch: (Duration, Instant),
 }
 
@@ -226,7 +227,7 @@ fn read(path: &Path) -> Result<RecordBatch, Box<dyn std::error::Error>> {
     Ok(concat_batches(&schema, &file.collect::<Result<Vec<_>, _>>()?)?)
 }
 
-/// The same rows, of the types that a server announces.
+/// Casts the columns of `rows` to the types of the schema that the server announced. Fails if the column names differ.
 fn of_types(rows: &RecordBatch, announced: &SchemaRef) -> Result<RecordBatch, Box<dyn std::error::Error>> {
     let names = |schema: &SchemaRef| schema.fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>();
     if names(&rows.schema()) != names(announced) {
@@ -236,7 +237,7 @@ fn of_types(rows: &RecordBatch, announced: &SchemaRef) -> Result<RecordBatch, Bo
     Ok(RecordBatch::try_new(Arc::clone(announced), columns.collect::<Result<_, _>>()?)?)
 }
 
-/// Where a batch that begins at row `at` differs from what was expected there.
+/// Compares `batch` with the rows of `expected` from row `at` on, and describes a difference if there is any.
 fn difference(expected: &RecordBatch, at: u64, batch: &RecordBatch) -> Option<String> {
     let (at, rows) = (at as usize, batch.num_rows());
     if at + rows > expected.num_rows() {
@@ -270,7 +271,8 @@ mod tests {
         <Cli as clap::Parser>::parse_from([&["ask", "--url", "s3://bench/t.parquet"], args].concat()).options
     }
 
-    /// The lines of a run against a server of 20,000 rows, of which one value is changed in what is expected.
+    /// Runs `ask` against a server with 20,000 rows, and returns the outcomes. `change` selects an expected row to make
+    /// wrong.
     async fn outcomes(args: &[&str], change: Option<usize>) -> Result<Vec<RequestOutcome>, String> {
         let file = data::parquet(20_000).unwrap();
         let rows = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(file.clone())).unwrap().build().unwrap();

@@ -1,25 +1,27 @@
-//! What a process used.
+//! Measures the CPU time of processes.
 
 use std::time::{Duration, Instant};
 
-/// Linux counts in these for programs, whatever its own clock.
+/// Clock ticks per second in `/proc`. Linux reports CPU time in this unit regardless of the kernel's own tick rate.
 const TICKS_PER_SECOND: u64 = 100;
-/// A process is idle if it takes at most a fifth of a core for so long.
+/// A process counts as idle if it uses at most a fifth of a core during a window of this length.
 const IDLE_WINDOW: Duration = Duration::from_millis(100);
 const MAX_IDLE_WAIT: Duration = Duration::from_mins(2);
 
-/// Processor time of this process so far, user and system, of all its threads; zero where the system does not tell.
+/// Returns the user and system CPU time of all threads of this process so far, or zero if the system does not report it.
 pub(crate) fn cpu_time() -> Duration {
     time_in("/proc/self/stat")
 }
 
-/// The same of another process.
+/// Returns the user and system CPU time of the process `pid` so far, or zero if the system does not report it.
 pub(crate) fn cpu_time_of(pid: u32) -> Duration {
     time_in(&format!("/proc/{pid}/stat"))
 }
 
-/// Waits until a process whose processor time `cpu` tells is idle, or `MAX_IDLE_WAIT` at most. A server encodes chunks after it has
-/// responded, which must neither be missing from its next turn nor slow down another side's.
+/// Waits until the process whose CPU time `cpu` returns is idle, for at most `MAX_IDLE_WAIT`.
+///
+/// A server encodes chunks after it has responded. That work must finish before the server's next turn, and must not slow
+/// down the measurement of another engine.
 pub(crate) async fn until_idle(cpu: impl Fn() -> Duration) {
     let started = Instant::now();
     while started.elapsed() < MAX_IDLE_WAIT {
@@ -36,7 +38,8 @@ fn time_in(path: &str) -> Duration {
     Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND)
 }
 
-/// `utime` and `stime` of `proc_pid_stat(5)`: fields 14 and 15; the second field, the name, may hold anything.
+/// Returns the sum of `utime` and `stime`, which are fields 14 and 15 of `proc_pid_stat(5)`. The second field, the process
+/// name, may contain any character, so fields are counted from its closing parenthesis.
 fn ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)

@@ -35,7 +35,7 @@ use crate::place::Distance;
 use crate::report::{Dashboard, DashboardPanel, DashboardPhase};
 use crate::server_program::ProgramOptions;
 
-/// Differences that the error of a run names.
+/// Maximum number of result differences that the error message of a run lists.
 const MAX_SHOWN: usize = 10;
 
 /// Arguments of `dashboard`.
@@ -81,10 +81,10 @@ pub struct Options {
     pub output: Output,
 }
 
-/// Refreshes, compares, prints tables, and writes the report.
+/// Runs the dashboard benchmark: refreshes the panels, compares the results, prints tables, and writes the report.
 ///
 /// # Errors
-/// Also where a statement failed or two sides had different results, once everything was measured.
+/// Besides setup errors, returns an error after all measurements if a statement failed or two sides had different results.
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     options.programs.check()?;
     options.output.create()?;
@@ -146,7 +146,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     Err(format!("{} statements failed or differed:\n{}", run.differences.len(), shown.join("\n")).into())
 }
 
-/// Runs all series of clicks. The report has the statements of the opening, over `window`.
+/// Runs all series of clicks and returns their timings. The report shows each panel's initial statement over `window`.
 async fn clicks(run: &mut Run, window: Window) -> Result<Dashboard, Box<dyn std::error::Error>> {
     let panels = CLICK_PANELS.iter().map(|panel| DashboardPanel {
         name: panel.name.to_owned(),
@@ -165,7 +165,7 @@ async fn clicks(run: &mut Run, window: Window) -> Result<Dashboard, Box<dyn std:
     Ok(clicks)
 }
 
-/// Prints a phase, and keeps it.
+/// Prints the timings of `phase`, and adds the phase to `dashboard`.
 fn add(dashboard: &mut Dashboard, phase: DashboardPhase) {
     print_table(&phase.name, &phase, dashboard.rows(&phase));
     dashboard.phases.push(phase);

@@ -10,10 +10,11 @@ use parquet::file::properties::WriterProperties;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-/// Rows of a row group.
+/// Number of rows in each row group.
 const GROUP_ROWS: usize = 100_000;
 
-/// A Parquet file of `rows` rows: `id` (sorted), `station` (500 names), `m0`…`m17` (floats). The same for the same arguments.
+/// Generates a Parquet file of `rows` rows, with the columns `id` (sorted), `station` (500 names) and `m0`…`m17` (floats).
+/// The output is deterministic.
 pub fn parquet(rows: usize) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
     let mut random = StdRng::seed_from_u64(7);
     let properties =
@@ -40,8 +41,8 @@ pub fn parquet(rows: usize) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
     Ok(writer.into_inner()?)
 }
 
-/// `rows` rows as tables often have them: `id` (sorted), `size` (below 1,000), `price` (with cents), `station` (500 names), `note`. The
-/// same for the same number.
+/// Generates `rows` rows with typical columns: `id` (sorted), `size` (below 1,000), `price` (with cents), `station` (500
+/// names) and `note`. The output is deterministic.
 pub fn typical(rows: usize) -> Result<RecordBatch, ArrowError> {
     let mut random = StdRng::seed_from_u64(7);
     let ids: Int64Array = (0..rows as i64).map(|row| row / 4 * 1_000).collect();

@@ -1,7 +1,8 @@
-//! `datasets`: what writing costs in space, time and memory, through to a store and in the cluster.
+//! The `datasets` command: measures the space, time and memory that puts cost, both to an object store and within the
+//! cluster.
 //!
-//! Every server is a process of its own (`cluster.rs`), and every dataset is read back and compared (`rows.rs`). Each [`Part`] returns one
-//! table of figures (`section.rs`).
+//! Every server runs in its own process (`cluster.rs`), and every dataset is read back and compared (`rows.rs`). Each
+//! [`Part`] returns one table of results (`section.rs`).
 
 mod cluster;
 mod codes;
@@ -83,7 +84,7 @@ pub enum Part {
     Codes,
 }
 
-/// A new prefix below a URL, so that a run overwrites and deletes only its own objects.
+/// Appends a random prefix to an S3 URL, so that a run overwrites and deletes only its own objects.
 fn own_prefix(url: &str) -> std::result::Result<String, String> {
     let url = url.trim_end_matches('/');
     if !url.starts_with("s3://") {
@@ -93,17 +94,17 @@ fn own_prefix(url: &str) -> std::result::Result<String, String> {
 }
 
 impl Options {
-    /// The name of each destination, and a URL there.
+    /// Returns a label for each configured destination, with the URL that the dataset `name` has there.
     fn destinations(&self, name: &str) -> Vec<(&'static str, String)> {
         let store = self.store.iter().map(|prefix| ("store", format!("{prefix}{name}.parquet")));
         store.chain([("scratch", format!("scratch://{name}"))]).collect()
     }
 }
 
-/// Runs the parts, and prints the figures of each when it ends.
+/// Runs the selected measurements, and prints the results of each when it ends.
 ///
 /// # Errors
-/// Also if a dataset is read back with other rows than were written.
+/// Besides setup errors, fails if the rows read back from a dataset differ from the rows that were written.
 pub async fn run(options: Options) -> Result<()> {
     if options.redundancy.iter().any(|redundancy| redundancy.parity() == 0) {
         return Err("--redundancy: a single copy survives no lost node".into());

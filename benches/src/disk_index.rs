@@ -1,7 +1,8 @@
-//! `disk-index`: how long after a start all that is on disk is known, and the memory that knowing it takes.
+//! The `disk-index` command: measures how long the disk cache takes to restore its index at startup, and how much memory it
+//! needs.
 //!
-//! A start reads the indexes of segments, and none of their records. So the records written here are empty, but as many to a segment as if
-//! they were chunks of 200 KB.
+//! Startup reads the indexes of segments, but none of their records. The records written here are therefore empty, but a
+//! segment has as many of them as it would have chunks of 200 KB.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -20,12 +21,12 @@ use crate::wire::memory::resident;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Of each object. Its chunks have a segment to themselves.
+/// Number of row groups in each object. The chunks of one object fill one segment.
 const ROW_GROUPS: u32 = 16;
 const COLUMNS: u32 = 20;
-/// What the disk's capacity is made for.
+/// The assumed size of a chunk in bytes, from which the disk's capacity is computed.
 const CHUNK_BYTES: u64 = 200_000;
-/// How long the allocator is given to return what it keeps.
+/// How long to wait for the allocator to return unused memory to the system.
 const REST: Duration = Duration::from_secs(3);
 
 /// How much is on disk.
@@ -42,20 +43,20 @@ pub struct Options {
     pub disk: Option<PathBuf>,
 }
 
-/// One start.
+/// The measurements of one startup of the disk cache.
 #[derive(Clone, Copy, Debug)]
 struct Start {
-    /// Until requests are served.
+    /// Seconds until the cache serves requests.
     opened_s: f64,
-    /// Until all chunks are found.
+    /// Seconds until all chunks on disk are in the index.
     restored_s: f64,
-    /// By which the process grew.
+    /// Bytes by which the resident memory of the process grew.
     resident_bytes: f64,
-    /// What the budget of the memory was charged.
+    /// Bytes that were charged to the cache's memory budget.
     charged_bytes: f64,
 }
 
-/// Writes indexes, starts over them, and prints a table.
+/// Fills a disk cache, measures several startups from it, and prints a table.
 pub async fn run(options: Options) -> Result<()> {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
@@ -104,7 +105,7 @@ fn memory() -> Arc<Memory> {
     })
 }
 
-/// Writes the chunks of so many objects. Returns how many that are.
+/// Writes the chunks of `objects` objects to the disk cache, and returns the number of chunks.
 async fn fill(config: &DiskConfig, objects: u32) -> Result<u64> {
     let disk = DiskCache::open(config, &memory(), &Arc::new(Metrics::new()?))?;
     for number in 0..objects {
@@ -118,7 +119,7 @@ async fn fill(config: &DiskConfig, objects: u32) -> Result<u64> {
                 return Err("the disk takes no more".into());
             }
         }
-        // Ends the segment.
+        // Flushing ends the current segment.
         disk.flush().await;
     }
     let records = disk.usage().records;
@@ -127,7 +128,7 @@ async fn fill(config: &DiskConfig, objects: u32) -> Result<u64> {
 }
 
 async fn start(config: &DiskConfig, records: u64) -> Result<Start> {
-    // What came before is not to count.
+    // Let the allocator release the memory of earlier work, so that it does not distort the measurement.
     tokio::time::sleep(REST).await;
     let (memory, metrics) = (memory(), Arc::new(Metrics::new()?));
     let [resident_before, _] = resident(std::process::id())?;

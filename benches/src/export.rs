@@ -1,4 +1,4 @@
-//! `export`: known traces as JSON Lines.
+//! The `export` command: writes a built-in trace as JSON Lines.
 
 use std::path::PathBuf;
 
@@ -21,18 +21,18 @@ pub struct Options {
     output: PathBuf,
 }
 
-/// Why nothing was exported.
+/// An error of the `export` command.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// There is no such trace.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
-    /// It cannot be written.
+    /// The trace cannot be written.
     #[error(transparent)]
     Write(#[from] ImportError),
 }
 
-/// Writes the trace, and says on standard error what it was.
+/// Writes the trace, and prints a summary of it to standard error.
 pub fn run(options: &Options) -> Result<(), ExportError> {
     let scale = if options.simulated { Scale::Simulated } else { Scale::Files };
     Ok(import::write(&workload(&options.name, scale)?.trace, &options.output)?)

@@ -1,4 +1,5 @@
-//! The files of the original traces, made anew: random numbers of the same shape. Or the tables of a suite of queries.
+//! The `generate` command: recreates the files of the original traces with random values, or generates the tables of a query
+//! suite.
 
 mod tables;
 
@@ -22,13 +23,13 @@ use rand::{Rng as _, SeedableRng as _};
 use self::tables::Table;
 use crate::place;
 
-/// Indexes of the small files, and of the large ones.
+/// Indexes of the small files. The next constant has those of the large files.
 const SMALL: std::ops::RangeInclusive<u64> = 1..=9;
 const LARGE: std::ops::RangeInclusive<u64> = 10..=19;
 
-/// Rows that are made at a time.
+/// Number of rows that are generated in one batch.
 const BATCH_ROWS: u64 = 50_000;
-/// Rows of a row group of a suite's table, and of a file.
+/// Number of rows in each row group of a suite's table.
 const ROW_GROUP_ROWS: u64 = 125_000;
 const FILE_ROWS: u64 = 1_000_000;
 
@@ -73,15 +74,15 @@ pub struct Files {
 /// A file that was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WrittenFile {
-    /// Its name, below the target.
+    /// The file's path, relative to the target.
     pub name: String,
-    /// Its rows.
+    /// Number of rows in the file.
     pub rows: u64,
-    /// Its bytes.
+    /// Size of the file in bytes.
     pub size: u64,
 }
 
-/// Writes the files, and says what was written.
+/// Writes the files, and prints the name and size of each.
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let store = place::open(&options.target)?;
     let mut total = 0;
@@ -98,7 +99,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Writes the files to `store` one after another, with progress on standard error, and tells of each when it is there.
+/// Writes the files to `store` one after another, and calls `written` after each. Shows progress on standard error.
 pub async fn write(
     store: &Arc<dyn ObjectStore>,
     files: Files,
@@ -121,7 +122,7 @@ pub async fn write(
     Ok(())
 }
 
-/// Writes each table as a directory of files, two at a time.
+/// Writes each table as a directory of Parquet files, and generates two files at a time.
 async fn write_tables(
     store: &Arc<dyn ObjectStore>,
     tables: Vec<Table>,
@@ -151,7 +152,9 @@ async fn write_tables(
     Ok(())
 }
 
-/// A file of `rows` rows as pyarrow writes one by default: Snappy, dictionaries while they stay small, here in one row group.
+/// Generates a Parquet file with `rows` rows in one row group, and calls `made` with the row count of each batch.
+///
+/// The settings match pyarrow's defaults: Snappy compression, and dictionaries as long as they stay small.
 fn parquet(rows: u64, seed: u64, made: impl Fn(u64)) -> Result<Vec<u8>, ParquetError> {
     let mut random = StdRng::seed_from_u64(seed);
     let properties = WriterProperties::builder()
@@ -198,7 +201,7 @@ mod tests {
             (1..=20)
                 .all(|index| object_size(index).is_some() == names.iter().any(|(name, _)| *name == format!("{index}.parquet")))
         );
-        // What pyarrow makes of 5,500 rows.
+        // The expected size is that of the file which pyarrow writes for 5,500 rows.
         let (small, pyarrow) = (names[0].1 as f64, 1_065_281.0);
         assert!((small / pyarrow - 1.0).abs() < 0.03, "{small}");
         let file = store.get(&Path::from("10.parquet")).await.unwrap().bytes().await.unwrap();

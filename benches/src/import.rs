@@ -1,4 +1,4 @@
-//! `import`: traces of others as JSON Lines.
+//! The `import` command: converts third-party traces to JSON Lines.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, stdin, stdout};
@@ -42,36 +42,36 @@ enum Format {
     TwoColumn,
 }
 
-/// Why nothing was imported.
+/// An error of the `import` command.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// A file cannot be opened or created.
     #[error("{path}: {source}")]
     File {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The input cannot be read, or the output not written.
+    /// Reading the input trace or writing the output trace failed.
     #[error("{path}: {source}")]
     Trace {
-        /// The file.
+        /// The path of the file, or the name of the standard stream.
         path: String,
-        /// Why, with the line.
+        /// The underlying error, which includes the line number if there is one.
         source: flightcache_traces::Error,
     },
-    /// An option of the other format.
+    /// An option was given that only applies to the other input format.
     #[error("{option} is of no use with --format {format}")]
     Unused {
-        /// The option.
+        /// The name of the option.
         option: &'static str,
-        /// The format.
+        /// The name of the selected format.
         format: &'static str,
     },
 }
 
-/// Reads all of the input, then writes the output, and says on standard error what it was.
+/// Reads the whole input, writes the output, and prints a summary of the trace to standard error.
 pub fn run(options: &Options) -> Result<(), ImportError> {
     write(&read(options)?, &options.output)
 }
@@ -103,7 +103,7 @@ fn read(options: &Options) -> Result<Trace, ImportError> {
     trace.map_err(|source| ImportError::Trace { path, source })
 }
 
-/// Writes a trace, and says on standard error what it was.
+/// Writes a trace as JSON Lines, and prints its request count and footprint to standard error.
 pub(crate) fn write(trace: &Trace, output: &Path) -> Result<(), ImportError> {
     let path = shown(output, "standard output");
     let written = if is_standard(output) {

@@ -1,13 +1,18 @@
-//! What the cache gains, measured against other ways to read the same objects in the same run.
+//! Benchmarks that measure Flightcache against other ways to read the same objects, in the same run.
 //!
-//! The binary `flightcache-bench` is the command line of this crate; the folder `benches/` holds Criterion benches of single
-//! steps.
+//! The binary `flightcache-bench` is the command line of this crate. The folder `benches/` holds Criterion benchmarks of
+//! single steps. Throughout the crate, a *side* is one of the engines or configurations that a benchmark compares.
 //!
-//! Reading order: [`place`] and [`slow_store`] (where the data is, and how far away), [`generate`], [`data`] and [`table_writer`] (what it is),
-//! [`mod@replay`], [`mod@restart`], [`disk_index`], [`mod@load`], [`mod@ask`], [`mod@simulate`], [`scans`], [`mod@sql`], [`dashboard`], [`datasets`], [`tables`] and [`wire`] (what is measured),
-//! [`peer`] and [`server_program`] (the engines and servers that take part in processes of their own), [`workloads`],
-//! [`import`] and [`export`] (the traces it is measured on), [`quickstart`] (the least of it that says something), [`report`]
-//! and [`output`] (what is left behind).
+//! Reading order:
+//!
+//! 1. [`place`] and [`slow_store`] open the object store and simulate its latency.
+//! 2. [`generate`], [`data`] and [`table_writer`] generate the data.
+//! 3. [`mod@replay`], [`mod@restart`], [`disk_index`], [`mod@load`], [`mod@ask`], [`mod@simulate`], [`scans`], [`mod@sql`],
+//!    [`dashboard`], [`datasets`], [`tables`] and [`wire`] are the benchmarks.
+//! 4. [`peer`] and [`server_program`] run other engines and servers in their own processes.
+//! 5. [`workloads`], [`import`] and [`export`] provide the traces.
+//! 6. [`quickstart`] is the smallest useful benchmark.
+//! 7. [`report`] and [`output`] write the results.
 
 pub mod ask;
 mod cpu;

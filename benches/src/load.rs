@@ -1,4 +1,4 @@
-//! `load`: requests at constant rates, whether or not earlier ones were answered, and what that does to response times.
+//! The `load` command: sends requests at fixed rates, whether or not earlier requests have completed, and measures latency.
 //!
 //! ```text
 //! arrivals (when each request is due) --> open_loop --ask--> target (connections, the scan, its check)
@@ -7,9 +7,9 @@
 //!                                        tally (latency from when it was due) --> table, report
 //! ```
 //!
-//! A generator that waits for an answer before it sends the next request asks a slow server less often and so hides how slow
-//! it is (*coordinated omission*, Gil Tene, <https://github.com/giltene/wrk2>). Here a request is due whatever the server does,
-//! and its response time counts from then.
+//! A load generator that waits for each response sends fewer requests to a slow server, and so hides how slow the server is
+//! (*coordinated omission*, Gil Tene, <https://github.com/giltene/wrk2>). Here each request has a scheduled time that does not
+//! depend on the server, and its latency is measured from that time.
 
 mod arrivals;
 mod closed_loop;
@@ -37,13 +37,14 @@ use crate::output::{self, Output};
 use crate::place::Distance;
 use crate::report::{Load, Report};
 
-/// Shares of the capacity that are offered if no rates are given: the last shows what happens past saturation.
+/// The fractions of the measured maximum throughput that are offered if no rates are given. The last shows behavior past
+/// saturation.
 const SHARES: [f64; 4] = [0.25, 0.5, 0.8, 1.3];
-/// How long the closed loop that finds the capacity runs.
+/// How long the closed loop runs to find the server's maximum throughput.
 const PROBE: Duration = Duration::from_secs(2);
-/// Workers of the closed loop, for each connection.
+/// Number of closed-loop workers for each connection.
 const WORKERS_PER_CONNECTION: usize = 2;
-/// How long the answers that are outstanding at the end of a rate may still take.
+/// Maximum time to wait for outstanding responses after the last request of a rate.
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// What is asked, and how often.
@@ -103,9 +104,9 @@ pub struct Options {
 /// The rates to offer, in requests a second.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Rates {
-    /// Shares of the capacity, to be found first.
+    /// First measure the maximum throughput, and then offer fixed fractions of it.
     Auto,
-    /// These.
+    /// Offer exactly these rates.
     Given(Vec<f64>),
 }
 
@@ -137,7 +138,7 @@ pub async fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     options.output.write(&report)
 }
 
-/// The rates, one after the other.
+/// Offers each rate to `target` in turn, and returns the results of each rate.
 pub async fn offer(options: &Options, target: &Target) -> Result<Vec<Tally>, Box<dyn std::error::Error>> {
     let bar = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} {msg}") {
@@ -180,13 +181,14 @@ pub async fn offer(options: &Options, target: &Target) -> Result<Vec<Tally>, Box
     Ok(tallies)
 }
 
-/// To three digits: a rate that one can type again.
+/// Rounds a rate to three significant digits, so that it is easy to pass to `--rates` again.
 fn rounded(rate_per_s: f64) -> f64 {
     let digit = 10_f64.powi(2 - rate_per_s.log10().floor() as i32);
     (rate_per_s * digit).round() / digit
 }
 
-/// Below, one request would be due; above, the pacing itself would be what is measured.
+/// The allowed rates, in requests per second. At a lower rate only one request would be sent, and at a higher rate the
+/// benchmark would measure its own pacing.
 const RATES_PER_S: RangeInclusive<f64> = 1e-3..=1e6;
 
 fn rates(text: &str) -> Result<Rates, String> {

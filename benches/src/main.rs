@@ -1,4 +1,4 @@
-//! `flightcache-bench`: what the cache gains, measured against other ways to read the same objects in the same run.
+//! `flightcache-bench`: measures Flightcache against other ways to read the same objects, in the same run.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What a run leaves behind: a report as JSON and as a page.
+//! Writes the report of a run, as JSON and as an HTML page.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -20,8 +20,8 @@ pub struct Output {
 }
 
 impl Output {
-    /// Makes the files, if they are not there: a run that could not be kept fails before anything is measured. What they hold
-    /// stays until there is something new.
+    /// Creates the output files if they do not exist, so that an unwritable path fails the run before anything is measured.
+    /// Existing files keep their content until the new report is written.
     pub fn create(&self) -> Result<(), Box<dyn std::error::Error>> {
         for path in [&self.json, &self.html].into_iter().flatten() {
             let created = OpenOptions::new().create(true).append(true).open(path);
@@ -30,7 +30,7 @@ impl Output {
         Ok(())
     }
 
-    /// Writes what was asked for.
+    /// Writes the report to the requested JSON and HTML files, without printing anything.
     pub fn write_quietly(&self, report: &Report) -> Result<(), Box<dyn std::error::Error>> {
         if let Some(path) = &self.json {
             std::fs::write(path, serde_json::to_vec_pretty(report)?)?;
@@ -41,7 +41,7 @@ impl Output {
         Ok(())
     }
 
-    /// Writes what was asked for, and says where it is.
+    /// Writes the report to the requested JSON and HTML files, and prints their paths.
     pub fn write(&self, report: &Report) -> Result<(), Box<dyn std::error::Error>> {
         self.write_quietly(report)?;
         if let Some(path) = &self.json {
@@ -54,7 +54,7 @@ impl Output {
     }
 }
 
-/// A report of this run, with nothing measured yet.
+/// Returns a report that has this run's time, command line and machine, but no measurements yet.
 pub fn report(title: &str) -> Report {
     Report {
         title: title.to_owned(),
@@ -65,14 +65,14 @@ pub fn report(title: &str) -> Report {
     }
 }
 
-/// A note that names what computes for each side. Sides without a version run in this program.
+/// Returns a note that lists the engine version of each side. A side without a version runs in this program.
 pub(crate) fn versions<'a>(sides: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> String {
     let own = format!("This program: Flightcache {}, DataFusion {}.", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
     let others = sides.filter_map(|(name, version)| Some(format!("{name}: {}.", version?)));
     std::iter::once(own).chain(others).collect::<Vec<_>>().join(" ")
 }
 
-/// A table of figures for the terminal.
+/// Returns an empty, right-aligned table for the terminal, with the given column headings.
 pub(crate) fn table(header: impl Iterator<Item = String>) -> Table {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);

@@ -1,4 +1,4 @@
-//! The clock of an open loop.
+//! Paces the requests of an open loop, by delivering each scheduled instant when it is reached.
 
 use std::thread;
 use std::time::Duration;
@@ -7,31 +7,32 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use tokio::time::Instant;
 
-/// The clock's thread ended before all instants were told.
+/// The pacing thread ended before it had delivered all scheduled instants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the clock stopped before all requests were sent")]
 pub struct ClockStopped;
 
-/// Instants, each told once it is reached.
+/// A stream of scheduled instants, each of which is delivered when it is reached.
 #[derive(Debug)]
 pub(crate) struct PacedInstants {
-    /// `None` after the last: a channel that closes without it was left by a thread that panicked.
+    /// Receives `None` after the last instant. If the channel closes without that marker, the pacing thread has panicked.
     instants: mpsc::UnboundedReceiver<Option<Instant>>,
 }
 
 impl PacedInstants {
-    /// The next instant; `None` after the last. May be dropped while it waits.
+    /// Waits for the next instant and returns it, or returns `None` after the last. This method is cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Instant>, ClockStopped> {
         self.instants.next().await.ok_or(ClockStopped)
     }
 }
 
-/// Each instant of `due`, which counts from `started`, once it is reached.
+/// Returns a stream that yields `started + offset` for each offset in `due`, as soon as that time is reached.
 ///
-/// A thread of its own sleeps until then: Tokio's timer counts in milliseconds, which is as long as an answer takes.
+/// A dedicated thread does the sleeping, because Tokio's timer has a resolution of a millisecond, which is as long as a
+/// whole request can take.
 pub(crate) fn paced(started: Instant, due: impl Iterator<Item = Duration> + Send + 'static) -> PacedInstants {
     let (sender, instants) = mpsc::unbounded();
-    // It ends with the times, or soon after nobody listens any more.
+    // The thread ends after the last instant, or at the first instant after the receiver was dropped.
     thread::spawn(move || {
         for due in due.map(|due| started + due) {
             thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -39,7 +40,7 @@ pub(crate) fn paced(started: Instant, due: impl Iterator<Item = Duration> + Send
                 return;
             }
         }
-        // Nobody may listen.
+        // The receiver may already have been dropped.
         let _ = sender.unbounded_send(None);
     });
     PacedInstants { instants }

@@ -38,7 +38,7 @@ pub struct PeerOptions {
     pub timeout: Duration,
 }
 
-/// An engine, and where its rows lie.
+/// An external engine to compare with, and where it reads its data from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum PeerKind {
     /// Reads a store through an S3 endpoint in this process, with all its caches on.
@@ -63,16 +63,16 @@ impl PeerKind {
         }
     }
 
-    /// The note for a peer that could not be started.
+    /// Returns the note that explains why this engine was skipped, given the `cause` of its failure to start.
     pub(crate) fn left_out(self, cause: &dyn std::fmt::Display) -> String {
         format!("{} is left out, since the Python cannot load it (see --python): {cause}", self.name())
     }
 }
 
-/// A running engine. It ends when it is dropped.
+/// An external engine that runs in a Python process. Dropping it kills the process.
 pub(crate) struct Peer {
     pub(crate) kind: PeerKind,
-    /// Such as `DuckDB 1.5.5`.
+    /// The engine's name and version, such as `DuckDB 1.5.5`.
     pub(crate) version: String,
     process: Process,
     timeout: Duration,
@@ -80,7 +80,7 @@ pub(crate) struct Peer {
     _spill: TempDir,
 }
 
-/// The line before each response's body.
+/// The JSON line that precedes the body of each response from the Python process.
 #[derive(Deserialize)]
 struct Header {
     bytes: usize,
@@ -103,7 +103,7 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Makes `store` what the engine reads as S3.
+    /// Serves `store` through a local S3 endpoint, and configures the engine to read from that endpoint.
     pub(crate) async fn read_from(&mut self, store: Arc<dyn ObjectStore>) -> Result<()> {
         let endpoint = S3Endpoint::start(store).await?;
         self.request(&json!({ "endpoint": endpoint.address.to_string() }))?;
@@ -111,7 +111,8 @@ impl Peer {
         Ok(())
     }
 
-    /// Creates or replaces a table of these files, or of the directory of an Iceberg or Delta table.
+    /// Creates or replaces the table `name` over `urls`, which are either Parquet files or the directory of an Iceberg or
+    /// Delta table.
     pub(crate) fn register(&mut self, name: &str, urls: &[String]) -> Result<()> {
         self.request(&json!({ "name": name, "urls": urls }))
     }
@@ -126,7 +127,7 @@ impl Peer {
         Ok(result.ok_or("the engine did not respond")??)
     }
 
-    /// Runs lists of statements side by side, each list in order and in a session of its own.
+    /// Runs lists of statements concurrently. Each list runs in order, in its own session.
     pub(crate) fn run_sessions(&mut self, sessions: &[Vec<String>]) -> Result<SessionResults> {
         block_in_place(|| {
             self.process.send(&json!({ "sessions": sessions }))?;
@@ -146,7 +147,7 @@ impl Peer {
         })
     }
 
-    /// Processor time so far.
+    /// Returns the CPU time that the engine's process has used so far.
     pub(crate) fn cpu(&self) -> Duration {
         self.process.cpu()
     }
@@ -170,7 +171,7 @@ impl Peer {
     }
 }
 
-/// The error of a statement that took longer than `--timeout`.
+/// Returns the error message for a statement that took longer than `--timeout`.
 pub(crate) fn timed_out(timeout: Duration) -> String {
     format!("{TIMED_OUT} after {}", humantime::format_duration(timeout))
 }

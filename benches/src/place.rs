@@ -1,4 +1,4 @@
-//! Where the data of a run lies, how far away it is made, and servers in this process in front of it.
+//! Opens the object store of a run, adds simulated latency to it, and starts in-process servers in front of it.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use url::Url;
 use crate::server_threads::ServerThreads;
 use crate::slow_store::SlowStore;
 
-/// The source under which servers and `DataFusion` know the data, wherever it lies.
+/// The URL prefix under which servers and `DataFusion` see the data, regardless of where it is really stored.
 pub const SOURCE: &str = "s3://bench/";
 
 /// How far away the store is made.
@@ -35,7 +35,7 @@ pub struct Distance {
 }
 
 impl Distance {
-    /// In words, for the output.
+    /// Returns a human-readable description of the latency and the bandwidth.
     pub fn describe(&self) -> String {
         let latency = humantime::format_duration(self.latency);
         match self.bandwidth.as_u64() {
@@ -44,12 +44,12 @@ impl Distance {
         }
     }
 
-    /// `store`, that far away, with its requests counted.
+    /// Wraps `store` so that it has this latency and bandwidth, and counts its requests.
     pub fn apply(&self, store: Arc<dyn ObjectStore>) -> Arc<SlowStore> {
         Arc::new(self.slow_store(store))
     }
 
-    /// Like [`Self::apply`], for a [`SlowStore::logged`].
+    /// Like [`Self::apply`], but the store also logs its requests, as with [`SlowStore::logged`].
     pub fn apply_logged(&self, store: Arc<dyn ObjectStore>) -> Arc<SlowStore> {
         Arc::new(self.slow_store(store).logged())
     }
@@ -68,12 +68,12 @@ pub enum Reuse {
 }
 
 impl Reuse {
-    /// As the server's flag takes it.
+    /// Returns the value that the server's `--reuse` flag takes for this setting.
     pub fn as_str(self) -> &'static str {
         if self == Self::On { "on" } else { "off" }
     }
 
-    /// Default settings apart from this one.
+    /// Returns the default server settings with `reuse` set to this value.
     pub fn settings(self) -> Settings {
         Settings { reuse: self == Self::On, ..Settings::default() }
     }
@@ -89,7 +89,7 @@ pub fn open(place: &str) -> Result<Arc<dyn ObjectStore>, Box<dyn std::error::Err
         }
         Err(error) => return Err(format!("{place}: {error}").into()),
     };
-    // The clients of other clouds would get none of their variables.
+    // Reject other clouds, because only the `AWS_*` variables are passed to the store's client.
     if matches!(
         ObjectStoreScheme::parse(&url),
         Ok((ObjectStoreScheme::GoogleCloudStorage | ObjectStoreScheme::MicrosoftAzure, _))
@@ -100,12 +100,12 @@ pub fn open(place: &str) -> Result<Arc<dyn ObjectStore>, Box<dyn std::error::Err
     Ok(if prefix == Path::default() { Arc::from(store) } else { Arc::new(PrefixStore::new(store, prefix)) })
 }
 
-/// How long servers on one host may take to agree.
+/// Maximum time to wait for the servers of a local cluster to agree on the slot map, or to learn each other's settings.
 const AGREEMENT: Duration = Duration::from_secs(30);
-/// How often it is looked whether they know each other's settings.
+/// Interval at which to check whether the servers have learned each other's settings.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The variables that may say something of S3: others that happen to be named like a setting do not.
+/// Keeps only the `AWS_*` environment variables, so that unrelated variables such as `REGION` are not taken as S3 settings.
 fn aws(variables: impl Iterator<Item = (OsString, OsString)>) -> impl Iterator<Item = (String, String)> {
     variables
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -117,7 +117,8 @@ pub async fn serve(store: Arc<dyn ObjectStore>, capacity: ByteSize) -> Result<Se
     serve_with(store, Settings { capacity, ..Reuse::Off.settings() }).await
 }
 
-/// The same with other settings; their addresses are not used.
+/// Starts a server in this process with `settings`, and with `store` as its source. The Flight and admin addresses in
+/// `settings` are replaced by free loopback ports.
 pub async fn serve_with(store: Arc<dyn ObjectStore>, settings: Settings) -> Result<Server, Box<dyn std::error::Error>> {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let settings = Settings { listen: any, admin: any, ..settings };
@@ -125,9 +126,10 @@ pub async fn serve_with(store: Arc<dyn ObjectStore>, settings: Settings) -> Resu
     Ok(Server::start_with(&settings, sources, Arc::new(Metrics::new()?)).await?)
 }
 
-/// A server in this process, on threads of its own. To the others, dropping it is as if its process were killed.
+/// A server that runs in this process, on its own threads. To its clients and peers, dropping it looks like a killed
+/// process.
 pub struct LocalServer {
-    // Dropped first, so that nothing ends in order.
+    // Dropped before `server`, so that no task gets to shut down gracefully.
     _threads: ServerThreads,
     server: Server,
 }
@@ -140,7 +142,7 @@ impl LocalServer {
         Ok(Self { _threads: threads, server })
     }
 
-    /// Ends it in order.
+    /// Shuts the server down gracefully.
     pub async fn shutdown(self) -> bool {
         self.server.shutdown().await
     }
@@ -154,7 +156,8 @@ impl Deref for LocalServer {
     }
 }
 
-/// Starts `count` servers in this process; more than one are a cluster, which has agreed who owns what, and can run statements together.
+/// Starts `count` servers in this process. Several servers form a cluster, and this function waits until they agree on the
+/// slot map and can run distributed statements.
 pub async fn serve_all(
     store: &Arc<dyn ObjectStore>,
     settings: &Settings,

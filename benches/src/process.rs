@@ -1,4 +1,4 @@
-//! Other processes that take part in a measurement: started, asked in lines of JSON, and ended.
+//! Starts and stops the child processes that take part in a measurement, and exchanges JSON lines with them.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::cpu::cpu_time_of;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// A process. It ends when it is dropped.
+/// A child process with piped standard input and output. Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
@@ -20,7 +20,7 @@ pub(crate) struct Process {
     stdout: BufReader<ChildStdout>,
 }
 
-/// The Python that is named, that of the tests, or any.
+/// Returns the Python to run: `named` if given, else the Python of `$FLIGHTCACHE_VENV` if it exists, else `python3`.
 pub(crate) fn python(named: Option<&Path>) -> PathBuf {
     let installed = || {
         let python = PathBuf::from(std::env::var_os("FLIGHTCACHE_VENV")?).join("bin/python");
@@ -42,12 +42,12 @@ impl Process {
         self.child.id()
     }
 
-    /// Processor time so far.
+    /// Returns the CPU time that the process has used so far.
     pub(crate) fn cpu(&self) -> Duration {
         cpu_time_of(self.pid())
     }
 
-    /// Writes a line.
+    /// Writes `what` to the process's standard input as one line of JSON.
     pub(crate) fn send(&mut self, what: &impl Serialize) -> Result<()> {
         let stdin = self.stdin.as_mut().ok_or("a process without input")?;
         writeln!(stdin, "{}", serde_json::to_string(what)?)?;
@@ -67,7 +67,7 @@ impl Process {
         Ok(line)
     }
 
-    /// Reads what follows a line.
+    /// Reads exactly `length` raw bytes from the process's standard output, such as the body that follows a header line.
     pub(crate) fn receive_bytes(&mut self, length: usize) -> Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.stdout.read_exact(&mut bytes)?;
@@ -77,7 +77,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Errors are ignored, because the process may already have exited.
         self.stdin = None;
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,4 +1,4 @@
-//! The rows of a statement, as they arrived. Comparing and printing them is left until the clock has stopped.
+//! The raw result of a statement. It is only compared or printed after the timing has ended.
 
 use std::io::Cursor;
 use std::time::{Duration, Instant};
@@ -15,16 +15,16 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 pub(crate) struct QueryResult {
     pub(crate) schema: SchemaRef,
     pub(crate) batches: Vec<RecordBatch>,
-    /// From sending the statement to having its last row.
+    /// The time from sending the statement until its last row arrived.
     pub(crate) elapsed: Duration,
 }
 
-/// What came of several sessions that ran their statements side by side.
+/// The results of several sessions that ran their statements concurrently.
 #[derive(Debug)]
 pub(crate) struct SessionResults {
-    /// Session by session, in the order of their statements.
+    /// The result or error of each statement, ordered by session and then by statement.
     pub(crate) results: Vec<std::result::Result<QueryResult, String>>,
-    /// Until the last session ended.
+    /// The time until the last session ended.
     pub(crate) elapsed: Duration,
 }
 
@@ -47,7 +47,7 @@ impl QueryResult {
         Ok(Self { schema, batches, elapsed: started.elapsed() })
     }
 
-    /// Reads an Arrow IPC stream that another process has computed in `elapsed`.
+    /// Decodes a result from an Arrow IPC stream that another process took `elapsed` to compute.
     pub(crate) fn of_stream(stream: Vec<u8>, elapsed: Duration) -> Result<Self> {
         let rows = StreamReader::try_new(Cursor::new(stream), None)?;
         Ok(Self { schema: rows.schema(), batches: rows.collect::<std::result::Result<_, _>>()?, elapsed })

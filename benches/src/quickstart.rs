@@ -1,4 +1,5 @@
-//! A first look, in about a minute: access traces replayed with and without a cache, what came of it on one screen, and a server to ask.
+//! The `quickstart` command, which takes about a minute: replays access traces with and without a cache, prints a one-screen
+//! summary, and leaves a server running for the user to query.
 
 pub(crate) mod lake;
 mod open_orders;
@@ -25,18 +26,21 @@ use crate::query_result::QueryResult;
 use crate::replay::side::Clients;
 use crate::replay::{self, plan::Servers};
 
-/// Rows of the large files, unless they are to be as large as they were: a tenth. (Their bytes are a little more than that, for their dictionaries stay small.)
+/// Number of rows in each large file without `--full`, which is a tenth of the original. The files have slightly more than a
+/// tenth of the original bytes, because their columns stay dictionary-encoded.
 const LARGE_ROWS: u64 = 60_000;
-/// As the traces had them.
+/// Number of rows in each large file of the original traces.
 const FULL_LARGE_ROWS: u64 = 600_000;
 const SMALL_ROWS: u64 = 5_500;
-/// All but the fifth, which is the cold and warm reading of large files that `100m` and `serial` show too.
+/// The original traces that are replayed. The fifth, `repeat`, is omitted because `100m` and `serial` already show cold and
+/// warm reads of large files.
 const TRACES: [&str; 4] = ["1m", "100m", "parallel", "serial"];
 const DISTANCE: Distance = Distance { latency: Duration::from_millis(30), bandwidth: ByteSize::mb(300) };
-/// Of the lake's tables.
+/// The TPC-H scale factor of the demo tables.
 const SCALE: f64 = 0.1;
 const LAKE: &str = "s3://lake/";
-/// Beside the server's other ports, and not where a real `PostgreSQL` is.
+/// The address of the server's `PostgreSQL` port. It is next to the server's other ports, and avoids that of a real
+/// `PostgreSQL`.
 const POSTGRES: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 50_054);
 
 /// Arguments of `quickstart`.
@@ -56,14 +60,14 @@ pub struct Options {
     html: PathBuf,
 }
 
-/// Replays, says what came of it, and leaves a server running until Ctrl-C.
+/// Replays the traces and prints a summary. Then leaves a server running until Ctrl-C, unless `--exit` is given.
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let large_rows = if options.full { FULL_LARGE_ROWS } else { LARGE_ROWS };
     run_on(&options, Files { large_rows, small_rows: SMALL_ROWS, seed: 7 }, SCALE).await
 }
 
 async fn run_on(options: &Options, files: Files, scale: f64) -> Result<(), Box<dyn std::error::Error>> {
-    // Dropped at Ctrl-C, it leaves no files behind.
+    // On Ctrl-C the `show` future is dropped, which removes its temporary files.
     let (server, _lake) = tokio::select! {
         shown = show(options, files, scale) => shown?,
         _ = tokio::signal::ctrl_c() => return Err("interrupted".into()),
@@ -75,9 +79,10 @@ async fn run_on(options: &Options, files: Files, scale: f64) -> Result<(), Box<d
     Ok(())
 }
 
-/// All that is printed. What is left is a server, and the directory of its tables.
+/// Runs the demo and prints all its output. Returns the running server and the directory that holds its tables.
 async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, TempDir), Box<dyn std::error::Error>> {
-    // Else the system may give them to a client of the replay, and keep them for a minute after it.
+    // Reserve the default ports. Otherwise the system may assign them to a client of the replay, and block them for a minute
+    // afterwards.
     let usual_ports = [Settings::default().listen, Settings::default().admin, POSTGRES].map(TcpListener::bind);
     replay_traces(options, files).await?;
     drop(usual_ports);
@@ -85,7 +90,7 @@ async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, Te
     let server = serve_lake(directory.path(), scale).await?;
     let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;
     let first = query(&client, 1).await?;
-    // The second use has chunks encoded, beside the response.
+    // The second use of the chunks makes the server encode them in the background.
     query(&client, 2).await?;
     let cached = query(&client, 3).await?;
     let repeated = query(&client, 3).await?;
@@ -111,7 +116,7 @@ async fn query(client: &Client, day: u8) -> Result<Duration, Box<dyn std::error:
     Ok(QueryResult::of_server(client, &sql).await?.elapsed)
 }
 
-/// Plays the traces on files made for it, writes the report and prints what it says.
+/// Generates the data files, replays the traces on them, writes the report, and prints its summary.
 async fn replay_traces(options: &Options, files: Files) -> Result<(), Box<dyn std::error::Error>> {
     let output = Output { json: None, html: Some(options.html.clone()) };
     output.create()?;
@@ -153,7 +158,8 @@ async fn replay_traces(options: &Options, files: Files) -> Result<(), Box<dyn st
     Ok(())
 }
 
-/// A server in front of the tables of TPC-H, as far away as the traces' files were. On the usual ports, if they are free.
+/// Generates the TPC-H tables and starts a server over them, with the same store latency as the replay. The server uses the
+/// default ports if they are free.
 async fn serve_lake(directory: &Path, scale: f64) -> Result<Server, Box<dyn std::error::Error>> {
     let tables = directory.to_owned();
     tokio::task::spawn_blocking(move || lake::write(&tables, scale)).await?.map_err(|error| error.to_string())?;

@@ -1,16 +1,16 @@
-//! Wall time during which something was under way, however many things at once.
+//! Measures the wall-clock time during which at least one read was in flight. Overlapping reads count only once.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A clock that runs while at least one [`ReadingGuard`] of it lives. Clones are the same clock.
+/// A clock that runs while at least one of its [`ReadingGuard`]s is alive. Clones share the same clock.
 #[derive(Clone, Debug, Default)]
 pub struct ReadClock(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     under_way: usize,
-    /// When the first of those under way began.
+    /// When the clock last started to run, or `None` while no read is in flight.
     since: Option<Instant>,
     before: Duration,
 }
@@ -20,7 +20,7 @@ struct State {
 pub struct ReadingGuard(ReadClock);
 
 impl ReadClock {
-    /// Begins a reading, which ends when it is dropped.
+    /// Records the start of a read. The read ends when the returned guard is dropped.
     pub fn start(&self) -> ReadingGuard {
         let mut state = self.lock();
         state.under_way += 1;
@@ -28,7 +28,7 @@ impl ReadClock {
         ReadingGuard(self.clone())
     }
 
-    /// How long it has run.
+    /// Returns the total time for which the clock has run.
     pub fn elapsed(&self) -> Duration {
         let state = self.lock();
         state.before + state.since.map_or(Duration::ZERO, |since| since.elapsed())

@@ -1,4 +1,4 @@
-//! Access traces, played against Flightcache, a cache of whole files, and no cache.
+//! The `replay` command: replays access traces against Flightcache, a cache of whole files, and no cache.
 //!
 //! ```text
 //!  plan (traces → schedules, checked) → play (side by side) → open_loop (requests at their times) → side ─┬─ direct
@@ -107,11 +107,12 @@ pub(crate) fn speed(text: &str) -> Result<f64, String> {
     speed.ok_or_else(|| format!("it must be a number from {} to {}", SPEEDS.start(), SPEEDS.end()))
 }
 
-/// Slower, a trace would take a year; faster, it comes at once.
+/// The allowed speed factors. At a lower speed a trace would take far too long, and at a higher speed all requests arrive at
+/// once.
 const SPEEDS: RangeInclusive<f64> = 1e-3..=1e6;
 
 impl Options {
-    /// What is compared, each once.
+    /// Returns the sides to compare, sorted and without duplicates.
     fn sides(&self) -> Vec<SideKind> {
         let mut sides = match (&self.sides[..], &self.servers) {
             ([], Servers::Own(_)) => vec![SideKind::Direct, SideKind::WholeFile, SideKind::Flightcache],
@@ -123,7 +124,10 @@ impl Options {
         sides
     }
 
-    /// What stands for the data in URLs, ending in `/`; `None` if there is nothing to tell.
+    /// Returns the URL prefix that stands for the data, ending in `/`, or `None` if the data is a directory and no prefix
+    /// was given.
+    ///
+    /// Fails if running servers are measured without a prefix, or with simulated latency or bandwidth.
     fn prefix(&self) -> Result<Option<String>, ReplayError> {
         let with_slash = |url: &str| if url.ends_with('/') { url.to_owned() } else { format!("{url}/") };
         let prefix = self.url_prefix.as_deref().or(Some(self.data.as_str()).filter(|data| data.contains("://"))).map(with_slash);
@@ -141,7 +145,8 @@ impl Options {
         Ok(prefix)
     }
 
-    /// Sides, ready to be asked, each over a link of its own. Also returns the endpoints and the program that they need.
+    /// Starts the sides, each with its own simulated link to `store` and with `count` servers. Also returns the S3 endpoints
+    /// and server processes that the sides depend on.
     async fn start(
         &self,
         store: &Arc<dyn ObjectStore>,
@@ -181,21 +186,23 @@ impl Options {
     }
 }
 
-/// What has to run as long as the sides do.
+/// The S3 endpoints and server processes that must be kept alive while the sides are in use.
 #[derive(Default)]
 struct Services {
     endpoints: Vec<S3Endpoint>,
     programs: Vec<RunningProgram>,
 }
 
-/// Replays, prints tables, and writes what was asked for.
+/// Replays the traces, prints the result tables, and writes the report files.
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let report = output::report("Replay of access traces");
     measure(&options, report, |text| println!("{text}")).await.map(drop)
 }
 
-/// The same, into a report that may hold notes already. What there is to read meanwhile is told. Fails at the end if a request failed or
-/// the sides do not agree.
+/// Replays the traces and adds the results to `report`, which may already have notes. Passes notes and result tables to
+/// `tell` as they become available.
+///
+/// Fails at the end if a request failed, or if the sides returned different row counts.
 pub async fn measure(options: &Options, mut report: Report, tell: impl Fn(&str)) -> Result<Report, Box<dyn std::error::Error>> {
     options.output.create()?;
     let (prefix, traces) = (options.prefix()?, plan::traces(&options.traces)?);
@@ -225,7 +232,7 @@ pub async fn measure(options: &Options, mut report: Report, tell: impl Fn(&str))
     Ok(report)
 }
 
-/// All traces against some sides, of so many rounds and servers.
+/// Replays every schedule against `sides` for `rounds` rounds. `servers` is the number of servers, which labels the results.
 async fn play(
     schedules: &[Schedule],
     sides: &[Arc<dyn Side>],

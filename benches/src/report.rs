@@ -1,4 +1,4 @@
-//! What a benchmark run measured, and its page: one HTML file that needs no script, no network and no other file.
+//! The results of a benchmark run, and their rendering as one HTML file that needs no script, no network and no other file.
 //!
 //! ```text
 //! Report ─ html (sections, tables) ─┬─ curves (measurements → lines)
@@ -41,16 +41,16 @@ pub enum ReportError {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     pub title: String,
-    /// When the run ended, as it is to be shown.
+    /// The time of the run, formatted for display.
     pub generated_at: String,
     /// The command line that reproduces the run.
     pub command: String,
     /// Processor, memory and system of the machine that measured.
     pub machine: String,
-    /// What matters, a sentence each.
+    /// The main findings, one sentence each.
     #[serde(default)]
     pub headlines: Vec<String>,
-    /// What a reader must know to judge the numbers; a paragraph each.
+    /// Notes that a reader needs to interpret the results, one paragraph each.
     pub notes: Vec<String>,
     pub replays: Vec<Replay>,
     pub simulations: Vec<Simulation>,
@@ -61,7 +61,7 @@ pub struct Report {
     pub sql: Vec<Sql>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dashboard: Option<Dashboard>,
-    /// The panels that a viewer clicks on. A refresh is one click, and a phase is a part of a series of clicks.
+    /// The results of the click benchmark. Here a refresh is one click, and a phase is one stage of a series of clicks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clicks: Option<Dashboard>,
 }
@@ -70,11 +70,11 @@ pub struct Report {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Replay {
     pub trace: String,
-    /// Requests of the trace in all rounds together; each side got them all.
+    /// Number of requests that each side received, summed over all rounds.
     pub requests: u64,
-    /// From the first request to the last, in seconds.
+    /// Seconds between the first and the last request of the trace.
     pub span_s: f64,
-    /// Servers of each side that has any.
+    /// Number of servers on each side that uses servers.
     #[serde(default = "one")]
     pub servers: u64,
     pub sides: Vec<Side>,
@@ -85,73 +85,76 @@ const fn one() -> u64 {
 }
 
 impl Replay {
-    /// The trace, and the servers if there are several.
+    /// Returns the name of the trace, followed by the number of servers if there are several.
     pub fn title(&self) -> String {
         if self.servers > 1 { format!("{}, {} servers", self.trace, self.servers) } else { self.trace.clone() }
     }
 }
 
-/// One way to answer a trace's requests: "direct", "whole-file cache", "flightcache".
+/// The results of one way to serve a trace's requests: "direct", "whole-file cache" or "flightcache".
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Side {
     pub name: String,
-    /// Response times in milliseconds.
+    /// Mean response time in milliseconds.
     pub mean_ms: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
-    /// Mean response times by what a cache can have known: of the first request for each object of the trace, of those that
-    /// were due before the first one had been answered (on the side that took longest, in the same round), and of all later
-    /// ones; `None` without any.
+    /// Mean response time in milliseconds of *cold* requests, which are the first to read an object.
+    ///
+    /// `joined_ms` is the mean of the requests that were due while such a first request was in flight (on the slowest side
+    /// of the same round), and `repeat_ms` that of all later requests. Each is `None` if there were no such requests.
     #[serde(default)]
     pub cold_ms: Option<f64>,
     #[serde(default)]
     pub joined_ms: Option<f64>,
     #[serde(default)]
     pub repeat_ms: Option<f64>,
-    /// Mean time of a request in each stage, in milliseconds. The stages are disjoint: `server_ms` is the server's time outside
-    /// the other two, and what is missing to `mean_ms` is shown as the rest (network, client).
+    /// Mean milliseconds that a request spent fetching from the store.
+    ///
+    /// The stages fetch, decode and server are disjoint. The difference between their sum and `mean_ms` is shown as the
+    /// rest, which is network and client time.
     pub fetch_ms: f64,
     pub decode_ms: f64,
     pub server_ms: f64,
-    /// Look-ups in the cache that it answered and that it did not, one for each column chunk or whole file; both 0 on a side
-    /// that does not cache.
+    /// Number of cache hits, with one lookup for each column chunk or whole file. On a side without a cache, `hits` and
+    /// `misses` are both 0.
     pub hits: u64,
     pub misses: u64,
-    /// Bytes and requests that reached the object store.
+    /// Bytes that were read from the object store.
     pub store_bytes: u64,
     pub store_requests: u64,
-    /// Requests that failed.
+    /// Number of requests that failed.
     pub errors: u64,
-    /// The direct side's mean response time divided by this one's; above 1 is faster.
+    /// The direct side's mean response time divided by this side's. A value above 1 means that this side is faster.
     pub speedup_over_direct: Option<f64>,
     pub responses: Vec<Response>,
 }
 
 impl Side {
-    /// Whether anything was looked up in a cache.
+    /// Returns whether this side made any cache lookups.
     pub fn caches(&self) -> bool {
         self.hits > 0 || self.misses > 0
     }
 
-    /// Share of the lookups that the cache answered, 0 to 1; not a number on a side that does not cache.
+    /// Returns the fraction of cache lookups that were hits, from 0 to 1, or NaN for a side without a cache.
     pub fn hit_rate(&self) -> f64 {
         let hits = self.hits as f64;
         hits / (hits + self.misses as f64)
     }
 }
 
-/// One request's answer.
+/// The timings and the outcome of one request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Response {
-    /// When it was asked for, in seconds since the trace's start.
+    /// When the request was scheduled, in seconds since the start of the trace.
     pub at_s: f64,
     pub response_ms: f64,
     pub fetch_ms: f64,
     pub decode_ms: f64,
     pub server_ms: f64,
-    /// Share of the request that the cache answered, 0 to 1.
+    /// Fraction of the request's cache lookups that were hits, from 0 to 1.
     pub hit_share: f64,
-    /// False when it failed; it is then left out of the curves.
+    /// Whether the request succeeded. Failed requests are omitted from the curves.
     pub ok: bool,
 }
 
@@ -159,66 +162,66 @@ pub struct Response {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Simulation {
     pub trace: String,
-    /// Bytes of all that the trace touches, each counted once.
+    /// Total bytes of the distinct items that the trace accesses.
     pub footprint_bytes: u64,
     pub points: Vec<SimulationPoint>,
-    /// The same with a disk below the memory.
+    /// The results of simulating a disk tier below the memory cache.
     #[serde(default)]
     pub with_disk: Vec<TwoTierPoint>,
 }
 
-/// One rule of what is written to disk, at one capacity of the memory and one of the disk.
+/// The simulated result of one rule for writing to disk, at one memory capacity and one disk capacity.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TwoTierPoint {
-    /// "all loaded", "reused", "reused, spare writes", "reused, free room", "evicted".
+    /// The name of the write rule: "all loaded", "reused", "reused, spare writes", "reused, free room" or "evicted".
     pub rule: String,
     pub memory_bytes: u64,
     pub disk_bytes: u64,
-    /// Share of the bytes asked for that hit in memory, and in memory or on disk, 0 to 1.
+    /// Fraction of the requested bytes that were hits in memory, from 0 to 1. `hit_rate` also counts the hits on disk.
     pub hit_rate_of_memory: f64,
     pub hit_rate: f64,
-    /// Bytes written to disk for each byte that was found there; `None` if none was.
+    /// Bytes written to disk for each byte that was a hit on disk, or `None` if there were no such hits.
     pub written_per_hit: Option<f64>,
-    /// Share of the bytes in memory that are on disk as well when the trace ends, 0 to 1: what a crash leaves of them.
+    /// Fraction of the bytes in memory that are also on disk at the end of the trace, and so would survive a crash.
     pub share_kept: f64,
 }
 
-/// One policy at one capacity.
+/// The simulated hit rates of one eviction policy at one capacity.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SimulationPoint {
-    /// "LRU", "segmented LRU", "Belady".
+    /// The name of the policy, such as "LRU", "segmented LRU" or "Belady".
     pub policy: String,
-    /// Capacity as a share of the footprint; 1 holds all.
+    /// The capacity as a fraction of the trace's footprint. At 1, everything fits.
     pub capacity_share: f64,
     pub capacity_bytes: u64,
-    /// Share of the requests that hit, 0 to 1.
+    /// Fraction of the requests that had no cache miss, from 0 to 1.
     pub hit_rate_by_requests: f64,
-    /// Share of the bytes asked for that hit, 0 to 1.
+    /// Fraction of the requested bytes that were cache hits, from 0 to 1.
     pub hit_rate_by_bytes: f64,
 }
 
-/// A server under rising load.
+/// The results of one load test, with a step for each offered rate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Load {
-    /// Where the server listened.
+    /// The URL of the server.
     pub url: String,
-    /// Columns of each request.
+    /// Number of columns that each request read.
     pub columns: u64,
-    /// Servers, where they are this program's own.
+    /// Number of servers, if the benchmark started them itself.
     #[serde(default = "one")]
     pub servers: u64,
     pub steps: Vec<LoadStep>,
 }
 
-/// A while at one rate of requests.
+/// The results of offering one fixed rate of requests.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LoadStep {
-    /// Requests a second that were due, and that were answered.
+    /// The scheduled rate in requests per second. `achieved_per_s` is the rate of successful responses.
     pub offered_per_s: f64,
     pub achieved_per_s: f64,
     pub requests: u64,
     pub errors: u64,
-    /// Response times in milliseconds, from when a request was due.
+    /// Median response time in milliseconds. All response times are measured from the request's scheduled time.
     pub p50_ms: f64,
     pub p90_ms: f64,
     pub p99_ms: f64,
@@ -226,13 +229,13 @@ pub struct LoadStep {
     pub max_ms: f64,
     /// Record batches received, in megabytes (10⁶ bytes) a second.
     pub mb_per_s: f64,
-    /// Milliseconds by which 99 % of the requests were at most sent late, by the program that measured.
+    /// The 99th percentile of how late the load generator sent requests, in milliseconds.
     #[serde(default)]
     pub late_p99_ms: f64,
 }
 
 impl Report {
-    /// The page, complete.
+    /// Renders the report as a complete, self-contained HTML page.
     pub fn to_html(&self) -> Result<String, ReportError> {
         Ok(html::page(self)?.into_string())
     }

@@ -1,5 +1,5 @@
-//! `restart`: what a disk below the memory gains and writes, how long a cache that was killed takes to find again what it found before, and
-//! what writing to disk costs those who read.
+//! The `restart` command: measures how much a disk tier gains and writes, how long a killed cache takes to recover its hit
+//! rate, and how much disk writes slow down readers.
 //!
 //! ```text
 //!                                       ┌─ server, with and without a disk (a process, ended by SIGKILL) ─┐
@@ -7,7 +7,7 @@
 //!                                       └─ whole files on local disk, or in `foyer` ─────────────────────┘
 //! ```
 //!
-//! What is read from local disk may still be in the system's memory: that of a process is gone when it is killed, the page cache is not.
+//! Reads from the local disk may be served from the page cache, which survives when a process is killed.
 
 #[cfg(feature = "foyer")]
 mod foyer;
@@ -37,11 +37,11 @@ use crate::data;
 use crate::place::{self, Distance};
 use crate::wire::median;
 
-/// Passes before the first kill: what is asked for twice is on disk then.
+/// Number of passes before the first kill. After two passes, every chunk has been used twice and is therefore on disk.
 const WARM_UP: usize = 2;
-/// Passes after a restart until it is given up.
+/// Maximum number of passes after a restart in which the hit rate may recover.
 const PASSES_MAX: usize = 5;
-/// Share of the bytes found before that counts as recovered.
+/// Fraction of the hit bytes from before the kill at which a cache counts as recovered.
 const RECOVERED: f64 = 0.95;
 
 /// What is killed, over which data.
@@ -82,22 +82,22 @@ pub struct Options {
     pub distance: Distance,
 }
 
-/// One restart.
+/// The measurements of one kill and restart.
 #[derive(Clone, Copy, Debug)]
 struct Restart {
     hit_rate_before: f64,
-    /// From the kill until it answers.
+    /// Seconds from the kill until the cache serves requests again.
     up_s: f64,
-    /// From the kill until it finds what it found before; infinite if it never did.
+    /// Seconds from the kill until the hit rate has recovered, or infinity if it never did.
     recovered_s: f64,
-    /// What the first pass after it takes.
+    /// Seconds that the first pass after the restart took.
     pass_s: f64,
-    /// In that pass.
+    /// Bytes read from the store during the first pass after the restart.
     store_bytes: f64,
     disk_read_bytes: f64,
 }
 
-/// Makes the files, kills each side in turn, and prints tables.
+/// Generates the files, kills and restarts each side in turn, and prints the result tables.
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let data = tempfile::tempdir()?;
     let disk = match &options.disk {
@@ -159,7 +159,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Writes the files of the requests, all the same; their size.
+/// Writes the identical files that the requests read, and returns the size of one file in bytes.
 async fn make_files(options: &Options, place: &str) -> Result<u64, Box<dyn std::error::Error>> {
     let (store, file) = (place::open(place)?, bytes::Bytes::from(data::parquet(options.file_rows.get())?));
     for at in 1..=options.files.get() {
@@ -200,7 +200,7 @@ async fn restart(
     })
 }
 
-/// How many times a figure is that of the server without a disk tier, if there is one.
+/// Formats `figure` as a ratio to the value `no_disk` of the server without a disk tier, or as a dash if that is missing.
 fn ratio_to_no_disk(figure: f64, no_disk: Option<f64>) -> String {
     no_disk.map_or("–".to_owned(), |no_disk| format!("{:.2}", figure / no_disk))
 }

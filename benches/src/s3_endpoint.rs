@@ -1,6 +1,8 @@
-//! A store as a read-only S3 bucket on the loopback, so that another process reads it at the same distance as the servers do.
+//! Serves an object store as a read-only S3 bucket on the loopback, so that another process reads it with the same simulated
+//! latency as in-process servers do.
 //!
-//! It serves `HeadObject`, `GetObject` with one range, and `ListObjectsV2` of a directory in one page. It checks no signature.
+//! The endpoint supports `HeadObject`, `GetObject` with one range, and `ListObjectsV2` of a directory in one page. It does
+//! not check signatures.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -24,7 +26,7 @@ use tokio::task::JoinHandle;
 
 type Store = Arc<dyn ObjectStore>;
 
-/// Serves until it is dropped. Every bucket name leads to the one store.
+/// A local S3 endpoint that serves until it is dropped. Every bucket name maps to the same store.
 pub(crate) struct S3Endpoint {
     pub(crate) address: SocketAddr,
     task: JoinHandle<std::io::Result<()>>,
@@ -44,7 +46,7 @@ impl S3Endpoint {
         Ok(Self { address, task: tokio::spawn(async move { axum::serve(listener, router).await }) })
     }
 
-    /// An S3 client of it.
+    /// Returns an S3 client that reads from this endpoint.
     pub(crate) fn client(&self) -> object_store::Result<Store> {
         let builder = AmazonS3Builder::new().with_endpoint(format!("http://{}", self.address)).with_allow_http(true);
         Ok(Arc::new(builder.with_bucket_name("bench").with_access_key_id("bench").with_secret_access_key("bench").build()?))

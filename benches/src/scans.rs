@@ -1,4 +1,5 @@
-//! Kinds of reads (whole, projected, filtered), direct, cold and warm, interleaved; medians and ratios.
+//! The `scans` command: measures whole, projected and filtered reads, directly from the store and through a cold and a warm
+//! cache. The measurements are interleaved, and reported as medians and ratios.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -148,10 +149,10 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
 }
 
 const URL: &str = "s3://bench/scans.parquet";
-/// Within this time one more chunk is encoded, if there are any left.
+/// Polling interval for background encoding. If no chunk is encoded within this time, encoding counts as finished.
 const ENCODING: Duration = Duration::from_millis(200);
 
-/// Waits until a server has encoded what was read twice.
+/// Waits until the server has finished encoding the chunks that were read twice.
 async fn encoded(server: &Server) {
     let count = || server.engine().metrics().encoded_chunks.get();
     let mut before = None;

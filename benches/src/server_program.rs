@@ -1,5 +1,5 @@
-//! A server program in a process of its own, such as a release build or an older one. It reads a store through an S3 endpoint in this
-//! process.
+//! Runs an external server program, such as a release build or an older version, in a child process. The program reads its
+//! data through an S3 endpoint in this process.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -30,7 +30,7 @@ pub struct ProgramOptions {
     pub server_flag: Vec<String>,
 }
 
-/// A program, and what its side is called.
+/// The path of a server program, and the label under which its results are shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerProgram {
     pub label: String,
@@ -50,19 +50,20 @@ impl FromStr for ServerProgram {
     }
 }
 
-/// A program that serves. Dropping it kills it.
+/// A running server program. Dropping it kills the process.
 pub(crate) struct RunningProgram {
     pub(crate) client: Client,
-    /// Such as `grpc+tcp://127.0.0.1:50051`.
+    /// The server's Flight location, such as `grpc+tcp://127.0.0.1:50051`.
     pub(crate) location: String,
-    /// What `--version` prints, and the program's path.
+    /// The output of `--version`, followed by the program's path.
     pub(crate) version: String,
     process: Process,
     _endpoint: S3Endpoint,
 }
 
 impl ProgramOptions {
-    /// The flags of the program with this label: its own, and those of `defaults` that they do not set.
+    /// Returns the flags for the program `label`: the `--server-flag` values that apply to it, and the `defaults` that they
+    /// do not override.
     pub(crate) fn flags_of(&self, label: &str, defaults: Vec<String>) -> Vec<String> {
         let own = self.server_flag.iter().filter_map(|flag| match flag.split_once(":--") {
             Some((of, _)) if !of.starts_with('-') => (of == label).then(|| &flag[of.len() + 1..]),
@@ -73,7 +74,7 @@ impl ProgramOptions {
         defaults.into_iter().filter(|default| !is_set(default)).chain(own.iter().cloned()).collect()
     }
 
-    /// Refuses two programs of one label.
+    /// Fails if two programs have the same label.
     pub(crate) fn check(&self) -> std::result::Result<(), String> {
         let programs = &self.server_program;
         match (1..programs.len()).find(|&at| programs[..at].iter().any(|other| other.label == programs[at].label)) {
@@ -84,12 +85,12 @@ impl ProgramOptions {
 }
 
 impl ServerProgram {
-    /// Whether it has the flag `--reuse`. An older build reuses nothing.
+    /// Returns whether the program supports `--reuse`. Older builds lack that flag, and never reuse results.
     pub(crate) fn can_reuse(&self) -> Result<bool> {
         Ok(self.output(self.serve_command()?.arg("--help"))?.contains("--reuse"))
     }
 
-    /// Starts it with default settings apart from `reuse` and `flags`, and waits until it is ready.
+    /// Starts the program over `store` with default settings except for `reuse` and `flags`, and waits until it is ready.
     pub(crate) async fn start(&self, store: Arc<dyn ObjectStore>, reuse: Reuse, flags: &[String]) -> Result<RunningProgram> {
         let endpoint = S3Endpoint::start(store).await?;
         let mut command = self.serving(reuse)?;
@@ -106,19 +107,19 @@ impl ServerProgram {
         Ok(RunningProgram { client, location, version, process, _endpoint: endpoint })
     }
 
-    /// The command that serves on free ports of the loopback. It lacks a source.
+    /// Returns a command that starts the server on free loopback ports. The caller must add a source.
     pub(crate) fn serving(&self, reuse: Reuse) -> Result<Command> {
         let mut command = self.serve_command()?;
         command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--log", "warn"]);
         if self.can_reuse()? {
             command.args(["--reuse", reuse.as_str()]);
         }
-        // A benchmark has no business with the host's metadata service.
+        // Point the metadata endpoint at the loopback, so that a benchmark never contacts the host's metadata service.
         command.env("AWS_METADATA_ENDPOINT", "http://127.0.0.1:9");
         Ok(command)
     }
 
-    /// Runs that command. Returns the process once it is ready, and its Flight location.
+    /// Runs `command` and waits until the server is ready. Returns the process and its Flight location.
     pub(crate) fn until_ready(&self, command: Command) -> Result<(Process, String)> {
         let mut process = Process::start(command)?;
         let ready = process.receive_line().map_err(|error| self.error(&error))?;
@@ -130,7 +131,7 @@ impl ServerProgram {
         Ok(self.output(self.command().arg("--version"))?.lines().next().unwrap_or_default().to_owned())
     }
 
-    /// `flightcache-server`, or `flightcache serve`.
+    /// Returns the base command that starts a server: `flightcache-server` or `flightcache serve`, depending on the program.
     fn serve_command(&self) -> Result<Command> {
         let mut command = self.command();
         match self.version()?.split_whitespace().next() {
@@ -141,7 +142,8 @@ impl ServerProgram {
         Ok(command)
     }
 
-    /// The program without the variables that would change its settings or its store.
+    /// Returns a command for the program, without the `FLIGHTCACHE_*` and `AWS_*` variables, which would change its settings
+    /// or its store.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         for (name, _) in std::env::vars_os() {
@@ -163,7 +165,7 @@ impl ServerProgram {
 }
 
 impl RunningProgram {
-    /// Processor time so far.
+    /// Returns the CPU time that the server process has used so far.
     pub(crate) fn cpu(&self) -> Duration {
         self.process.cpu()
     }

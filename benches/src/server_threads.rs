@@ -1,29 +1,29 @@
-//! Threads for servers that run in this process.
+//! A separate runtime for the servers that run in this process.
 //!
-//! Elsewhere a server has a process of its own. On the threads of its clients it would write an answer to its end before they
-//! read any of it, and each would wait for what the other does.
+//! In production a server has its own process. If it shared threads with its clients, it would write a whole response before
+//! they read any of it, and the server and the clients would delay each other.
 
 use std::io::Result;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
-/// A runtime of servers. Dropping it ends them.
+/// A Tokio runtime for in-process servers. Dropping it stops them.
 #[derive(Debug)]
 pub(crate) struct ServerThreads {
     handle: Handle,
-    /// `None` only while it is dropped.
+    /// The runtime. It is `None` only during `drop`.
     runtime: Option<Runtime>,
 }
 
 impl ServerThreads {
-    /// As many threads as there are cores.
+    /// Creates a runtime with one worker thread for each core.
     pub(crate) fn new() -> Result<Self> {
         let runtime = Builder::new_multi_thread().thread_name("server").enable_all().build()?;
         Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 
-    /// Runs what serves, or starts servers: all they do is done there.
+    /// Spawns `serving` on this runtime. Any tasks that it spawns, such as those of a server, also run there.
     pub(crate) fn spawn<T: Send + 'static>(&self, serving: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         self.handle.spawn(serving)
     }
@@ -31,7 +31,7 @@ impl ServerThreads {
 
 impl Drop for ServerThreads {
     fn drop(&mut self) {
-        // Waiting for them is not allowed where this may be dropped.
+        // A normal drop of the runtime blocks, which is not allowed in an async context.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

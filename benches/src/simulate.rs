@@ -1,4 +1,4 @@
-//! `simulate`: hit rates of eviction policies on traces, by requests and by bytes, in no time and without any data.
+//! The `simulate` command: computes the hit rates of eviction policies on traces, by requests and by bytes, without any data.
 //!
 //! ```text
 //! workloads (name or file) --Trace--> Lru | SegmentedLru (the server's own cache) | Belady --HitRates--> table, report
@@ -54,7 +54,7 @@ pub struct Options {
     pub output: Output,
 }
 
-/// Simulates, prints a table a trace, and writes the report.
+/// Simulates each trace, prints a table for each, and writes the report.
 pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     options.output.create()?;
     let workloads = if options.traces.is_empty() {
@@ -86,7 +86,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     options.output.write(&report)
 }
 
-/// Runs `trace` against each policy at each of the capacities, which are in percent of its footprint.
+/// Simulates `trace` with each policy at each capacity in `percents`, which are percentages of the trace's footprint.
 pub fn measure(name: String, trace: &Trace, percents: &[f64], protected_shares: &[f64]) -> Simulation {
     let footprint_bytes = footprint_bytes(trace);
     let slots = SegmentedLru::slots(trace);
@@ -160,7 +160,7 @@ fn notes(workloads: &[Workload]) -> Vec<String> {
     [policies, traces.join(" ")].into_iter().filter(|note| !note.is_empty()).collect()
 }
 
-/// In points of a hundred, with a sign that zero has not.
+/// Formats a difference of two fractions as signed percentage points. Zero has no sign.
 fn points_above(difference: f64) -> String {
     let text = format!("{:+.1}", difference * 100.0);
     if text.ends_with("0.0") && text.len() == 4 { "0.0".to_owned() } else { text }
@@ -170,7 +170,7 @@ fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
-/// Without what computing left of a number that was typed in.
+/// Formats a number with at most four decimals and no trailing zeros, which hides floating-point noise.
 fn trimmed(number: f64) -> String {
     let text = format!("{number:.4}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

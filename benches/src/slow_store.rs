@@ -1,4 +1,4 @@
-//! A store with the latency and bandwidth of a distant one, injected in front of any other.
+//! Wraps an object store to simulate the latency and the bandwidth of a remote store.
 
 use std::fmt;
 use std::os::unix::fs::FileExt as _;
@@ -22,18 +22,19 @@ use tokio::time::Instant;
 
 use crate::read_clock::ReadClock;
 
-/// The entries in one response to a listing, as on S3.
+/// Number of entries in one page of a listing, as on S3.
 const PAGE_ENTRIES: usize = 1_000;
-/// A local file is read in pieces of so many bytes. The library would read 8 KiB at a time.
+/// Bytes that are read from a local file at a time. `object_store` itself would read only 8 KiB at a time.
 const FILE_PIECE_BYTES: u64 = 1 << 20;
 
-/// Delays each read by `latency`, and lets `bytes_per_second` through, all readers together. Counts both.
+/// An object store that delays each read by `latency`, and limits all readers together to `bytes_per_second`. It also counts
+/// requests and bytes.
 #[derive(Debug)]
 pub struct SlowStore {
     inner: Arc<dyn ObjectStore>,
     latency: Duration,
     bytes_per_second: Option<u64>,
-    /// When the link is free again.
+    /// The time at which the simulated link finishes its queued transfers.
     link: Arc<Mutex<Instant>>,
     counts: Arc<Counts>,
     clock: ReadClock,
@@ -43,16 +44,16 @@ pub struct SlowStore {
 struct Counts {
     requests: AtomicU64,
     bytes: AtomicU64,
-    /// The lock is held only to add a request or to take all of them.
+    /// The request log, if logging is enabled. The lock is held only to add a request or to take all requests.
     log: Option<std::sync::Mutex<Vec<Request>>>,
 }
 
-/// A request to a [`SlowStore::logged`].
+/// One entry in the request log of a [`SlowStore::logged`] store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// `GET`, `HEAD` or `LIST`.
     pub method: &'static str,
-    /// The object, or the prefix of a listing.
+    /// The path of the object, or the prefix of a listing.
     pub path: Path,
 }
 
@@ -71,19 +72,20 @@ impl SlowStore {
         Self { inner, latency, bytes_per_second, link, counts: Arc::default(), clock: ReadClock::default() }
     }
 
-    /// Also delays and counts each page of a listing, and logs every request. Table formats find their commits by listing.
+    /// Returns this store with logging enabled: it records every request, and also delays and counts each page of a listing.
+    /// That matters for table formats, which find their commits by listing.
     #[must_use]
     pub fn logged(self) -> Self {
         Self { counts: Arc::new(Counts { log: Some(std::sync::Mutex::default()), ..Counts::default() }), ..self }
     }
 
-    /// The requests since the last call, if the store is [`Self::logged`].
+    /// Returns the requests since the last call. The result is empty unless the store is [`Self::logged`].
     pub fn take_log(&self) -> Vec<Request> {
         let Some(log) = &self.counts.log else { return Vec::new() };
         std::mem::take(&mut *log.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The same store over the same link, with the same counts, and a clock of its own.
+    /// Returns a handle that shares this store's data, link and counters, but measures its own reading time.
     #[must_use]
     pub fn view(&self) -> Self {
         Self {
@@ -96,17 +98,18 @@ impl SlowStore {
         }
     }
 
-    /// Requests and bytes since the last call.
+    /// Returns the number of requests and the bytes read since the last call.
     pub fn take_counts(&self) -> (u64, u64) {
         (self.counts.requests.swap(0, Ordering::Relaxed), self.counts.bytes.swap(0, Ordering::Relaxed))
     }
 
-    /// Time during which at least one read through this view was under way.
+    /// Returns the total time during which at least one read through this handle was in flight.
     pub fn reading(&self) -> Duration {
         self.clock.elapsed()
     }
 
-    /// Makes a request before each page of a listing, if the store is [`Self::logged`]. An empty listing has one page.
+    /// Delays and counts one request before each page of a listing, if the store is [`Self::logged`]. An empty listing has
+    /// one page.
     fn paged<T: Send + 'static>(&self, prefix: Option<&Path>, entries: BoxStream<'static, T>) -> BoxStream<'static, T> {
         if self.counts.log.is_none() {
             return entries;
@@ -132,7 +135,8 @@ impl SlowStore {
     }
 }
 
-/// A body in pieces, as a socket delivers it. Collecting it first would cost a reader that streams one more copy than the others.
+/// Streams a response body in pieces, as a socket would deliver it. Collecting the body first would add a copy that
+/// penalizes streaming readers more than others.
 fn pieces(result: GetResult) -> BoxStream<'static, Result<Bytes>> {
     let file = match result.payload {
         GetResultPayload::Stream(body) => return body,
@@ -166,7 +170,7 @@ impl ObjectStore for SlowStore {
         tokio::time::sleep(self.latency).await;
         let is_head = options.head;
         let mut result = self.inner.get_opts(location, options).await?;
-        // `PrefixStore` answers with the path in the store below it.
+        // `PrefixStore` reports the full path in its underlying store, so restore the requested path.
         result.meta.location = location.clone();
         if is_head {
             return Ok(result);
@@ -186,7 +190,7 @@ impl ObjectStore for SlowStore {
                 };
                 tokio::time::sleep_until(arrives).await;
             }
-            // The clock runs as long as the body is held.
+            // Move the guard into the stream, so that the read counts as in flight until the body is dropped.
             pieces(result).inspect(move |_| {
                 let _reading = &reading;
             })

@@ -1,5 +1,5 @@
-//! `sql`: the queries of a suite or of a file through each door of the cache, against plain `DataFusion`, `DuckDB`
-//! and `ClickHouse` over the same Parquet: the same answers, and what they take.
+//! The `sql` command: runs the queries of a suite or a file through each *door* (way to query the cache), and compares the
+//! results and times with plain `DataFusion`, `DuckDB` and `ClickHouse` over the same Parquet files.
 //!
 //! With `--format`, the doors read Iceberg or Delta tables over those files.
 
@@ -36,11 +36,11 @@ use rounds::Rounds;
 use side::{QueryPath, Side};
 use suite::{QuerySet, Suite};
 
-/// The default doors of Iceberg and Delta tables.
+/// The default value of `--doors` for Iceberg and Delta tables.
 const TABLE_DOORS: &str = "flight-sql,duckdb";
-/// The default doors beside server programs.
+/// The default value of `--doors` when `--server-program` is given.
 const PEER_DOORS: &str = "duckdb,duckdb-files,duckdb-tables,clickhouse";
-/// Memory for SQL of a server in this process, which shares the machine with the other sides.
+/// The default SQL memory limit of an in-process server, which shares the machine with the other sides.
 const SQL_MEMORY: ByteSize = ByteSize::gib(1);
 
 /// What is asked, and of whom.
@@ -153,10 +153,10 @@ fn fraction(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "a number from 0 to 1 is needed".to_owned())
 }
 
-/// Asks, compares, prints tables, and writes the report.
+/// Runs the queries, compares the results, prints tables, and writes the report.
 ///
 /// # Errors
-/// Also where a side answered other rows than the reference, once everything was asked.
+/// Besides setup errors, returns an error after all queries have run if a side's rows differed from the reference's.
 pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>> {
     check(&options)?;
     let QuerySet { name, queries } = options.suite.queries(options.query_file.as_deref(), &options.queries)?;
@@ -229,7 +229,7 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
     Err(differences.join("\n").into())
 }
 
-/// Refuses options that do not go together.
+/// Rejects combinations of options that are incompatible.
 fn check(options: &Options) -> Result<(), String> {
     if options.kill && options.servers == 1 {
         return Err("--kill needs several --servers: one has to go on".to_owned());
@@ -250,7 +250,8 @@ fn check(options: &Options) -> Result<(), String> {
     options.programs.check()
 }
 
-/// Removes the doors of peers that the Python cannot load, unless one is the reference. Prints and returns the reasons.
+/// Removes from `options.doors` the external engines that Python cannot load, except for the reference. Prints and returns
+/// the reasons.
 fn leave_out_missing_peers(options: &mut Options) -> Vec<String> {
     let mut notes = Vec::new();
     for door in options.doors.clone() {
@@ -266,7 +267,8 @@ fn leave_out_missing_peers(options: &mut Options) -> Vec<String> {
     notes
 }
 
-/// The side that stands for the cache, and those that it is held against: the peers and the other server programs.
+/// Returns the side that represents Flightcache, and the sides to compare it with: the external engines and the other server
+/// programs. Returns `None` if there is nothing to compare.
 fn contenders<'a>(sides: &[Side], measured: &'a Sql) -> Option<(&'a SqlSide, Vec<&'a SqlSide>)> {
     let first = |is_it: fn(&Side) -> bool| sides.iter().position(is_it);
     let ours = first(Side::is_program).or_else(|| first(Side::runs_in_server)).or_else(|| first(Side::is_cache))?;

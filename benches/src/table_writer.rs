@@ -56,14 +56,14 @@ pub(crate) struct TableWriter {
     log: Log,
 }
 
-/// What both formats record about the table as a whole.
+/// The table-level properties that both formats record.
 struct Table {
     uuid: u128,
-    /// The URL of its directory, without the closing slash.
+    /// The URL of the table's directory, without a trailing slash.
     location: String,
-    /// The columns of its first file.
+    /// The table's columns, taken from its first file.
     columns: Vec<Column>,
-    /// The name of a date column.
+    /// The name of the date column by which the table is partitioned, if any.
     partition_column: Option<String>,
 }
 
@@ -72,7 +72,7 @@ enum Log {
     Delta(delta::Log),
 }
 
-/// What one commit does.
+/// The change that one commit makes to a table.
 #[derive(Clone, Copy)]
 enum Change<'a> {
     Append(&'a [DataFile]),
@@ -83,7 +83,8 @@ enum Change<'a> {
 type Objects = Vec<(String, Vec<u8>)>;
 
 impl TableWriter {
-    /// A table without commits. With a `partition_column`, each file must hold one date in that column.
+    /// Creates a writer for a new table, which has no commits yet. With a `partition_column`, each file must hold a single
+    /// date in that column.
     pub(crate) fn new(format: TableFormat, store: Arc<dyn ObjectStore>, directory: &str, partition_column: Option<&str>) -> Self {
         let table = Table {
             uuid: random_uuid(),
@@ -111,7 +112,7 @@ impl TableWriter {
         Ok(file)
     }
 
-    /// Commits files.
+    /// Commits the addition of `files` to the table.
     pub(crate) async fn append(&mut self, files: &[DataFile]) -> Result<()> {
         self.commit(Change::Append(files)).await
     }
@@ -145,7 +146,7 @@ impl Table {
     }
 }
 
-/// A UUID of version 4 (RFC 9562, section 5.4).
+/// Returns a random UUID of version 4 (RFC 9562, section 5.4).
 fn random_uuid() -> u128 {
     let version_and_variant: u128 = (0xf << 76) | (0b11 << 62);
     (rand::random::<u128>() & !version_and_variant) | (4 << 76) | (0b10 << 62)

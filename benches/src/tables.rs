@@ -1,6 +1,8 @@
-//! `tables`: what the metadata of a large Iceberg or Delta table costs in footer reads, planning time, store requests and memory.
+//! The `tables` command: measures the footer reads, planning time, store requests and memory that the metadata of a large
+//! Iceberg or Delta table costs.
 //!
-//! Each measurement has a new server. All of them query one partition, except the one of memory, whose query matches no file.
+//! Each measurement uses a new server. All measurements query one partition, except that of memory, whose query matches no
+//! file.
 
 mod events;
 
@@ -29,7 +31,7 @@ use events::Events;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Rounds before the warm ones are timed. Chunks are encoded at their second use.
+/// Number of untimed rounds before the warm rounds. They are needed because chunks are encoded on their second use.
 const WARM_UP_ROUNDS: u16 = 3;
 
 /// The table's shape, and how it is measured.
@@ -55,33 +57,33 @@ pub struct Options {
     pub distance: Distance,
 }
 
-/// A way to ask for the rows that a filter selects.
+/// A kind of request for the rows that a filter selects.
 #[derive(Clone, Copy)]
 enum Call {
     Scan,
     Sql,
-    /// Only `GetFlightInfo` of the scan.
+    /// Only plans the scan with `GetFlightInfo`, and reads no rows.
     Plan,
 }
 
-/// What one call cost.
+/// The time and the store requests that one call took.
 #[derive(Debug)]
 struct Cost {
     elapsed: Duration,
     /// All requests that are not for a data file, listings included.
     metadata_requests: Vec<Request>,
-    /// Data files of the queried partition that were read.
+    /// Number of data files that were read in the queried partition.
     own_files: usize,
-    /// Data files of other partitions that were read.
+    /// Number of data files that were read in other partitions.
     other_files: usize,
 }
 
-/// Medians of warm rounds.
+/// The median times of the warm rounds.
 #[derive(Debug)]
 struct WarmTimes {
-    /// The server may reuse a plan.
+    /// Milliseconds with a repeated filter, for which the server may reuse its plan.
     same_filter_ms: f64,
-    /// Each filter has a constant that the server has not seen.
+    /// Milliseconds with a filter that has a constant which the server has not seen before.
     new_filter_ms: f64,
 }
 
@@ -92,13 +94,13 @@ struct Figures {
     warm_plan: WarmTimes,
     warm_sql: WarmTimes,
     no_match: Cost,
-    /// What the query without a match added to the server's resident bytes.
+    /// Bytes by which the query that matches no file grew the server's cache, which is the memory that the metadata takes.
     metadata_bytes: u64,
     unchanged: Cost,
     refresh: Cost,
 }
 
-/// A server with an empty cache, in front of the table.
+/// A freshly started server over the table, with its clients.
 struct Session {
     server: LocalServer,
     store: Arc<SlowStore>,
@@ -106,10 +108,10 @@ struct Session {
     flight: FlightClient,
 }
 
-/// Writes the table to a store in memory, measures, and prints the figures.
+/// Writes the table to an in-memory store, runs the measurements, and prints the results.
 ///
 /// # Errors
-/// Also if a query returns the wrong number of rows.
+/// Besides setup errors, fails if a query returns the wrong number of rows.
 pub async fn run(options: Options) -> Result<()> {
     let Options { format, files, partitions, commits, distance, .. } = options;
     if partitions.max(commits) > files {
@@ -135,7 +137,7 @@ async fn measure(options: &Options) -> Result<Figures> {
     let warm_sql = session.warm_times(&events, Call::Sql, options.rounds).await?;
     session.stop().await;
 
-    // Only the statistics of each file can tell that no id is negative, so the server must load all manifests.
+    // Only per-file statistics can prove that no id is negative, so the server must load all manifests.
     let mut session = Session::start(options, &events, Freshness::default()).await?;
     let before = session.server.engine().stats().resident_bytes;
     let no_match = session.cost(&events, Call::Scan, "id < 0", 0).await?;
@@ -165,7 +167,7 @@ impl Session {
         Ok(Self { server, store, client, flight: FlightClient::new(channel) })
     }
 
-    /// Makes a call, and checks the number of rows if it returns any.
+    /// Makes one call and returns its cost. Fails if the call returns rows and their number is not `expected_rows`.
     async fn cost(&mut self, events: &Events, call: Call, filter: &str, expected_rows: u64) -> Result<Cost> {
         let started = Instant::now();
         let rows = self.call(call, filter).await?;

@@ -1,4 +1,4 @@
-//! `wire`: what serving cached columns costs, against other servers and clients, each end in a process of its own.
+//! The `wire` command: measures the cost of serving cached columns against other servers and clients, each in its own process.
 //!
 //! ```text
 //!  wire (asks in turn, reads both ends' CPU) ─ process ┬─ end, server  (flightcache, arrow-rs, raw TCP) ─┐
@@ -150,7 +150,7 @@ fn notes(options: &Options) -> Vec<String> {
     ]
 }
 
-/// The one in the middle.
+/// Returns the median of `values` (the upper one for an even count), or NaN if there are none.
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! The traces that are known by name, and those in files: what `replay` plays, `simulate` takes, and `export` writes.
+//! Loads the built-in traces by name, and other traces from files. The commands `replay`, `simulate` and `export` use them.
 
 use std::fs::File;
 use std::io::{BufReader, ErrorKind};
@@ -6,38 +6,39 @@ use std::io::{BufReader, ErrorKind};
 use flightcache_traces::generate::{HotObjects, OnOff, RequestLoad, SequentialScans, bursts, scan_mix, zipf};
 use flightcache_traces::{Access, Error, Trace, original};
 
-/// How large a generated trace is, and of what objects.
+/// Selects the size of a generated trace, and the objects that it reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scale {
-    /// Thousands of objects, which need not exist.
+    /// A large trace for simulations, with thousands of objects that need not exist.
     Simulated,
-    /// The files that `generate` makes, asked for twice a second for a minute: as the original traces, more or less.
+    /// A small trace over the files that `generate` writes. It has two requests per second for a minute, which resembles the
+    /// original traces.
     Files,
 }
 
-/// What generated traces are made of.
+/// The parameters of all generated traces at one scale.
 struct Parameters {
     load: RequestLoad,
-    /// `zipf` and `bursts`.
+    /// The objects of the traces `zipf` and `bursts`.
     hot: HotObjects,
-    /// `scan-mix`: what is asked for between scans, and the scans.
+    /// For `scan-mix`: the objects that are requested between scans, and the scans.
     mixed: (HotObjects, SequentialScans),
-    /// `hot-scan`: a small hot set, and long scans.
+    /// For `hot-scan`: a small hot set, and long scans.
     hot_set: (HotObjects, SequentialScans),
-    /// `shift`: each of the working sets that follow each other.
+    /// For `shift`: the objects of each successive working set.
     shifting: HotObjects,
-    /// `rounds`: objects of each of the sets that follow each other, and how often each set is read.
+    /// For `rounds`: the number of objects in each successive working set, and how many times each set is read.
     rounds: (u64, u64),
-    /// `loop`: how often one such set is read.
+    /// For `loop`: how many times its one working set is read. The set has as many objects as in `rounds`.
     loop_rounds: u64,
-    /// `hot-loops`: objects of the hot set, objects of a table, and tables.
+    /// For `hot-loops`: the number of objects in the hot set, the number of objects in each table, and the number of tables.
     hot_loops: (u64, u64, u64),
     on_off: OnOff,
 }
 
-/// Working sets that follow each other in `shift` and `rounds`.
+/// Number of successive working sets in the traces `shift` and `rounds`.
 const PHASES: u64 = 4;
-/// Rows of each simulated object, of 20 float64 columns: 16 MB.
+/// Number of rows in each simulated object. With 20 float64 columns, that is 16 MB.
 const OBJECT_ROWS: u64 = 100_000;
 const OBJECT_BYTES: u64 = OBJECT_ROWS * original::COLUMNS * size_of::<f64>() as u64;
 
@@ -57,9 +58,10 @@ const SIMULATED: Parameters = {
     }
 };
 
-/// Hot sets are among the small files, and scans are over the large ones, where there are both.
+/// The parameters for `Scale::Files`. In traces with both hot sets and scans, the hot sets use the small files and the scans
+/// use the large files.
 const FILES: Parameters = {
-    // The sizes are those of the files, and filled in when these are known.
+    // The object sizes are placeholders. `of_files` replaces them with the sizes of the real files.
     let hot = HotObjects { objects: SMALL_FILES + LARGE_FILES, exponent: 1.0, object_bytes: 0 };
     let scans = SequentialScans { share: 0.3, length: 5, objects: LARGE_FILES, object_bytes: 0 };
     Parameters {
@@ -79,13 +81,13 @@ const FILES: Parameters = {
 };
 const SMALL_FILES: u64 = 9;
 const LARGE_FILES: u64 = 10;
-/// Of each of the sets that follow each other.
+/// Number of files in each successive working set.
 const SET_FILES: u64 = 4;
 
-/// A trace that is made by a generator.
+/// A built-in synthetic trace, with the function that generates it.
 struct Synthetic {
     name: &'static str,
-    /// What it is, simulated and on files.
+    /// The trace's description for `Scale::Simulated` and for `Scale::Files`.
     about: [&'static str; 2],
     generate: fn(&Parameters) -> flightcache_traces::Result<Trace>,
 }
@@ -136,7 +138,7 @@ const SYNTHETIC: [Synthetic; 8] = [
         about: ["as zipf, in bursts of 2 s, 8 s apart", "as zipf, in bursts of 2 s, 8 s apart"],
         generate: |of| {
             let OnOff { mean_on_s, mean_off_s } = of.on_off;
-            // In the mean as many a second as the others.
+            // Raise the rate during bursts, so that the mean rate equals that of the other traces.
             let rate_per_s = of.load.rate_per_s * (mean_on_s + mean_off_s) / mean_on_s;
             bursts(RequestLoad { rate_per_s, ..of.load }, of.hot, of.on_off)
         },
@@ -162,56 +164,56 @@ const SYNTHETIC: [Synthetic; 8] = [
     },
 ];
 
-/// A trace to run.
+/// A trace with its name and description.
 pub struct Workload {
-    /// Its name, or its file.
+    /// The name of a built-in trace, or the path of a trace file.
     pub name: String,
-    /// What it is.
+    /// A short description of the trace.
     pub about: String,
-    /// Whether a generator made it.
+    /// Whether the trace was generated rather than recorded.
     pub is_synthetic: bool,
-    /// Its accesses.
+    /// The requests of the trace.
     pub trace: Trace,
 }
 
-/// Why there is no such trace.
+/// An error from loading a trace.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkloadError {
-    /// Neither known nor a file.
+    /// The name is neither a built-in trace nor an existing file.
     #[error("unknown trace '{name}': no such file, and the known ones are {}", known().join(", "))]
     Unknown {
-        /// What was asked for.
+        /// The requested name.
         name: String,
     },
     /// The file cannot be opened.
     #[error("cannot read trace {path}: {source}")]
     Open {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file cannot be read to its end, or is no trace.
+    /// The trace could not be read, parsed or generated.
     #[error("{name}: {source}")]
     Trace {
-        /// The trace.
+        /// The name or path of the trace.
         name: String,
-        /// Why, with the line.
+        /// The underlying error, which includes the line number if there is one.
         source: Error,
     },
 }
 
-/// All known traces: the original ones, then synthetic ones.
+/// Returns all built-in traces: first the original traces, and then the synthetic traces.
 pub fn all(scale: Scale) -> Result<Vec<Workload>, WorkloadError> {
     known().into_iter().map(|name| workload(name, scale)).collect()
 }
 
-/// The original traces.
+/// Returns the original traces of Flightcache's predecessor.
 pub fn originals() -> Vec<Workload> {
     original::all().map(|(name, trace)| original_workload(name, trace)).into()
 }
 
-/// A trace by its name, or from a file of JSON Lines.
+/// Loads the built-in trace `name`, or else reads the JSON Lines file at that path.
 pub fn workload(name: &str, scale: Scale) -> Result<Workload, WorkloadError> {
     let in_trace = |source| WorkloadError::Trace { name: name.to_owned(), source };
     if let Some((_, trace)) = original::all().into_iter().find(|(known, _)| *known == name) {
@@ -242,18 +244,18 @@ fn known() -> Vec<&'static str> {
     original::all().iter().map(|(name, _)| *name).chain(SYNTHETIC.iter().map(|synthetic| synthetic.name)).collect()
 }
 
-/// A set of objects, read from the first to the last again and again.
+/// Generates a trace that reads one set of objects in order, several times over.
 fn rounds(of: &Parameters) -> Trace {
     let (objects, rounds) = of.rounds;
     in_order(of, (0..rounds).flat_map(|_| numbered("", 0..objects)))
 }
 
-/// Names of objects, which count from 1.
+/// Returns the file names of the objects with the given indexes. The numbers in the names start at 1.
 fn numbered(prefix: &'static str, objects: std::ops::Range<u64>) -> impl Iterator<Item = String> {
     objects.map(move |object| format!("{prefix}{}.parquet", object + 1))
 }
 
-/// One request for each name, at even intervals.
+/// Builds a trace with one request for each name, at even intervals.
 fn in_order(of: &Parameters, names: impl Iterator<Item = String>) -> Trace {
     let gap_us = 1e6 / of.load.rate_per_s;
     let access =
@@ -261,7 +263,7 @@ fn in_order(of: &Parameters, names: impl Iterator<Item = String>) -> Trace {
     Trace { accesses: (0..).zip(names).map(access).collect() }
 }
 
-/// The same with files that `generate` makes in place of the objects.
+/// Maps the objects of `trace` to the files that `generate` writes, and sets their real sizes.
 fn of_files(mut trace: Trace) -> Trace {
     for access in &mut trace.accesses {
         if let Some(number) = file(&access.url)
@@ -273,7 +275,8 @@ fn of_files(mut trace: Trace) -> Trace {
     trace
 }
 
-/// The number of an object's file: a table that is scanned is the large ones, and sets follow each other.
+/// Returns the number of the file that stands for `object`. Scanned objects map to the large files, and successive working
+/// sets map to consecutive ranges of files.
 fn file(object: &str) -> Option<u64> {
     let object = object.strip_suffix(".parquet")?;
     let number = |text: &str| text.parse::<u64>().ok();
@@ -286,7 +289,7 @@ fn file(object: &str) -> Option<u64> {
     }
 }
 
-/// One trace after the other, each with objects and requests of its own.
+/// Concatenates traces in time. The objects of each trace get a distinct prefix, and its requests get distinct numbers.
 fn in_turn(phases: Vec<Trace>) -> Trace {
     let (mut accesses, mut start_us, mut requests) = (Vec::new(), 0, 0);
     for (index, phase) in (1..).zip(phases) {

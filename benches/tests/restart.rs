@@ -1,4 +1,4 @@
-//! `flightcache-bench restart` and `disk-index` as they are run, on so little that their figures say nothing.
+//! Smoke tests that run `flightcache-bench restart` and `disk-index` on inputs too small for meaningful measurements.
 
 use std::process::Command;
 
@@ -11,13 +11,13 @@ fn caches_are_killed_and_come_back() {
         .unwrap();
     let (told, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{errors}");
-    // Behind the table of what was running.
+    // Skip the steady-state table, which is printed first.
     let (_, killed) = told.split_once("found before").unwrap_or_else(|| panic!("{told}"));
     let line = |name: &str| {
         let line = killed.lines().find(|line| line.trim_start().starts_with(name)).unwrap_or_else(|| panic!("{told}"));
         line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>()
     };
-    // All is found before either is killed. Memory is gone afterwards, files are not.
+    // Both sides have only hits before the kill. The kill loses the cache in memory, but not the files on disk.
     let (server, files) = (line("flightcache, no disk"), line("whole files on disk"));
     assert_eq!((server[1], files[1]), ("100.0 %", "100.0 %"), "{told}");
     assert!(server[5].ends_with("iB") && server[5] != "0 B", "{told}");

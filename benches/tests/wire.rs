@@ -1,4 +1,4 @@
-//! `flightcache-bench wire` as it is run, on tables so small that its figures say nothing.
+//! A smoke test that runs `flightcache-bench wire` on tables too small for meaningful measurements.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ fn all_sides_read_the_same_and_are_reported() {
     let place = std::env::temp_dir().join(format!("flightcache-wire-{}", std::process::id()));
     std::fs::create_dir(&place).unwrap();
     let (json, html) = (place.join("wire.json"), place.join("wire.html"));
-    // Without pyarrow, which is not everywhere.
+    // Run without pyarrow, which is not installed everywhere.
     let output = Command::new(env!("CARGO_BIN_EXE_flightcache-bench"))
         .args([
             "wire", "--rows", "20000", "--bytes", "1KiB", "--rounds", "1", "--tables", "--small", "--rss", "--python", "false",
@@ -20,10 +20,11 @@ fn all_sides_read_the_same_and_are_reported() {
     let wire: serde_json::Value = serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap();
     let wire = &wire["wire"];
     let points = wire["points"].as_array().unwrap();
-    // Our server answering chunks and Arrow, plainly and within TLS, raw TCP, and three of arrow-rs with two sizes of batches, for three tables.
+    // For each of three tables: Flightcache sending chunks and Arrow, each with and without TLS; raw TCP; and three arrow-rs
+    // configurations with two batch sizes each.
     assert_eq!(points.len(), 3 * (2 * 2 + 1 + 3 * 2));
     assert!(points.iter().all(|point| point["gib_per_s"].as_f64().unwrap() > 0.0));
-    // Our server three times, by DoGet, by DoExchange and within TLS, and arrow-rs.
+    // Four sides: Flightcache with DoGet, with DoExchange and with TLS, and arrow-rs.
     assert_eq!(wire["rates"].as_array().unwrap().len(), 4 * 3);
     let memory = |bytes: &str| wire["memory"][bytes].as_u64().unwrap();
     assert!(memory("accounted_bytes") > 20_000 * 150 && memory("encoded_bytes") > 1 << 20, "{}", wire["memory"]);

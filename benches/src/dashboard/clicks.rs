@@ -1,13 +1,14 @@
-//! Six panels, and the clicks of a viewer on them. Each click makes statements that nobody sent before.
+//! Defines six panels and the clicks that a viewer makes on them. Each click produces statements that have not been sent
+//! before.
 
 use super::panels::Window;
 
-/// An aggregate by some keys. `$bucket` in a key stands for [`Click::bucket`].
+/// A panel that shows aggregates grouped by some keys. `$bucket` in a key stands for [`Click::bucket`].
 pub(super) struct ClickPanel {
     pub(super) name: &'static str,
     keys: &'static [&'static str],
     aggregates: [&'static str; 3],
-    /// It shows only the first ten groups, in the order of the first aggregate.
+    /// Whether the panel shows only the top ten groups, ordered by the first aggregate.
     is_top_list: bool,
 }
 
@@ -36,13 +37,13 @@ pub(super) struct Click {
     filter: Option<&'static str>,
     bucket: &'static str,
     max_keys: usize,
-    /// Positions in [`ClickPanel::aggregates`].
+    /// The aggregates that each panel shows, as indexes into [`ClickPanel::aggregates`].
     aggregates: &'static [usize],
-    /// The direction of a top list.
+    /// The sort direction of a top-ten panel, `ASC` or `DESC`.
     direction: &'static str,
 }
 
-/// The panels before any click.
+/// The initial state of the panels, before any click.
 pub(super) const OPENING: Click = Click { filter: None, bucket: "hour", max_keys: 2, aggregates: &[0, 1, 2], direction: "DESC" };
 
 const fn pick(filter: &'static str) -> Click {
@@ -53,7 +54,7 @@ const fn drill(bucket: &'static str, max_keys: usize, aggregates: &'static [usiz
     Click { filter: None, bucket, max_keys, aggregates, direction }
 }
 
-/// Series of clicks, by name. The clicks of a series use the same columns.
+/// The named series of clicks. All clicks of one series use the same columns.
 pub(super) const SERIES: [(&str, [Click; 7]); 3] = [
     (
         "a country",
@@ -93,7 +94,7 @@ pub(super) const SERIES: [(&str, [Click; 7]); 3] = [
     ),
 ];
 
-/// The parts of a series that are reported apart. The last one has all clicks from the third.
+/// The names of the stages of a series that are reported separately. The last stage covers the third and all later clicks.
 pub(super) const STAGES: [&str; 3] = ["first click", "second click", "later clicks"];
 
 impl ClickPanel {

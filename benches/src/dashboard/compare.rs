@@ -7,7 +7,8 @@ use arrow::error::ArrowError;
 
 use crate::query_result::QueryResult;
 
-/// The first difference, if there is any. Numbers may differ by the fraction `tolerance` of the larger one.
+/// Describes the first difference between two results, or returns `None` if they match. Two numbers may differ by the
+/// fraction `tolerance` of the larger number.
 pub(super) fn difference(found: &QueryResult, expected: &QueryResult, tolerance: f64) -> Result<Option<String>, ArrowError> {
     let found = rows(found)?;
     let expected = rows(expected)?;
@@ -31,7 +32,8 @@ pub(super) fn difference(found: &QueryResult, expected: &QueryResult, tolerance:
     Ok(None)
 }
 
-/// The batches' own types count: beside `count(DISTINCT)`, `DataFusion` returns a sum of decimals with more digits than it announces.
+/// Concatenates the batches of a result, using their own schema rather than the announced schema. In a query with
+/// `count(DISTINCT)`, `DataFusion` returns a sum of decimals with more digits than it announces.
 fn rows(result: &QueryResult) -> Result<RecordBatch, ArrowError> {
     concat_batches(result.batches.first().map_or(&result.schema, RecordBatch::schema_ref), &result.batches)
 }

@@ -1,4 +1,4 @@
-//! The ratios between sides that a run reports.
+//! Builds the summary sentences of a run, which give the speed ratios between the compared engines (*sides*).
 
 use super::clicks::{SERIES, STAGES};
 use super::panels::PanelKind;
@@ -10,7 +10,8 @@ fn figures<'a>(phase: &'a DashboardPhase, side: &Side) -> Option<&'a DashboardSi
     phase.sides.iter().find(|figures| figures.name == side.name)
 }
 
-/// The servers against the peers for one viewer, and the cost of reuse.
+/// Returns sentences that compare each server with the other engines for one viewer, and that state the overhead of result
+/// reuse.
 pub(super) fn of_refreshes(dashboard: &Dashboard, sides: &[Side]) -> Vec<String> {
     let phase = |name: &str| dashboard.phases.iter().find(|phase| phase.name == name);
     let against_peer = |ours: &Side, peer: &Side| {
@@ -43,7 +44,8 @@ pub(super) fn of_refreshes(dashboard: &Dashboard, sides: &[Side]) -> Vec<String>
     lines
 }
 
-/// For each series, the first program's sides that reuse: against the peers, against reuse off, and against the other programs.
+/// Returns sentences on each series of clicks. They compare the first server program, with result reuse on, against the
+/// other engines, against itself with reuse off, and against the other server programs.
 pub(super) fn of_clicks(clicks: &Dashboard, sides: &[Side]) -> Vec<String> {
     let Some(first) = sides.iter().find(|side| side.is_server()) else { return Vec::new() };
     let reuses = |side: &&Side| side.program == first.program && matches!(side.kind, SideKind::ReuseOn | SideKind::WarmRule);

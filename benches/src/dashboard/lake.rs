@@ -23,13 +23,14 @@ use super::rows::{self, EventGenerator, START_US};
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 type Result<T> = std::result::Result<T, Error>;
 
-/// Part of the directory's name. Raise it when the rows change, so that no run takes files of another generator.
+/// Version of the data generator, which is part of the directory's name. Increment it when the generated rows change, so
+/// that no run uses outdated files.
 const GENERATION: u32 = 1;
-/// The rows at the start span 26 hours, so a window of a day has both its edges within the table.
+/// Microseconds that the initial rows span. With 26 hours, both ends of a one-day window fall within the table.
 const HISTORY_US: u64 = 26 * 3_600_000_000;
-/// Those rows lie in files of about so many, and in two files at least.
+/// Approximate number of rows in each initial file. There are always at least two initial files.
 const FILE_ROWS: u64 = 500_000;
-/// A new file has this part of the rows at the start, which is about four minutes.
+/// Each appended file has the initial row count divided by this number, which is about four minutes of events.
 const APPENDED_PART: u64 = 400;
 const ROW_GROUP_ROWS: u64 = 128 << 10;
 pub(super) const TENANTS_FILE: &str = "tenants.parquet";
@@ -38,12 +39,13 @@ pub(super) struct Lake {
     generated: PathBuf,
     store: TempDir,
     history_rows: u64,
-    /// The files of `events` at the moment, by the ids of their rows, in order.
+    /// The current files of the table `events` in order, each given by the range of its row ids.
     files: Vec<Range<u64>>,
 }
 
 impl Lake {
-    /// Generates what `data` lacks of a table of `rows` rows and of `appends` more files. The store then has the table without those.
+    /// Creates a store whose table has `rows` rows. Generates the files that are missing from `data`, including `appends`
+    /// extra files that are not in the store until they are appended.
     pub(super) fn create(data: &Path, rows: u64, appends: u64) -> Result<Self> {
         let generated = std::path::absolute(data)?.join(format!("events-{GENERATION}-{rows}"));
         std::fs::create_dir_all(&generated).map_err(|error| format!("--data {}: {error}", data.display()))?;
@@ -63,17 +65,17 @@ impl Lake {
         Ok(lake)
     }
 
-    /// The store.
+    /// Returns the directory that serves as this run's object store.
     pub(super) fn directory(&self) -> &Path {
         self.store.path()
     }
 
-    /// The files of `events`, relative to the store.
+    /// Returns the paths of the current files of `events`, relative to the store.
     pub(super) fn keys(&self) -> impl Iterator<Item = String> {
         self.files.iter().map(key)
     }
 
-    /// When the last row arrived.
+    /// Returns the arrival time of the newest row, in microseconds since the Unix epoch.
     pub(super) fn now_us(&self) -> i64 {
         START_US + self.end() as i64 * self.step_us()
     }
@@ -90,7 +92,7 @@ impl Lake {
         Ok(path)
     }
 
-    /// Replaces the appended files, and the last one before them, by one file of the same rows.
+    /// Replaces the appended files and the last initial file with a single file that has the same rows.
     pub(super) fn compact(&mut self) -> Result<()> {
         let merged = self.files.split_off(self.files.partition_point(|ids| ids.end < self.history_rows));
         let ids = merged[0].start..merged[merged.len() - 1].end;
@@ -125,7 +127,7 @@ impl Lake {
         Ok(path)
     }
 
-    /// Writes files, on all cores.
+    /// Generates the files with the given ranges of row ids, using all cores.
     fn generate(&self, files: &[Range<u64>]) -> Result<()> {
         eprintln!("generating {} files in {}", files.len(), self.generated.display());
         let generator = EventGenerator::new(self.history_rows, self.step_us())?;
@@ -154,7 +156,7 @@ fn key(ids: &Range<u64>) -> String {
     format!("events/{}", file_name(ids))
 }
 
-/// Writes a file under another name first, so that an interrupted run leaves no half of one.
+/// Writes a Parquet file under a temporary name and then renames it, so that an interrupted run leaves no partial file.
 fn write(path: &Path, mut batches: impl Iterator<Item = Result<RecordBatch>>) -> Result<()> {
     let first = batches.next().ok_or("a file of no rows")??;
     let properties = WriterProperties::builder()

@@ -1,13 +1,13 @@
-//! The panels of the dashboard, and the windows that they look at.
+//! The panels of the dashboard, and the time windows that they query.
 
 use std::time::Duration;
 
 use arrow::temporal_conversions::timestamp_us_to_datetime;
 
-/// How far back a panel looks.
+/// The length of the time window that each panel queries.
 const WINDOW: Duration = Duration::from_hours(24);
 
-/// What a server can reuse of a panel.
+/// Classifies a panel's statement by which results a server can reuse for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PanelKind {
     /// Filters and exact aggregates of few groups.
@@ -31,28 +31,29 @@ impl PanelKind {
     }
 }
 
-/// By which fraction numbers of two results may differ.
+/// The maximum relative difference that is allowed between numbers in two results.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerance {
-    /// Between two sides that run `DataFusion`.
+    /// The tolerance when both results come from `DataFusion`.
     pub(super) same_engine: f64,
     pub(super) other_engine: f64,
 }
 
-/// Sums of floats depend on the order of their terms.
+/// The tolerance for exact aggregates. It is not zero, because a sum of floats depends on the order of its terms.
 pub(super) const EXACT: Tolerance = Tolerance { same_engine: 1e-9, other_engine: 1e-9 };
-/// A `HyperLogLog` does not depend on the order of its rows. `DuckDB`'s has 64 registers, which make a standard error of 13 %.
+/// The tolerance for approximate distinct counts. A `HyperLogLog` does not depend on the order of its rows, but `DuckDB`'s
+/// has only 64 registers, which gives a standard error of 13 %.
 const DISTINCT: Tolerance = Tolerance { same_engine: 0.0, other_engine: 0.5 };
-/// A t-digest does depend on it.
+/// The tolerance for approximate percentiles. A t-digest depends on the order of its rows, even within one engine.
 const PERCENTILE: Tolerance = Tolerance { same_engine: 0.05, other_engine: 0.05 };
 
-/// A statement whose rows have one order.
+/// A dashboard panel. Its statement returns rows in a deterministic order, so that results can be compared.
 #[derive(Debug)]
 pub(super) struct Panel {
     pub(super) name: &'static str,
     pub(super) kind: PanelKind,
     pub(super) tolerance: Tolerance,
-    /// `$window` stands for the conditions of a [`Window`].
+    /// The statement, in which `$window` stands for the conditions of a [`Window`].
     sql: &'static str,
 }
 
@@ -143,12 +144,13 @@ pub(super) const PANELS: [Panel; 12] = [
     },
 ];
 
-/// The rows that a viewer looks at.
+/// The time window that a viewer queries, with an optional extra filter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
-    /// In microseconds since 1970. It is aligned with no bucket and no file.
+    /// The end of the window, in microseconds since the Unix epoch. It is not aligned with any time bucket or file.
     pub(super) end_us: i64,
-    /// Leaves out the rows with this value of `bytes`. Statistics cannot prove that, so each value makes a new filter for every row group.
+    /// If set, adds the filter `bytes <> value`. Statistics cannot decide that filter, so each new value gives every row
+    /// group a filter that it has not seen before.
     pub(super) without_bytes: Option<i64>,
 }
 

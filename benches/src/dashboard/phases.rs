@@ -1,4 +1,5 @@
-//! The phases of a run. In each the sides take turns, and their results are compared once all have had theirs.
+//! The phases of a run. In each phase the compared engines (*sides*) run the same statements in turn, and then their results
+//! are compared.
 
 use std::time::Duration;
 
@@ -18,9 +19,9 @@ use crate::wire::median;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// The windows of two viewers are so far apart, so that no statement occurs twice.
+/// Microseconds by which each new time window is shifted from the previous window, so that no statement occurs twice.
 const VIEWER_OFFSET_US: i64 = 137_003;
-/// Well within the values of `bytes` in every row group.
+/// The base for the values of `Window::without_bytes`. It lies well within the range of `bytes` in every row group.
 const FIRST_WITHOUT_BYTES: i64 = 8_000;
 
 pub(super) const ONE_VIEWER: &str = "1 viewer";
@@ -41,10 +42,10 @@ pub enum Phase {
     Clicks,
 }
 
-/// What one side took in a phase.
+/// The times that one side took during a phase.
 #[derive(Clone, Default)]
 struct Times {
-    /// By panel.
+    /// For each panel, the time of each of its statements in milliseconds.
     panels_ms: Vec<Vec<f64>>,
     turns_ms: Vec<f64>,
     cpu: Duration,
@@ -54,17 +55,17 @@ pub(super) struct Run {
     pub(super) lake: Lake,
     pub(super) sides: Vec<Side>,
     freshness: Freshness,
-    /// Turns so far. It rotates the order of the sides.
+    /// Number of turns so far, used to rotate the order in which the sides run.
     turns: usize,
-    /// Windows so far.
+    /// Number of time windows created so far, used to make each window unique.
     windows: i64,
-    /// What makes the run fail in the end.
+    /// Descriptions of failed statements and of differing results. If there are any, the run fails at its end.
     pub(super) differences: Vec<String>,
 }
 
 /// One statement of a panel.
 struct Request {
-    /// The panel's position in its dashboard.
+    /// The index of the panel in its dashboard.
     panel: usize,
     name: &'static str,
     tolerance: Tolerance,
@@ -82,13 +83,13 @@ impl Run {
         Self { lake, sides, freshness, turns: 0, windows: 0, differences: Vec::new() }
     }
 
-    /// One refresh that is not timed. It fills the caches, and has the servers encode their chunks.
+    /// Runs one untimed refresh, which fills the caches and makes the servers encode their chunks.
     pub(super) async fn warm_up(&mut self) -> Result<()> {
         let viewers = self.viewers(1, PANELS.len());
         self.take_turns("the warm-up", &viewers, |_| true, &mut self.no_times(PANELS.len())).await
     }
 
-    /// Refreshes for one viewer, each after a new file.
+    /// Measures `refreshes` refreshes for one viewer, and appends a file before each.
     pub(super) async fn one_viewer(&mut self, refreshes: u16) -> Result<DashboardPhase> {
         let name = ONE_VIEWER;
         let mut times = self.no_times(PANELS.len());
@@ -100,13 +101,13 @@ impl Run {
         Ok(self.phase(name, &times))
     }
 
-    /// One refresh after the newest files were merged, and a new one was added.
+    /// Merges the newest files, appends a file, and measures one refresh.
     pub(super) async fn after_compaction(&mut self) -> Result<DashboardPhase> {
         tokio::task::block_in_place(|| self.lake.compact()).map_err(|error| error.to_string())?;
         Ok(DashboardPhase { name: "1 viewer, after a compaction".to_owned(), ..self.one_viewer(1).await? })
     }
 
-    /// One refresh after a new file, for `count` viewers at once who look at `panels` panels each.
+    /// Appends a file, and measures one refresh by `count` concurrent viewers who each query `panels` panels.
     pub(super) async fn many_viewers(&mut self, count: usize, panels: usize) -> Result<DashboardPhase> {
         let name = format!("{count} viewers");
         let mut times = self.no_times(PANELS.len());
@@ -116,8 +117,11 @@ impl Run {
         Ok(self.phase(&name, &times))
     }
 
-    /// Each statement has a filter of its own, so a server pays for keeping results and gains nothing. Only servers take part. They take
-    /// turns panel by panel, since the difference is smaller than the machine's drift.
+    /// Measures the overhead of result reuse. Each statement has a unique filter, so a server pays for keeping results and
+    /// gains nothing.
+    ///
+    /// Only servers take part. They alternate after each panel, because the overhead is smaller than the drift of the
+    /// machine's speed.
     pub(super) async fn nothing_repeats(&mut self, rounds: u16) -> Result<DashboardPhase> {
         let name = NOTHING_REPEATS;
         let mut times = self.no_times(PANELS.len());
@@ -135,13 +139,14 @@ impl Run {
         Ok(self.phase(name, &times))
     }
 
-    /// Shows the panels of the clicks without a filter, which is not timed.
+    /// Runs the click panels once in their initial, unfiltered state. This is not timed.
     pub(super) async fn open_click_panels(&mut self) -> Result<()> {
         self.encode_chunks().await?;
         self.click("the opening", OPENING, &mut self.no_times(CLICK_PANELS.len())).await
     }
 
-    /// One series of clicks, as a phase for each of [`STAGES`]. The window slides from click to click, and no file is added.
+    /// Measures one series of clicks, and returns a phase for each of [`STAGES`]. The time window slides from click to
+    /// click, and no file is added.
     pub(super) async fn clicks(&mut self, series: &str, clicks: &[Click]) -> Result<Vec<DashboardPhase>> {
         let mut stages = STAGES.map(|stage| (format!("{series}: {stage}"), self.no_times(CLICK_PANELS.len())));
         for (at, &click) in clicks.iter().enumerate() {
@@ -163,7 +168,8 @@ impl Run {
         self.take_turns(phase, &[requests.collect()], |_| true, times).await
     }
 
-    /// A reused result is no use of its chunks, so without this the newest ones may be encoded on one side only.
+    /// Makes every server encode all its chunks. A reused result does not count as a use of its chunks, so without this step
+    /// the newest chunks might be encoded on only one side.
     async fn encode_chunks(&self) -> Result<()> {
         for side in self.sides.iter().filter(|side| side.is_server()) {
             side.use_chunks().await?;
@@ -176,7 +182,7 @@ impl Run {
         self.sides.iter().any(|side| side.kind == kind)
     }
 
-    /// Adds a file, and waits until no server may use a listing that lacks it.
+    /// Appends a file, and waits until every cached listing that lacks the file has expired.
     async fn append(&mut self) -> Result<()> {
         let appended = self.lake.append().map_err(|error| error.to_string())?;
         let listed_by = Instant::now() + self.freshness.listing_ttl();
@@ -192,7 +198,8 @@ impl Run {
         Window { end_us: self.lake.now_us() - self.windows * VIEWER_OFFSET_US, without_bytes: None }
     }
 
-    /// Each viewer has a window of its own, and begins with the panel after the last one of the viewer before.
+    /// Returns the requests of `count` viewers. Each viewer has its own time window and queries `panels` panels, starting
+    /// after the last panel of the previous viewer.
     fn viewers(&mut self, count: usize, panels: usize) -> Vec<Vec<Request>> {
         let viewer = |at: usize| {
             let window = self.next_window();
@@ -224,7 +231,7 @@ impl Run {
             let side = &mut self.sides[at];
             let cpu = side.cpu();
             let SessionResults { results, elapsed } = side.run(&statements).await?;
-            // What a server does after its last response counts as its processor time.
+            // Work that a server does after its last response also counts towards its CPU time.
             if side.is_server() && requests.len() > 1 {
                 until_idle(|| side.cpu()).await;
             }
@@ -246,7 +253,7 @@ impl Run {
         Ok(())
     }
 
-    /// Compares the results of one statement, by side, with that of the first side.
+    /// Compares each side's result of one statement with the first side's result, and records any difference.
     fn compare(&mut self, phase: &str, request: &Request, results: &[(usize, &QueryResult)]) -> Result<()> {
         let Some(((first, expected), others)) = results.split_first() else { return Ok(()) };
         let first = &self.sides[*first];

@@ -25,18 +25,18 @@ const MINUTE_US: i64 = 60_000_000;
 const MAX_POOL_VALUES: u64 = 1 << 18;
 const TENANTS: i32 = 500;
 
-/// Makes the rows of `events`. The same arguments make the same rows.
+/// Generates the rows of the table `events`. The same arguments always give the same rows.
 pub(super) struct EventGenerator {
-    /// The time between two rows.
+    /// Microseconds between the arrivals of two consecutive rows.
     step_us: i64,
     columns: Vec<(&'static str, ArrayRef)>,
-    /// By how much rows are late: 2 % of them, by up to 15 minutes.
+    /// A pool of arrival delays in microseconds, in which 2 % of the rows are up to 15 minutes late.
     delays_us: ArrayRef,
-    /// The same, and 0.2 % by up to 6 hours.
+    /// Like `delays_us`, but another 0.2 % of the rows are up to 6 hours late.
     long_delays_us: ArrayRef,
 }
 
-/// Draws the values of pools.
+/// Fills the pools of random values from which the columns are drawn.
 struct Sampler {
     random: StdRng,
     values: usize,
@@ -47,7 +47,7 @@ impl Sampler {
         (0..self.values).map(|_| value(&mut self.random)).collect()
     }
 
-    /// The first names are the most frequent. The fraction `nulls` of the values is NULL.
+    /// Returns a pool of `names` in which earlier names are more frequent, and the fraction `nulls` of the values is NULL.
     fn names(&mut self, names: impl IntoIterator<Item = impl AsRef<str>>, nulls: f64) -> Result<ArrayRef> {
         let names: StringArray = names.into_iter().map(Some).collect();
         let count = arrow::array::Array::len(&names) as u32;
@@ -74,12 +74,12 @@ impl Sampler {
     }
 }
 
-/// A number below `count`, more often a small one.
+/// Returns a random number below `count`, skewed towards small numbers.
 fn skewed(random: &mut StdRng, count: u32) -> u32 {
     (random.random::<f64>().powi(2) * f64::from(count)) as u32
 }
 
-/// About log-normal, around `median`.
+/// Returns a random number from a roughly log-normal distribution with the given `median`.
 fn long_tailed(random: &mut StdRng, median: f64) -> f64 {
     let sum = random.random::<f64>() + random.random::<f64>() + random.random::<f64>();
     median * ((sum - 1.5) * 2.4).exp()
@@ -95,7 +95,7 @@ fn status(random: &mut StdRng) -> i32 {
 }
 
 impl EventGenerator {
-    /// For a table of about `rows` rows, `step_us` apart.
+    /// Creates a generator for a table of about `rows` rows that arrive `step_us` microseconds apart.
     pub(super) fn new(rows: u64, step_us: i64) -> Result<Self> {
         let mut sampler = Sampler { random: StdRng::seed_from_u64(7), values: rows.clamp(1, MAX_POOL_VALUES) as usize };
         let endpoint =
@@ -123,7 +123,7 @@ impl EventGenerator {
         Ok(Self { step_us, columns, delays_us: sampler.delays_us(0.0), long_delays_us: sampler.delays_us(0.002) })
     }
 
-    /// The rows with these ids, in the order of their arrival.
+    /// Generates the rows with the given ids, in order of arrival.
     pub(super) fn batch(&self, ids: Range<u64>, has_long_delays: bool) -> Result<RecordBatch> {
         let mut random = StdRng::seed_from_u64(ids.start);
         let rows = (ids.end - ids.start) as usize;
@@ -145,7 +145,7 @@ impl EventGenerator {
     }
 }
 
-/// The dimension table `tenants`.
+/// Generates the dimension table `tenants`.
 pub(super) fn tenants() -> Result<RecordBatch> {
     let text = |value: fn(i32) -> String| Arc::new(StringArray::from_iter_values((0..TENANTS).map(value))) as ArrayRef;
     RecordBatch::try_from_iter([

@@ -1,4 +1,5 @@
-//! Who refreshes the panels: servers with reuse on and off, `DuckDB`, and plain `DataFusion`.
+//! The *sides*, which are the engines that the benchmark compares: servers with reuse on and off, `DuckDB`, and plain
+//! `DataFusion`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::server_program::{RunningProgram, ServerProgram};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// The shortest time between two listings that a warm rule accepts, and its default.
+/// The shortest listing interval that a warm rule accepts. The next constant is a warm rule's default interval.
 const MIN_WARM_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WARM_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -50,7 +51,7 @@ pub enum SideKind {
 pub(super) struct Side {
     pub(super) name: String,
     pub(super) kind: SideKind,
-    /// The label of its server program, if it has one.
+    /// The label of the external server program that this side runs, if any.
     pub(super) program: Option<String>,
     engine: Engine,
     timeout: Duration,
@@ -63,7 +64,7 @@ enum Engine {
     Plain(SessionContext),
 }
 
-/// Starts the sides over the lake as it is. Also returns a note for each side that is left out.
+/// Starts all sides on the current files of `lake`. Also returns an explanatory note for each side that had to be skipped.
 pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, Vec<String>)> {
     let files = place::open(&lake.directory().display().to_string())?;
     let store = || options.distance.apply_logged(Arc::clone(&files)) as Arc<dyn ObjectStore>;
@@ -145,7 +146,7 @@ impl Side {
         matches!(self.engine, Engine::Peer(_))
     }
 
-    /// What computes its results, if that is not this program.
+    /// Returns the version of the side's engine, or `None` if the engine runs in this process.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.engine {
             Engine::Program(program) => Some(&program.version),
@@ -154,7 +155,7 @@ impl Side {
         }
     }
 
-    /// Processor time so far, of the process that computes.
+    /// Returns the CPU time used so far by the process that runs this side's engine.
     pub(super) fn cpu(&self) -> Duration {
         match &self.engine {
             Engine::Program(program) => program.cpu(),
@@ -175,7 +176,8 @@ impl Side {
         self.use_chunks().await
     }
 
-    /// Creates the warm rules, and waits for their first turn. They list twice within the staleness bound.
+    /// Creates a warm rule for each table, and waits until the tables are loaded. The rules list the files twice per
+    /// staleness bound.
     async fn keep_warm(&self, freshness: Freshness) -> Result<()> {
         let Some(client) = self.client() else { return Ok(()) };
         let every = (freshness.listing_ttl() / 2).clamp(MIN_WARM_INTERVAL, MAX_WARM_INTERVAL);
@@ -193,14 +195,15 @@ impl Side {
         Ok(())
     }
 
-    /// Has a server use every chunk of the events once. A chunk's first use loads it, and its second use encodes it.
+    /// Makes a server use every chunk of `events` once. A chunk is loaded on its first use, and encoded on its second.
     pub(super) async fn use_chunks(&self) -> Result<()> {
         let Some(client) = self.client() else { return Ok(()) };
         client.warm(&ScanRequest::new(format!("{SOURCE}events/"))).await?.try_for_each(|_| std::future::ready(Ok(()))).await?;
         Ok(())
     }
 
-    /// Tells the side that the lake has changed, and has the file `appended` now. A server is not told: it lists the files by itself.
+    /// Notifies the side that the file `appended` was added to the lake. A server needs no notice, as it lists the files
+    /// itself.
     pub(super) async fn follow(&mut self, lake: &Lake, appended: &Path) -> Result<()> {
         match &mut self.engine {
             Engine::Peer(peer) if peer.kind == PeerKind::DuckDbTables => peer.insert("events", appended),
@@ -223,7 +226,7 @@ impl Side {
         Ok(())
     }
 
-    /// Runs each viewer's statements in order, and the viewers side by side.
+    /// Runs each viewer's statements in order, with all viewers running concurrently.
     pub(super) async fn run(&mut self, viewers: &[Vec<String>]) -> Result<SessionResults> {
         if let Engine::Peer(peer) = &mut self.engine {
             return peer.run_sessions(viewers);

@@ -12,11 +12,11 @@ use crate::place::Reuse;
 use crate::process::Process;
 use crate::server_program::ServerProgram;
 
-/// A condition that takes longer will not hold.
+/// Maximum time to wait for a condition before the benchmark fails.
 const TIMEOUT: Duration = Duration::from_mins(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A server. Dropping it kills it, and removes its shards.
+/// A server process with a client. Dropping the node kills the process and removes its shards.
 pub(super) struct Node {
     pub(super) client: Client,
     pub(super) process: Process,
@@ -48,7 +48,8 @@ impl Node {
         Ok(self.client.stats().await?.scratch.ok_or("the server has no scratch space")?)
     }
 
-    /// Waits until the server uses less than a quarter of a core, so that its background work slows no other side.
+    /// Waits until the server uses less than a quarter of a core, so that its background work does not slow other
+    /// measurements.
     pub(super) async fn until_idle(&self) -> Result<()> {
         const WINDOW: Duration = Duration::from_millis(100);
         until("the server is idle", async || {
@@ -61,7 +62,7 @@ impl Node {
 }
 
 impl Cluster {
-    /// Starts `count` nodes, and waits until each sees all.
+    /// Starts `count` nodes, and waits until each node sees all the others.
     pub(super) async fn start(options: &Options, count: usize, flags: &[&str]) -> Result<Self> {
         let seed = UdpSocket::bind("127.0.0.1:0")?.local_addr()?.to_string();
         let name = format!("bench-{:x}", rand::random::<u64>());
@@ -97,7 +98,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The size of the shards of all living nodes.
+    /// Returns the total bytes of the shards on all live nodes.
     pub(super) async fn stored_bytes(&self) -> Result<u64> {
         let mut bytes = 0;
         for node in &self.nodes {

@@ -11,10 +11,10 @@ use super::section::Section;
 use super::{Options, Result};
 
 const BLOCK_BYTES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
-/// How long one operation is repeated.
+/// How long an operation is repeated to measure its mean time.
 const SAMPLE_TIME: Duration = Duration::from_millis(30);
 
-/// A code for stripes of one shape. It keeps its tables and buffers between stripes.
+/// A Reed-Solomon codec for fixed numbers and sizes of blocks. It reuses its tables and buffers between stripes.
 trait Code {
     /// Fills the parity blocks.
     fn encode(&mut self, data: &[Vec<u8>], parity: &mut [Vec<u8>]) -> Result<()>;
@@ -98,7 +98,7 @@ pub(super) fn measure(options: &Options) -> Result<Section> {
     Ok(section)
 }
 
-/// The first call builds tables, and is not timed.
+/// Returns the mean time of `operation` in microseconds. The first call is not timed, because it builds lookup tables.
 fn mean_us(mut operation: impl FnMut() -> Result<()>) -> Result<f64> {
     const CALLS_PER_CLOCK_READ: u32 = 16;
     operation()?;

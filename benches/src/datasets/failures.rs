@@ -1,4 +1,4 @@
-//! What a killed node costs: the first read of a dataset, and the time until its shards are rebuilt.
+//! Measures the cost of a killed node: the time of the first read of a dataset, and the time until its shards are rebuilt.
 
 use std::time::Instant;
 
@@ -63,8 +63,10 @@ pub(super) async fn repair(options: &Options, rows: &Rows) -> Result<Section> {
     Ok(section)
 }
 
-/// Puts the dataset, and moves the node with the most data shards to the end: losing parity would cost a read nothing. One read then opens
-/// the connections.
+/// Writes the dataset, and reads it once to open the connections.
+///
+/// Also moves the node with the most bytes of data shards to the end of the list, so that it is the node to be killed.
+/// Losing a parity shard would not slow down a read.
 async fn prepare(cluster: &mut Cluster, rows: &Rows, code: Redundancy) -> Result<()> {
     rows.put(cluster.client(), URL, Some(code)).await?;
     let mut fullest = (0, 0);

@@ -1,4 +1,4 @@
-//! How much one large put grows a new server's resident set, by the kernel's high-water mark.
+//! Measures how much one large put grows the resident memory of a fresh server, using the kernel's high-water mark.
 
 use std::time::Instant;
 

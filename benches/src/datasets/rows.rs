@@ -16,7 +16,7 @@ use crate::data;
 
 const BATCH_ROWS: usize = 16 << 10;
 
-/// A table of at least one row, once or several times over.
+/// The rows to write: a non-empty `table`, repeated `repeats` times.
 pub(super) struct Rows {
     pub(super) table: RecordBatch,
     repeats: usize,
@@ -27,7 +27,7 @@ impl Rows {
         Ok(Self { table: data::typical(rows as usize)?, repeats: 1 })
     }
 
-    /// At least `bytes` of random integers. They repeat too far apart for Parquet to compress them.
+    /// Generates at least `bytes` bytes of random integers. The values repeat too far apart for Parquet to compress them.
     pub(super) fn incompressible(bytes: u64) -> Result<Self> {
         const COLUMNS: u64 = 5;
         let all_rows = bytes.div_ceil(COLUMNS * 8).max(1);
@@ -40,7 +40,7 @@ impl Rows {
         Ok(Self { table: RecordBatch::try_from_iter(columns)?, repeats: all_rows.div_ceil(rows) as usize })
     }
 
-    /// Their size as Arrow, without the spare capacity of buffers.
+    /// Returns the size of all rows as Arrow in bytes, excluding the spare capacity of buffers.
     pub(super) fn bytes(&self) -> Result<f64> {
         let mut bytes = 0;
         for column in self.table.columns() {
@@ -95,7 +95,7 @@ impl Rows {
     }
 }
 
-/// Reads all of a URL.
+/// Reads all batches of the table at `url`.
 pub(super) async fn get(client: &Client, url: &str) -> Result<Vec<RecordBatch>> {
     Ok(client.scan(url).send().await?.collect().await?)
 }

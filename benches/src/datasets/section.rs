@@ -1,4 +1,4 @@
-//! The figures of one part, for the terminal and as JSON.
+//! Collects the results of one measurement, for the terminal and for JSON output.
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use serde::Serialize;
 use crate::output;
 use crate::wire::median;
 
-/// A table with a row for each side.
+/// A table of results, with one row for each configuration (*side*) that was measured.
 #[derive(Serialize)]
 pub(super) struct Section {
     title: String,
     columns: Vec<&'static str>,
-    /// Of each column.
+    /// Number of decimal places to show in each column.
     #[serde(skip)]
     decimals: Vec<usize>,
     sides: Vec<Side>,
@@ -21,18 +21,18 @@ pub(super) struct Section {
 #[derive(Serialize)]
 struct Side {
     name: String,
-    /// The figures of each round, by column. NaN, which is `null` in JSON, stands for none.
+    /// For each round, the value of each column. A missing value is NaN, which becomes `null` in JSON.
     rounds: Vec<Vec<f64>>,
 }
 
 impl Section {
-    /// Each column has a heading, and the decimals that are shown.
+    /// Creates an empty table. Each entry of `columns` is a heading and the number of decimal places to show.
     pub(super) fn new(title: impl Into<String>, columns: &[(&'static str, usize)]) -> Self {
         let (columns, decimals) = columns.iter().copied().unzip();
         Self { title: title.into(), columns, decimals, sides: Vec::new() }
     }
 
-    /// Adds one round of a side.
+    /// Adds the values of one round to the row called `name`.
     pub(super) fn record(&mut self, name: &str, figures: &[f64]) {
         match self.sides.iter_mut().find(|side| side.name == name) {
             Some(side) => side.rounds.push(figures.to_vec()),

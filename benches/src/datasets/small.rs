@@ -1,4 +1,4 @@
-//! Puts, gets and deletes a second of small datasets.
+//! Measures how many small datasets can be written, read and deleted per second.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use super::section::Section;
 use super::{Options, Result};
 
 const ROWS: u32 = 100;
-/// Requests in flight.
+/// The numbers of requests in flight at which the rates are measured.
 const CONCURRENCY: [usize; 2] = [1, 8];
 
 pub(super) async fn measure(options: &Options) -> Result<Section> {
@@ -45,7 +45,7 @@ async fn round(client: &Client, rows: &Rows, urls: &[String], concurrency: usize
     Ok([puts, first_gets, second_gets, deletes])
 }
 
-/// Requests a second, and their results.
+/// Runs `requests`, `concurrency` at a time, and returns the requests per second and their results.
 async fn rate<T, E>(
     requests: impl Iterator<Item = impl Future<Output = std::result::Result<T, E>>>,
     concurrency: usize,

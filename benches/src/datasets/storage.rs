@@ -1,4 +1,4 @@
-//! The bytes that each redundancy stores, as the nodes count them and as their files have them.
+//! Measures the bytes that each redundancy stores, both as the nodes report them and as the size of their files.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ fn file_bytes(cluster: &Cluster) -> u64 {
     cluster.nodes.iter().map(|node| bytes_at(node.directory.path())).sum()
 }
 
-/// The size of a file, or of all files below a directory.
+/// Returns the size in bytes of a file, or of all files below a directory.
 fn bytes_at(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| bytes_at(&entry.path())).sum(),

@@ -1,4 +1,4 @@
-//! One large put to each destination, in turns with pyarrow writing the same Parquet to the same store.
+//! Measures one large put to each destination, alternating with pyarrow writing the same Parquet to the same store.
 
 use std::process::Command;
 use std::time::Instant;
@@ -16,7 +16,7 @@ use crate::process::{self, Process};
 
 const SCRIPT: &str = include_str!("write_parquet.py");
 
-/// One write, until its acknowledgement.
+/// The time that one write took until it was acknowledged, and the size of the Parquet that it wrote.
 #[derive(Clone, Copy, Deserialize)]
 struct Timed {
     seconds: f64,
@@ -42,7 +42,8 @@ impl Pyarrow {
         Ok(Self { process, version })
     }
 
-    /// Writes an object with the row groups and the codec of the one at a URL, and compares both with the rows.
+    /// Has pyarrow write an object with the same row groups and codec as the object at `url`, and check both against the
+    /// rows.
     fn write_like(&mut self, url: &str) -> Result<Timed> {
         self.process.send(&json!({ "like": url }))?;
         self.process.receive()

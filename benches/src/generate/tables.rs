@@ -1,4 +1,5 @@
-//! The tables of the suites `events` and `h2o`. Each value is a function of its row's number, so any part of a table can be made alone.
+//! The tables of the suites `events` and `h2o`. Each value is a function of its row number, so any range of a table can be
+//! generated independently.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,13 +10,13 @@ use arrow::array::{
 };
 use arrow::error::ArrowError;
 
-/// 2026-03-01, in days since 1970. The views are of 30 days from then on.
+/// The first day of the page views, 2026-03-01, in days since the Unix epoch. The views span 30 days.
 const FIRST_DAY: u64 = 20_513;
 const DAY_US: u64 = 86_400_000_000;
 const PAGES: u64 = 10_000;
 const SECTIONS: [&str; 12] =
     ["news", "sport", "culture", "travel", "science", "money", "food", "health", "cars", "games", "style", "weather"];
-/// From a Thursday, as 1970 began.
+/// The weekdays, starting with Thursday because 1970-01-01 was a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
 
 type Columns = Vec<(&'static str, ArrayRef)>;
@@ -37,7 +38,8 @@ impl Table {
     }
 }
 
-/// Some rows of a table, and their random numbers. Those of one `draw` are the same in all tables.
+/// A range of row numbers, with a source of deterministic random numbers. The same row and `draw` (the index of a random
+/// stream) give the same number in every table.
 struct Rows {
     numbers: Range<u64>,
     seed: u64,
@@ -51,7 +53,7 @@ fn mix(mut bits: u64) -> u64 {
 }
 
 impl Rows {
-    /// From 0 to below 1.
+    /// Returns a deterministic random number in `[0, 1)` for the row or key `of` in the random stream `draw`.
     fn fraction(&self, of: u64, draw: u64) -> f64 {
         (mix(self.seed ^ (of << 6 | draw)) >> 11) as f64 / (1_u64 << 53) as f64
     }
@@ -60,7 +62,7 @@ impl Rows {
         (self.fraction(of, draw) * count as f64) as u64
     }
 
-    /// Half of the numbers are in the first eighth of their range.
+    /// Returns a deterministic random number below `count`. Half of the results fall in the first eighth of the range.
     fn skewed(&self, count: u64, of: u64, draw: u64) -> u64 {
         (self.fraction(of, draw).powi(3) * count as f64) as u64
     }
@@ -86,7 +88,8 @@ impl Rows {
     }
 }
 
-/// Page views in the order of their time. There is a visit for each 3 of them, a visitor for each 7, and a URL for each 4.
+/// Returns the tables of the suite `events`. The page views are ordered by time. There is about one visit for every 3 views,
+/// one visitor for every 7, and one URL for every 4.
 pub(super) fn events(views: u64) -> Vec<Table> {
     let visitors = views * 15 / 100 + 1;
     let page_views = move |rows: &Rows| -> Columns {
@@ -149,13 +152,14 @@ pub(super) fn events(views: u64) -> Vec<Table> {
     ]
 }
 
-/// A table to group, and one to join with three others. One in eleven of its keys has no match.
+/// Returns the tables of the suite `h2o`: a table to group, and a fact table to join with three dimension tables. One in
+/// eleven of the fact table's keys has no match.
 pub(super) fn h2o(facts: u64) -> Vec<Table> {
     let label = |key: u64| format!("key{key:09}");
     let many = facts / 100 + 1;
     let [small, medium] = [10, facts / 1_000 + 10];
     let dimension = |name, keys: u64| {
-        // The factor is a prime above any number of rows, so each key comes once.
+        // The factor is a prime larger than any row count, so each key occurs exactly once.
         let key = move |row: u64| row * 2_654_435_761 % keys;
         Table::new(name, keys, move |rows| {
             vec![("key", rows.integers(key)), ("label", rows.texts(|row| label(key(row)))), ("weight", rows.weights(30))]

@@ -1,4 +1,4 @@
-//! When requests are due.
+//! Schedules the times at which requests are sent.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ pub enum Arrivals {
 }
 
 impl Arrivals {
-    /// When each request is due, counted from the start, for as long as `duration`. The first one is due at once.
+    /// Returns the scheduled time of each request within `duration`, as an offset from the start. The first offset is zero.
     pub fn due(self, rate_per_s: f64, duration: Duration, seed: u64) -> impl Iterator<Item = Duration> + Send + 'static {
         let mut random = StdRng::seed_from_u64(seed);
         let mut at_s = 0.0;
         let all = (0_u64..).map(move |request| {
             match self {
-                // Not a sum of intervals: errors would add up.
+                // Compute each time directly, because summing intervals would accumulate rounding errors.
                 Self::Constant => at_s = request as f64 / rate_per_s,
                 Self::Poisson if request == 0 => {}
                 Self::Poisson => at_s -= (1.0 - random.random::<f64>()).ln() / rate_per_s,

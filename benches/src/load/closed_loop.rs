@@ -1,4 +1,5 @@
-//! What a server can do: workers that each wait for their answer before they ask again.
+//! Measures a server's maximum throughput with a closed loop, in which each worker waits for a response before its next
+//! request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,14 +10,14 @@ use tokio::time::Instant;
 
 use super::tally::AnswerSize;
 
-/// Answers a second that `workers` reach within about `duration`. Fails as the first request does that fails.
+/// Returns the responses per second that `workers` workers achieve over about `duration`. Fails on the first failed request.
 pub(super) async fn answers_per_s<A, E>(workers: usize, duration: Duration, ask: impl Fn(u64) -> A) -> Result<f64, E>
 where
     A: Future<Output = Result<AnswerSize, E>>,
 {
     let (started, asked) = (Instant::now(), Arc::new(AtomicU64::new(0)));
     let work = |_| async {
-        // Each asks at least once, so there is an answer to count.
+        // Each worker sends at least one request, so that there is a response to count.
         loop {
             ask(asked.fetch_add(1, Ordering::Relaxed)).await?;
             if started.elapsed() >= duration {

@@ -1,4 +1,4 @@
-//! Requests that are sent when they are due, whatever became of the ones before.
+//! An open loop, which sends each request at its scheduled time, whether or not earlier requests have completed.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -9,24 +9,27 @@ use tokio::time::Instant;
 use super::tally::{AnswerSize, Tally};
 use crate::paced::{ClockStopped, paced};
 
-/// Bounds on what is outstanding.
+/// Limits on the outstanding requests of an open loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Requests without an answer yet; what is due beyond them is not sent and counts as refused.
+    /// Maximum number of requests in flight. A request that would exceed it is not sent, and counts as refused.
     pub max_outstanding: usize,
-    /// How long answers are waited for after the last request.
+    /// Maximum time to wait for responses after the last request.
     pub drain: Duration,
 }
 
-/// One request that ended: how long after it was due, and how.
+/// A completed request: its latency, measured from its scheduled time, and its result.
 type EndedRequest<E> = (Duration, Result<AnswerSize, E>);
 
-/// Asks at each of the times `due`, which count from now on and end before `duration`, and waits for the answers.
+/// Sends a request at each offset in `due`, and waits for the responses. The offsets count from now, and are below
+/// `duration`.
 ///
-/// `ask` is called with the number of the request, from 0, and must return at once; its future runs in a task of its own.
-/// Latency counts from when the request was due, so that neither a server that stalls nor a late call of `ask` hides a wait.
-/// `watch` is told how things are, with the number of outstanding requests, each time one is due. Fails if the clock stopped
-/// before all were due.
+/// `ask` is called with the number of the request, starting at 0, and must return immediately. Its future runs in its own
+/// task. Latency is measured from the scheduled time, so that neither a stalled server nor a late call of `ask` hides
+/// waiting time.
+///
+/// Each time a request is due, `watch` is called with the results so far and the number of outstanding requests. Fails if
+/// the pacing thread stops before all requests were due.
 pub async fn open_loop<A, E>(
     rate_per_s: f64,
     duration: Duration,

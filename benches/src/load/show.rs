@@ -1,11 +1,11 @@
-//! The figures in the terminal and in words.
+//! Formats the results of `load` as terminal tables and as notes for the report.
 
 use comfy_table::{CellAlignment, Table};
 
 use super::{Options, Tally};
 use crate::report::{Load, servers_text};
 
-/// A row a rate.
+/// Returns a table with one row for each offered rate.
 pub(super) fn table(tallies: &[Tally]) -> Table {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);
@@ -34,7 +34,7 @@ pub(super) fn table(tallies: &[Tally]) -> Table {
     table
 }
 
-/// The most that each number of servers answered.
+/// Returns a table of the highest throughput that each cluster size achieved.
 pub(super) fn growth(loads: &[Load]) -> Table {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);
@@ -49,7 +49,7 @@ pub(super) fn growth(loads: &[Load]) -> Table {
     table
 }
 
-/// What the errors were, a line for each rate that had any.
+/// Returns a line that summarizes the errors for each rate that had errors.
 pub(super) fn failures(tallies: &[Tally]) -> Vec<String> {
     let line = |tally: &Tally| {
         let kinds = [(tally.refused, "refused"), (tally.failed, "failed"), (tally.unanswered, "not answered")];
@@ -60,7 +60,7 @@ pub(super) fn failures(tallies: &[Tally]) -> Vec<String> {
     tallies.iter().filter(|tally| tally.errors() > 0).map(line).collect()
 }
 
-/// How it was measured, for the report.
+/// Returns a note for the report that describes how the measurement was made.
 pub(super) fn how(options: &Options, target: &str) -> String {
     let arrivals = match options.arrivals {
         super::Arrivals::Constant => "at constant intervals".to_owned(),
@@ -75,7 +75,7 @@ pub(super) fn how(options: &Options, target: &str) -> String {
     )
 }
 
-/// About three digits.
+/// Formats a number with about three significant digits.
 fn number(value: f64) -> String {
     match value.abs() {
         size if !size.is_finite() => "–".to_owned(),

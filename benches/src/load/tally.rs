@@ -1,4 +1,4 @@
-//! What became of the requests of one rate.
+//! Collects the outcomes and latencies of the requests that were offered at one rate.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -7,34 +7,34 @@ use hdrhistogram::Histogram;
 
 use crate::report::LoadStep;
 
-/// Latencies are kept to three digits, whatever their size.
+/// Number of significant digits with which the histograms record latencies.
 const DIGITS: u8 = 3;
-/// What takes longer counts as this: a day, in microseconds.
+/// The largest latency that is recorded, in microseconds: one day. Longer latencies are clamped to it.
 const MAX_LATENCY_US: u64 = 24 * 60 * 60 * 1_000_000;
 
-/// What an answer brought.
+/// The size of one response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AnswerSize {
-    /// Rows.
+    /// Number of rows received.
     pub rows: u64,
-    /// Bytes on the wire.
+    /// Number of bytes received on the wire.
     pub bytes: u64,
 }
 
-/// Counts of one rate.
+/// The request counts and latency histograms of one offered rate.
 #[derive(Clone, Debug)]
 pub struct Tally {
-    /// Requests a second that were meant to be due.
+    /// The offered rate, in requests per second.
     pub rate_per_s: f64,
-    /// Requests that were due.
+    /// Number of requests that were scheduled, whether or not they were sent.
     pub requests: u64,
-    /// Of those, not sent because too many were outstanding.
+    /// Number of requests that were not sent because too many were outstanding.
     pub refused: u64,
-    /// Of those, answered with an error or with other rows than the first answer had.
+    /// Number of requests that returned an error, or a different row count than the warm-up response.
     pub failed: u64,
-    /// Of those, not answered in time.
+    /// Number of requests that were still outstanding when the wait for responses timed out.
     pub unanswered: u64,
-    /// The first error, in words.
+    /// The message of the first error, if any.
     pub first_error: Option<String>,
     bytes: u64,
     elapsed: Duration,
@@ -88,27 +88,27 @@ impl Tally {
         self.elapsed = elapsed;
     }
 
-    /// Requests that were answered as they should be.
+    /// Returns the number of requests that succeeded.
     pub fn answered(&self) -> u64 {
         self.latency_us.len()
     }
 
-    /// Requests that were not.
+    /// Returns the number of requests that were refused, failed or timed out.
     pub fn errors(&self) -> u64 {
         self.refused + self.failed + self.unanswered
     }
 
-    /// Milliseconds within which this share of the answers came, 0 to 1; not a number without answers.
+    /// Returns the latency in milliseconds at the quantile `share`, from 0 to 1. Returns NaN if no request succeeded.
     pub fn latency_ms(&self, share: f64) -> f64 {
         milliseconds(&self.latency_us, share)
     }
 
-    /// Milliseconds by which this share of the requests was at most late in being sent, 0 to 1.
+    /// Returns how late requests were sent relative to their schedule, in milliseconds at the quantile `share`, from 0 to 1.
     pub fn late_ms(&self, share: f64) -> f64 {
         milliseconds(&self.late_us, share)
     }
 
-    /// For the report. Rates are over the time until the last answer.
+    /// Summarizes the results for the report. The achieved rates are computed over the time until the last response.
     pub fn step(&self) -> LoadStep {
         let elapsed_s = self.elapsed.as_secs_f64();
         LoadStep {

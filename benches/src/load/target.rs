@@ -1,4 +1,4 @@
-//! What is asked: a server, connections to it, and the one scan.
+//! The target of a load test: a server, the connections to it, and the scan that each request sends.
 
 use std::sync::Arc;
 
@@ -16,30 +16,30 @@ use crate::data;
 use crate::place::{self, LocalServer};
 use crate::report::servers_text;
 
-/// Room for every column of the generated file.
+/// Cache capacity of an in-process server, which is enough for every column of the generated file.
 const CAPACITY: ByteSize = ByteSize::gib(4);
 
-/// Why a request, or the first one, brought nothing of use.
+/// The reason why a request to the target failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TargetError {
-    /// The server's error, or the connection's.
+    /// The server or the connection returned an error.
     #[error(transparent)]
     Flight(#[from] flightcache::Error),
-    /// An answer differs from the first one.
+    /// A response has a different number of rows than the warm-up response.
     #[error("an answer has {rows} rows, the first one had {expected}")]
     Rows {
-        /// Rows of the answer.
+        /// Number of rows in this response.
         rows: u64,
-        /// Rows of the first answer.
+        /// Number of rows in the warm-up response.
         expected: u64,
     },
 }
 
 /// A warm server and the scan that every request sends.
 pub struct Target {
-    /// Of each connection, for each file.
+    /// The prepared scans, indexed by connection and then by file.
     scans: Vec<Vec<ScanBuilder>>,
-    /// Of the last warming request.
+    /// The size of the last warm-up response. Every later response must have the same number of rows.
     answer: AnswerSize,
     columns: u64,
     location: String,
@@ -48,7 +48,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Connects, to so many servers in this process if no other is named, and warms them with the requests themselves.
+    /// Connects to the server that `options` names, or else starts `servers` servers in this process. Then warms the cache
+    /// by sending each scan once.
     pub async fn start(options: &Options, servers: usize) -> Result<Self, Box<dyn std::error::Error>> {
         let (servers, location, urls, place) = if let (Some(location), Some(url)) = (&options.server, &options.url) {
             (Vec::new(), location.clone(), vec![url.clone()], format!("{url} at {location}"))
@@ -65,14 +66,15 @@ impl Target {
         }
         let mut columns = 0;
         let mut answer = AnswerSize::default();
-        // Every connection is opened, and what the first request loads is resident for the others.
+        // This opens every connection, and caches the data for the measured requests.
         for scan in scans.iter().flatten() {
             (answer, columns) = read(scan.clone()).await?;
         }
         Ok(Self { scans, answer, columns, location, place, servers })
     }
 
-    /// Sends the scan, of the next file on the next connection in turn, and reads its answer to the end.
+    /// Sends the scan for request number `request`, and reads the whole response. Requests rotate over connections and
+    /// files.
     pub fn ask(&self, request: u64) -> impl Future<Output = Result<AnswerSize, TargetError>> + Send + use<> {
         let of_connection = &self.scans[request as usize % self.scans.len()];
         let scan = of_connection[request as usize / self.scans.len() % of_connection.len()].clone();
@@ -83,40 +85,40 @@ impl Target {
         }
     }
 
-    /// Where the server listens.
+    /// Returns the URL at which the server listens.
     pub fn url(&self) -> &str {
         &self.location
     }
 
-    /// Columns of an answer.
+    /// Returns the number of columns in a response.
     pub fn columns(&self) -> u64 {
         self.columns
     }
 
-    /// The server and the data, in words.
+    /// Returns a human-readable description of the server and its data.
     pub fn describe(&self) -> &str {
         &self.place
     }
 
-    /// What each answer brings, in words.
+    /// Returns a human-readable description of the size of each response.
     pub fn describe_answer(&self) -> String {
         let AnswerSize { rows, bytes } = self.answer;
         format!("{rows} rows of {} columns, {} on the wire", self.columns, ByteSize(bytes).display().iec())
     }
 
-    /// Ends the connections, and the server if it is in this process.
+    /// Closes the connections, and stops any servers that run in this process.
     pub async fn shutdown(self) {
         drop(self.scans);
         futures::future::join_all(self.servers.into_iter().map(LocalServer::shutdown)).await;
     }
 }
 
-/// The name of a generated file.
+/// Returns the name of the generated file with index `at`.
 fn file(at: usize) -> String {
     format!("load-{at}.parquet")
 }
 
-/// Servers in this process over generated files.
+/// Generates the files and starts `servers` servers in this process. Returns the servers and a description of the setup.
 async fn serve(options: &Options, servers: usize) -> Result<(Vec<LocalServer>, String), Box<dyn std::error::Error>> {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let parquet = data::parquet(options.file_rows.get())?;
@@ -136,7 +138,7 @@ async fn serve(options: &Options, servers: usize) -> Result<(Vec<LocalServer>, S
 }
 
 fn scan(client: &Client, url: &str, options: &Options) -> ScanBuilder {
-    // A request is then one call, as it is counted.
+    // Make each request exactly one call, because that is how requests are counted.
     let mut scan = client.scan(url).in_one_request();
     if let Some(columns) = &options.columns {
         scan = scan.columns(columns);
@@ -150,7 +152,7 @@ fn scan(client: &Client, url: &str, options: &Options) -> ScanBuilder {
     scan
 }
 
-/// The answer and its columns.
+/// Sends `scan` and reads the whole response. Returns the size of the response and its number of columns.
 pub(crate) async fn read(scan: ScanBuilder) -> Result<(AnswerSize, u64), flightcache::Error> {
     let mut batches = scan.send().await?;
     let columns = batches.schema().fields().len() as u64;

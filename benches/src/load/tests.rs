@@ -21,7 +21,7 @@ fn parse(args: &[&str]) -> Result<Options, String> {
     cli.map(|cli| cli.options).map_err(|error| error.to_string())
 }
 
-/// A hundred requests a second for one second.
+/// Runs an open loop of a hundred requests per second for one second.
 async fn hundred<A>(limits: Limits, ask: impl Fn(u64) -> A) -> Tally
 where
     A: Future<Output = io::Result<AnswerSize>> + Send + 'static,
@@ -37,7 +37,7 @@ async fn a_stalled_answer_delays_no_other() {
         let mut asked = asked.subscribe();
         async move {
             if request == 2 {
-                // It stalls until all others are sent, and a second more.
+                // This request stalls until all other requests are sent, and then for another second.
                 let all = tokio::time::timeout(60 * SECOND, asked.wait_for(|asked| *asked == 100)).await.is_ok();
                 assert!(all, "others wait for this one");
                 sleep(SECOND).await;
@@ -50,7 +50,7 @@ async fn a_stalled_answer_delays_no_other() {
     let took = began.elapsed();
     assert_eq!((tally.requests, tally.answered(), tally.errors()), (100, 100, 0));
     assert!(tally.latency_ms(1.0) >= 1_950.0 && tally.latency_ms(0.5) < tally.latency_ms(1.0) - 500.0, "{:?}", tally.step());
-    // The rate is over the time until the last answer.
+    // The rate is computed over the time until the last response.
     let step = tally.step();
     assert!((100.0 / took.as_secs_f64()..51.0).contains(&step.achieved_per_s), "{step:?}");
     assert!((step.mb_per_s - step.achieved_per_s / 1e3).abs() < 1e-9);
@@ -144,7 +144,7 @@ fn requests_are_due_at_the_rate() {
     assert!((9_500..10_500).contains(&poisson(1).len()), "{}", poisson(1).len());
     assert!(poisson(1).is_sorted() && poisson(1) == poisson(1) && poisson(1) != poisson(2));
     assert_eq!(poisson(1)[0], Duration::ZERO);
-    // Exponential intervals: one of e is longer than the mean.
+    // With exponential intervals, the fraction 1/e of them is longer than the mean.
     let long = poisson(1).windows(2).filter(|pair| pair[1] > pair[0] + Duration::from_millis(1)).count();
     assert!((3_300..4_100).contains(&long), "{long}");
 }

@@ -1,4 +1,4 @@
-//! A small lake to ask: the tables of TPC-H.
+//! Generates the TPC-H tables that the quickstart's server offers for queries.
 
 use std::path::Path;
 
@@ -14,10 +14,10 @@ use tpchgen_arrow::{
     SupplierArrow,
 };
 
-/// Rows of a row group.
+/// Maximum number of rows in a row group.
 const GROUP_ROWS: usize = 100_000;
 
-/// Their names.
+/// The names of the TPC-H tables.
 pub(super) const TABLES: [&str; 8] = ["customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier"];
 
 /// Writes each table to a file of its own: `lineitem.parquet` and so on. At scale 1 they have 8.7 million rows together.

@@ -20,7 +20,7 @@ use crate::table_writer::{TableFormat, TableWriter};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Of the table, and of its directory.
+/// The name of the table and of its directory.
 pub(super) const NAME: &str = "open_orders";
 const APPENDS: i32 = 2;
 
@@ -36,7 +36,7 @@ pub(super) async fn write(store: Arc<dyn ObjectStore>, scale: f64) -> Result<()>
     table.delete(&deletes).await
 }
 
-/// A Parquet file of the orders that are open, and the positions of the urgent ones in it.
+/// Returns a Parquet file of the open orders among `orders`, and the row positions of the urgent orders in that file.
 fn open_orders(orders: OrderArrow) -> Result<(Bytes, RoaringTreemap)> {
     let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
     let mut writer = ArrowWriter::try_new(Vec::new(), Arc::clone(orders.schema()), Some(properties))?;

@@ -1,4 +1,4 @@
-//! What came of it, on one screen.
+//! Formats the results of the quickstart so that they fit on one terminal screen.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::report::{Replay, Side};
 
-/// Columns of the chart.
+/// Width of the longest bar of the chart, in characters.
 const BAR: usize = 24;
 
-/// What the page says first, and the terminal: how much faster, and what was saved.
+/// Returns the headlines for the page and the terminal: the speedup, and the store requests and bytes that were saved.
 pub(super) fn headlines(replays: &[Replay]) -> Vec<String> {
     let sides =
         |name: &str| replays.iter().filter_map(|replay| replay.sides.iter().find(|side| side.name == name)).collect::<Vec<_>>();
@@ -33,22 +33,23 @@ pub(super) fn headlines(replays: &[Replay]) -> Vec<String> {
     said
 }
 
-/// A line a trace: times of a request for a file that was read before, and a bar of how many times faster that is.
+/// Returns a text chart with one line for each trace. A line has each side's mean time for a file that was read before, and
+/// a bar for Flightcache's speedup.
 pub(super) fn chart(replays: &[Replay]) -> String {
     let time = |replay: &Replay, name: &str| replay.sides.iter().find(|side| side.name == name).and_then(|side| side.repeat_ms);
     let ratio = |replay: &Replay| Some(time(replay, "direct")? / time(replay, "flightcache")?);
     let highest = replays.iter().filter_map(ratio).fold(1.0, f64::max);
     let mut lines = format!("{:10}{:>10}{:>13}{:>13}\n", "", "no cache", "whole files", "Flightcache");
-    // Where all came at once, nothing was read before.
+    // Skip traces without repeated reads, which happens if all requests arrived at once.
     for replay in replays.iter().filter(|replay| ratio(replay).is_some()) {
         let ms = |name| time(replay, name).map_or("–".to_owned(), |ms| format!("{ms:.1} ms"));
         let bar = ratio(replay).map_or(String::new(), |ratio| {
-            // On a scale where ten times is half as long as a hundred times.
+            // The scale is logarithmic: the bar for 10× is half as long as the bar for 100×.
             let length = (ratio.max(1.0).ln() / highest.max(2.0).ln() * BAR as f64).round() as usize;
             format!("{} {ratio:.0}×", "█".repeat(length.clamp(1, BAR)))
         });
         let times = ["direct", "whole-file cache", "flightcache"].map(ms);
-        // A string takes whatever comes.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(lines, "{:10}{:>10}{:>13}{:>13}  {bar}", replay.trace, times[0], times[1], times[2]);
     }
     if cfg!(debug_assertions) {
@@ -57,7 +58,7 @@ pub(super) fn chart(replays: &[Replay]) -> String {
     lines
 }
 
-/// How long a query took at first, and then.
+/// Returns a sentence that gives the times of a query with a cold cache, with a warm cache, and with a reused result.
 pub(super) fn query(first: Duration, cached: Duration, repeated: Duration) -> String {
     format!(
         "SQL over 600,000 rows: {:.0} ms cold, {:.0} ms computed warm, {:.0} ms reused.",
@@ -67,9 +68,9 @@ pub(super) fn query(first: Duration, cached: Duration, repeated: Duration) -> St
     )
 }
 
-/// What to do next with the server that runs.
+/// Returns instructions for trying out the running server.
 pub(super) fn invitation(report: &Path, flight: &str, page: &str, postgres: &str) -> String {
-    // Where commands look by themselves.
+    // The commands connect to this address by default.
     let server =
         if flight == "127.0.0.1:50051" { String::new() } else { format!("export FLIGHTCACHE_SERVER=grpc://{flight}\n  ") };
     format!(

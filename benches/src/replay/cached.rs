@@ -1,4 +1,4 @@
-//! Flightcache: servers in this process, or ones that run already.
+//! The Flightcache side of a replay, which uses either servers in this process or servers that are already running.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,15 +15,17 @@ use super::side::{AskError, Clients, Read, RoundRobin, Side, SideAnswer, StoreCo
 use crate::place::{self, LocalServer, SOURCE};
 use crate::slow_store::SlowStore;
 
-/// Evictions under way at a time.
+/// Maximum number of concurrent eviction requests.
 const EVICTIONS_AT_A_TIME: usize = 16;
 
-/// Which of `count` servers answers for an object: the slot of its footer, scaled.
+/// Returns the index of the server, among `count` servers, that serves `url`. The hash slots are divided evenly among the
+/// servers, and the slot of the object's footer decides.
 pub(super) fn owner(url: &str, count: usize) -> usize {
     usize::from(Slot::of(url, Part::Footer).get()) * count / usize::from(SLOT_COUNT)
 }
 
-/// One client of each location, which connects when it is needed; of a cluster, one that knows who owns what.
+/// Creates one client for each location. A client of a cluster connects immediately to fetch the slot map, and other clients
+/// connect on first use.
 async fn clients(locations: &[String], is_cluster: bool) -> flightcache_proto::Result<Vec<Client>> {
     let mut clients = Vec::with_capacity(locations.len());
     for location in locations {
@@ -32,28 +34,29 @@ async fn clients(locations: &[String], is_cluster: bool) -> flightcache_proto::R
     Ok(clients)
 }
 
-/// Servers, and who connects to them.
+/// The Flightcache servers of a replay, and the clients that connect to them.
 pub struct FlightcacheSide {
-    /// Of servers that know nothing of each other; of a cluster, one.
+    /// The locations of all servers if they are independent, or of one server if they form a cluster.
     locations: Vec<String>,
     is_cluster: bool,
     connecting: Clients,
-    /// One of each location, or several times so many: for requests, if they share them, and for what is not measured.
+    /// Sets of clients, each with one client for every location. Requests use the sets in turn unless they create their own
+    /// clients. The first set also serves calls that are not measured.
     clients: RoundRobin<Vec<Client>>,
-    /// What stands before an object's name in its URL.
+    /// The prefix that turns an object's name into its URL.
     prefix: String,
     counts: Counts,
 }
 
 enum Counts {
-    /// Servers in this process, all over one store.
+    /// The servers run in this process, so their requests are counted at the store that they share.
     Own { servers: Mutex<Vec<LocalServer>>, store: Arc<SlowStore> },
-    /// Running ones: their figures at the last look.
+    /// The servers run elsewhere and report their own counters. Holds the totals from the previous poll.
     Running(Mutex<StoreCounts>),
 }
 
 impl FlightcacheSide {
-    /// Starts `count` servers in this process: a cluster, if they are several.
+    /// Starts `count` servers in this process. Several servers form a cluster.
     pub async fn start(
         store: Arc<SlowStore>,
         count: usize,
@@ -84,7 +87,8 @@ impl FlightcacheSide {
         Ok(Self { locations, is_cluster, connecting, clients, prefix, counts })
     }
 
-    /// Uses running servers, which know an object by `prefix` and its name.
+    /// Connects to servers that are already running. An object's URL on those servers is `prefix` followed by the object's
+    /// name.
     pub async fn connect(mut locations: Vec<String>, prefix: String, connecting: Clients) -> Result<Self, AskError> {
         let is_cluster = match locations.first() {
             Some(first) => Client::connect(first).await?.slot_map().await?.nodes().len() > 1,

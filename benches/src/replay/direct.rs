@@ -1,4 +1,4 @@
-//! No cache: `DataFusion`, in this process, reads the store.
+//! The baseline without a cache, in which `DataFusion` reads the store directly from this process.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +13,8 @@ use super::side::{AskError, Read, Side, SideAnswer, StoreCounts};
 use crate::place::SOURCE;
 use crate::slow_store::SlowStore;
 
-/// Each request has a `SessionContext` of its own, with nothing cached; the store's connection pool is shared.
+/// The side that reads the store directly. Each request has its own `SessionContext`, so nothing is cached, but requests
+/// share the store's connection pool.
 #[derive(Debug)]
 pub struct DirectSide {
     store: Arc<SlowStore>,
@@ -38,7 +39,7 @@ impl Side for DirectSide {
         context.register_object_store(&Url::parse(SOURCE)?, Arc::clone(&store) as Arc<dyn ObjectStore>);
         let mut rows = 0;
         for object in &read.objects {
-            // Any name will do.
+            // Accept any file extension.
             let options = ParquetReadOptions { file_extension: "", ..ParquetReadOptions::default() };
             let mut frame = context.read_parquet(format!("{SOURCE}{}", object.name), options).await?;
             if let Some(columns) = &object.columns {

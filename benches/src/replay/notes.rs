@@ -1,11 +1,11 @@
-//! What a reader must know to judge the numbers.
+//! The notes that explain how a replay was set up, which a reader needs to interpret the results.
 
 use super::plan::{Schedule, Servers};
 use super::side::Clients;
 use super::{Options, SideKind};
 
 impl Options {
-    /// A paragraph each, of those that apply.
+    /// Returns the notes that apply to this run, one paragraph each.
     pub(super) fn notes(&self, schedules: &[Schedule]) -> Vec<String> {
         let mut notes = vec![self.setting(), self.requests()];
         notes.extend(self.sides().into_iter().map(|side| self.side(side)));

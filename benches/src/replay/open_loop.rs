@@ -1,4 +1,4 @@
-//! Requests at their times, whether or not earlier ones have been answered.
+//! Sends each request of a trace at its scheduled time, whether or not earlier requests have completed.
 
 use std::time::Duration;
 
@@ -16,20 +16,21 @@ pub enum PlayError {
     ClockStopped(#[from] ClockStopped),
 }
 
-/// An answer, and when it was complete.
+/// The response to one request, with its latency.
 #[derive(Debug)]
 pub struct TimedAnswer<T> {
-    /// Position of the request.
+    /// The index of the request in the trace.
     pub index: usize,
-    /// From when the request was due to when its answer was complete: a late start counts.
+    /// The time from when the request was scheduled until its response was complete. It includes any delay in sending.
     pub response: Duration,
-    /// The answer.
+    /// The value that the request returned.
     pub answer: T,
 }
 
-/// Asks the requests due at these times, in ascending order, counted from now. Answers come in the order of the requests.
+/// Calls `ask` with each request's index at its offset in `due`, and returns the responses in request order. The offsets
+/// count from now, and must be ascending. `answered` is called after each response.
 ///
-/// Fails if a request panicked, or if the clock stopped before all were asked.
+/// Fails if a request panicked, or if the pacing thread stopped before all requests were sent.
 pub async fn play<T, F>(due: &[Duration], ask: impl Fn(usize) -> F, answered: impl Fn()) -> Result<Vec<TimedAnswer<T>>, PlayError>
 where
     T: Send + 'static,
@@ -41,7 +42,7 @@ where
     let mut asked_so_far = 0;
     loop {
         tokio::select! {
-            // What is due goes first.
+            // Sending a request that is due takes priority over collecting responses.
             biased;
             due = dues.next() => {
                 let Some(due) = due? else { break };
@@ -104,7 +105,7 @@ mod tests {
     async fn a_late_start_counts() {
         let ask = |index| async move {
             if index == 0 {
-                // Holds up the only thread, and with it the start of the second request.
+                // Blocks the only thread, which delays the start of the second request.
                 std::thread::sleep(3 * STEP);
             }
         };

@@ -1,4 +1,4 @@
-//! What is to be replayed, checked before anything runs.
+//! Turns traces into schedules of requests, and validates them before anything runs.
 
 use std::collections::{HashMap, HashSet};
 use std::str::FromStr;
@@ -14,33 +14,34 @@ use super::error::ReplayError;
 use super::side::{ObjectRead, Read};
 use crate::workloads::{self, Scale, Workload, WorkloadError, workload};
 
-/// Look-ups under way at a time.
+/// Maximum number of concurrent requests that check whether an object exists.
 const LOOKUPS_AT_A_TIME: usize = 16;
 
-/// A trace as it will be played.
+/// The requests of a trace, with the times at which they will be replayed.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     pub trace: String,
-    /// When each request is due, from the start, at the speed it is played at; ascending.
+    /// The scheduled time of each request, as an offset from the start at replay speed. The offsets are ascending.
     pub due: Vec<Duration>,
     pub reads: Vec<Arc<Read>>,
-    /// For each request, those that were the first to read its objects; itself among them if it is.
+    /// For each request, the indexes of the requests that first read its objects. This may include the request itself.
     pub firsts: Vec<Vec<usize>>,
-    /// Requests that read some row groups of an object and not others, as far as the trace tells. They are played as reading all.
+    /// Number of requests that, according to the trace, read only some row groups of an object. The replay reads all row
+    /// groups.
     pub partial: usize,
 }
 
-/// Who answers for Flightcache.
+/// The Flightcache servers that a replay uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Servers {
-    /// So many in this process; each of the numbers in turn.
+    /// Servers that are started in this process. The replay runs once for each number of servers in the list.
     Own(Vec<usize>),
-    /// Those that run at these locations.
+    /// Servers that are already running at these locations.
     Running(Vec<String>),
 }
 
 impl Servers {
-    /// How many there are, in turn.
+    /// Returns the number of servers for each run of the replay.
     pub fn counts(&self) -> Vec<usize> {
         match self {
             Self::Own(counts) => counts.clone(),
@@ -64,7 +65,7 @@ impl FromStr for Servers {
     }
 }
 
-/// The traces with these names or in these files; all original ones if none is named.
+/// Loads the traces with the given names or file paths. Returns all original traces if `names` is empty.
 pub fn traces(names: &[String]) -> Result<Vec<Workload>, WorkloadError> {
     if names.is_empty() {
         return Ok(workloads::originals());
@@ -73,11 +74,12 @@ pub fn traces(names: &[String]) -> Result<Vec<Workload>, WorkloadError> {
 }
 
 impl Schedule {
-    /// `trace` at `speed` times its speed. Objects are named relative to `prefix`, which their URLs start with if they have any.
+    /// Schedules `trace` at `speed` times its recorded speed. Absolute URLs in the trace must start with `prefix`, which is
+    /// stripped to get the objects' names.
     pub fn new(name: &str, trace: &Trace, speed: f64, prefix: Option<&str>) -> Result<Self, ReplayError> {
         let (mut due, mut reads, mut firsts) = (Vec::new(), Vec::new(), Vec::new());
         let mut first_of = HashMap::new();
-        // A recorded trace counts from its server's start.
+        // The times in a recorded trace count from the server's start, so shift them to begin at zero.
         let start_us = trace.requests().next().map_or(0, |request| request.at_us);
         for (index, request) in trace.requests().enumerate() {
             let read = read(name, request, prefix)?;
@@ -91,12 +93,12 @@ impl Schedule {
         Ok(Self { trace: name.to_owned(), due, reads, firsts, partial: partial(trace) })
     }
 
-    /// Whether a request is the first for any of its objects.
+    /// Returns whether the request with this index is the first to read at least one of its objects.
     pub fn is_cold(&self, request: usize) -> bool {
         self.firsts[request].contains(&request)
     }
 
-    /// From the first request to the last.
+    /// Returns the time between the first and the last request.
     pub fn span(&self) -> Duration {
         self.due.last().copied().unwrap_or_default().saturating_sub(self.due.first().copied().unwrap_or_default())
     }
@@ -119,7 +121,8 @@ fn read(trace: &str, request: Request<'_>, prefix: Option<&str>) -> Result<Read,
     Ok(Read { objects: request.objects().into_iter().map(read).collect::<Result<_, _>>()? })
 }
 
-/// Requests that read fewer row groups of an object than it must have, by the last one that any request reads.
+/// Counts the requests that skip row groups of an object. The number of row groups in an object is inferred from the highest
+/// row group that any request reads.
 fn partial(trace: &Trace) -> usize {
     let mut last_of: HashMap<&str, u32> = HashMap::new();
     for (url, group) in row_groups(&trace.accesses) {
@@ -140,7 +143,7 @@ fn row_groups(accesses: &[Access]) -> impl Iterator<Item = (&str, u32)> {
     accesses.iter().filter_map(|access| Some((&*access.url, access.row_group?)))
 }
 
-/// All objects that the schedules read, once each; fails if one is not in the store.
+/// Returns the distinct names of all objects that the schedules read. Fails if an object is missing from the store.
 pub async fn objects(schedules: &[Schedule], store: &Arc<dyn ObjectStore>, data: &str) -> Result<Vec<String>, ReplayError> {
     let mut needed = HashMap::new();
     for schedule in schedules {

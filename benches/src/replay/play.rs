@@ -1,4 +1,4 @@
-//! A trace against each side in turn, and what does not fit together.
+//! Replays a trace against each side in turn, and collects failures and disagreements between the sides.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use super::side::{Side, StoreCounts};
 use super::statistics::{self, Kind, Sample};
 use crate::report::Replay;
 
-/// Disagreements that are told.
+/// Maximum number of disagreements between sides that are reported.
 const MAX_SHOWN: usize = 5;
 
-/// What makes a run fail after all of it has been shown.
+/// The failed requests and disagreements of a run. They make the run fail after all results have been shown.
 #[derive(Debug, Default)]
 pub struct Problems {
     failed: usize,
@@ -23,7 +23,7 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// The problems as an error, if there are any.
+    /// Returns an error if any request failed or the sides disagreed.
     pub fn into_result(self) -> Result<(), ReplayError> {
         match self.first_failure {
             Some(first) => Err(ReplayError::Failed { count: self.failed, first }),
@@ -44,10 +44,11 @@ impl Problems {
     }
 }
 
-/// The rows that the first side with an answer found, by request.
+/// For each request, the name of the first side that responded and the number of rows that it returned.
 type Rows = Vec<Option<(&'static str, u64)>>;
 
-/// Plays a trace in so many rounds. Fails if a side cannot be emptied or asked for its counts, or panics.
+/// Replays a trace `rounds` times against each side. Fails if a side panics, or if emptying its cache or reading its
+/// counters fails.
 pub async fn trace(
     schedule: &Schedule,
     sides: &[Arc<dyn Side>],
@@ -63,13 +64,13 @@ pub async fn trace(
             let at = (round + turn) % sides.len();
             let (side, (_, counts)) = (&sides[at], &mut measured[at]);
             side.empty(objects).await?;
-            // What came before is not the trace's.
+            // Discard the counts from before this trace.
             side.take_counts().await?;
             of_round[at] = one_side(schedule, side, &mut rows, problems).await?;
             let now = side.take_counts().await?;
             counts.requests += now.requests;
             counts.bytes += now.bytes;
-            // The next side gets the memory.
+            // Free the cache's memory for the next side.
             side.empty(objects).await?;
         }
         statistics::mark_joined(&schedule.firsts, &mut of_round);
@@ -84,7 +85,7 @@ pub async fn trace(
     Ok(Replay { trace: schedule.trace.clone(), requests, span_s: schedule.span().as_secs_f64(), servers: 1, sides })
 }
 
-/// A sample of each request, in order.
+/// Replays the schedule once against one side, and returns a sample for each request, in order.
 async fn one_side(
     schedule: &Schedule,
     side: &Arc<dyn Side>,

@@ -1,15 +1,17 @@
-//! What was published of the predecessor, beside what was measured here.
+//! Shows the published results of Flightcache's predecessor next to the results measured here.
 
 use comfy_table::Table;
 
 use super::tables::{ms, table};
 use crate::report::{Replay, servers_text};
 
-/// Mean response times in ms, with one server and with three, by trace: clients and servers on EC2 c5.xlarge, 2.5 Gbit/s, S3 124 ms away.
+/// The predecessor's mean response times in milliseconds for each trace, with one server and with three. Clients and servers
+/// ran on EC2 c5.xlarge with 2.5 Gbit/s links, and S3 was 124 ms away.
 const PUBLISHED: [(&str, [f64; 2]); 4] =
     [("1m", [116.6, 121.5]), ("100m", [14_203.6, 9_572.5]), ("parallel", [2_508.5, 2_648.6]), ("serial", [1_055.1, 1_021.7])];
 
-/// Means of the sides that were measured, for each number of servers; `None` if no trace was published.
+/// Returns a table of the published and the measured mean response times, for each side and number of servers. Returns
+/// `None` if none of the replayed traces has published results.
 pub fn beside(replays: &[Replay]) -> Option<Table> {
     let measured = |trace: &str| replays.iter().filter(|replay| replay.trace == trace).collect::<Vec<_>>();
     let mut columns: Vec<(String, u64)> = Vec::new();
@@ -19,7 +21,7 @@ pub fn beside(replays: &[Replay]) -> Option<Table> {
             columns.push(column);
         }
     }
-    // All numbers of servers of a side beside each other.
+    // Group the columns by side, and order each group by the number of servers.
     let order: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
     columns.sort_by_key(|(name, servers)| (order.iter().position(|other| other == name), *servers));
     let heads = columns.iter().map(|(name, servers)| format!("{name}\n{}", servers_text(*servers)));

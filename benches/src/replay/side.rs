@@ -1,4 +1,4 @@
-//! What all ways to answer a request have in common.
+//! The interface and the types that are common to all *sides*, which are the compared ways to serve a request.
 
 use std::num::NonZeroUsize;
 use std::str::FromStr;
@@ -10,39 +10,39 @@ use datafusion::error::DataFusionError;
 use parquet::errors::ParquetError;
 use tokio::task::JoinError;
 
-/// What a request reads: objects, one after another.
+/// The objects that one request reads, one after another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Read {
     pub objects: Vec<ObjectRead>,
 }
 
-/// What a request reads of one object: columns, of all its rows.
+/// The columns that a request reads from one object. All rows are read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectRead {
-    /// Relative to where the data lies.
+    /// The object's name, relative to the root of the data.
     pub name: String,
-    /// `None` for all.
+    /// The columns to read, or `None` for all columns.
     pub columns: Option<Vec<String>>,
 }
 
 impl Read {
-    /// The names of its objects, in order.
+    /// Returns the names of the objects that the request reads, in order.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.objects.iter().map(|object| object.name.as_str())
     }
 }
 
-/// Who opens the connections to a cache.
+/// How requests are assigned to clients, and thereby to connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clients {
-    /// Each request, with a client of its own, as in the original measurements.
+    /// Each request creates its own client, as in the original measurements.
     PerRequest,
-    /// So many clients, with their connections and routes, in turn.
+    /// Requests rotate over this number of long-lived clients, which keep their connections and routes.
     Kept(NonZeroUsize),
 }
 
 impl Clients {
-    /// Clients that all requests share.
+    /// A single client that all requests share.
     pub const SHARED: Self = Self::Kept(NonZeroUsize::MIN);
 }
 
@@ -61,7 +61,7 @@ impl FromStr for Clients {
     }
 }
 
-/// Which of several is next.
+/// A non-empty list whose items are handed out in rotation.
 #[derive(Debug)]
 pub struct RoundRobin<T> {
     all: Vec<T>,
@@ -69,10 +69,10 @@ pub struct RoundRobin<T> {
 }
 
 impl<T> RoundRobin<T> {
-    /// All of them, the first one first.
+    /// Creates a rotation over `all` that starts with the first item.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `all` is empty.
     pub fn new(all: Vec<T>) -> Self {
         assert!(!all.is_empty(), "nobody's turn");
         Self { all, next: AtomicUsize::new(0) }
@@ -87,29 +87,30 @@ impl<T> RoundRobin<T> {
     }
 }
 
-/// What a request got, and where its time went. The stages do not overlap.
+/// The row count, cache hits and time breakdown of one request. The stages of the breakdown do not overlap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SideAnswer {
     pub rows: u64,
-    /// Reading from the store.
+    /// Time spent reading from the store.
     pub fetch: Duration,
-    /// Parquet to Arrow.
+    /// Time spent decoding Parquet to Arrow.
     pub decode: Duration,
-    /// The server's time outside the other two.
+    /// Time that the server spent on anything other than fetching and decoding.
     pub server: Duration,
-    /// What was looked up in a cache: column chunks, or whole objects.
+    /// Number of cache hits. A lookup is for a column chunk or a whole object, depending on the side.
     pub hits: u64,
     pub misses: u64,
 }
 
 impl SideAnswer {
-    /// Share of the look-ups that hit, 0 to 1; 0 without any.
+    /// Returns the fraction of cache lookups that were hits, from 0 to 1, or 0 if there were no lookups.
     pub fn hit_share(&self) -> f64 {
         let lookups = self.hits + self.misses;
         if lookups == 0 { 0.0 } else { self.hits as f64 / lookups as f64 }
     }
 
-    /// The same with its stages shrunk, all alike, to what took `elapsed` together, if they are sums over concurrent work.
+    /// Scales the stage times down proportionally if their sum exceeds `elapsed`. That happens when they are sums over
+    /// concurrent work.
     #[must_use]
     pub fn within(self, elapsed: Duration) -> Self {
         let sum = self.fetch + self.decode + self.server;
@@ -122,7 +123,7 @@ impl SideAnswer {
     }
 }
 
-/// What reached the store.
+/// The number of requests that reached the object store, and the bytes that were read from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreCounts {
     pub requests: u64,
@@ -135,7 +136,7 @@ impl From<(u64, u64)> for StoreCounts {
     }
 }
 
-/// Why a request, or something else that was asked of a side, failed.
+/// An error from a request to a side, or from another operation on that side.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     #[error("DataFusion: {0}")]
@@ -158,28 +159,28 @@ pub enum AskError {
     Panicked(#[from] JoinError),
 }
 
-/// Its message names the URL only; why is in its sources.
+/// Formats `error` with all its sources, because its own message names only the URL and not the cause.
 fn chain(error: &reqwest::Error) -> String {
     let sources = std::iter::successors(std::error::Error::source(error), |error| error.source());
     std::iter::once(error.to_string()).chain(sources.map(ToString::to_string)).collect::<Vec<_>>().join(": ")
 }
 
-/// One way to answer requests.
+/// One of the compared ways to serve the requests of a trace.
 #[async_trait]
 pub trait Side: Send + Sync {
-    /// As tables and figures call it.
+    /// Returns the name of this side in tables and reports.
     fn name(&self) -> &'static str;
 
-    /// Answers; returns when the last row has been received.
+    /// Serves one request, and returns when the last row has been received.
     async fn ask(&self, read: &Read) -> Result<SideAnswer, AskError>;
 
-    /// Forgets these objects, if it caches.
+    /// Evicts `objects` from this side's cache, if it has a cache.
     async fn empty(&self, objects: &[String]) -> Result<(), AskError>;
 
-    /// What reached the store since the last call.
+    /// Returns the store requests and bytes since the previous call.
     async fn take_counts(&self) -> Result<StoreCounts, AskError>;
 
-    /// Stops what runs for this side.
+    /// Stops the servers and tasks of this side.
     async fn stop(&self);
 }
 

@@ -1,4 +1,4 @@
-//! From what was measured to what is shown.
+//! Computes the statistics of a replay from the samples of its requests.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,33 +6,34 @@ use std::time::Duration;
 use super::side::{SideAnswer, StoreCounts};
 use crate::report;
 
-/// What one request of one round came to.
+/// The measurement of one request in one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
-    /// When it was due, from the trace's start.
+    /// The scheduled time of the request, as an offset from the start of the trace.
     pub due: Duration,
-    /// From then to its last row.
+    /// The time from the scheduled time until the last row arrived.
     pub response: Duration,
     pub kind: Kind,
-    /// `None` if it failed.
+    /// The result of the request, or `None` if it failed.
     pub answer: Option<SideAnswer>,
 }
 
-/// What a cache can have known of a request's objects.
+/// Classifies a request by whether a cache could already have had its objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing of one of them: no request came before.
+    /// The request is the first to read at least one of its objects.
     Cold,
-    /// The first request for one of them was still under way.
+    /// The first request for one of its objects was still in flight.
     Joined,
-    /// All of them had been read.
+    /// All of its objects had already been read.
     Repeat,
 }
 
-/// Tells the requests that came while the first one for an object of theirs was under way from those that came later.
+/// Reclassifies repeated requests as `Kind::Joined` if the first request for one of their objects was still in flight.
 ///
-/// `round` holds the samples of each side, by request; `firsts` the requests that read the objects of each first. What counts is
-/// the side that took longest for such a first request, so the same requests are told on all sides.
+/// `round` holds each side's samples, indexed by request. `firsts` lists, for each request, the requests that first read its
+/// objects. A first request counts as in flight until the slowest side has finished it, so all sides get the same
+/// classification.
 pub fn mark_joined(firsts: &[Vec<usize>], round: &mut [Vec<Sample>]) {
     let end = |request: usize| round.iter().map(|side| side[request].due + side[request].response).max().unwrap_or_default();
     let ends: HashMap<usize, Duration> = firsts.iter().flatten().map(|first| (*first, end(*first))).collect();
@@ -45,7 +46,8 @@ pub fn mark_joined(firsts: &[Vec<usize>], round: &mut [Vec<Sample>]) {
     }
 }
 
-/// A side's figures. Means and percentiles are of the requests that did not fail; not a number if all did.
+/// Computes the statistics of one side. Means and percentiles cover only successful requests, and are NaN if all requests
+/// failed.
 pub fn side(name: &str, samples: &[Sample], counts: StoreCounts) -> report::Side {
     let ok = || samples.iter().filter_map(|sample| Some((sample, sample.answer?)));
     let mut times: Vec<f64> = ok().map(|(sample, _)| ms(sample.response)).collect();
@@ -91,7 +93,8 @@ fn response(sample: &Sample) -> report::Response {
     }
 }
 
-/// Fills in how many times faster than the direct side, if there is one, each is on average.
+/// Sets each side's speedup, which is the direct side's mean response time divided by its own. The speedup is `None` if
+/// there is no direct side.
 pub fn compare(sides: &mut [report::Side]) {
     let direct = sides.iter().find(|side| side.name == "direct").map(|side| side.mean_ms);
     for side in sides {
@@ -99,13 +102,14 @@ pub fn compare(sides: &mut [report::Side]) {
     }
 }
 
-/// `one` divided by `other`, if there are both and they have a ratio.
+/// Returns `one / other`, or `None` if either is missing or the result is not finite.
 pub fn ratio(one: Option<f64>, other: Option<f64>) -> Option<f64> {
     let ratio = one? / other?;
     ratio.is_finite().then_some(ratio)
 }
 
-/// The smallest of ascending numbers that at least `share` of them do not exceed (nearest rank); not a number if there are none.
+/// Returns the nearest-rank percentile of `ascending` at the quantile `share`, from 0 to 1. Returns NaN if the slice is
+/// empty.
 pub fn percentile(ascending: &[f64], share: f64) -> f64 {
     let rank = (share * ascending.len() as f64).ceil() as usize;
     ascending.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)
@@ -183,7 +187,8 @@ mod tests {
         // Alone, the fast side has answered both first requests when the third comes.
         let [cold, joined, repeat] = [Kind::Cold, Kind::Joined, Kind::Repeat];
         assert_eq!(kinds(std::slice::from_ref(&fast)), [[cold, cold, repeat, repeat, repeat, repeat, cold]]);
-        // a is there at 20, which is when the third is due; b at 41. How long a repeat takes is of no consequence.
+        // On the slow side, a arrives at 20, just when the third request is due, and b at 41. The latency of repeats does
+        // not matter.
         let expected = [cold, cold, repeat, joined, joined, repeat, cold];
         assert_eq!(kinds(&[fast.clone(), slow.clone()]), [expected; 2]);
         assert_eq!(kinds(&[slow, fast]), [expected; 2], "the order of the sides does not matter");

@@ -1,4 +1,4 @@
-//! A replay for the terminal.
+//! Formats the results of a replay as terminal tables.
 
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, TableComponent};
@@ -6,7 +6,7 @@ use comfy_table::{CellAlignment, Table, TableComponent};
 use super::statistics::ratio;
 use crate::report::{Replay, Side};
 
-/// What each side did.
+/// Returns a table with one row of statistics for each side.
 pub fn sides(replay: &Replay) -> Table {
     let mut table = table([
         "side",
@@ -43,7 +43,7 @@ pub fn sides(replay: &Replay) -> Table {
     table
 }
 
-/// Requests by what a cache can have known of their objects, and how many times faster Flightcache is.
+/// Returns a table of the mean times of cold, joined and repeated requests, with Flightcache's speedup over each other side.
 pub fn by_kind(replay: &Replay) -> Table {
     let mut header = vec!["requests for an object".to_owned()];
     header.extend(replay.sides.iter().map(|side| side.name.clone()));
@@ -64,7 +64,7 @@ pub fn by_kind(replay: &Replay) -> Table {
     table
 }
 
-/// A mean that a side may not have.
+/// A function that selects one of a side's mean times. It returns `None` if the side had no such requests.
 type MeanOfSide = fn(&Side) -> Option<f64>;
 
 const NONE: &str = "–";

@@ -19,7 +19,7 @@ pub(super) fn options(args: &[&str]) -> Result<Options, clap::Error> {
     Ok(Cli::try_parse_from([&["replay"], args].concat())?.options)
 }
 
-/// The files of the original traces, small, and a trace in a file.
+/// Writes small versions of the original traces' files, and writes `trace` to a file.
 async fn data(trace: &Trace) -> (TempDir, String, String) {
     let directory = tempfile::tempdir().unwrap();
     let place = directory.path().to_str().unwrap().to_owned();
@@ -34,7 +34,7 @@ fn whole(at_ms: u64, request: u64, url: &str) -> Access {
     Access::whole_object(at_ms * 1_000, request, url, 1, 1)
 }
 
-/// Columns of a row group.
+/// Returns an access to some columns of one row group.
 fn part(request: u64, url: &str, row_group: u32, columns: &[&str]) -> Access {
     Access {
         row_group: Some(row_group),
@@ -44,7 +44,7 @@ fn part(request: u64, url: &str, row_group: u32, columns: &[&str]) -> Access {
     }
 }
 
-/// Times far enough apart that a repeat comes after what it repeats.
+/// Returns a trace whose requests are far enough apart that each repeat starts after the first read has finished.
 fn repeats() -> Trace {
     Trace {
         accesses: vec![

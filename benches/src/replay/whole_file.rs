@@ -26,20 +26,21 @@ use self::server::{FETCH_HEADER, HIT_HEADER, Nodes};
 use super::side::{AskError, Clients, ObjectRead, Read, RoundRobin, Side, SideAnswer, StoreCounts};
 use crate::slow_store::SlowStore;
 
-/// Rows of a batch, as `DataFusion` and Flightcache have them.
+/// Number of rows in a decoded batch. `DataFusion` and Flightcache use the same size.
 const BATCH_ROWS: usize = 8_192;
 
-/// Each request looks up its routes first, as the predecessor's did.
+/// The side that caches whole files. Each request first looks up the owner of each object, as the predecessor's requests
+/// did.
 #[derive(Debug)]
 pub struct WholeFileSide {
-    /// Those that requests share, if they do.
+    /// The long-lived clients that requests share, or `None` if each request creates its own client.
     kept: Option<RoundRobin<Client>>,
     nodes: Nodes,
     store: Arc<SlowStore>,
 }
 
 impl WholeFileSide {
-    /// Starts `count` nodes in this process, each with this capacity.
+    /// Starts `count` nodes in this process, each with a cache of `capacity`.
     pub async fn start(
         store: Arc<SlowStore>,
         count: usize,
@@ -54,7 +55,8 @@ impl WholeFileSide {
     }
 }
 
-/// No proxy and no root certificates, which take milliseconds to read: there is no TLS on the loopback.
+/// Creates an HTTP client without a proxy and without root certificates. Loading the certificates takes milliseconds, and
+/// the loopback uses no TLS.
 fn client() -> reqwest::Result<Client> {
     Client::builder().no_proxy().tls_built_in_root_certs(false).build()
 }
@@ -117,7 +119,7 @@ async fn get(client: &Client, url: Url) -> Result<Response, AskError> {
     }
 }
 
-/// Decodes an object's file, and adds that to an answer.
+/// Decodes the Parquet `file` of `object`, and adds its rows, its decoding time and the cache hit or miss to `answer`.
 pub(crate) async fn add_file(answer: &mut SideAnswer, object: &ObjectRead, file: Bytes, is_hit: bool) -> Result<(), AskError> {
     let columns = object.columns.clone();
     let (rows, decode) = tokio::task::spawn_blocking(move || decode(file, columns.as_deref())).await??;
@@ -128,7 +130,7 @@ pub(crate) async fn add_file(answer: &mut SideAnswer, object: &ObjectRead, file:
     Ok(())
 }
 
-/// Reads all rows, and says how many there were and how long it took.
+/// Decodes the given columns of a Parquet file, and returns the number of rows and the time that decoding took.
 fn decode(file: Bytes, columns: Option<&[String]>) -> Result<(u64, Duration), ParquetError> {
     let started = Instant::now();
     let mut reader = ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(BATCH_ROWS);

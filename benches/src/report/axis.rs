@@ -1,4 +1,4 @@
-//! Axes: from the values of a plot to a range and its ticks.
+//! Computes the range and the ticks of an axis from the values of a plot.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -6,27 +6,27 @@ use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, Ranged, Value
 
 use super::units;
 
-/// What a logarithmic axis can show; anything beyond is drawn at its edge.
+/// The powers of ten that a logarithmic axis can show. Values outside this range are drawn at the edge.
 const DECADES: RangeInclusive<i32> = -6..=12;
-/// Ticks of an axis at most, so that their labels stay apart.
+/// Maximum number of ticks on an axis, so that their labels do not overlap.
 const MAX_TICKS: usize = 7;
-/// The least and the largest extent of a linear axis.
+/// The smallest extent of a linear axis. The next constant is the largest.
 const LEAST: f64 = 1e-12;
 const LARGEST: f64 = 1e15;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Scale {
-    /// From 0.
+    /// A linear scale that starts at 0.
     Linear,
-    /// Zero and less are drawn at the lower edge.
+    /// A logarithmic scale. Zero and negative values are drawn at the lower edge.
     Log,
-    /// Shares from 0 to 1, labelled 0 to 100.
+    /// A linear scale for fractions from 0 to 1, which are labelled 0 to 100.
     Percent,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Axis {
-    /// What it measures, with the unit.
+    /// The title of the axis, including its unit.
     pub(super) label: &'static str,
     pub(super) scale: Scale,
 }
@@ -41,12 +41,12 @@ pub(super) struct FittedAxis {
 }
 
 impl Axis {
-    /// A value in the axis's unit.
+    /// Formats a value in the unit of this axis.
     pub(super) fn text(self, value: f64) -> String {
         units::number(if self.scale == Scale::Percent { value * 100.0 } else { value })
     }
 
-    /// The range that holds all finite `values`.
+    /// Returns an axis whose range covers all finite `values`.
     pub(super) fn fit(self, values: impl Iterator<Item = f64>) -> FittedAxis {
         let values = values.filter(|value| value.is_finite());
         match self.scale {
@@ -61,12 +61,12 @@ impl Axis {
 }
 
 impl FittedAxis {
-    /// Rows without ticks, each as high as 1.
+    /// Returns an axis without ticks for `count` rows, each of height 1.
     pub(super) fn rows(count: usize) -> Self {
         Self { scale: Scale::Linear, lower: 0.0, upper: count.max(1) as f64, ticks: Vec::new() }
     }
 
-    /// How far along the axis a value is, 0 to 1; what lies beyond is at its end.
+    /// Returns the position of `value` along the axis, from 0 to 1. Values outside the range are clamped.
     fn along(&self, value: f64) -> f64 {
         let value = value.clamp(self.lower, self.upper);
         match self.scale {
@@ -112,7 +112,8 @@ fn linear(largest: f64) -> FittedAxis {
     FittedAxis { scale: Scale::Linear, lower: 0.0, upper, ticks }
 }
 
-/// Ends at 1, 2 or 5 of a decade, and has its ticks there or at the decades.
+/// Returns a logarithmic axis whose ends are 1, 2 or 5 times a power of ten. The ticks are at those multiples, or only at
+/// powers of ten if there would be too many.
 fn logarithmic(values: impl Iterator<Item = f64>) -> FittedAxis {
     let (least, most) = values
         .filter(|value| *value > 0.0)

@@ -1,12 +1,12 @@
-//! From what was measured to the lines of the plots.
+//! Converts measurements into the lines of plots.
 
 use super::plot::Line;
 use super::{LoadStep, Response, Side, SimulationPoint};
 
-/// Points of a curve at most: finer than a pixel of the plot, and the page stays small.
+/// Maximum number of points in a curve. This is finer than the plot's pixels, and keeps the page small.
 const MAX_POINTS: usize = 400;
 
-/// Names in the order in which they first occur: the same name has the same line everywhere.
+/// Returns the distinct names in order of first occurrence. A name's index selects its line style in every plot.
 pub(super) fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     names.fold(Vec::new(), |mut known, name| {
         if !known.contains(&name) {
@@ -16,7 +16,7 @@ pub(super) fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str>
     })
 }
 
-/// A line a side; `names` tells each name's line style.
+/// Returns one line for each side. The position of the side's name in `names` selects the line style.
 pub(super) fn of_sides<'a>(
     names: &[&str],
     sides: impl IntoIterator<Item = &'a Side>,
@@ -26,7 +26,7 @@ pub(super) fn of_sides<'a>(
     sides.into_iter().map(|side| Line { name: side.name.clone(), style: style(side), points: points(side) }).collect()
 }
 
-/// A line a policy: hit rate by bytes against capacity in percent of the footprint.
+/// Returns one line for each policy: its hit rate by bytes against the capacity in percent of the footprint.
 pub(super) fn of_policies(names: &[&str], points: &[SimulationPoint]) -> Vec<Line> {
     let line = |(style, name): (usize, &&str)| {
         let own = points.iter().filter(|point| point.policy == *name);
@@ -37,7 +37,7 @@ pub(super) fn of_policies(names: &[&str], points: &[SimulationPoint]) -> Vec<Lin
     names.iter().enumerate().map(line).filter(|line| !line.points.is_empty()).collect()
 }
 
-/// A line a percentile of the response times against the offered rate.
+/// Returns one line for each percentile of the response time, against the offered rate.
 pub(super) fn percentiles(steps: &[LoadStep]) -> Vec<Line> {
     let line = |style, name: &str, time| Line { name: name.into(), style, points: against_offered(steps, time) };
     vec![
@@ -49,7 +49,7 @@ pub(super) fn percentiles(steps: &[LoadStep]) -> Vec<Line> {
     ]
 }
 
-/// The achieved rate against the offered one, and what it would be if the server kept up.
+/// Returns the line of the achieved rate against the offered rate, and a reference line for a server that keeps up.
 pub(super) fn throughput(steps: &[LoadStep]) -> Vec<Line> {
     let kept_up = Line { name: "as offered".into(), style: 0, points: against_offered(steps, |step| step.offered_per_s) };
     vec![kept_up, Line { name: "achieved".into(), style: 2, points: against_offered(steps, |step| step.achieved_per_s) }]
@@ -59,7 +59,7 @@ fn against_offered(steps: &[LoadStep], value: fn(&LoadStep) -> f64) -> Vec<(f64,
     steps.iter().map(|step| (step.offered_per_s, value(step))).collect()
 }
 
-/// Share of the successful responses (y, 0 to 1) that took at most x milliseconds.
+/// Returns the cumulative distribution of successful responses: the fraction y that took at most x milliseconds.
 pub(super) fn response_times(side: &Side) -> Vec<(f64, f64)> {
     let mut times: Vec<f64> = successful(side).map(|response| response.response_ms).filter(|time| time.is_finite()).collect();
     times.sort_by(f64::total_cmp);
@@ -68,7 +68,7 @@ pub(super) fn response_times(side: &Side) -> Vec<(f64, f64)> {
     thinned(times.first().map(|first| (*first, 0.0)).into_iter().chain(steps).collect())
 }
 
-/// Mean hit share (y, 0 to 1) of the successful responses up to x seconds after the trace's start.
+/// Returns the running mean y of the hit fraction of successful responses, up to x seconds after the start of the trace.
 pub(super) fn hit_rate(side: &Side) -> Vec<(f64, f64)> {
     let mut shares: Vec<(f64, f64)> = successful(side)
         .map(|response| (response.at_s, response.hit_share))
@@ -87,7 +87,7 @@ fn successful(side: &Side) -> impl Iterator<Item = &Response> {
     side.responses.iter().filter(|response| response.ok)
 }
 
-/// Evenly spaced points of a curve, with its first and last.
+/// Reduces a curve to at most `MAX_POINTS` evenly spaced points, and keeps its first and last point.
 fn thinned(points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     if points.len() <= MAX_POINTS {
         return points;

@@ -1,4 +1,4 @@
-//! Refreshes of a dashboard: figures, and their section on the page.
+//! The results of the dashboard benchmark, and their section of the HTML page.
 
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use super::curves::distinct;
 use super::units::number;
 use crate::wire::median;
 
-/// The panels, and what they took in each phase.
+/// The panels of a dashboard, and their times in each phase of the benchmark.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Dashboard {
     pub panels: Vec<DashboardPanel>,
@@ -17,51 +17,52 @@ pub struct Dashboard {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DashboardPanel {
     pub name: String,
-    /// "filters and aggregates".
+    /// The category of the panel, such as "filters and aggregates".
     pub kind: String,
-    /// One of its statements.
+    /// An example of the panel's statement.
     pub sql: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DashboardPhase {
-    /// "20 viewers".
+    /// The name of the phase, such as "20 viewers".
     pub name: String,
     pub sides: Vec<DashboardSide>,
 }
 
-/// One side in one phase.
+/// The times of one compared engine in one phase.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DashboardSide {
     pub name: String,
-    /// The median response time of each panel; `None` if it was not requested, or failed.
+    /// The median response time of each panel in milliseconds, or `None` if the panel was not requested or failed.
     pub panels_ms: Vec<Option<f64>>,
-    /// The time of each refresh, until the last viewer has its last panel.
+    /// The duration of each refresh in milliseconds, until the last viewer has received its last panel.
     pub refreshes_ms: Vec<f64>,
-    /// The mean processor time of a refresh.
+    /// The mean CPU time of a refresh in milliseconds.
     pub cpu_ms: f64,
 }
 
 impl DashboardSide {
-    /// The median time of a refresh.
+    /// Returns the median duration of a refresh in milliseconds.
     pub fn median_ms(&self) -> f64 {
         median(self.refreshes_ms.iter().copied())
     }
 }
 
 impl Dashboard {
-    /// The kinds of panels, in their order.
+    /// Returns the distinct categories of the panels, in order of first occurrence.
     pub fn kinds(&self) -> Vec<&str> {
         distinct(self.panels.iter().map(|panel| panel.kind.as_str()))
     }
 
-    /// The sum of a side's times over the panels of a kind, or over all; `None` if one of them has no time.
+    /// Sums a side's times over the panels of `kind`, or over all panels. Returns `None` if any of those panels has no time.
     pub fn sum_ms(&self, side: &DashboardSide, kind: Option<&str>) -> Option<f64> {
         let of_kind = self.panels.iter().zip(&side.panels_ms).filter(|(panel, _)| kind.is_none_or(|kind| panel.kind == kind));
         of_kind.map(|(_, ms)| *ms).sum()
     }
 
-    /// The rows of a phase's table, each with a time for every side: the panels, the sums by kind, and whole refreshes.
+    /// Returns the rows of a phase's table, each with a time for every side: the panels, the sums by category, and whole
+    /// refreshes.
     pub fn rows(&self, phase: &DashboardPhase) -> Vec<(String, Vec<Option<f64>>)> {
         let row = |name: String, ms: &dyn Fn(&DashboardSide) -> Option<f64>| (name, phase.sides.iter().map(ms).collect());
         let panels =

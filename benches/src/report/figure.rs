@@ -1,11 +1,11 @@
-//! Plots as HTML figures: a title, a legend in the page's own text, and the plot with its description in words.
+//! Wraps plots in HTML figures, each with a title, an HTML legend, and a text description for screen readers.
 
 use maud::{Markup, PreEscaped, html};
 
 use super::ReportError;
 use super::plot::{BarPlot, LinePlot, line_property, part_property};
 
-/// A part of the page.
+/// A rendered fragment of the page, or the error from drawing one of its plots.
 pub(super) type Rendered = Result<Markup, ReportError>;
 
 pub(super) fn lines(plot: &LinePlot) -> Rendered {

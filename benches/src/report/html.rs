@@ -9,7 +9,7 @@ use super::plot::{Bar, BarPlot, LinePlot};
 use super::units::{bytes, count, number, percent, ratio, servers_text};
 use super::{Load, Replay, Report, Side, Simulation, SimulationPoint, TwoTierPoint, dashboard, sql, wire};
 
-/// Nothing may be loaded or run, whatever a trace is called.
+/// A content security policy that forbids scripts and external resources, even if a trace's name contains markup.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 pub(super) fn page(report: &Report) -> Rendered {
@@ -292,7 +292,8 @@ fn stages(side: &Side) -> Bar {
     Bar { name: side.name.clone(), parts: vec![side.fetch_ms, side.decode_ms, side.server_ms, rest] }
 }
 
-/// The side with the least mean response time, if there is more than one to choose from. One that only failed is none.
+/// Returns the index of the side with the lowest mean response time. Ignores sides whose requests all failed, and returns
+/// `None` unless at least two sides remain.
 fn fastest(replay: &Replay) -> Option<usize> {
     let able = || (0..).zip(&replay.sides).filter(|(_, side)| side.mean_ms.is_finite() && side.errors < replay.requests);
     let best = able().min_by(|one, other| one.1.mean_ms.total_cmp(&other.1.mean_ms));

@@ -1,7 +1,8 @@
-//! Lines and stacked bars as SVG, in colours that the page's style sheet sets.
+//! Draws line plots and stacked bars as SVG, in colours that the page's style sheet sets.
 //!
-//! `plotters` knows only fixed colours, so each ink is drawn in a colour of its own that stands for a CSS custom property and
-//! is replaced by it at the end. Plots are drawn at twice the size they are shown at, because `plotters` rounds to whole pixels.
+//! `plotters` supports only fixed colours, so each element is drawn in a placeholder colour (an *ink*), which is replaced by
+//! a CSS custom property at the end. Plots are drawn at twice their displayed size, because `plotters` rounds to whole
+//! pixels.
 
 use std::error::Error;
 
@@ -13,7 +14,7 @@ use super::ReportError;
 use super::axis::{Axis, FittedAxis};
 use super::units;
 
-/// The page's custom properties, in the order of their inks.
+/// The names of the page's CSS custom properties, indexed by the number of their placeholder colour.
 const PROPERTIES: [&str; 12] = [
     "ink", "grid", "series-1", "series-2", "series-3", "series-4", "series-5", "series-6", "stage-1", "stage-2", "stage-3",
     "stage-4",
@@ -26,20 +27,20 @@ const STAGES: usize = 4;
 const WIDTH: u32 = 880;
 const HEIGHT: u32 = 600;
 const BAR_HEIGHT: u32 = 120;
-/// `plotters` writes a size divided by 1.24.
+/// The font size. It is multiplied by 1.24 because `plotters` divides sizes by that factor when it writes the SVG.
 const FONT: f64 = 28.0 * 1.24;
 const LABEL_AREA: u32 = 84;
-/// Half a label may stand out at the end of an axis.
+/// The margin around a plot in pixels. It leaves room for a label that overhangs the end of an axis.
 const MARGIN: u32 = 18;
 const TICK: u32 = 10;
-/// Below so many points, each is marked.
+/// A line with fewer than this number of points gets a marker at each point.
 const MAX_MARKS: usize = 30;
-/// Letters of a bar's name that fit above it.
+/// Maximum number of characters of a bar's name that fit above the bar.
 const NAME_LETTERS: usize = 40;
 
 pub(super) struct Line {
     pub(super) name: String,
-    /// Which of the page's line styles; they repeat after six.
+    /// The index of the line's style in the style sheet. Styles repeat after six.
     pub(super) style: usize,
     pub(super) points: Vec<(f64, f64)>,
 }
@@ -59,24 +60,24 @@ pub(super) struct Bar {
 pub(super) struct BarPlot {
     pub(super) title: String,
     pub(super) x: Axis,
-    /// Of the whole bar, behind its number.
+    /// The unit that is shown after the total of each bar.
     pub(super) unit: &'static str,
     pub(super) parts: &'static [&'static str],
     pub(super) bars: Vec<Bar>,
 }
 
-/// The custom property of a line style.
+/// Returns the CSS `var()` expression for the colour of a line style.
 pub(super) fn line_property(style: usize) -> String {
     format!("var(--{})", PROPERTIES[2 + style % SERIES])
 }
 
-/// The custom property of a part of a bar.
+/// Returns the CSS `var()` expression for the colour of one segment of a stacked bar.
 pub(super) fn part_property(part: usize) -> String {
     format!("var(--{})", PROPERTIES[2 + SERIES + part % STAGES])
 }
 
 impl LinePlot {
-    /// The drawing; none if there is nothing to draw.
+    /// Draws the plot as SVG, or returns `None` if it has no finite points.
     pub(super) fn svg(&self) -> Result<Option<String>, ReportError> {
         let points = || self.lines.iter().flat_map(|line| &line.points).copied().filter(finite);
         if points().next().is_none() {
@@ -102,7 +103,7 @@ impl LinePlot {
         drawn.map(Some).map_err(|source| ReportError::Plot { plot: self.title.clone(), source })
     }
 
-    /// The plot in words: where each line starts and ends.
+    /// Returns a text description of the plot, which says where each line starts and ends.
     pub(super) fn description(&self) -> String {
         let ends = |line: &Line| match (line.points.first(), line.points.last()) {
             (Some(first), Some(last)) => {
@@ -117,7 +118,7 @@ impl LinePlot {
 }
 
 impl BarPlot {
-    /// The drawing; none if there is nothing to draw.
+    /// Draws the plot as SVG, or returns `None` if no bar has a positive length.
     pub(super) fn svg(&self) -> Result<Option<String>, ReportError> {
         if self.bars.iter().all(|bar| bar.total() <= 0.0) {
             return Ok(None);
@@ -149,7 +150,7 @@ impl BarPlot {
         drawn.map(Some).map_err(|source| ReportError::Plot { plot: self.title.clone(), source })
     }
 
-    /// The plot in words: the parts of each bar.
+    /// Returns a text description of the plot, which lists the segments of each bar.
     pub(super) fn description(&self) -> String {
         let parts = |bar: &Bar| {
             let parts: Vec<String> =
@@ -162,7 +163,7 @@ impl BarPlot {
 }
 
 impl Bar {
-    /// The parts, without what cannot be drawn.
+    /// Returns the length of each segment. Negative and non-finite values become 0.
     fn lengths(&self) -> Vec<f64> {
         self.parts.iter().map(|part| if part.is_finite() { part.max(0.0) } else { 0.0 }).collect()
     }
@@ -180,7 +181,7 @@ fn finite((x, y): &(f64, f64)) -> bool {
     x.is_finite() && y.is_finite()
 }
 
-/// Inks and font of the axes.
+/// Applies the page's colours and font to the axes and the grid.
 fn styled<'a, 'b, 'c, 'd>(mesh: &'a mut Mesh<'b, 'c, 'd>) -> &'a mut Mesh<'b, 'c, 'd> {
     let font = ("sans-serif", FONT).into_font().color(&INK);
     mesh.set_all_tick_mark_size(TICK)
@@ -193,7 +194,7 @@ fn styled<'a, 'b, 'c, 'd>(mesh: &'a mut Mesh<'b, 'c, 'd>) -> &'a mut Mesh<'b, 'c
 type Mesh<'b, 'c, 'd> = MeshStyle<'b, 'c, FittedAxis, FittedAxis, SVGBackend<'d>>;
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// An SVG element of what `draw` draws.
+/// Runs `draw` on an empty canvas and returns the SVG element, with placeholder colours replaced by CSS properties.
 fn drawing(
     height: u32,
     draw: impl FnOnce(&Area) -> Result<(), Box<dyn Error + Send + Sync>>,

@@ -1,4 +1,4 @@
-//! Queries through each door: figures, and their section on the page.
+//! The results of the SQL benchmark, and their section of the HTML page.
 
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
@@ -8,51 +8,51 @@ use super::figure::{self, Rendered};
 use super::plot::{Bar, BarPlot, Line, LinePlot};
 use super::units::{bytes, count, number, ratio};
 
-/// How the failure of a query that took too long begins.
+/// The prefix of the failure message of a query that timed out.
 pub(crate) const TIMED_OUT: &str = "timed out";
-/// How the failure of a query whose result is not the expected one begins.
+/// The prefix of the failure message of a query whose result differs from the expected result.
 pub(crate) const ANOTHER_RESULT: &str = "another result";
 
-/// The queries of a suite, by each side.
+/// The results of one suite of queries on each side.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sql {
-    /// "TPC-H".
+    /// The name of the suite, such as "TPC-H".
     pub suite: String,
-    /// Their numbers.
+    /// The numbers of the queries that were run.
     pub queries: Vec<u64>,
-    /// The first is what others are compared with.
+    /// The results of each side. The first side is the baseline for the others.
     pub sides: Vec<SqlSide>,
 }
 
-/// Who answered.
+/// The results of one engine or access path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SqlSide {
-    /// "provider".
+    /// The name of the side, such as "provider".
     pub name: String,
-    /// One for each number.
+    /// The result of each query, in the order of `Sql::queries`.
     pub queries: Vec<SqlQuery>,
 }
 
-/// A query on one side. Warm figures are medians of rounds.
+/// The measurements of one query on one side. The warm values are medians over the rounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SqlQuery {
     pub cold_ms: f64,
     pub cold_store_requests: u64,
     pub warm_ms: f64,
-    /// Processor time of engine and server.
+    /// CPU time of the engine and the server in milliseconds.
     pub warm_cpu_ms: f64,
-    /// Bytes that moved to the engine.
+    /// Bytes that were transferred to the engine.
     pub warm_bytes: u64,
-    /// Requests to the store in the last round.
+    /// Number of requests to the object store in the last round.
     #[serde(default)]
     pub last_store_requests: u64,
-    /// Why there are no figures: the side could not run the query, took too long, or had another result.
+    /// The reason why there are no measurements: the query failed, timed out, or returned a different result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
 
 impl SqlQuery {
-    /// The failure, as a cell of a table.
+    /// Returns a short label of the failure for a table cell, or `None` if the query succeeded.
     pub fn short_failure(&self) -> Option<&'static str> {
         let failure = self.failure.as_deref()?;
         Some([TIMED_OUT, ANOTHER_RESULT].into_iter().find(|kind| failure.starts_with(kind)).unwrap_or("failed"))
@@ -72,7 +72,7 @@ impl SqlQuery {
 }
 
 impl Sql {
-    /// What each side still asked of the store in the last round, in words.
+    /// Returns a sentence that lists how many store requests each side made in the last round.
     pub fn last_store_requests(&self) -> String {
         let told = self.sides.iter().map(|side| format!("{} {}", side.name, side.total().last_store_requests));
         format!("Requests to the store in the last round: {}.", told.collect::<Vec<_>>().join(", "))
@@ -80,17 +80,17 @@ impl Sql {
 }
 
 impl SqlSide {
-    /// Sums of all queries.
+    /// Returns the sums of the measurements over all queries.
     pub fn total(&self) -> SqlQuery {
         SqlQuery::sum(self.queries.iter())
     }
 
-    /// The queries that both sides ran: this side's figures, and the other's.
+    /// Returns pairs of this side's and `other`'s measurements, for the queries that succeeded on both sides.
     pub fn queries_beside<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a SqlQuery, &'a SqlQuery)> {
         self.queries.iter().zip(&other.queries).filter(|(own, other)| own.failure.is_none() && other.failure.is_none())
     }
 
-    /// Sums of the queries that both sides ran: this side's, and the other's.
+    /// Returns this side's and `other`'s totals over the queries that succeeded on both sides.
     pub fn totals_beside(&self, other: &Self) -> (SqlQuery, SqlQuery) {
         let own = SqlQuery::sum(self.queries_beside(other).map(|(own, _)| own));
         (own, SqlQuery::sum(self.queries_beside(other).map(|(_, other)| other)))

@@ -1,4 +1,4 @@
-//! Pages of reports as odd as they come.
+//! Tests that reports render as HTML, including reports with unusual values.
 
 use super::{Load, LoadStep, Replay, Report, Response, Side, Simulation, SimulationPoint, Wire, WireMemory, WirePoint, WireRate};
 
@@ -86,7 +86,7 @@ fn page(report: &Report) -> String {
     html
 }
 
-/// Those of what was measured. How it was comes last.
+/// Returns the headings of the result sections, without the final section on how the results were measured.
 fn headings(html: &str) -> Vec<&str> {
     let mut headings: Vec<&str> = html.split("<h2>").skip(1).filter_map(|rest| rest.split("</h2>").next()).collect();
     assert_eq!(headings.pop(), Some("How it was measured"));
@@ -215,7 +215,7 @@ fn a_report_survives_json() {
     let report = replay("t", vec![side("direct", 5.0, vec![response(0.5, 5.25)])]);
     let json = serde_json::to_string(&report).unwrap();
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap(), report);
-    // One of before requests were told apart in three, and lateness was kept.
+    // An older report, from before joined requests and late sending were recorded.
     let mut before = serde_json::to_value(&report).unwrap();
     before["replays"][0]["sides"][0].as_object_mut().unwrap().remove("joined_ms");
     assert_eq!(serde_json::from_value::<Report>(before).unwrap(), report);

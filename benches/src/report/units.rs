@@ -1,12 +1,12 @@
-//! Numbers as a person reads them.
+//! Formats numbers and units for human readers.
 
 use bytesize::ByteSize;
 
-/// Between groups of three digits: narrow, and no line breaks there.
+/// The separator between groups of three digits: a narrow no-break space.
 const GROUP: char = '\u{202f}';
 const NONE: &str = "–";
 
-/// About three significant digits: `0.42`, `12.3`, `1 804`.
+/// Formats a number with about three significant digits: `0.42`, `12.3`, `1 804`.
 pub(super) fn number(value: f64) -> String {
     let decimals = match value.abs() {
         size if !size.is_finite() => return NONE.into(),
@@ -18,32 +18,32 @@ pub(super) fn number(value: f64) -> String {
     format!("{value:.decimals$}")
 }
 
-/// An exact count: `10 000`.
+/// Formats an exact count with grouped digits: `10 000`.
 pub(super) fn count(value: u64) -> String {
     grouped(&value.to_string())
 }
 
-/// So many servers, in words.
+/// Formats a number of servers, as in "1 server" or "3 servers".
 pub fn servers_text(count: u64) -> String {
     if count == 1 { "1 server".to_owned() } else { format!("{count} servers") }
 }
 
-/// Binary units: `11.3 GiB`.
+/// Formats a byte count in binary units: `11.3 GiB`.
 pub(super) fn bytes(value: u64) -> String {
     ByteSize::b(value).display().iec().to_string()
 }
 
-/// A share of 1 in percent: `83.2 %`.
+/// Formats a fraction as a percentage: `83.2 %`.
 pub(super) fn percent(share: f64) -> String {
     if share.is_finite() { format!("{:.1}\u{202f}%", share * 100.0) } else { NONE.into() }
 }
 
-/// How many times faster: `12.3×`.
+/// Formats a ratio such as a speedup: `12.3×`.
 pub(super) fn ratio(value: Option<f64>) -> String {
     value.filter(|value| value.is_finite()).map_or(NONE.into(), |value| number(value) + "×")
 }
 
-/// A tick of an axis: a multiple of 1, 2 or 5 of a power of ten, without needless zeros.
+/// Formats the label of an axis tick without trailing zeros.
 pub(super) fn tick(value: f64) -> String {
     let magnitude = if value == 0.0 { 0 } else { value.abs().log10().floor() as i32 };
     if magnitude >= 6 {

@@ -1,4 +1,4 @@
-//! What serving costs, each end in a process of its own: figures, and their section on the page.
+//! The results of the `wire` benchmark, which measures the cost of serving data, and their section of the HTML page.
 
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use super::figure::{self, Rendered};
 use super::plot::{Bar, BarPlot, Line, LinePlot};
 use super::units::{bytes, count, number, ratio};
 
-/// What was measured of the wire.
+/// The results of the `wire` benchmark: bulk throughput, rates of small requests, and server memory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Wire {
     pub points: Vec<WirePoint>,
@@ -17,44 +17,44 @@ pub struct Wire {
     pub memory: Option<WireMemory>,
 }
 
-/// One server and one client that read one table whole, again and again. Medians of rounds.
+/// The throughput of one client that repeatedly reads a whole table from one server. Values are medians over the rounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WirePoint {
-    /// The table, and the link if it is not the loopback.
+    /// The name of the table, and of the link if it is not the plain loopback.
     pub data: String,
-    /// "flightcache → pyarrow".
+    /// The server and the client, such as "flightcache → pyarrow".
     pub side: String,
-    /// Rows of a batch of the server's; `None` where the server cuts them itself.
+    /// Number of rows in each batch that the server sends, or `None` if the server chooses the size itself.
     pub batch_rows: Option<u64>,
-    /// Bytes are those of the table as Arrow IPC, the same for every side.
+    /// Throughput in GiB per second. It is based on the table's size as Arrow IPC, which is the same for every side.
     pub gib_per_s: f64,
     pub server_cpu_s_per_gib: f64,
     pub client_cpu_s_per_gib: f64,
     /// Throughput as a multiple of raw TCP's.
     pub to_raw: Option<f64>,
-    /// Throughput as a multiple of that of pyarrow at both ends, at its better size of batches.
+    /// Throughput as a multiple of that of a pyarrow server and client, at the batch size that suits them best.
     pub to_pyarrow: Option<f64>,
 }
 
-/// Small answers to one client. Medians of rounds.
+/// The rate at which one client gets small responses. Values are medians over the rounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WireRate {
     pub side: String,
-    /// Requests under way at a time.
+    /// Number of concurrent requests.
     pub in_flight: u64,
     pub requests_per_s: f64,
     pub server_cpu_us: f64,
     pub client_cpu_us: f64,
 }
 
-/// What a server holds once each column was read twice, by its own account and by the system's.
+/// A server's memory use after each column was read twice, as the server accounts it and as the operating system reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WireMemory {
-    /// Resident, in flight, and streaming.
+    /// Bytes that the server accounts for: cached data, loads in flight, and streaming buffers.
     pub accounted_bytes: u64,
-    /// Of them: encoded chunks.
+    /// The part of `accounted_bytes` that encoded chunks take.
     pub encoded_bytes: u64,
-    /// Resident set of the process before anything was read, after, and at its largest.
+    /// Resident set size of the process before anything was read. The next fields have the size afterwards and at its peak.
     pub idle_rss_bytes: u64,
     pub rss_bytes: u64,
     pub peak_rss_bytes: u64,
@@ -67,7 +67,7 @@ impl Wire {
 }
 
 impl WireMemory {
-    /// What the system counts beyond an idle server, as a multiple of what the server does.
+    /// Returns the growth of the resident set since the server was idle, divided by the bytes that the server accounts for.
     pub fn rss_to_accounted(&self) -> f64 {
         self.rss_bytes.saturating_sub(self.idle_rss_bytes) as f64 / self.accounted_bytes as f64
     }
@@ -128,7 +128,7 @@ fn cpu(points: &[&WirePoint]) -> Rendered {
     })
 }
 
-/// A line a side: requests a second against how many are under way.
+/// Returns one line for each side: requests per second against the number of requests in flight.
 fn lines(rates: &[WireRate]) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     for rate in rates {

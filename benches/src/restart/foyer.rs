@@ -1,4 +1,4 @@
-//! Whole files in a cache of `foyer`, which has a disk tier of its own: what ours is compared with.
+//! A side that caches whole files with `foyer`, whose disk tier is the baseline for Flightcache's.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::replay::side::{AskError, Read, Side, SideAnswer, StoreCounts};
 use crate::replay::whole_file::add_file;
 use crate::slow_store::SlowStore;
 
-/// Room for what is on its way to disk. With the default, files are dropped that do not fit.
+/// Size in bytes of the buffer for pending disk writes. With the default size, `foyer` drops the files that do not fit.
 const BUFFER_BYTES: usize = 64 << 20;
 
-/// Files in memory and on disk, in front of a store.
+/// A `foyer` cache of whole files, in memory and on disk, in front of a store.
 #[derive(Debug)]
 pub(super) struct FoyerSide {
     cache: HybridCache<String, Bytes>,
@@ -27,7 +27,7 @@ pub(super) struct FoyerSide {
 }
 
 impl FoyerSide {
-    /// Uses what the directory holds already.
+    /// Opens a cache in `directory`, and restores the files that are already there.
     pub(super) async fn new(
         store: Arc<SlowStore>,
         options: &Options,
@@ -40,7 +40,7 @@ impl FoyerSide {
             .build()?;
         let cache = HybridCacheBuilder::new()
             .with_policy(HybridCachePolicy::WriteOnInsertion)
-            // It is killed: what is in memory only is lost.
+            // Simulate a kill: data that is only in memory is lost.
             .with_flush_on_close(false)
             .memory(options.capacity.as_u64() as usize)
             .with_weighter(|_: &String, file: &Bytes| file.len())

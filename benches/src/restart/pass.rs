@@ -1,4 +1,4 @@
-//! The same requests, again and again, and how much of them was found.
+//! Replays a fixed list of requests (a *pass*), and measures how many of the requested bytes were cache hits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,21 +8,21 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::replay::side::{AskError, ObjectRead, Read, Side};
 
-/// Requests after which the store's bytes are counted.
+/// Number of requests in a step. The bytes read from the store are counted after each step.
 const STEP_REQUESTS: usize = 10;
-/// Requests under way.
+/// Number of requests in flight.
 const AT_A_TIME: usize = 4;
-/// Steps whose hits are compared together: a single one may hold a request or two that hit.
+/// Number of consecutive steps whose hits are compared together, because a single step may have only one or two hits.
 const WINDOW: usize = 3;
 
-/// Requests for whole objects, and the bytes of each.
+/// The requests of one pass. Each request reads a whole object, and is paired with that object's size in bytes.
 #[derive(Debug)]
 pub(super) struct Pass(Vec<(Arc<Read>, u64)>);
 
-/// Some requests that follow each other.
+/// The measurements of one group of consecutive requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Step {
-    /// When the last of them was answered.
+    /// When the last request of the step completed, relative to the `since` that was passed to `Pass::play`.
     pub(super) ended: Duration,
     pub(super) asked_bytes: u64,
     pub(super) store_bytes: u64,
@@ -30,7 +30,7 @@ pub(super) struct Step {
 
 impl Step {
     fn hit_bytes(&self) -> u64 {
-        // Footers are read beside what is asked for.
+        // The store's bytes include footers, so they can exceed the requested bytes.
         self.asked_bytes.saturating_sub(self.store_bytes)
     }
 }
@@ -41,9 +41,9 @@ impl Pass {
         Self(trace.accesses.iter().map(|access| (Arc::new(read(&access.url)), access.bytes.iter().sum())).collect())
     }
 
-    /// Asks a side. Times count from `since`.
+    /// Sends all requests to `side`, and returns the measurements of each step. Times are relative to `since`.
     pub(super) async fn play(&self, side: &dyn Side, since: Instant) -> Result<Vec<Step>, AskError> {
-        // What came before is not this pass's.
+        // Discard the counts from before this pass.
         side.take_counts().await?;
         let mut steps = Vec::new();
         for requests in self.0.chunks(STEP_REQUESTS) {
@@ -57,17 +57,18 @@ impl Pass {
     }
 }
 
-/// Share of the bytes that did not come from the store, 0 to 1.
+/// Returns the fraction of the requested bytes that did not come from the store, from 0 to 1.
 pub(super) fn hit_rate(steps: &[Step]) -> f64 {
     let sum = |of: fn(&Step) -> u64| steps.iter().map(of).sum::<u64>() as f64;
     sum(Step::hit_bytes) / sum(|step| step.asked_bytes)
 }
 
-/// When `share` of the bytes were found that the same requests found `before`. `after` may be several passes.
+/// Returns the time at which the steps `after` a restart first reach the fraction `share` of the hit bytes that the same
+/// requests had `before`, or `None` if they never do. `after` may span several passes.
 pub(super) fn recovered(before: &[Step], after: &[Step], share: f64) -> Option<Duration> {
     let hits = |at: usize| {
         let before = before[at % before.len()].hit_bytes();
-        // What one step finds beyond that makes up for no other.
+        // Cap each step's hits, so that extra hits in one step cannot hide misses in another.
         (before, after[at].hit_bytes().min(before))
     };
     let has_recovered = |end: usize| {
@@ -82,7 +83,7 @@ pub(super) fn recovered(before: &[Step], after: &[Step], share: f64) -> Option<D
 mod tests {
     use super::*;
 
-    /// Steps of 100 bytes, a second each, that found so many.
+    /// Builds steps that each request 100 bytes and take one second, with the given hit bytes.
     fn steps(hits: &[u64]) -> Vec<Step> {
         let step =
             |(ended, hit): (u64, &u64)| Step { ended: Duration::from_secs(ended), asked_bytes: 100, store_bytes: 100 - hit };

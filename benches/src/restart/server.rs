@@ -1,4 +1,4 @@
-//! The server as a process of its own, in front of a store that is made distant there.
+//! Runs the server in a child process, which also simulates the latency of its store.
 
 use std::iter::once;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ pub struct ServerOptions {
     flags: Vec<String>,
 }
 
-/// What it says when it is ready.
+/// The message with the server's addresses, which the child process prints when it is ready.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct ServerReady {
     flight: SocketAddr,
@@ -40,7 +40,7 @@ pub(super) struct ServerProcess {
     ready: ServerReady,
 }
 
-/// Serves until the input ends.
+/// Runs a server until standard input is closed.
 pub async fn run_server(options: ServerOptions) -> Result<()> {
     let flags = ["flightcache-server", "--reuse", "off", "--source", place::SOURCE]
         .map(ToOwned::to_owned)
@@ -54,7 +54,7 @@ pub async fn run_server(options: ServerOptions) -> Result<()> {
 }
 
 impl ServerProcess {
-    /// Starts it with these flags, and waits until it is ready.
+    /// Starts a server process with `flags`, and waits until it is ready.
     pub(super) fn start(data: &str, distance: Distance, flags: &[String]) -> Result<Self> {
         let latency = humantime::format_duration(distance.latency).to_string();
         let mut command = Command::new(std::env::current_exe()?);
@@ -71,7 +71,7 @@ impl ServerProcess {
         format!("grpc://{}", self.ready.flight)
     }
 
-    /// A counter of its admin port; `None` if it has no such counter.
+    /// Fetches the metric `name` from the server's admin port, or returns `None` if there is no such metric.
     pub(super) async fn metric(&self, name: &str) -> Result<Option<f64>> {
         let client = reqwest::Client::builder().no_proxy().tls_built_in_root_certs(false).build()?;
         let text = client.get(format!("http://{}/metrics", self.ready.admin)).send().await?.error_for_status()?.text().await?;
@@ -79,7 +79,7 @@ impl ServerProcess {
     }
 }
 
-/// The value of a metric without labels, in Prometheus' text format.
+/// Returns the value of the unlabelled metric `name` from text in the Prometheus format.
 fn value(metrics: &str, name: &str) -> Option<f64> {
     metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }

@@ -1,4 +1,4 @@
-//! Who is killed.
+//! The caches that the `restart` benchmark kills and restarts.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub enum RestartSide {
 }
 
 impl RestartSide {
-    /// As tables call it.
+    /// Returns the name of this side in result tables.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Disk => "flightcache, disk",
@@ -40,12 +40,12 @@ impl RestartSide {
         }
     }
 
-    /// Whether it is a server, in a process of its own.
+    /// Returns whether this side is a Flightcache server, which runs in its own process.
     pub(super) fn is_server(self) -> bool {
         matches!(self, Self::Disk | Self::NoDisk)
     }
 
-    /// Flags of its server, whose disk tier would be in this directory.
+    /// Returns the server flags for this side. If the side has a disk tier, it is placed in `directory`.
     pub(super) fn flags(self, options: &Options, directory: &Path) -> Vec<String> {
         let mut flags = vec![format!("--capacity={}", options.capacity.as_u64())];
         if self == Self::Disk {
@@ -57,18 +57,18 @@ impl RestartSide {
     }
 }
 
-/// A cache that can be asked.
+/// A started cache, which can be queried, killed and restarted.
 pub(super) struct RunningSide {
     pub(super) kind: RestartSide,
-    /// None while it is killed.
+    /// The cache's interface for requests, or `None` between a kill and the restart.
     side: Option<Arc<dyn Side>>,
-    /// What it keeps on disk.
+    /// The directory in which the cache keeps its disk data.
     directory: PathBuf,
     server: Option<ServerProcess>,
 }
 
 impl RunningSide {
-    /// Starts it with an empty directory of its own under `disk`.
+    /// Starts a cache of the given kind, with a new empty directory under `disk`.
     pub(super) async fn start(kind: RestartSide, options: &Options, data: &str, disk: &Path) -> Result<Self> {
         let directory = disk.join(format!("{kind:?}"));
         std::fs::create_dir(&directory)?;
@@ -76,12 +76,12 @@ impl RunningSide {
         Ok(Self { kind, side: Some(side), directory, server })
     }
 
-    /// Whom to ask.
+    /// Returns the interface for sending requests, or an error if the cache was killed and has not restarted.
     pub(super) fn asked(&self) -> Result<&dyn Side> {
         self.side.as_deref().ok_or_else(|| "it was killed".into())
     }
 
-    /// Kills it, and starts it again over what it left on disk.
+    /// Kills the cache, and starts it again with the data that it left on disk.
     pub(super) async fn restart(&mut self, options: &Options, data: &str) -> Result<()> {
         (self.side, self.server) = (None, None);
         let (side, server) = open(self.kind, options, data, &self.directory).await?;
@@ -89,7 +89,7 @@ impl RunningSide {
         Ok(())
     }
 
-    /// A counter of its server; not a number if there is none.
+    /// Returns the server's metric `name`, or NaN if this side has no server or no such metric.
     pub(super) async fn metric(&self, name: &str) -> Result<f64> {
         let Some(server) = &self.server else { return Ok(f64::NAN) };
         Ok(server.metric(name).await?.unwrap_or(f64::NAN))

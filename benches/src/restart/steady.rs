@@ -1,4 +1,4 @@
-//! What a disk below the memory gains and writes before anything is killed.
+//! Measures how much a disk tier speeds up reads, and how much it writes, in the steady state before any kill.
 
 use std::time::Instant;
 
@@ -13,14 +13,14 @@ use super::{Options, WARM_UP, ratio_to_no_disk};
 use crate::simulate::{DiskRule, SegmentedLru, TwoTiers};
 use crate::wire::median;
 
-/// One pass.
+/// The duration of one pass, and the bytes that it read from the store.
 #[derive(Clone, Copy, Debug)]
 struct TimedPass {
     elapsed_s: f64,
     store_bytes: f64,
 }
 
-/// Plays passes on each side in turn, after the warm-up. A line for each side.
+/// Measures passes on each warmed-up side in turn, and returns a table with one row for each side.
 pub(super) async fn measure(
     options: &Options,
     trace: &Trace,
@@ -61,7 +61,8 @@ pub(super) async fn measure(
     Ok(table)
 }
 
-/// Bytes written to disk for each byte found there, as the server's rule would have it for all passes so far.
+/// Simulates the server's disk admission rule on all passes so far, and returns the bytes written to disk for each byte of
+/// disk hits.
 fn simulated(options: &Options, trace: &Trace) -> f64 {
     let mut all = Trace::default();
     for pass in 0..(WARM_UP + options.rounds.get()) as u64 {

@@ -1,4 +1,5 @@
-//! Response times of what is in memory, while other files are loaded and written to disk as fast as they can be, and while nothing is.
+//! Measures the latency of reads from memory, both on a quiet server and while other files are loaded and written to disk at
+//! full speed.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -19,12 +20,12 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 pub(super) const RATE_PER_S: f64 = 100.0;
 const COLUMNS: [&str; 2] = ["id", "m0"];
-/// The second read has them encoded, and the third finds them so.
+/// Number of warm-up reads. The second read makes the server encode the chunks, and the third reads the encoded chunks.
 const WARM_UP: usize = 3;
-/// How long the answers that are outstanding at the end may still take.
+/// Maximum time to wait for outstanding responses after the last request.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// Milliseconds within which 99 % of the answers came, without writes and with them, and bytes a second meanwhile.
+/// The 99th percentile latency without and with background loads, and the bytes per second that those loads read and wrote.
 #[derive(Clone, Copy, Debug)]
 struct Turn {
     quiet_p99_ms: f64,
@@ -33,9 +34,9 @@ struct Turn {
     written_per_s: f64,
 }
 
-/// A line for the server with a disk tier, and one without, if both are asked for.
+/// Runs the measurement, and returns a table with a row for each selected server side (with and without a disk tier).
 pub(super) async fn measure(options: &Options, data: &str, disk: &Path) -> Result<Table> {
-    // The disk is to be the slowest part.
+    // Use a store without latency, so that the disk is the bottleneck.
     let near = Distance { latency: Duration::ZERO, bandwidth: ByteSize(0) };
     let mut servers = Vec::new();
     for kind in options.sides.iter().copied().filter(|kind| kind.is_server()) {
@@ -83,7 +84,7 @@ async fn one_turn(options: &Options, server: &ServerProcess, client: &Client) ->
         Ok([counter("flightcache_store_bytes_total").await?, counter("flightcache_disk_written_bytes_total").await?])
     };
     let (before, started) = (counters().await?, Instant::now());
-    // On connections of its own.
+    // The background loads use their own connections.
     let loading = Client::connect(&server.location()).await?;
     let mut loads = tokio::spawn(load_others(loading, options.files.get()));
     let busy_p99_ms = tokio::select! {
@@ -110,7 +111,8 @@ async fn p99_ms(options: &Options, client: &Client) -> Result<f64> {
     }
 }
 
-/// Loads the other files in turn, uses them once more, which has them written, and evicts them, for as long as it is let.
+/// Generates disk writes until it is cancelled. It loads each of the other files, reads the file again so that the server
+/// writes it to disk, and then evicts it.
 async fn load_others(client: Client, files: usize) -> std::result::Result<Infallible, flightcache::Error> {
     loop {
         for at in 2..=files {

@@ -1,4 +1,4 @@
-//! Memory and disk at each pair of capacities, each rule beside the others.
+//! Simulates a memory tier over a disk tier, and compares the disk admission rules at each pair of capacities.
 
 use std::str::FromStr;
 
@@ -10,17 +10,17 @@ use flightcache_traces::{Trace, footprint_bytes, simulate};
 use super::{DiskRule, Options, SegmentedLru, TwoTiers, percent, size};
 use crate::report::{Simulation, TwoTierPoint};
 
-/// Stands below the tables.
+/// The legend that is printed below the tables.
 pub(super) const LEGEND: &str = "\
 hits: by bytes, in percent, in memory, then in memory or on disk by what is written there / bytes written to disk for each byte found there /
 bytes in memory of which a crash at the end leaves a copy on disk, in percent";
 
-/// How large a disk is.
+/// The capacity of the simulated disk.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum DiskCapacity {
-    /// So many bytes.
+    /// An absolute capacity in bytes.
     Bytes(ByteSize),
-    /// In percent of a trace's footprint.
+    /// A capacity in percent of the trace's footprint.
     Footprint(f64),
 }
 
@@ -44,7 +44,8 @@ impl FromStr for DiskCapacity {
     }
 }
 
-/// Runs `trace` by each rule at each pair of capacities. Those of the memory are in percent of its footprint.
+/// Simulates `trace` with each disk admission rule at each pair of memory and disk capacities. `percents` gives the memory
+/// capacities as percentages of the trace's footprint.
 pub(super) fn measure(name: String, trace: &Trace, percents: &[f64], options: &Options) -> Simulation {
     let footprint_bytes = footprint_bytes(trace);
     let slots = SegmentedLru::slots(trace);
@@ -74,7 +75,7 @@ pub(super) fn measure(name: String, trace: &Trace, percents: &[f64], options: &O
     Simulation { trace: name, footprint_bytes, with_disk, ..Simulation::default() }
 }
 
-/// A line for each pair of capacities.
+/// Returns a table with one row for each pair of capacities.
 pub(super) fn table(simulation: &Simulation) -> Table {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);

@@ -1,4 +1,5 @@
-//! The server's policy: not a model of it but the server's own memory, with weights and no values.
+//! The server's eviction policy. The simulation runs the server's real cache code, with entries that have weights but no
+//! data.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -9,19 +10,19 @@ use flightcache_proto::{Part, Slot};
 use flightcache_server::memory::{self, Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig};
 use flightcache_traces::{ItemKey, Policy, Trace};
 
-/// The chunk cache of a server. What is larger than the capacity goes by without being kept, as there.
+/// The server's chunk cache as a simulation policy. As in the server, an item larger than the capacity is not cached.
 ///
-/// Nothing is read, so nothing waits for memory: the reserve has no bound, and only the capacity evicts.
+/// No data is read, so no load waits for memory: the reserve is unlimited, and only the capacity causes evictions.
 pub struct SegmentedLru<'a> {
     cache: Arc<Cache<Item, Resident, Infallible>>,
     slots: &'a [Slot],
     evicted: Evicted,
 }
 
-/// Items that left the memory.
+/// A shared list of the keys of items that were evicted from memory.
 type Evicted = Arc<Mutex<Vec<ItemKey>>>;
 
-/// What is cached: it tells when it goes.
+/// The value that is cached for an item. Dropping it adds the item's key to the list of evicted items.
 struct Resident {
     key: ItemKey,
     evicted: Evicted,
@@ -47,7 +48,8 @@ impl CacheKey for Item {
 }
 
 impl<'a> SegmentedLru<'a> {
-    /// The hash slot of each item of a trace, in the order of [`ItemKey`]: that of its row group; a whole object counts as one.
+    /// Returns the hash slot of each item of `trace`, indexed by [`ItemKey`]. An item has the slot of its row group, and a
+    /// whole object is treated as row group 0.
     pub fn slots(trace: &Trace) -> Vec<Slot> {
         let (mut slots, mut known) = (Vec::new(), HashSet::new());
         for access in &trace.accesses {
@@ -60,14 +62,15 @@ impl<'a> SegmentedLru<'a> {
         slots
     }
 
-    /// An empty cache of `capacity_bytes`, for the trace that `slots` are of.
+    /// Creates an empty cache of `capacity_bytes`. `slots` must come from the trace that will be simulated.
     pub fn new(capacity_bytes: u64, protected_share: f64, partitions: usize, slots: &'a [Slot]) -> Self {
         let policy = Box::new(memory::SegmentedLru { protected_share });
         let memory = MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy };
         Self { cache: Cache::new(&Memory::new(memory), partitions), slots, evicted: Evicted::default() }
     }
 
-    /// Uses an item, or adds it. Whether another request had used it before, if it was resident.
+    /// Looks up an item, and inserts it on a miss. Returns `None` on a miss, and on a hit whether another request had used
+    /// the item before.
     pub fn find_or_load(&mut self, key: ItemKey, bytes: u64, request: u64) -> Option<bool> {
         let item = Item { key, slot: self.slots[key as usize] };
         match self.cache.lookup(&item, request, true, &LoadGroup::new()) {
@@ -76,29 +79,29 @@ impl<'a> SegmentedLru<'a> {
                 permit.complete(Resident { key, evicted: Arc::clone(&self.evicted) }, bytes, None);
                 None
             }
-            // One thread, and each load ends at once.
+            // Never happens, because the simulation has one thread and every load completes immediately.
             Lookup::Wait { .. } => None,
         }
     }
 
-    /// What left the memory since the last call, what it did not take included.
+    /// Returns the items that were evicted since the last call, including items that were never admitted.
     pub fn take_evicted(&mut self) -> Vec<ItemKey> {
         std::mem::take(&mut *self.evicted.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Whether an item is resident. Counts as no use.
+    /// Returns whether an item is cached, without counting as a use of it.
     pub fn contains(&self, key: ItemKey) -> bool {
         self.cache.peek(&Item { key, slot: self.slots[key as usize] }).is_some()
     }
 
-    /// All that is resident.
+    /// Returns the keys of all cached items.
     pub fn resident(&self) -> Vec<ItemKey> {
         let mut keys = Vec::new();
         self.cache.for_each_resident(|item, _| keys.push(item.key));
         keys
     }
 
-    /// Bytes of what is resident.
+    /// Returns the total bytes of the cached items.
     pub fn resident_bytes(&self) -> u64 {
         self.cache.memory().usage().resident
     }

@@ -16,7 +16,7 @@ fn parse(args: &[&str]) -> Result<Options, String> {
     cli.map(|cli| cli.options).map_err(|error| error.to_string())
 }
 
-/// Requests for whole objects, skewed towards the first; sizes by object.
+/// Generates a trace of requests for whole objects, skewed towards the first objects. `sizes` gives each object's size.
 fn random_trace(seed: u64, requests: u64, sizes: &[u64]) -> Trace {
     let of_run = std::env::var("PROPTEST_RNG_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
     let mut random = StdRng::seed_from_u64(seed ^ of_run.rotate_left(32));
@@ -27,7 +27,7 @@ fn random_trace(seed: u64, requests: u64, sizes: &[u64]) -> Trace {
     Trace { accesses: (1..=requests).map(access).collect() }
 }
 
-/// Checks the capacity after each access.
+/// A policy wrapper that asserts after each access that the cache is within its capacity.
 struct CheckedLru<'a>(SegmentedLru<'a>, u64);
 
 impl Policy for CheckedLru<'_> {
@@ -44,7 +44,7 @@ fn without_a_protected_share_it_is_plain_lru() {
         let sizes: Vec<u64> = (0..40).map(|object| 1 + (object * 7 + seed) % 9).collect();
         let trace = random_trace(seed, 1_000, &sizes);
         let slots = SegmentedLru::slots(&trace);
-        // The smallest hold less than the largest items.
+        // The smallest capacities are below the size of the largest items.
         for capacity in [0, 5, 8, 40, 100, footprint_bytes(&trace)] {
             for partitions in [1, 16] {
                 let ours = simulate(&trace, &mut CheckedLru(SegmentedLru::new(capacity, 0.0, partitions, &slots), capacity));
@@ -183,7 +183,7 @@ fn arguments_are_checked() {
     assert!(parse(&["--protected-share", "1.1"]).unwrap_err().contains("must be 0 to 1"));
 }
 
-/// Twenty objects in four rounds, all at once.
+/// Returns a trace that reads twenty objects four times over, with all requests at the same instant.
 fn four_rounds() -> Trace {
     let objects = (0..4).flat_map(|_| 0..20);
     Trace { accesses: (1..).zip(objects).map(|(request, at)| Access::whole_object(0, request, at.to_string(), 1, 1)).collect() }
@@ -193,7 +193,7 @@ fn four_rounds() -> Trace {
 fn each_rule_lets_onto_the_disk_what_it_says() {
     let trace = four_rounds();
     let slots = SegmentedLru::slots(&trace);
-    // The memory is too small to find anything.
+    // The memory tier is too small to have any hits.
     let run = |rule, disk_bytes| {
         let mut tiers = TwoTiers::new(&trace, SegmentedLru::new(2, 0.0, 16, &slots), disk_bytes, rule, 10);
         let hits = simulate(&trace, &mut tiers).item_hits;

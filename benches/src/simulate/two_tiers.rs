@@ -1,4 +1,4 @@
-//! Memory and a disk below it: which rule of admission to the disk finds most, and what it writes for that.
+//! Simulates a memory tier over a disk tier, to compare the hit rates and write volumes of disk admission rules.
 
 use std::time::Duration;
 
@@ -7,26 +7,27 @@ use flightcache_traces::{ItemKey, Policy, Trace};
 
 use super::SegmentedLru;
 
-/// What is written to disk.
+/// A rule that decides which chunks are written to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskRule {
-    /// Everything that is loaded.
+    /// Every chunk that is loaded from the store is written.
     Loaded,
     /// A chunk is written if another request uses it in memory, or if it is reloaded sooner than the coldest segment is used.
     Reused,
-    /// The same, and others while writes are within a limit.
+    /// Like `Reused`, but other chunks are also written while the write rate is below a limit.
     ReusedOrSpare,
-    /// The same as [`DiskRule::Reused`], and others while the disk has room: the server's.
+    /// Like [`DiskRule::Reused`], but other chunks are also written while the disk has free space. The server uses this
+    /// rule.
     ReusedOrRoom,
-    /// What is evicted from memory.
+    /// A chunk is written when it is evicted from memory.
     Evicted,
 }
 
 impl DiskRule {
-    /// All that are compared.
+    /// All rules, in the order in which they are reported.
     pub const ALL: [Self; 5] = [Self::Loaded, Self::Reused, Self::ReusedOrSpare, Self::ReusedOrRoom, Self::Evicted];
 
-    /// As tables call it.
+    /// Returns the name of this rule in result tables.
     pub fn name(self) -> &'static str {
         match self {
             Self::Loaded => "all loaded",
@@ -38,21 +39,22 @@ impl DiskRule {
     }
 }
 
-/// The server's memory and its rule, over a model of the disk.
+/// A simulation policy that combines the server's memory cache with a model of its disk tier and an admission rule.
 pub struct TwoTiers<'a> {
     memory: SegmentedLru<'a>,
     disk: DiskModel,
     rule: DiskRule,
     spare: SpareWrites,
-    /// When each item is accessed, in their order.
+    /// The time of each remaining item access, in the order of the trace.
     times: std::vec::IntoIter<Duration>,
-    /// Of each item.
+    /// The size in bytes of each item seen so far, indexed by key.
     sizes: Vec<u64>,
     disk_hit_bytes: u64,
 }
 
 impl<'a> TwoTiers<'a> {
-    /// Two empty tiers. The memory is for the same trace. Only [`DiskRule::ReusedOrSpare`] knows a write limit.
+    /// Creates two empty tiers for `trace`, for which `memory` must have been built too. `write_limit`, in bytes per second,
+    /// only applies to [`DiskRule::ReusedOrSpare`].
     pub fn new(trace: &Trace, memory: SegmentedLru<'a>, disk_bytes: u64, rule: DiskRule, write_limit: u64) -> Self {
         let times = trace.accesses.iter().flat_map(|access| access.columns.iter().map(|_| Duration::from_micros(access.at_us)));
         Self {
@@ -66,12 +68,12 @@ impl<'a> TwoTiers<'a> {
         }
     }
 
-    /// Bytes written to disk for each byte that was found there.
+    /// Returns the bytes written to disk for each byte of disk hits.
     pub fn written_per_hit(&self) -> f64 {
         self.disk.written_bytes() as f64 / self.disk_hit_bytes as f64
     }
 
-    /// Share of the bytes in memory that are on disk as well, 0 to 1: what a crash leaves of them.
+    /// Returns the fraction of the bytes in memory that are also on disk, and so would survive a crash.
     pub fn share_kept(&self) -> f64 {
         let (mut resident, mut kept) = (0, 0);
         for key in self.memory.resident() {
@@ -130,12 +132,13 @@ impl Policy for TwoTiers<'_> {
     }
 }
 
-/// The model takes hashes. This one keeps the item in its lower half.
+/// Converts an item key to the hash that the disk model expects. The lower 32 bits are the key, so the key can be recovered.
 fn hashed(key: ItemKey) -> u64 {
     u64::from(key.wrapping_mul(0x9e37_79b9)) << 32 | u64::from(key)
 }
 
-/// A token bucket. It holds what may be written in a second, and less than nothing while more had to be written.
+/// A token bucket that limits optional disk writes. It holds at most one second's worth of bytes, and mandatory writes can
+/// make its balance negative.
 struct SpareWrites {
     bytes_per_second: f64,
     bytes: f64,

@@ -1,4 +1,4 @@
-//! Answers, as what can be compared.
+//! Converts query results to text and compares them.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -9,10 +9,11 @@ use arrow::datatypes::{DataType, Float64Type, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
-/// Digits of a floating-point number that are compared: sums depend on the order of their terms.
+/// Number of decimal places of a floating-point mantissa that are compared. Later digits can differ, because a sum depends
+/// on the order of its terms.
 const DIGITS: usize = 9;
 
-/// The rows of an answer, as text, in their order.
+/// The column names of a query result, and its rows in order, formatted as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct QueryAnswer {
     columns: Vec<String>,
@@ -47,7 +48,8 @@ impl QueryAnswer {
         Ok(Self { columns, rows })
     }
 
-    /// Adapts another engine's result for [`Self::check`]. It gets the expected column names, and [their numbers](Self::with_numbers_of).
+    /// Prepares another engine's result for [`Self::check`], by adopting the column names of `expected` and
+    /// [its formatting of equal numbers](Self::with_numbers_of).
     pub(super) fn aligned_with(mut self, expected: &Self) -> Self {
         if self.columns.len() == expected.columns.len() {
             self.columns.clone_from(&expected.columns);
@@ -55,8 +57,11 @@ impl QueryAnswer {
         self.with_numbers_of(expected)
     }
 
-    /// Gives a number the text of the expected number in its place, if they have other types and differ by less than the last digit of either.
-    /// `DataFusion` truncates quotients of decimals, the server rounds them to more places, and `DuckDB` computes them in floating point.
+    /// Replaces each number with the text of the corresponding number in `expected`, if the two have different types and
+    /// differ by less than the last digit of either.
+    ///
+    /// This is needed because `DataFusion` truncates quotients of decimals, the server rounds them to more places, and
+    /// `DuckDB` computes them in floating point.
     pub(super) fn with_numbers_of(mut self, expected: &Self) -> Self {
         if self.columns.len() != expected.columns.len() {
             return self;
@@ -69,8 +74,10 @@ impl QueryAnswer {
         self
     }
 
-    /// Whether this is as good an answer as what was expected: the same columns and rows, in the same order as far as it goes by
-    /// columns `sorted_by`; with `all`, as many rows that are among those.
+    /// Checks that this result has the same columns and rows as `expected`, in the same order of the columns `sorted_by`.
+    ///
+    /// For a query with a limit, `all` is the result without the limit. The row count must then match `expected`, but the
+    /// rows may be any rows of `all`.
     pub(super) fn check(&self, expected: &Self, all: Option<&Self>, sorted_by: &[usize]) -> Result<(), String> {
         if self.columns != expected.columns {
             return Err(format!("columns {:?} instead of {:?}", self.columns, expected.columns));
@@ -100,13 +107,14 @@ impl QueryAnswer {
     }
 }
 
-/// Whether two numbers are equal in all the digits that both have. Integers, and decimals of one scale, have to be the same text.
+/// Returns whether two numbers are equal in all the digits that both have. Integers, and decimals of the same scale, must
+/// have identical text.
 fn is_same_number(cell: &str, expected: &str) -> bool {
     if cell == expected {
         return true;
     }
     let (Ok(number), Ok(other)) = (cell.parse::<f64>(), expected.parse::<f64>()) else { return false };
-    // `None` for floating point.
+    // The number of decimal places, or `None` for a floating-point number.
     let scale = |text: &str| (!text.contains('e')).then(|| text.split_once('.').map_or(0, |(_, decimals)| decimals.len()));
     let last_digit = |text: &str| scale(text).filter(|scale| *scale > 0).map_or(0.0, |scale| 0.1_f64.powi(scale as i32));
     let tolerance = last_digit(cell).max(last_digit(expected)) + other.abs() * 0.1_f64.powi(DIGITS as i32);

@@ -1,4 +1,4 @@
-//! Statements a second, with one connection and with many that ask at once.
+//! Measures statements per second, with one connection and with many concurrent connections.
 
 use std::time::{Duration, Instant};
 
@@ -13,14 +13,17 @@ use crate::output::table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Statements that each side answered in a second: with one connection, and with all.
+/// The statements per second of each side, with one connection and with `connections` connections.
 pub(super) struct Throughput {
     connections: usize,
     sides: Vec<(String, [f64; 2])>,
 }
 
 impl Throughput {
-    /// Each connection asks all queries that no side has failed, and begins with another one. One connection asks as many in all.
+    /// Measures the throughput of each side that supports concurrent sessions.
+    ///
+    /// Each connection runs all queries that no side has failed, starting at a different query. For comparison, a single
+    /// connection runs the same total number of queries.
     pub(super) async fn measure(
         sides: &mut [Side],
         queries: &[Query],
@@ -66,7 +69,8 @@ impl Throughput {
     }
 }
 
-/// Runs lists of statements side by side, each over a connection of its own. The connections go to these servers in turn.
+/// Runs lists of statements concurrently, each over its own connection, and returns the total time. The connections are
+/// distributed round-robin over `locations`.
 pub(super) async fn ask(locations: &[String], sessions: &[Vec<String>]) -> Result<Duration> {
     let clients = try_join_all(locations.iter().cycle().take(sessions.len()).map(|location| Client::connect(location))).await?;
     let started = Instant::now();

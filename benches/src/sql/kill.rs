@@ -5,8 +5,11 @@ use flightcache::{Error, ErrorKind};
 use super::rounds::{Expected, QueryTurns};
 use super::side::Side;
 
-/// Asks a side everything once more. Halfway through the query in the middle, as long as that took the last time, one of its servers is killed.
-/// Only that query may fail, with an error that says so: some of its rows may have left already. Returns whether it did.
+/// Runs all queries on `side` once more, and kills one of its servers during the middle query, after half of that query's
+/// previous duration.
+///
+/// Only that query may fail, and only with `Unavailable`, because some of its rows may already have been sent. Returns
+/// whether it failed. Other failures and wrong results are added to `differences`.
 pub(super) async fn ask_and_kill(
     side: &mut Side,
     turns: &[QueryTurns],

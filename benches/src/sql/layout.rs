@@ -21,15 +21,15 @@ use crate::table_writer::{TableFormat, TableWriter};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Every run deletes the same rows.
+/// A fixed seed, so that every run deletes the same rows.
 const SEED: u64 = 7;
 
 pub(super) struct Layouts {
-    /// The files as they were given.
+    /// The original Parquet files, without table metadata.
     pub(super) parquet: Arc<dyn ObjectStore>,
-    /// Each table has one commit, which appends its files.
+    /// Iceberg or Delta tables, each with one commit that appends its files.
     pub(super) tables: Arc<dyn ObjectStore>,
-    /// A second commit deletes rows.
+    /// The same tables, with a second commit that deletes rows.
     pub(super) tables_with_deletes: Arc<dyn ObjectStore>,
     /// Plain files that were rewritten without the deleted rows.
     pub(super) remaining_rows: Arc<dyn ObjectStore>,

@@ -1,10 +1,12 @@
-//! The rounds of a run: the sides take turns query by query, and every result is compared with the reference's.
+//! The rounds of a run. The sides take turns query by query, and every result is compared with the reference's.
 //!
-//! 1. The cold round. The reference goes first, and says what to expect.
-//! 2. The warm-up, which is not timed. Each cache repeats the queries that loaded chunks, since a chunk's second use encodes it.
-//! 3. The warm rounds. Each side is first in turn.
+//! 1. The cold round. The reference side runs first, and provides the expected results.
+//! 2. The warm-up, which is not timed. Each cache repeats the queries that loaded chunks, since a chunk is encoded on its
+//!    second use.
+//! 3. The warm rounds. The side that runs first rotates from round to round.
 //!
-//! All queries run before any runs again: a query that is repeated at once would find more in a small cache than it does in life.
+//! All queries run before any query is repeated, because an immediate repeat would give a small cache an unrealistic hit
+//! rate.
 
 use std::time::Duration;
 
@@ -20,45 +22,45 @@ use crate::report::{ANOTHER_RESULT, SqlQuery, SqlSide};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// A query, and what is known of its answer.
+/// A query and its expected result.
 pub(super) struct Expected<'a> {
     pub(super) query: &'a Query,
     pub(super) answer: QueryAnswer,
-    /// Without its limit, if it has one.
+    /// The result of the query without its `LIMIT`, if it has a limit and that result was computed.
     pub(super) all: Option<QueryAnswer>,
-    /// Columns that the answer is sorted by.
+    /// The indexes of the columns by which the result is sorted.
     pub(super) sorted_by: Vec<usize>,
 }
 
-/// What a query took on one side, once.
+/// The measurements of one execution of a query on one side.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
     pub(super) elapsed: Duration,
-    /// Of this process, and of the side's own if it has one.
+    /// CPU time of this process, plus that of the side's own process if it has one.
     cpu: Duration,
     moved_bytes: u64,
     store_requests: u64,
 }
 
-/// The turns of one query on one side, the cold one first.
+/// All executions of one query on one side. The first is the cold execution.
 #[derive(Clone, Debug, Default)]
 pub(super) struct QueryTurns {
     pub(super) turns: Vec<Turn>,
-    /// Why the side was not asked this query again.
+    /// The failure after which this side no longer ran the query, if any.
     pub(super) failure: Option<String>,
 }
 
 pub(super) struct Rounds<'a> {
     pub(super) sides: Vec<Side>,
     queries: &'a [Query],
-    /// The expected results over all rows, and over those that are not deleted.
+    /// The expected results of all queries: first over all rows, and second over the rows that are not deleted.
     pub(super) known: [Vec<Expected<'a>>; 2],
-    /// Plans the queries, which tells how their results are sorted. `None` if all results are known beforehand; otherwise the first
-    /// side is the reference.
+    /// A session that plans the queries to find out how their results are sorted. It is `None` if all expected results are
+    /// known beforehand. Otherwise the first side is the reference.
     planner: Option<SessionContext>,
-    /// By side and query.
+    /// The measurements, indexed by side and then by query.
     pub(super) measured: Vec<Vec<QueryTurns>>,
-    /// What makes the run fail in the end.
+    /// Descriptions of failed queries and of differing results. If there are any, the run fails at its end.
     pub(super) differences: Vec<String>,
 }
 
@@ -141,7 +143,7 @@ impl<'a> Rounds<'a> {
         if let Some(planner) = self.planner.as_ref().filter(|_| is_reference) {
             self.known[0].push(expectation(side, planner, query, answer).await?);
         } else if let Err(difference) = self.check(of, at, answer).await? {
-            // ClickHouse reads some standard SQL in its own way. That says nothing about the cache.
+            // ClickHouse interprets some standard SQL differently, so a different result from it does not fail the run.
             if self.sides[of].peer() == Some(PeerKind::ClickHouse) {
                 self.measured[of][at].failure = Some(format!("{ANOTHER_RESULT}: {difference}"));
             } else {
@@ -151,7 +153,7 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    /// Compares a side's result of a query with the expected one.
+    /// Compares the result of side `of` for query `at` with the expected result. The inner error describes a difference.
     async fn check(&mut self, of: usize, at: usize, answer: QueryAnswer) -> Result<std::result::Result<(), String>> {
         let is_of_other_engine = self.sides[of].peer().is_some() || self.has_peer_as_reference();
         let expected = &mut self.known[usize::from(self.sides[of].has_deletes)][at];
@@ -159,7 +161,8 @@ impl<'a> Rounds<'a> {
             if is_of_other_engine { answer.aligned_with(&expected.answer) } else { answer.with_numbers_of(&expected.answer) };
         let check = |expected: &Expected| answer.check(&expected.answer, expected.all.as_ref(), &expected.sorted_by);
         let checked = check(expected);
-        // The limit may have chosen other rows among equals. A peer is asked for all rows only now, as they may be millions.
+        // The limit may have picked other rows among ties. Fetch the unlimited result only now, as it may have millions of
+        // rows.
         let Some(sql) = expected.query.unlimited().filter(|_| checked.is_err() && expected.all.is_none()) else {
             return Ok(checked);
         };
@@ -195,14 +198,15 @@ impl<'a> Rounds<'a> {
     }
 }
 
-/// What the other sides have to answer, given the reference's result.
+/// Builds the expected result of `query` from the reference's `answer`, adding its sort order and its result without a
+/// limit.
 pub(super) async fn expectation<'a>(
     reference: &mut Side,
     planner: &SessionContext,
     query: &'a Query,
     answer: QueryAnswer,
 ) -> Result<Expected<'a>> {
-    // For what a limit may choose among.
+    // The unlimited result has all rows that the limit may legitimately pick.
     let all = match query.unlimited().filter(|_| reference.peer().is_none()) {
         Some(sql) => Some(reference.answer(&sql).await?),
         None => None,

@@ -3,7 +3,7 @@
 /// A statement without its comments and its semicolon.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Statement {
-    /// The line on which it starts, from 1.
+    /// The number of the line on which the statement starts, counted from 1.
     pub(super) line: usize,
     pub(super) sql: String,
 }

@@ -1,4 +1,4 @@
-//! The figures of a run, as tables and sentences.
+//! Formats the results of a run as tables and sentences.
 
 use bytesize::ByteSize;
 use comfy_table::Table;
@@ -6,7 +6,7 @@ use comfy_table::Table;
 use crate::output::table;
 use crate::report::{Sql, SqlQuery, SqlSide};
 
-/// All figures of each side.
+/// Returns a table of each side's cold time, warm time, CPU time and transferred bytes for every query.
 pub(super) fn figures(sql: &Sql) -> Table {
     let header = ["cold, ms", "warm, ms", "CPU, ms", "moved"];
     let heads =
@@ -34,7 +34,7 @@ pub(super) fn figures(sql: &Sql) -> Table {
     table
 }
 
-/// The warm time of `ours`, and its ratio to that of each of the `others`.
+/// Returns a table of each query's warm time on `ours`, and its ratio to the time on each of `others`.
 pub(super) fn ratios(sql: &Sql, ours: &SqlSide, others: &[&SqlSide]) -> Table {
     let heads = others.iter().map(|other| format!("relative to\n{}", other.name));
     let mut table = table(["query".to_owned(), format!("{}\nwarm, ms", ours.name)].into_iter().chain(heads));
@@ -53,7 +53,7 @@ pub(super) fn ratios(sql: &Sql, ours: &SqlSide, others: &[&SqlSide]) -> Table {
     table
 }
 
-/// The same for all queries together, as a sentence.
+/// Returns a sentence that compares the total warm time of `ours` and `other`, over the queries that both ran.
 pub(super) fn headline(ours: &SqlSide, other: &SqlSide) -> String {
     let (own, theirs) = ours.totals_beside(other);
     let logarithms: Vec<f64> = ours.queries_beside(other).map(|(own, theirs)| (own.warm_ms / theirs.warm_ms).ln()).collect();
@@ -70,7 +70,7 @@ pub(super) fn headline(ours: &SqlSide, other: &SqlSide) -> String {
     )
 }
 
-/// A sentence for each query that a side has no figures of.
+/// Returns a sentence for each query that failed on a side.
 pub(super) fn failures(sql: &Sql) -> Vec<String> {
     let mut lines = Vec::new();
     for side in &sql.sides {

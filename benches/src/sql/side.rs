@@ -1,4 +1,4 @@
-//! Who answers: plain `DataFusion`, the doors of the cache, server programs, and peers.
+//! The sides that run the queries: plain `DataFusion`, the ways to query the cache, server programs, and external engines.
 
 pub(super) mod peers;
 
@@ -71,31 +71,31 @@ impl QueryPath {
     }
 }
 
-/// Answers in Arrow IPC what it is asked in lines of JSON.
+/// The Python script that receives requests as JSON lines, and responds with Arrow IPC.
 const PYTHON: &str = include_str!("python.py");
 
-/// Who answers, with a store and a server of its own.
+/// One of the compared engines, with its own store and servers.
 pub(super) struct Side {
     pub(super) name: String,
-    /// Its tables have deleted rows, so other results are expected of it.
+    /// Whether this side's tables have deleted rows, in which case different results are expected.
     pub(super) has_deletes: bool,
     engine: Engine,
-    /// `None` where files are read as such.
+    /// The side's simulated remote store, or `None` if the side reads local files directly.
     store: Option<Arc<SlowStore>>,
     cache: Option<ServedCache>,
 }
 
-/// Servers in this process.
+/// The in-process servers of a side, each with a client.
 struct ServedCache {
     servers: Vec<(LocalServer, Client)>,
-    /// Who is asked next, over Flight SQL.
+    /// The index of the server that got the last Flight SQL query. Queries rotate over the servers.
     next: usize,
-    /// What they had served at the last look.
+    /// The total bytes that the servers had served at the previous call of `take_served`.
     served_bytes: u64,
     _disk: Option<TempDir>,
 }
 
-/// What runs the queries.
+/// The engine that executes a side's queries.
 enum Engine {
     Here(SessionContext),
     Server,
@@ -104,14 +104,14 @@ enum Engine {
     Peer(Peer),
 }
 
-/// What the engine in Python says first.
+/// The JSON line that precedes each response of the Python engine.
 #[derive(Deserialize)]
 struct Reply {
     bytes: usize,
     error: Option<String>,
 }
 
-/// The reference first, then the doors in the order in which they were asked for, then the server programs.
+/// Starts all sides: first the reference, then the `--doors` in the given order, and then the server programs.
 pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
     let data = place::open(&options.data)?;
     let distant = || options.distance.apply(Arc::clone(&data));
@@ -133,7 +133,7 @@ pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
     Ok(sides)
 }
 
-/// A session that only plans queries over the tables in `store`.
+/// Returns a session over the tables in `store` that is only used to plan queries.
 pub(super) async fn planner(options: &Options, store: Arc<dyn ObjectStore>) -> Result<SessionContext> {
     let state = flightcache_pipeline::session(flightcache_pipeline::Profile::Filter, config(), Arc::default())?;
     let context = SessionContext::new_with_state(state);
@@ -141,14 +141,14 @@ pub(super) async fn planner(options: &Options, store: Arc<dyn ObjectStore>) -> R
     Ok(context)
 }
 
-/// The columns of a query's result that its rows are sorted by.
+/// Returns the indexes of the columns by which the result of `sql` is sorted.
 pub(super) async fn sorted_by(planner: &SessionContext, sql: &str) -> Result<Vec<usize>> {
     let plan = planner.sql(sql).await?.create_physical_plan().await?;
     let order = plan.output_ordering().into_iter().flatten();
     Ok(order.map_while(|by| by.expr.downcast_ref::<Column>()).map(Column::index).collect())
 }
 
-/// Starts one door over the tables in `store`.
+/// Starts the side for the query path `door` over the tables in `store`.
 pub(super) async fn open(options: &Options, door: QueryPath, store: Arc<SlowStore>) -> Result<Side> {
     match door {
         QueryPath::Plain => plain(options, store).await,
@@ -167,7 +167,7 @@ pub(super) async fn open(options: &Options, door: QueryPath, store: Arc<SlowStor
     }
 }
 
-/// What the table is called in its place.
+/// Returns the path of `table` in `store`: either `TABLE.parquet` or the directory `TABLE/`.
 async fn file(store: &dyn ObjectStore, table: &str) -> Result<String> {
     let file = format!("{table}.parquet");
     let mut listed = store.list(None);
@@ -183,7 +183,7 @@ async fn file(store: &dyn ObjectStore, table: &str) -> Result<String> {
     Err(format!("there is no {file} and no {table}/").into())
 }
 
-/// The files of a plain Parquet table, sorted by path.
+/// Returns the files of a plain Parquet table, sorted by path.
 pub(super) async fn parquet_files(store: &dyn ObjectStore, table: &str) -> Result<Vec<Path>> {
     let name = file(store, table).await?;
     if !name.ends_with('/') {
@@ -200,13 +200,14 @@ pub(super) async fn parquet_files(store: &dyn ObjectStore, table: &str) -> Resul
 
 fn config() -> SessionConfig {
     let mut config = SessionConfig::new();
-    // Strings that were written as binary are strings, for every side.
+    // On every side, read strings that were written as binary columns as strings.
     config.options_mut().execution.parquet.binary_as_string = true;
-    // The plain side's results are the expected ones, and with these filters they can be wrong.
+    // The plain side provides the expected results, and these dynamic filters can make its results wrong.
     without_aggregate_dynamic_filters(config)
 }
 
-/// A session with the rules of the client library, that of rerouting if there is a client to reroute to.
+/// Returns a session with the client library's optimizer rules. With `reroute_to`, it also has the rule that reroutes
+/// Parquet scans through that client.
 async fn ruled(reroute_to: Option<&Client>) -> Result<SessionContext> {
     let reroute = match reroute_to {
         Some(client) => Some(client.reroute().await?),
@@ -222,7 +223,7 @@ async fn plain(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     Ok(Side::new("plain", Engine::Here(context), Some(store), None))
 }
 
-/// The tables as Parquet of the store.
+/// Registers the suite's tables in `context`, as Parquet files of `store`.
 async fn register(options: &Options, context: &SessionContext, store: &Arc<SlowStore>) -> Result<()> {
     context.register_object_store(&Url::parse(SOURCE)?, Arc::clone(store) as Arc<dyn ObjectStore>);
     for table in options.suite.tables() {
@@ -295,7 +296,8 @@ async fn python(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     Ok(Side::new("Python", Engine::Python(process), Some(store), Some(cache)))
 }
 
-/// Asks the engine in Python. Its server is in this process, and goes on.
+/// Sends a request to the Python engine, and returns the body of its response. The wait must not block the runtime, because
+/// the engine's server runs in this process.
 fn in_python(process: &mut Process, ask: &serde_json::Value) -> Result<Vec<u8>> {
     tokio::task::block_in_place(|| {
         process.send(ask)?;
@@ -332,13 +334,13 @@ impl ServedCache {
         &self.servers[0].1
     }
 
-    /// That of the server whose turn it is.
+    /// Returns the client of the next server, in round-robin order.
     fn next_client(&mut self) -> &Client {
         self.next = (self.next + 1) % self.servers.len();
         &self.servers[self.next].1
     }
 
-    /// Bytes served since the last call.
+    /// Returns the bytes that the servers have served since the last call.
     fn take_served(&mut self) -> u64 {
         let served = self.servers.iter().map(|(server, _)| server.engine().stats().served_bytes).sum();
         served - std::mem::replace(&mut self.served_bytes, served)
@@ -350,7 +352,7 @@ impl Side {
         Self { name: name.to_owned(), has_deletes: false, engine, store, cache }
     }
 
-    /// Whether it reads through a cache.
+    /// Returns whether this side reads through Flightcache.
     pub(super) fn is_cache(&self) -> bool {
         self.cache.is_some() || self.is_program()
     }
@@ -359,7 +361,7 @@ impl Side {
         matches!(self.engine, Engine::Program { .. })
     }
 
-    /// Whether a server in this process runs its queries.
+    /// Returns whether an in-process server executes this side's queries.
     pub(super) fn runs_in_server(&self) -> bool {
         matches!(self.engine, Engine::Server)
     }
@@ -368,7 +370,7 @@ impl Side {
         if let Engine::Peer(peer) = &self.engine { Some(peer.kind) } else { None }
     }
 
-    /// What computes its results, if that is not this program.
+    /// Returns the version of a server program or an external engine, and `None` for other sides.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.engine {
             Engine::Program { program, .. } => Some(&program.version),
@@ -396,12 +398,13 @@ impl Side {
         }
     }
 
-    /// Whether it can [run sessions](Self::run_sessions). `ClickHouse` in a process has only one.
+    /// Returns whether this side can [run concurrent sessions](Self::run_sessions). Embedded `ClickHouse` has only one
+    /// session.
     pub(super) fn takes_sessions(&self) -> bool {
         self.is_program() || self.runs_in_server() || self.peer().is_some_and(|kind| kind != PeerKind::ClickHouse)
     }
 
-    /// Runs lists of statements side by side, and returns how long all took.
+    /// Runs lists of statements concurrently, and returns the time until all have finished.
     pub(super) async fn run_sessions(&mut self, sessions: &[Vec<String>]) -> Result<Duration> {
         let locations = match &mut self.engine {
             Engine::Peer(peer) => {
@@ -419,7 +422,7 @@ impl Side {
         connections::ask(&locations, sessions).await
     }
 
-    /// Runs a query outside the rounds. The servers of a cluster keep their turns.
+    /// Runs a query outside the measured rounds, without advancing the rotation over the cluster's servers.
     pub(super) async fn repeat(&mut self, sql: &str) -> Result<()> {
         let next = self.cache.as_ref().map(|cache| cache.next);
         self.run(sql).await?;
@@ -429,13 +432,13 @@ impl Side {
         Ok(())
     }
 
-    /// All rows of a query's answer.
+    /// Runs a query, and returns its result in comparable form.
     pub(super) async fn answer(&mut self, sql: &str) -> Result<QueryAnswer> {
         let result = self.run(sql).await?;
         Ok(QueryAnswer::new(&result.schema, &result.batches)?)
     }
 
-    /// The same, while the last of its servers is killed, if that takes longer than `after`.
+    /// Like `answer`, but kills the side's last server `after` the given time from the start of the query.
     pub(super) async fn answer_killing(&mut self, sql: &str, after: Duration) -> Result<QueryAnswer> {
         let killed = self.cache.as_mut().and_then(|cache| cache.servers.pop());
         let killing = tokio::spawn(async move {
@@ -447,13 +450,13 @@ impl Side {
         answer
     }
 
-    /// Parts of statements that each server has run together with others.
+    /// Returns, for each server, the number of tasks of distributed statements that it has run.
     pub(super) fn tasks(&self) -> Vec<u64> {
         let servers = self.cache.iter().flat_map(|cache| &cache.servers);
         servers.map(|(server, _)| server.engine().metrics().stage_tasks.get()).collect()
     }
 
-    /// Processor time so far, of engine and server.
+    /// Returns the CPU time used so far by this process, plus that of the side's own process if it has one.
     pub(super) fn cpu(&self) -> Duration {
         let elsewhere = match &self.engine {
             Engine::Python(process) => process.cpu(),
@@ -464,7 +467,7 @@ impl Side {
         cpu_time() + elsewhere
     }
 
-    /// Bytes moved to the engine, and requests to the store, since the last call.
+    /// Returns the bytes transferred to the engine, and the number of store requests, since the last call.
     pub(super) async fn take_counts(&mut self) -> Result<(u64, u64)> {
         let (requests, mut bytes) = self.store.as_ref().map_or((0, 0), |store| store.take_counts());
         if let Some(cache) = &mut self.cache {

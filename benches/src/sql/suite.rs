@@ -23,7 +23,7 @@ pub enum Suite {
 /// The queries of one run.
 #[derive(Debug)]
 pub(super) struct QuerySet {
-    /// Says whose queries they are, in all output.
+    /// The name of the query set in all output. It makes clear where the queries come from.
     pub(super) name: String,
     pub(super) queries: Vec<Query>,
 }
@@ -31,7 +31,7 @@ pub(super) struct QuerySet {
 /// A query of a suite.
 #[derive(Clone, Debug)]
 pub(super) struct Query {
-    /// From 1.
+    /// The query's position in its suite, counted from 1.
     pub(super) number: usize,
     pub(super) sql: String,
 }
@@ -46,7 +46,8 @@ impl Suite {
         }
     }
 
-    /// The queries with these numbers, or all, from `file` or else built in.
+    /// Returns the queries with the given `numbers`, or all queries if `numbers` is empty. They come from `file` if one is
+    /// given, and otherwise from the built-in suite.
     pub(super) fn queries(self, file: Option<&Path>, numbers: &[usize]) -> Result<QuerySet, String> {
         let (name, statements) = match (file, self) {
             (Some(path), _) => {
@@ -85,13 +86,13 @@ fn read(path: &Path) -> Result<Vec<Statement>, String> {
 }
 
 impl Query {
-    /// The query without its limit, if it has one.
+    /// Returns the query's text without its final `LIMIT` clause, or `None` if it has none.
     pub(super) fn unlimited(&self) -> Option<String> {
         let lower = self.sql.to_ascii_lowercase();
         let (last, keyword) = lower.rmatch_indices("limit").next()?;
         let (before, after) = (&self.sql[..last], &self.sql[last + keyword.len()..]);
         let is_keyword = before.ends_with(|c: char| c.is_whitespace() || c == ')') && after.starts_with(char::is_whitespace);
-        // The last clause: neither one of a query inside, nor a word in quotes.
+        // Accept only the outermost clause, not a `LIMIT` of a subquery or the word inside quotes.
         (is_keyword && !after.contains([')', '\'', '"'])).then(|| before.trim_end().to_owned())
     }
 }

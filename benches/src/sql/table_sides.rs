@@ -21,10 +21,10 @@ use crate::table_writer::TableFormat;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// The sides of each door.
+/// Number of table layouts that each query path reads. Each layout is a separate side.
 const LAYOUTS: usize = 3;
 
-/// Refuses the options that only work with plain Parquet.
+/// Rejects the options that only work with plain Parquet.
 pub(super) fn check(options: &Options, format: TableFormat) -> std::result::Result<(), String> {
     if options.doors.contains(&QueryPath::Rule) {
         return Err(format!("the door rule reads no {format} tables, only plain Parquet"));
@@ -101,7 +101,7 @@ pub(super) fn note(options: &Options, format: TableFormat) -> String {
     )
 }
 
-/// For each side that reads tables, its time relative to the same door over plain Parquet.
+/// Returns a sentence for each Iceberg or Delta side, with its time relative to the same query path over plain Parquet.
 pub(super) fn ratios(measured: &Sql) -> Vec<String> {
     let mut lines = Vec::new();
     for door in measured.sides.chunks(LAYOUTS) {

@@ -1,4 +1,4 @@
-//! Suites, answers, and a run over tables that were written here.
+//! Tests of the query suites, of the comparison of results, and of a whole run over generated tables.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,11 +98,11 @@ fn answers_differ_by_rows_and_by_the_order_they_are_sorted_in() {
         assert!(answer(&names, &numbers).check(&expected, None, &[]).unwrap_err().contains("not the reference's"));
     }
     assert_eq!(answer(&["a"], &[1.0]).check(&expected, None, &[]), Err("1 rows instead of 3".to_owned()));
-    // A limit may choose among rows, but not make any.
+    // A limit may pick any rows of the full result, but no other rows.
     let [one, other] = [answer(&["a", "b"], &[1.0, 2.0]), answer(&["b", "b"], &[2.0, 2.0])];
     assert_eq!(one.check(&other, Some(&expected), &[]), Ok(()));
     assert!(answer(&["a", "a"], &[1.0, 1.0]).check(&other, Some(&expected), &[]).is_err());
-    // Ties are in no order.
+    // Tied rows may come in any order.
     let [tied, swapped, misplaced] =
         [([1.0, 2.0, 2.0], ["a", "b", "c"]), ([1.0, 2.0, 2.0], ["a", "c", "b"]), ([2.0, 2.0, 1.0], ["b", "c", "a"])]
             .map(|(numbers, names)| answer(&names, &numbers));
@@ -146,7 +146,7 @@ async fn every_side_answers_and_leaves_its_figures() {
         queries: vec![1, 3, 4],
         format: Format::Parquet,
         deleted: 0.01,
-        // Python's needs its package, and has a test beside it.
+        // The Python door is omitted: it needs the Python package, and is tested there.
         doors: vec![QueryPath::Plain, QueryPath::Provider, QueryPath::Rule, QueryPath::FlightSql],
         reference: QueryPath::Plain,
         programs: ProgramOptions::default(),

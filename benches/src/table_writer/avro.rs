@@ -3,15 +3,15 @@
 //! `apache_avro` drops `"logicalType": "map"` from a schema that it parses, and Iceberg's specification requires that attribute. Here a
 //! schema goes into the file as it is given.
 
-/// Ends the header and each block. Any 16 bytes will do.
+/// The marker that ends the file's header and each block. Avro allows any 16 bytes.
 const SYNC_MARKER: &[u8; 16] = b"flightcache-sync";
 
-/// Encoded values. A record is the values of its fields, in order.
+/// A buffer of Avro-encoded values. A record is encoded by writing its fields in order.
 #[derive(Default)]
 pub(super) struct Encoder(Vec<u8>);
 
 impl Encoder {
-    /// An `int` or a `long`, zigzag-encoded in groups of seven bits.
+    /// Writes an `int` or a `long`, zigzag-encoded in groups of seven bits.
     pub(super) fn long(&mut self, value: i64) {
         let mut rest = ((value << 1) ^ (value >> 63)) as u64;
         while rest >= 0x80 {
@@ -21,7 +21,7 @@ impl Encoder {
         self.0.push(rest as u8);
     }
 
-    /// A `long` that is never negative.
+    /// Writes a non-negative number as a `long`.
     pub(super) fn count(&mut self, value: u64) {
         self.long(value as i64);
     }
@@ -30,13 +30,13 @@ impl Encoder {
         self.0.push(value.into());
     }
 
-    /// `bytes`, or a `string`.
+    /// Writes a value of type `bytes` or `string`.
     pub(super) fn bytes(&mut self, value: impl AsRef<[u8]>) {
         self.count(value.as_ref().len() as u64);
         self.0.extend(value.as_ref());
     }
 
-    /// A union of `null` and one other type.
+    /// Writes a union of `null` and one other type.
     pub(super) fn optional<T>(&mut self, value: Option<T>, encode: impl FnOnce(&mut Self, T)) {
         self.long(value.is_some().into());
         if let Some(value) = value {
@@ -44,7 +44,7 @@ impl Encoder {
         }
     }
 
-    /// An `array`, or a `map` if each item starts with its key.
+    /// Writes an `array`. This also writes a `map`, if `encode` starts each item with its key.
     pub(super) fn array<T>(&mut self, items: impl IntoIterator<Item = T>, encode: impl Fn(&mut Self, T)) {
         let items: Vec<T> = items.into_iter().collect();
         if !items.is_empty() {
@@ -57,7 +57,7 @@ impl Encoder {
     }
 }
 
-/// An uncompressed container file with one block.
+/// Returns an uncompressed Avro container file that has all `records` in one block.
 pub(super) fn container<T>(
     schema: &str,
     metadata: &[(&str, String)],

@@ -15,17 +15,17 @@ use super::Result;
 /// A Parquet file of a table.
 #[derive(Clone, Debug)]
 pub(crate) struct DataFile {
-    /// Relative to the table.
+    /// The file's path, relative to the table's directory.
     pub(super) path: String,
     pub(super) size_bytes: u64,
     pub(crate) rows: u64,
     /// The value of the partition column, in days since 1970.
     pub(super) partition_day: Option<i32>,
-    /// One for each column.
+    /// The statistics of each column, in schema order.
     pub(super) statistics: Vec<ColumnStatistics>,
 }
 
-/// What is known of one column in one file. `None` is unknown.
+/// The statistics of one column in one file. `None` means that a value is unknown.
 #[derive(Clone, Debug)]
 pub(super) struct ColumnStatistics {
     pub(super) field_id: i32,
@@ -38,7 +38,7 @@ pub(super) struct ColumnStatistics {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Column {
     pub(super) name: String,
-    /// The id in the file, or else the column's position, counted from 1.
+    /// The field id from the Parquet file or, if it has none, the column's position counted from 1.
     pub(super) field_id: i32,
     pub(super) iceberg_type: String,
     pub(super) delta_type: String,
@@ -108,7 +108,8 @@ impl Column {
     }
 }
 
-/// The least or the greatest bound of all row groups, if each of them has one.
+/// Returns the minimum (for `Ordering::Less`) or the maximum of the row groups' `bounds`, or `None` if any row group lacks a
+/// bound.
 fn extreme(bounds: &ArrayRef, direction: Ordering) -> Result<Option<ScalarValue>> {
     if bounds.null_count() > 0 {
         return Ok(None);

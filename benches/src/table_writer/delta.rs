@@ -9,9 +9,9 @@ use serde_json::{Map, Value, json};
 use super::data_file::ColumnStatistics;
 use super::{Change, DataFile, Objects, Result, Table, random_uuid, uuid_text};
 
-/// The first byte of a file of deletion vectors.
+/// The format version, which is the first byte of a file of deletion vectors.
 const VECTOR_FILE_VERSION: u8 = 1;
-/// Precedes a bitmap in Roaring's portable 64-bit format.
+/// The magic number that precedes a bitmap in Roaring's portable 64-bit format.
 const BITMAP_MAGIC: u32 = 1_681_511_377;
 const Z85_DIGITS: &[u8; 85] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";
 
@@ -52,7 +52,7 @@ impl Log {
     }
 }
 
-/// The actions `protocol` and `metaData`.
+/// Returns the `protocol` and `metaData` actions that create the table.
 fn creation(table: &Table, now_ms: u64) -> [Value; 2] {
     let fields: Vec<Value> = table
         .columns
@@ -95,7 +95,8 @@ fn add(table: &Table, file: &DataFile, vector: Option<Value>, now_ms: u64) -> Va
     json!({"add": add})
 }
 
-/// The statistics of all columns but the partition column. The JSON is put together as text, so that decimals keep all their digits.
+/// Returns the statistics JSON of a file, for all columns except the partition column. The JSON is built as text, so that
+/// decimals keep all their digits.
 fn statistics(table: &Table, file: &DataFile, has_tight_bounds: bool) -> String {
     let members = |value: fn(&ColumnStatistics) -> Option<String>| {
         let columns = table.columns.iter().zip(&file.statistics).filter(|(column, _)| Some(*column) != table.partition());
@@ -111,7 +112,7 @@ fn statistics(table: &Table, file: &DataFile, has_tight_bounds: bool) -> String 
     )
 }
 
-/// A bound as JSON. Floating-point columns get none, since Parquet's bounds leave out NaN.
+/// Formats a column bound as JSON. Returns `None` for floating-point columns, since Parquet's bounds leave out NaN.
 fn bound(value: &ScalarValue) -> Option<String> {
     match value {
         ScalarValue::Int32(_) | ScalarValue::Int64(_) => Some(value.to_string()),
@@ -123,7 +124,7 @@ fn bound(value: &ScalarValue) -> Option<String> {
     }
 }
 
-/// Appends a vector to its file: size, bitmap and checksum. Returns its descriptor.
+/// Appends a deletion vector (its size, bitmap and checksum) to `file`, and returns the vector's descriptor.
 fn write_vector(file: &mut Vec<u8>, uuid: u128, rows: &RoaringTreemap) -> Result<Value> {
     let mut bitmap = BITMAP_MAGIC.to_le_bytes().to_vec();
     rows.serialize_into(&mut bitmap)?;
@@ -142,7 +143,7 @@ fn write_vector(file: &mut Vec<u8>, uuid: u128, rows: &RoaringTreemap) -> Result
     }))
 }
 
-/// Encodes each 32 bits as five digits to the base 85, the most significant first.
+/// Encodes a UUID in Z85: each 32 bits become five base-85 digits, with the most significant first.
 pub(super) fn z85(uuid: u128) -> String {
     let words = [96, 64, 32, 0].map(|shift| (uuid >> shift) as u32);
     let digits = words.into_iter().flat_map(|word| [4, 3, 2, 1, 0].map(|place| word / 85_u32.pow(place) % 85));

@@ -74,7 +74,7 @@ impl Log {
             .iter()
             .map(|snapshot| json!({"snapshot-id": snapshot["snapshot-id"], "timestamp-ms": snapshot["timestamp-ms"]}))
             .collect();
-        // Readers need it for files without field ids.
+        // Readers need a name mapping for Parquet files that have no field ids.
         let name_mapping: Value =
             table.columns.iter().map(|column| json!({"field-id": column.field_id, "names": [column.name]})).collect();
         json!({
@@ -100,7 +100,7 @@ impl Log {
     }
 }
 
-/// A position delete file for one data file.
+/// Returns a position delete file that deletes `rows` from the data file at `data_url`.
 fn position_deletes(data_url: &str, rows: &RoaringTreemap) -> Result<Bytes> {
     let field = |name: &str, data_type, id: i32| {
         Field::new(name, data_type, false).with_metadata(HashMap::from([(PARQUET_FIELD_ID_META_KEY.to_owned(), id.to_string())]))

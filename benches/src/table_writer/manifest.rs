@@ -9,7 +9,7 @@ use super::{DataFile, Table};
 
 /// The id of the first field of a partition spec.
 pub(super) const PARTITION_FIELD_ID: i32 = 1000;
-/// The status of an entry that its snapshot added.
+/// The `status` value of a manifest entry whose file was added by the manifest's snapshot.
 const ADDED: i64 = 1;
 
 /// The kind of files that a manifest lists. Manifests and their entries use the same numbers.
@@ -24,11 +24,11 @@ pub(super) struct Manifest {
     url: String,
     size_bytes: u64,
     content: Content,
-    /// Also the id of the snapshot that added the manifest.
+    /// The manifest's sequence number, which is also the id of the snapshot that added it.
     sequence_number: u64,
     files: u64,
     rows: u64,
-    /// The first and the last partition, if the table has any.
+    /// The lowest and the highest partition value in days since the Unix epoch, or `None` if the table is not partitioned.
     days: Option<(i32, i32)>,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn list(manifests: &[Manifest], sequence_number: u64) -> Vec<u8> {
     avro::container(&list_schema().to_string(), &metadata, manifests, encode_manifest)
 }
 
-/// The table's schema, as manifests and table metadata hold it.
+/// Returns the table's schema in the JSON form that manifests and table metadata use.
 pub(super) fn table_schema(table: &Table) -> Value {
     let fields: Value = table
         .columns
@@ -88,7 +88,7 @@ pub(super) fn table_schema(table: &Table) -> Value {
     json!({"type": "struct", "schema-id": 0, "fields": fields})
 }
 
-/// The fields of the partition spec, as manifests and table metadata hold them.
+/// Returns the fields of the partition spec in the JSON form that manifests and table metadata use.
 pub(super) fn partition_fields(table: &Table) -> Value {
     let columns = table.partition().into_iter();
     columns
@@ -151,7 +151,7 @@ fn encode_entry(out: &mut Encoder, table: &Table, content: Content, snapshot_id:
     encode_by_column(out, file, |known| bound(known.upper.as_ref()?), Encoder::bytes);
 }
 
-/// A map from field ids to one of the statistics.
+/// Encodes a map from field ids to the statistic that `value` selects. Columns for which it is unknown are omitted.
 fn encode_by_column<T>(
     out: &mut Encoder,
     file: &DataFile,
@@ -167,14 +167,15 @@ fn encode_by_column<T>(
     });
 }
 
-/// A bound in the specification's binary single-value serialization. Floating-point columns get none, since their NaNs are not counted.
+/// Encodes a column bound in the specification's binary single-value serialization. Returns `None` for floating-point
+/// columns, since their NaNs are not counted.
 pub(super) fn bound(value: &ScalarValue) -> Option<Vec<u8>> {
     match value {
         ScalarValue::Int32(Some(number)) | ScalarValue::Date32(Some(number)) => Some(number.to_le_bytes().to_vec()),
         ScalarValue::Int64(Some(number)) => Some(number.to_le_bytes().to_vec()),
         ScalarValue::Utf8(Some(text)) => Some(text.clone().into_bytes()),
         ScalarValue::Decimal128(Some(unscaled), ..) => {
-            // The fewest bytes that keep one sign bit.
+            // Use the shortest two's complement form that still has a sign bit.
             let sign_bits = unscaled.leading_zeros().max(unscaled.leading_ones()) as usize;
             Some(unscaled.to_be_bytes()[(sign_bits - 1) / 8..].to_vec())
         }

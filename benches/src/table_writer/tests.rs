@@ -1,4 +1,4 @@
-//! The encodings against known values, and the metadata against another reader of Avro.
+//! Checks the encodings against known values, and the metadata against an independent Avro reader.
 
 use apache_avro::Reader;
 use arrow::array::{ArrayRef, Date32Array, Decimal128Array, Int16Array, Int64Array, RecordBatch, StringArray};
@@ -13,7 +13,7 @@ use super::*;
 /// 2025-01-01.
 const DAY: i32 = 20_089;
 
-/// A file with two rows in each row group.
+/// Writes a Parquet file with two rows in each row group.
 fn parquet(columns: Vec<(&str, ArrayRef)>) -> Bytes {
     let batch = RecordBatch::try_from_iter(columns).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(2)).build();
@@ -31,7 +31,7 @@ fn sales(days: [i32; 3]) -> Bytes {
     ])
 }
 
-/// A table with one file, whose first and last rows are deleted by a second commit.
+/// Writes a table with one file, whose first and last rows are deleted by a second commit.
 async fn table(format: TableFormat) -> Arc<dyn ObjectStore> {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let mut writer = TableWriter::new(format, Arc::clone(&store), "sales", Some("day"));

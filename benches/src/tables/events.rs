@@ -20,10 +20,10 @@ use crate::table_writer::{DataFile, TableWriter};
 
 const NAME: &str = "events";
 const PARTITION_COLUMN: &str = "event_date";
-/// 2025-01-01.
+/// The date of the first partition, 2025-01-01, in days since the Unix epoch.
 const FIRST_DAY: i32 = 20_089;
 const FILE_ROWS: u64 = 10;
-/// The columns beside `id` and the partition column.
+/// Number of columns in addition to `id` and the partition column.
 const VALUE_COLUMNS: usize = 18;
 
 pub(super) struct Events {
@@ -93,7 +93,7 @@ fn partition_directory(day: i32) -> String {
     format!("{PARTITION_COLUMN}={}", ScalarValue::Date32(Some(day)))
 }
 
-/// A file with ascending ids, one date, and random integers, decimals and strings of 12 characters.
+/// Generates a Parquet file with ascending ids, a single date, and random integers, decimals and strings of 12 characters.
 fn parquet(number: u64, day: i32) -> Result<Bytes> {
     let mut random = StdRng::seed_from_u64(number);
     let rows = || number * FILE_ROWS..(number + 1) * FILE_ROWS;

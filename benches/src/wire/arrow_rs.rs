@@ -1,4 +1,5 @@
-//! A Flight server as arrow-rs makes them: tonic's, with `FlightDataEncoder` over batches in memory.
+//! A baseline Flight server built from stock arrow-rs parts: a tonic server that runs `FlightDataEncoder` over batches in
+//! memory.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -26,13 +27,13 @@ use tonic::{Request, Response, Status, Streaming};
 type TonicResult<T> = Result<Response<T>, Status>;
 type TonicStream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// Behind a ticket: messages of 1 MiB, instead of the default's 2.
+/// A ticket suffix that requests messages of 1 MiB instead of the default of 2 MiB.
 pub(super) const SMALLER: &str = "/1MiB";
 
-/// Tables by their file's name.
+/// The served tables, keyed by their file name without its extension.
 struct Tables(HashMap<String, (SchemaRef, Arc<Vec<RecordBatch>>)>);
 
-/// Serves Arrow IPC files, each by its name without what follows the dot.
+/// Starts a server for Arrow IPC files, and returns its address. A file's ticket is its name without the extension.
 pub(super) fn serve(host: IpAddr, files: &[PathBuf]) -> Result<SocketAddr, Box<dyn std::error::Error>> {
     let mut tables = HashMap::new();
     for path in files {
@@ -48,8 +49,10 @@ pub(super) fn serve(host: IpAddr, files: &[PathBuf]) -> Result<SocketAddr, Box<d
     Ok(address)
 }
 
-/// A batch whose arrays have their memory to themselves, as those of a server that decoded or computed them. The encoder cuts
-/// batches by what their buffers' allocations take: of slices of one block, read from a file, each would count for all of it.
+/// Copies a batch so that each array has its own allocation, as in a server that decoded or computed the arrays.
+///
+/// The encoder splits batches by the allocated size of their buffers. Arrays read from a file are slices of one block, so
+/// each would count as the size of the whole block.
 fn own(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let rows = UInt64Array::from_iter_values(0..batch.num_rows() as u64);
     let own = |array: &ArrayRef| -> Result<ArrayRef, ArrowError> {

@@ -1,4 +1,5 @@
-//! One end of the wire, as a process of its own: a server until its input ends, or a reader that does what each line of it says.
+//! The child process that runs one end of a connection: either a server, or a reader that executes a request for each input
+//! line.
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -47,7 +48,7 @@ enum EndCommand {
     Reader { kind: reader::Kind },
 }
 
-/// Serves or reads, until the input ends.
+/// Runs a server or a reader until standard input is closed.
 pub async fn run_end(options: EndOptions) -> Result<(), Box<dyn std::error::Error>> {
     match options.end {
         EndCommand::Flightcache { listen, tls, directories } => {

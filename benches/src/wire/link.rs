@@ -1,28 +1,29 @@
-//! Two network namespaces, one for each end, joined by a pair of virtual interfaces that let no more than a rate through.
+//! Simulates a network link with two network namespaces, one for each end, joined by a rate-limited pair of virtual
+//! interfaces.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Which namespace.
+/// Selects the server's or the client's network namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkEnd {
     Server,
     Client,
 }
 
-/// The link. It goes when it is dropped.
+/// A rate-limited link between two network namespaces. Dropping it deletes the namespaces.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) rate: String,
-    /// The server's, the client's.
+    /// The names of the server's and the client's namespace.
     namespaces: [String; 2],
 }
 
 impl Link {
-    /// The server's address.
+    /// The server's IP address on the link.
     pub(super) const HOST: &str = "10.203.77.1";
 
-    /// Makes the namespaces, if this process may.
+    /// Creates the namespaces and a link that is limited to `rate`. Fails if this process lacks the privileges.
     pub(super) fn up(rate: &str) -> Result<Self, String> {
         let name = |end| format!("fcwire{}{end}", std::process::id());
         let link = Self { rate: rate.to_owned(), namespaces: [name("s"), name("c")] };
@@ -42,7 +43,8 @@ impl Link {
         Ok(link)
     }
 
-    /// A command at one end of a link, if there is one. `ip` becomes the program, so that it has the process's number.
+    /// Returns a command that runs `program` in the namespace of `end`, or directly if there is no link. `ip` replaces
+    /// itself with the program, so the child's process id is the program's.
     pub(super) fn command(link: Option<&Self>, end: LinkEnd, program: &Path) -> Command {
         let Some(link) = link else { return Command::new(program) };
         let mut command = Command::new("ip");
@@ -54,7 +56,7 @@ impl Link {
 impl Drop for Link {
     fn drop(&mut self) {
         for namespace in &self.namespaces {
-            // It may never have been made.
+            // The namespace may not exist if the setup failed.
             let _ = ip(&["netns", "del", namespace]);
         }
     }

@@ -1,4 +1,4 @@
-//! What a full server accounts for, and what the system says that it holds once it rests.
+//! Compares the memory that a filled server accounts for with its resident set size once it is idle.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use super::process::{Launcher, ReadRequest};
 use super::tables::Table;
 use crate::report::WireMemory;
 
-/// How long the allocator is given to return what it keeps: it does so within a second or two (`server/allocator/src/lib.rs`).
+/// How long to wait for the allocator to return unused memory, which takes a second or two (`server/allocator/src/lib.rs`).
 const REST: Duration = Duration::from_secs(3);
-/// Requests after it, for those calls.
+/// Number of small requests that are sent after the wait, before the memory is measured.
 const CALLS: usize = 50;
 
-/// Reads all tables twice, so that a server encodes them.
+/// Reads all tables twice, so that the server encodes them, and then measures the server's memory.
 pub(super) async fn measure(launcher: &Launcher, tables: &[Table]) -> Result<WireMemory, Box<dyn std::error::Error>> {
     let (server, ready) = launcher.flightcache(tables, None)?;
     let [idle_rss_bytes, _] = resident(server.pid())?;
@@ -38,7 +38,7 @@ pub(super) async fn measure(launcher: &Launcher, tables: &[Table]) -> Result<Wir
     })
 }
 
-/// Resident set of a process, now and at its largest.
+/// Returns the current and the peak resident set size of the process `pid`, in bytes.
 pub(crate) fn resident(pid: u32) -> Result<[u64; 2], Box<dyn std::error::Error>> {
     let path = format!("/proc/{pid}/status");
     let status = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;

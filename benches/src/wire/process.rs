@@ -1,4 +1,4 @@
-//! The processes of a measurement, and what they are asked.
+//! Launches the server and reader processes of a measurement, and defines the messages that are exchanged with them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,46 +14,46 @@ use crate::process;
 pub(super) use crate::process::Process;
 use crate::server_program::ServerProgram;
 
-/// A process that takes less than a tenth of this while it passes is idle.
+/// A process counts as idle if it uses less than a tenth of a core during a window of this length.
 const IDLE: Duration = Duration::from_millis(500);
 const PYTHON: &str = include_str!("pyarrow.py");
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// What a server says when it is ready.
+/// The message that a server process prints when it is ready.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ServerReady {
-    /// Host and port.
+    /// The server's address, as `host:port`.
     pub(super) address: String,
 }
 
-/// What a reader is to read. It goes on until it has read as often, and for as long, as it is told.
+/// An instruction to a reader process. The reader continues until it has made `passes` reads and `seconds` have elapsed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ReadRequest {
-    /// Host and port.
+    /// The server's address, as `host:port`.
     pub(super) address: String,
-    /// A URL for our server, for others rows of a batch.
+    /// The ticket to read. It is a table URL for Flightcache, and the number of rows per batch for other servers.
     pub(super) ticket: String,
-    /// Times that each reads.
+    /// Minimum number of reads that each concurrent worker makes.
     pub(super) passes: u64,
     pub(super) seconds: f64,
-    /// How many read at a time, as one client.
+    /// Number of concurrent reads, which all share one client.
     pub(super) in_flight: usize,
-    /// Sums the first column up.
+    /// Whether to sum the first column, as a checksum of the data.
     pub(super) checksum: bool,
-    /// Largest HTTP/2 frame that an arrow-rs client takes, if not its default.
+    /// The maximum HTTP/2 frame size in bytes for an arrow-rs client, or `None` for its default.
     pub(super) frame_bytes: Option<u32>,
-    /// Rows come as column chunks, if they can; otherwise as Arrow.
+    /// Whether to request rows as encoded column chunks where possible, instead of as Arrow.
     pub(super) chunks: bool,
-    /// `lz4` or `zstd`, asked of our server by pyarrow.
+    /// The compression that a pyarrow reader requests from Flightcache: `lz4` or `zstd`.
     pub(super) compression: Option<String>,
-    /// Directory with the server's certificate, if our client is to connect within TLS.
+    /// The directory with the server's certificate, if the Flightcache client is to connect with TLS.
     pub(super) tls: Option<PathBuf>,
-    /// What raw TCP carries.
+    /// Number of bytes in each read over raw TCP.
     pub(super) bytes: u64,
 }
 
-/// What it read.
+/// The totals that a reader process reports for one `ReadRequest`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ReadResult {
@@ -64,11 +64,11 @@ pub(super) struct ReadResult {
     pub(super) error: Option<String>,
 }
 
-/// Starts processes.
+/// Starts the server and reader processes of a measurement.
 #[derive(Clone, Debug)]
 pub(super) struct Launcher {
     program: PathBuf,
-    /// With pyarrow, or why there is none.
+    /// The path of a Python that has pyarrow, or a note that explains why there is none.
     python: std::result::Result<PathBuf, String>,
 }
 
@@ -82,12 +82,12 @@ impl Launcher {
         Ok(Self { program: std::env::current_exe()?, python })
     }
 
-    /// What cannot be measured.
+    /// Returns the note that the pyarrow sides are skipped, if pyarrow is not available.
     pub(super) fn missing(&self) -> Option<&str> {
         self.python.as_ref().err().map(String::as_str)
     }
 
-    /// Our server over these tables, nothing read yet.
+    /// Starts a Flightcache server over `tables`, with an empty cache.
     pub(super) fn flightcache(&self, tables: &[Table], link: Option<&Link>) -> Result<(Process, ServerReady)> {
         let mut command = self.end(link, LinkEnd::Server);
         command.args(["flightcache", "--listen", host(link)]);
@@ -95,7 +95,7 @@ impl Launcher {
         serving(command)
     }
 
-    /// Another program as our server, over this table.
+    /// Starts the external server `program` over `table`.
     pub(super) fn server_program(program: &ServerProgram, table: &Table) -> Result<(Process, ServerReady)> {
         let mut command = program.serving(Reuse::Off)?;
         command.arg(format!("--capacity={}B", CAPACITY.as_u64())).arg("--source").arg(&table.directory);
@@ -103,7 +103,7 @@ impl Launcher {
         Ok((process, ServerReady { address: location.rsplit('/').next().unwrap_or_default().to_owned() }))
     }
 
-    /// Our server within TLS.
+    /// Starts a Flightcache server over `tables` that requires TLS.
     pub(super) fn flightcache_tls(&self, tables: &[Table], certificate: &Certificate) -> Result<(Process, ServerReady)> {
         let mut command = self.end(None, LinkEnd::Server);
         command.args(["flightcache", "--listen", host(None), "--tls"]).arg(certificate.directory());
@@ -111,21 +111,21 @@ impl Launcher {
         serving(command)
     }
 
-    /// tonic and `FlightDataEncoder` over Arrow IPC files.
+    /// Starts a tonic server that sends Arrow IPC files with `FlightDataEncoder`.
     pub(super) fn arrow_rs(&self, files: &[(usize, PathBuf)], link: Option<&Link>) -> Result<(Process, ServerReady)> {
         let mut command = self.end(link, LinkEnd::Server);
         command.args(["arrow-rs", "--listen", host(link)]).args(files.iter().map(|(_, path)| path));
         serving(command)
     }
 
-    /// Bytes and nothing else.
+    /// Starts a server that sends raw bytes over TCP, from a buffer of `bytes` bytes.
     pub(super) fn raw(&self, bytes: u64, link: Option<&Link>) -> Result<(Process, ServerReady)> {
         let mut command = self.end(link, LinkEnd::Server);
         command.args(["raw", "--listen", host(link), "--bytes", &bytes.to_string()]);
         serving(command)
     }
 
-    /// pyarrow's server over Arrow IPC files, if there is pyarrow.
+    /// Starts pyarrow's Flight server over Arrow IPC files, or returns `None` if pyarrow is not available.
     pub(super) fn pyarrow(&self, files: &[(usize, PathBuf)], link: Option<&Link>) -> Result<Option<(Process, ServerReady)>> {
         let Ok(python) = &self.python else { return Ok(None) };
         let mut command = Link::command(link, LinkEnd::Server, python);
@@ -133,14 +133,14 @@ impl Launcher {
         serving(command).map(Some)
     }
 
-    /// A reader of this program: `flightcache`, `receiver`, `arrow-rs` or `raw`.
+    /// Starts a Rust reader of the given kind: `flightcache`, `exchange`, `receiver`, `arrow-rs` or `raw`.
     pub(super) fn reader(&self, kind: &str, link: Option<&Link>) -> Result<Process> {
         let mut command = self.end(link, LinkEnd::Client);
         command.args(["reader", kind]);
         Process::start(command)
     }
 
-    /// pyarrow's client, if there is pyarrow.
+    /// Starts pyarrow's Flight client, or returns `None` if pyarrow is not available.
     pub(super) fn pyarrow_reader(&self, link: Option<&Link>) -> Result<Option<Process>> {
         let Ok(python) = &self.python else { return Ok(None) };
         let mut command = Link::command(link, LinkEnd::Client, python);
@@ -166,7 +166,7 @@ fn serving(command: Command) -> Result<(Process, ServerReady)> {
 }
 
 impl Process {
-    /// Asks a reader and waits.
+    /// Sends a request to this reader process, and waits for its result.
     pub(super) fn ask(&mut self, ask: &ReadRequest) -> Result<ReadResult> {
         self.send(ask)?;
         let answer: ReadResult = self.receive()?;
@@ -176,7 +176,7 @@ impl Process {
         }
     }
 
-    /// Waits until it is idle: our server encodes what is read again behind its answers.
+    /// Waits until the process is idle. After responding, a Flightcache server encodes reused chunks in the background.
     pub(super) fn until_idle(&self) {
         let mut before = self.cpu();
         loop {

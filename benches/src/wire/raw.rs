@@ -1,22 +1,23 @@
-//! Bytes over TCP, and nothing else: what the others are measured against.
+//! Sends plain bytes over TCP, as the baseline for the Flight servers and clients.
 
 use std::io::{Read as _, Result, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Written and read at a time.
+/// Maximum number of bytes in one write or read call.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Serves on a thread: as many bytes as a connection asks for, from memory that holds `bytes`.
+/// Starts a server thread that sends each connection as many bytes as it requests, from a buffer of `bytes` bytes. Returns
+/// the server's address.
 pub(super) fn serve(host: IpAddr, bytes: u64) -> Result<SocketAddr> {
     let listener = TcpListener::bind((host, 0))?;
     let address = listener.local_addr()?;
-    // Not zeros: those would all be the same page.
+    // Do not use zeros, because untouched zero pages would all map to the same physical page.
     let memory: Arc<Vec<u8>> = Arc::new((0..bytes.max(1)).map(|at| at as u8).collect());
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let memory = Arc::clone(&memory);
-            // Ends with the connection.
+            // The thread ends when the connection closes.
             std::thread::spawn(move || answer(stream, &memory));
         }
     });
@@ -38,7 +39,7 @@ fn answer(mut stream: TcpStream, memory: &[u8]) -> Result<()> {
     }
 }
 
-/// A connection and what is read into.
+/// A connection to the raw TCP server, with its read buffer.
 #[derive(Clone)]
 pub(super) struct Connection(Arc<Mutex<(TcpStream, Vec<u8>)>>);
 
@@ -49,7 +50,7 @@ impl Connection {
         Ok(Self(Arc::new(Mutex::new((stream, vec![0; PIECE_BYTES])))))
     }
 
-    /// Asks for so many bytes, and reads them.
+    /// Requests `bytes` bytes from the server, and reads them.
     pub(super) fn read(&self, bytes: u64) -> Result<()> {
         let mut connection = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (stream, piece) = &mut *connection;
@@ -77,7 +78,7 @@ mod tests {
         for bytes in [0, 1, 100, 1_000] {
             connection.read(bytes).unwrap();
         }
-        // None were too many.
+        // The server sent no extra bytes.
         let (stream, piece) = &mut *connection.0.lock().unwrap();
         stream.set_nonblocking(true).unwrap();
         assert_eq!(stream.read(piece).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);

@@ -1,4 +1,5 @@
-//! Readers in Rust: our client, our receiver at another's server, arrow-flight's client, and one of bytes.
+//! The readers that are written in Rust: Flightcache's client, its receiver against another server, arrow-flight's client,
+//! and a reader of raw bytes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::process::{ReadRequest, ReadResult};
 use super::{raw, tls};
 
-/// As our client's connections have it.
+/// The maximum HTTP/2 frame size in bytes. This and the window sizes below match the settings of Flightcache's client.
 const FRAME_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
@@ -43,7 +44,7 @@ pub(super) enum Kind {
 /// A reader and its connections.
 pub(super) struct Reader {
     kind: Kind,
-    /// By address and size of frames.
+    /// The open connections, keyed by server address and maximum frame size.
     connections: HashMap<(String, Option<u32>), Connection>,
 }
 
@@ -108,7 +109,7 @@ async fn read(connection: Connection, ask: ReadRequest, started: Instant) -> Res
     Ok(answer)
 }
 
-/// The sum of the first column, as integers.
+/// Returns the sum of the first column, cast to integers.
 fn checksum(batch: &RecordBatch) -> Result<i64, Error> {
     let column = cast(batch.column(0), &DataType::Int64)?;
     Ok(sum(column.as_primitive::<Int64Type>()).unwrap_or_default())

@@ -1,4 +1,4 @@
-//! Figures as tables in the terminal.
+//! Formats the results as terminal tables.
 
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table};

@@ -1,4 +1,4 @@
-//! Answers of 1 KiB: how many a second one client gets.
+//! Measures how many responses of 1 KiB one client receives per second.
 
 use super::process::{Launcher, Process, ReadRequest};
 use super::tables::Table;
@@ -6,9 +6,9 @@ use super::tls::Certificate;
 use super::{Options, median};
 use crate::report::WireRate;
 
-/// Requests under way.
+/// The numbers of requests in flight at which the rate is measured.
 const IN_FLIGHT: [usize; 3] = [1, 16, 128];
-/// The same where one message carries many.
+/// The numbers of requests in flight for `DoExchange`, where one message carries many requests.
 const IN_FLIGHT_BATCHED: [usize; 3] = [16, 128, 1024];
 const SECONDS: f64 = 1.0;
 const ROWS: usize = 16;
@@ -20,7 +20,7 @@ struct Side {
     reader: Process,
     ask: ReadRequest,
     in_flight: [usize; 3],
-    /// By requests under way.
+    /// The measured rounds for each entry of `in_flight`.
     turns: [Vec<Turn>; 3],
 }
 
@@ -31,7 +31,7 @@ struct Turn {
     client_cpu_us: f64,
 }
 
-/// Figures of each side, by requests under way.
+/// Measures the request rate and the CPU cost of each side, for each number of requests in flight.
 pub(super) async fn measure(
     launcher: &Launcher,
     options: &Options,
@@ -55,7 +55,7 @@ pub(super) async fn measure(
         let tls = (name == WITHIN_TLS).then(|| certificate.directory().to_owned());
         let ask = ReadRequest { address: ready.address, ticket, tls, ..ReadRequest::default() };
         let mut reader = launcher.reader(reader_kind, None)?;
-        // Twice: what is read again is encoded.
+        // Read twice, because chunks are encoded on their second use.
         let answer = reader.ask(&ReadRequest { passes: 2, ..ask.clone() })?;
         if answer.rows != 2 * served.rows {
             return Err(format!("{name}: {} rows, not {}", answer.rows, 2 * served.rows).into());

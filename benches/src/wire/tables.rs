@@ -1,4 +1,4 @@
-//! What is served: Parquet files for our server, and the same rows as Arrow IPC for the others.
+//! The tables that are served: Parquet files for Flightcache, and the same rows as Arrow IPC for the other servers.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -25,11 +25,11 @@ use url::Url;
 use super::Options;
 use crate::place::Reuse;
 
-/// Rows of a row group, made at a time.
+/// Number of rows in a row group. One row group is generated at a time.
 const GROUP_ROWS: usize = 131_072;
-/// What a generated table takes as Arrow.
+/// The default size of a generated table as Arrow, in bytes.
 const BYTES: usize = 256 << 20;
-/// Room for every table.
+/// The server's cache capacity, which is large enough for all tables.
 pub(super) const CAPACITY: ByteSize = ByteSize::gib(8);
 
 /// A table that is generated.
@@ -52,13 +52,14 @@ pub(super) struct Table {
     pub(super) directory: PathBuf,
 }
 
-/// A table as our server serves it, for others to serve. Its files go with it.
+/// Arrow IPC copies of a table as Flightcache returns it, for the other servers to serve. Dropping this value deletes the
+/// files.
 #[derive(Debug)]
 pub(super) struct ServedTable {
     pub(super) rows: u64,
-    /// Of the last of the files.
+    /// Size in bytes of the last file in `files`.
     pub(super) bytes: u64,
-    /// By rows of a batch.
+    /// The path of each Arrow IPC file, paired with its number of rows per batch.
     pub(super) files: Vec<(usize, PathBuf)>,
     directory: tempfile::TempDir,
 }
@@ -73,7 +74,7 @@ impl Kind {
         }
     }
 
-    /// About.
+    /// Returns the approximate size of one row as Arrow, in bytes.
     fn row_bytes(self) -> usize {
         match self {
             Self::Numeric => 128,
@@ -84,7 +85,7 @@ impl Kind {
     }
 }
 
-/// Settings of a server over these directories, on ports that are free.
+/// Returns the settings of a server that has `directories` as its sources, and listens on free ports.
 pub(super) fn settings(directories: &[PathBuf]) -> Result<Settings, String> {
     let source = |directory: &PathBuf| {
         let url = Url::from_directory_path(directory).map_err(|()| format!("{}: not a directory", directory.display()))?;
@@ -95,7 +96,7 @@ pub(super) fn settings(directories: &[PathBuf]) -> Result<Settings, String> {
     Ok(Settings { listen: any, admin: any, capacity: CAPACITY, sources, ..Reuse::Off.settings() })
 }
 
-/// Writes the tables that are asked for.
+/// Writes the tables that `options` selects into directories under `place`.
 pub(super) fn make(options: &Options, place: &Path) -> Result<Vec<Table>, Box<dyn std::error::Error>> {
     let mut tables = Vec::new();
     for kind in &options.data {
@@ -119,7 +120,7 @@ impl Table {
         Ok(Self { name, directory })
     }
 
-    /// 1 KiB: 16 rows of 8 integers.
+    /// Writes a table of 1 KiB, which has 16 rows of 8 integers.
     pub(super) fn small(place: &Path) -> Result<Self, Box<dyn std::error::Error>> {
         let table = Self::at(place, "small")?;
         write(&table.file(), 16, |random, _, rows| (0..8).map(|at| (format!("c{at}"), integers(random, rows))).collect())?;
@@ -130,14 +131,14 @@ impl Table {
         self.directory.join("table.parquet")
     }
 
-    /// As our server knows it.
+    /// Returns the URL by which a Flightcache server reads the table.
     pub(super) fn url(&self) -> Result<String, String> {
         let file = self.file();
         Url::from_file_path(&file).map(String::from).map_err(|()| format!("{}: not a file", file.display()))
     }
 
-    /// Reads the table through our server and writes it as Arrow IPC, in batches of so many rows, so that every server sends the
-    /// same types.
+    /// Reads the table through a Flightcache server, and writes one Arrow IPC file for each batch size in `batch_rows`. This
+    /// ensures that every server sends the same types.
     pub(super) async fn as_served(&self, batch_rows: &[usize]) -> Result<ServedTable, Box<dyn std::error::Error>> {
         let server = Server::start(&settings(std::slice::from_ref(&self.directory))?).await?;
         let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;
@@ -172,7 +173,7 @@ impl Table {
 
 type Columns = Vec<(String, ArrayRef)>;
 
-/// A Parquet file of so many rows; the same for the same arguments.
+/// Writes a Parquet file of `rows` rows that `columns` generates. The output is deterministic.
 fn write(
     path: &Path,
     rows: usize,
@@ -195,7 +196,8 @@ fn write(
     Ok(())
 }
 
-/// The first column is one that can be summed up as integers.
+/// Generates `rows` rows of a table, starting at row `start`. The first column can always be summed as integers, for the
+/// checksum.
 fn columns(kind: Kind, random: &mut StdRng, start: usize, rows: usize) -> Columns {
     match kind {
         Kind::Numeric => {
@@ -241,7 +243,7 @@ fn columns(kind: Kind, random: &mut StdRng, start: usize, rows: usize) -> Column
     }
 }
 
-/// Small enough that their sum is exact.
+/// Generates random integers that are small enough for their sum not to overflow.
 fn integers(random: &mut StdRng, rows: usize) -> ArrayRef {
     Arc::new((0..rows).map(|_| random.random_range(0..1_i64 << 32)).collect::<Int64Array>())
 }

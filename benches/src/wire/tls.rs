@@ -1,4 +1,4 @@
-//! Certificates for one run, so that serving within TLS is measured beside serving without.
+//! Creates a temporary certificate and the access settings for measuring a server with TLS.
 
 use std::path::{Path, PathBuf};
 
@@ -6,16 +6,16 @@ use flightcache::{Client, ConnectOptions};
 use flightcache_server::access::{AccessSettings, Role};
 use tempfile::TempDir;
 
-/// What readers show, and what the server knows of it.
+/// The token that readers present. The next constant is its digest, with which the server is configured.
 const SECRET: &str = "flightcache-bench";
 const DIGEST: &str = "sha256:ef176a31ea8dfaae9c2a627764418d089a1e5feab6fcbb50a4c7e0e4e71abd27";
 
-/// A server's certificate and key, in a directory that goes with this.
+/// A server's certificate and key, in a temporary directory that is deleted on drop.
 #[derive(Debug)]
 pub(super) struct Certificate(TempDir);
 
 impl Certificate {
-    /// One for the loopback, which signs itself.
+    /// Generates a self-signed certificate for the loopback.
     pub(super) fn new() -> Result<Self, Box<dyn std::error::Error>> {
         let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned(), "127.0.0.1".to_owned()])?;
         let directory = tempfile::tempdir()?;
@@ -37,7 +37,7 @@ fn key(directory: &Path) -> PathBuf {
     directory.join("key.pem")
 }
 
-/// A server's settings: who shows the secret reads all of these URLs.
+/// Returns server settings that enable TLS with the certificate in `directory`, and let the benchmark's token read `urls`.
 pub(super) fn access(directory: &Path, urls: Vec<String>) -> AccessSettings {
     let tokens = [("bench".to_owned(), DIGEST.to_owned())].into();
     let role = Role { name: "bench".to_owned(), read: urls, tokens, ..Role::default() };
@@ -49,7 +49,7 @@ pub(super) fn access(directory: &Path, urls: Vec<String>) -> AccessSettings {
     }
 }
 
-/// Connects within TLS, if there is a certificate.
+/// Connects to `address`, using TLS and the benchmark's token if a certificate `directory` is given.
 pub(super) async fn connect(address: &str, directory: Option<&Path>) -> flightcache::Result<Client> {
     match directory {
         None => Client::connect(&format!("grpc://{address}")).await,

@@ -1,4 +1,4 @@
-//! Whole tables, read again and again by each pair of ends in turn.
+//! Measures the throughput of reading whole tables repeatedly, with each pair of server and client in turn.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const PYARROW_ALONE: &str = "pyarrow → pyarrow";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// A server, a client, and what they did in their turns.
+/// One pair of server and client, with its measurements.
 struct Side {
     name: &'static str,
     batch_rows: Option<usize>,
@@ -34,7 +34,7 @@ struct Side {
     samples: Vec<Sample>,
 }
 
-/// One turn.
+/// The throughput and the CPU cost of one side in one round.
 #[derive(Clone, Copy)]
 struct Sample {
     gib_per_s: f64,
@@ -42,7 +42,7 @@ struct Sample {
     client_cpu_s_per_gib: f64,
 }
 
-/// All ends.
+/// All server and reader processes of a measurement, by name.
 #[derive(Default)]
 struct EndProcesses {
     servers: BTreeMap<&'static str, (Process, String)>,
@@ -50,7 +50,7 @@ struct EndProcesses {
     certificate: Option<Certificate>,
 }
 
-/// Figures of each side for one table.
+/// Measures the throughput and the CPU cost of each side for one table.
 pub(super) fn measure(
     launcher: &Launcher,
     options: &Options,
@@ -99,7 +99,7 @@ fn start(launcher: &Launcher, table: &Table, served: &ServedTable, link: Option<
     Ok(ends)
 }
 
-/// A server program, and both ends of pyarrow.
+/// Starts only the processes that `--server-program` needs: that program, pyarrow's server and pyarrow's client.
 fn start_for_pyarrow(launcher: &Launcher, program: &ServerProgram, table: &Table, served: &ServedTable) -> Result<EndProcesses> {
     let missing = || launcher.missing().unwrap_or_default();
     let ours = Launcher::server_program(program, table)?;
@@ -161,7 +161,7 @@ fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable, is_linked: bo
     Ok(sides.into_iter().flatten().collect())
 }
 
-/// Warms all, and sees that all read the same.
+/// Warms up every side, and checks that all sides read the same row count and checksum.
 fn check(ends: &mut EndProcesses, sides: &[Side], served: &ServedTable) -> Result<()> {
     let mut first = None;
     for side in sides {
@@ -172,7 +172,7 @@ fn check(ends: &mut EndProcesses, sides: &[Side], served: &ServedTable) -> Resul
             let problem = format!("{} rows, sum {}, not {} rows, sum {first:?}", answer.rows, answer.checksum, served.rows);
             return Err(format!("{}: {problem}", side.name).into());
         }
-        // Once more, as it will be measured: what is read again is encoded.
+        // Read once more, as in the measurement, because chunks are encoded on their second use.
         reader.ask(&ReadRequest { passes: 1, ..side.ask.clone() })?;
     }
     for (server, _) in [FLIGHTCACHE, FLIGHTCACHE_TLS].into_iter().filter_map(|name| ends.servers.get(name)) {

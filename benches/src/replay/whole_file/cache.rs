@@ -1,4 +1,4 @@
-//! Objects by name within a bound on their bytes; the one that was used longest ago goes first.
+//! An LRU cache of whole objects, keyed by name and bounded in bytes.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,8 +27,10 @@ impl Cache {
         Self { capacity_bytes, state: Mutex::new(state) }
     }
 
-    /// An object, and whether it was here. One that is not is loaded once, whoever asks; if a load fails or is given up, the
-    /// next of those who wait for it tries.
+    /// Returns the object `key` and whether it was a cache hit.
+    ///
+    /// Concurrent misses share one call of `load`. If that load fails or is cancelled, the next waiting caller tries its
+    /// own.
     pub(super) async fn get<E>(&self, key: &str, load: impl AsyncFnOnce() -> Result<Bytes, E>) -> Result<(Bytes, bool), E> {
         let loading = {
             let mut state = self.lock();
@@ -47,7 +49,7 @@ impl Cache {
         Ok((loaded?.clone(), false))
     }
 
-    /// Forgets everything.
+    /// Evicts all objects.
     pub(super) fn clear(&self) {
         let mut state = self.lock();
         state.objects.clear();

@@ -1,4 +1,5 @@
-//! Whole objects as files of a local directory, read and decoded by who asks. They outlive the process, and are never evicted.
+//! A cache of whole objects in a local directory, which the caller reads and decodes. The files outlive the process, and are
+//! never evicted.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,17 +15,17 @@ use super::cache::Cache;
 use crate::replay::side::{AskError, Read, Side, SideAnswer, StoreCounts};
 use crate::slow_store::SlowStore;
 
-/// Files in a directory, in front of a store.
+/// A side that caches whole objects from a store as files in a local directory.
 #[derive(Debug)]
 pub struct WholeFilesOnDisk {
     store: Arc<SlowStore>,
     directory: PathBuf,
-    /// Holds nothing: those who ask for the same file at a time share one download.
+    /// A cache of capacity zero. It only makes concurrent requests for the same file share one download.
     downloads: Cache,
 }
 
 impl WholeFilesOnDisk {
-    /// Uses what the directory holds already.
+    /// Creates a cache in `directory`. Files that are already there count as cached.
     pub fn new(store: Arc<SlowStore>, directory: PathBuf) -> Self {
         Self { store, directory, downloads: Cache::new(0) }
     }
@@ -36,7 +37,7 @@ impl WholeFilesOnDisk {
         }
         let download = async || {
             let file = self.store.get(&Path::from(name)).await?.bytes().await?;
-            // Whole or not at all: the process may be killed.
+            // Write the file atomically, because the process may be killed.
             let partial = path.with_extension("partial");
             tokio::fs::write(&partial, &file).await?;
             tokio::fs::rename(&partial, &path).await?;
@@ -65,7 +66,7 @@ impl Side for WholeFilesOnDisk {
 
     async fn empty(&self, objects: &[String]) -> Result<(), AskError> {
         for object in objects {
-            // It may not be there.
+            // The file may not exist.
             let _ = tokio::fs::remove_file(self.directory.join(object)).await;
         }
         Ok(())

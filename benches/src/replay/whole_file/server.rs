@@ -1,4 +1,4 @@
-//! The nodes: an HTTP server each, in front of its cache.
+//! The nodes of the whole-file cache. Each node is an HTTP server with its own cache.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,12 +19,12 @@ use crate::place::SOURCE;
 use crate::server_threads::ServerThreads;
 use crate::slow_store::SlowStore;
 
-/// Microseconds that an answer waited for the store.
+/// Response header with the microseconds for which the request waited for the store.
 pub(super) const FETCH_HEADER: &str = "x-fetch-us";
-/// 1 if the object was in the cache, 0 if not.
+/// Response header that is 1 if the object was in the cache, and 0 otherwise.
 pub(super) const HIT_HEADER: &str = "x-cache-hit";
 
-/// Running nodes.
+/// The running nodes of a whole-file cache.
 #[derive(Debug)]
 pub(super) struct Nodes {
     addresses: Arc<[String]>,
@@ -62,7 +62,7 @@ impl Nodes {
         Ok(Self { addresses, caches, tasks, _threads: threads })
     }
 
-    /// The node that clients ask first, such as `http://127.0.0.1:4711`.
+    /// Returns the URL of the node that clients ask for routes, such as `http://127.0.0.1:4711`.
     pub(super) fn seed(&self) -> &str {
         &self.addresses[0]
     }
