@@ -67,8 +67,8 @@ fn threads(criterion: &mut Criterion) {
     }
 }
 
-/// Records as many chunk uses as the sizing models accept in one period. The 1 MiB chunks add up to several times the memory
-/// capacity.
+/// Records as many chunk uses as the sizing models accept in one period. The distinct 1 MiB chunks add up to four times the
+/// memory capacity, and to half of the disk capacity.
 fn sizing(criterion: &mut Criterion) {
     let memory = cache(1 << 30, 1);
     criterion.bench_function("sizing/50,000 uses", |b| {
