@@ -1,4 +1,4 @@
-//! `DoAction`: names, and the JSON that goes in and out.
+//! The names of the `DoAction` actions, and their JSON request and response types.
 
 mod cache;
 mod cluster;
@@ -37,90 +37,99 @@ pub use self::usage::{CancelUserRequest, StatementUsage, TableUsage, Totals, Usa
 pub use self::warm::{MAX_WARM_RULES, WarmFigures, WarmRule, WarmRuleStatus, WarmRulesRequest};
 pub use crate::column_info::ColumnInfo;
 
-/// Server-wide figures → [`Stats`].
+/// Returns the server's statistics as [`Stats`].
 pub const STATS: &str = "flightcache.stats";
-/// Nothing, or a [`SlotMapRequest`] → [`SlotMapAnswer`].
+/// Returns the cluster's slot map as a [`SlotMapAnswer`]. Takes an optional [`SlotMapRequest`].
 pub const SLOT_MAP: &str = "flightcache.slot_map";
-/// [`UrlRequest`] → one [`ObjectInfo`] per object.
+/// Describes the objects that a [`UrlRequest`] names. Returns one [`ObjectInfo`] for each object.
 pub const INFO: &str = "flightcache.info";
-/// [`crate::ScanRequest`] → a stream of [`WarmProgress`].
+/// Loads the columns of a [`crate::ScanRequest`] into the cache. Returns a stream of [`WarmProgress`].
 pub const WARM: &str = "flightcache.warm";
-/// Nothing, or a [`WarmRulesRequest`] → [`WarmRuleStatus`]es, as one list.
+/// Lists, creates or removes warm rules. Takes an optional [`WarmRulesRequest`], and returns one list of [`WarmRuleStatus`].
 pub const WARM_RULES: &str = "flightcache.warm_rules";
-/// From one server to another, about the tables that warm rules follow.
+/// Exchanges the files that a warm rule keeps cached, and the loading progress, between servers.
 pub const WARMING: &str = "flightcache.warming";
-/// [`UrlRequest`] or [`TableRequest`] → [`TableInfo`], then [`TableInfoPart`] for as long as there are any.
+/// Describes a table for a query planner. Takes a [`UrlRequest`] or a [`TableRequest`], and returns a [`TableInfo`] followed by
+/// zero or more [`TableInfoPart`] results.
 pub const TABLE: &str = "flightcache.table";
-/// Nothing, or a [`SourcesRequest`] → [`SourcesInfo`]: the sources, and what programs may ask of them.
+/// Returns the server's sources and supported protocol versions as [`SourcesInfo`]. Takes an optional [`SourcesRequest`].
 pub const SOURCES: &str = "flightcache.sources";
-/// Nothing, or a [`crate::listing::ListRequest`] → [`crate::listing::ListPage`]s, for as long as there are entries.
+/// Lists sources, tables or objects. Takes an optional [`crate::listing::ListRequest`], and returns a stream of
+/// [`crate::listing::ListPage`].
 pub const LIST: &str = "flightcache.list";
-/// [`BoundsRequest`] → [`Bounds`].
+/// Returns a column's minimum and maximum in each row group as [`Bounds`]. Takes a [`BoundsRequest`].
 pub const BOUNDS: &str = "flightcache.bounds";
-/// [`UrlRequest`] → [`Evicted`].
+/// Evicts the objects that a [`UrlRequest`] names from the cache. Returns [`Evicted`].
 pub const EVICT: &str = "flightcache.evict";
-/// [`UrlRequest`] → [`Erased`], once no running node's cache files hold the bytes.
+/// Evicts the objects that a [`UrlRequest`] names, and erases them from disk. Returns [`Erased`] once the cache files of all
+/// running nodes are free of the bytes.
 pub const ERASE: &str = "flightcache.erase";
-/// [`TablesRequest`] with an erasure, from one server to the others → the nodes that the server has lost, once it has applied it.
+/// Sends an erasure to another server in a [`TablesRequest`]. The receiver applies the erasure, and then returns the nodes that
+/// it has lost.
 #[doc(hidden)]
 pub const ERASED: &str = "flightcache.erased";
-/// [`UrlRequest`] → `null`, once every node will see what has changed there.
+/// Refreshes the location that a [`UrlRequest`] names. Returns `null` once every node is sure to see the changes at that
+/// location.
 pub const REFRESH: &str = "flightcache.refresh";
-/// [`SetCapacityRequest`] → [`Stats`].
+/// Resizes the cache. Takes a [`SetCapacityRequest`], and returns the new [`Stats`].
 pub const SET_CAPACITY: &str = "flightcache.set_capacity";
-/// [`DrainRequest`] → the [`crate::Node`] that drains.
+/// Makes a node give up its slots. Takes a [`DrainRequest`], and returns the draining [`crate::Node`].
 pub const DRAIN: &str = "flightcache.drain";
-/// [`StatementsRequest`], or nothing → [`StatementInfo`]s, as one list.
+/// Lists or cancels running SQL statements. Takes an optional [`StatementsRequest`], and returns one list of [`StatementInfo`].
 pub const STATEMENTS: &str = "flightcache.statements";
-/// [`CancelUserRequest`] → the [`StatementInfo`]s of the statements that were cancelled, as one list.
+/// Cancels all statements of a user. Takes a [`CancelUserRequest`], and returns one list with the [`StatementInfo`] of each
+/// cancelled statement.
 pub const CANCEL_USER: &str = "flightcache.cancel_user";
-/// Nothing → parts of a [`Usage`].
+/// Returns the cluster's [`Usage`], split into several results. Takes no input.
 pub const USAGE: &str = "flightcache.usage";
-/// Nothing → [`Sizing`].
+/// Returns [`Sizing`], the estimated cost at other cache capacities. Takes no input.
 pub const SIZING: &str = "flightcache.sizing";
-/// Nothing → [`DumpPart`]s.
+/// Returns the server's definitions as a SQL script, in [`DumpPart`] results. Takes no input.
 pub const DUMP: &str = "flightcache.dump";
-/// [`RenewedRequest`], of one server to the others → `null`.
+/// Notifies another server that objects were overwritten. Takes a [`RenewedRequest`], and returns `null`.
 pub const RENEWED: &str = "flightcache.renewed";
-/// [`FooterRequest`], of one server to another → a [`FooterAnswerHead`], and then its bytes, in as many results as they need.
+/// Fetches a cached footer from another server. Takes a [`FooterRequest`], and returns a [`FooterAnswerHead`] followed by the
+/// footer's bytes in one or more results.
 pub const FOOTER: &str = "flightcache.footer";
-/// From one server to the owner of a footer, which loads it → a line of JSON and bytes, in as many results as they need.
+/// Requests a footer from the server that owns it, which loads the footer if needed. Returns a line of JSON and the bytes, in one
+/// or more results.
 #[doc(hidden)]
 pub const LOAD_FOOTER: &str = "flightcache.load_footer";
-/// [`TablesRequest`], of one server to the others → `null`. A request without tables asks for all that the server knows of created and
-/// dropped tables.
+/// Replicates table definitions to another server. Takes a [`TablesRequest`], and returns `null`. A request without tables
+/// fetches all that the receiver knows about created and dropped tables.
 pub const TABLES: &str = "flightcache.tables";
-/// [`CachedRequest`], of one server to another → whether it has all those chunks.
+/// Returns whether another server has cached all the chunks in a [`CachedRequest`].
 pub const CACHED: &str = "flightcache.cached";
-/// [`crate::write::DeleteRequest`] → [`crate::write::Deleted`].
+/// Deletes objects or scratch datasets. Takes a [`crate::write::DeleteRequest`], and returns [`crate::write::Deleted`].
 pub const DELETE: &str = "flightcache.delete";
-/// From one server to the others, about objects that it wrote to a store or deleted there.
+/// Notifies another server of objects that the sender wrote to a store or deleted from a store.
 pub const WRITTEN: &str = "flightcache.written";
-/// From one server to another, about the shards and names of scratch datasets. Its messages are binary.
+/// Exchanges the shards and names of scratch datasets between servers. The messages are binary.
 pub const SCRATCH: &str = "flightcache.scratch";
-/// From one server to another: lists, cancels or ends connections of its `PostgreSQL` port.
+/// Lists, cancels or terminates connections to another server's `PostgreSQL` port.
 #[doc(hidden)]
 pub const CONNECTIONS: &str = "flightcache.connections";
-/// From one server to the others, about what a [`REFRESH`] has named.
+/// Notifies another server of the location that a [`REFRESH`] named.
 #[doc(hidden)]
 pub const REFRESHED: &str = "flightcache.refreshed";
-/// From one server to the owner of a listing → that listing's bytes, in as many results as they need.
+/// Fetches a file listing from the server that owns it. Returns the listing's bytes in one or more results.
 #[doc(hidden)]
 pub const LISTING: &str = "flightcache.listing";
-/// From one server to one of another zone: a [`crate::ScanRequest`] to warm in that zone only → the last [`WarmProgress`].
+/// Requests that a server in another zone warm a [`crate::ScanRequest`] in that zone only. Returns the final [`WarmProgress`].
 #[doc(hidden)]
 pub const WARM_ZONE: &str = "flightcache.warm_zone";
-/// From a node to the owner of cached data that it holds → the bytes that the owner pulled.
+/// Requests that the owner of cached data pull that data from the sending node. Returns the number of bytes pulled.
 #[doc(hidden)]
 pub const MOVE: &str = "flightcache.move";
-/// [`ScanRequest`](crate::ScanRequest) → the row groups that the scan reads, as `layout.rs` has them.
+/// Returns the row groups that a [`ScanRequest`](crate::ScanRequest) reads, in the format of `layout.rs`.
 #[doc(hidden)]
 pub const LAYOUT: &str = "flightcache.layout";
-/// [`ProbeRequest`] → [`ProbeResponse`], and then [`PROBE_BYTES`] bytes.
+/// Checks a node's health. Takes a [`ProbeRequest`], and returns a [`ProbeResponse`] followed by [`PROBE_BYTES`] bytes.
 #[doc(hidden)]
 pub const PROBE: &str = "flightcache.probe";
 
-/// The actions that are not in [`ALL`], whose length is part of its released type.
+/// The names and descriptions of further actions. They cannot be added to [`ALL`], because its length is part of its released
+/// type.
 #[doc(hidden)]
 pub const MORE: &[(&str, &str)] = &[
     (CONNECTIONS, "Between servers: the connections of the PostgreSQL port, to list, cancel or end them."),
@@ -141,7 +150,7 @@ pub const MORE: &[(&str, &str)] = &[
     (PROBE, "A probe of the node's health, which needs neither its cache nor its store. In: nothing. Out: JSON, then padding."),
 ];
 
-/// Actions with one line for `ListActions`.
+/// The names of actions, each with a one-line description for `ListActions`.
 pub const ALL: [(&str, &str); 23] = [
     (STATS, "Server-wide figures. In: nothing. Out: JSON."),
     (

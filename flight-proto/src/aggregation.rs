@@ -1,4 +1,4 @@
-//! Partial aggregates as programs ask for them: `flightcache.v1.Aggregation`, which `proto/flightcache/v1/aggregation.proto` describes.
+//! Requests for partial aggregates: `flightcache.v1.Aggregation`, which `proto/flightcache/v1/aggregation.proto` describes.
 
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 pub use crate::pb::{Aggregate, Aggregation};
 use crate::predicate::MAX_BYTES;
 
-/// The newest version there is.
+/// The newest version of the aggregation format.
 pub const VERSION: u32 = 4;
 
 /// The version that adds `DISTINCT`, percentiles, covariances and the functions of predicates of version 2.
@@ -27,11 +27,11 @@ pub const CHECKED_AVG: &str = "checked_avg";
 
 const HASH_SEED: u64 = 0x6167_6772;
 
-/// Expressions of an aggregation that are not within others, at most: inputs, groups, arguments and filters.
+/// Maximum number of top-level expressions in an aggregation, counting inputs, groups, arguments and filters.
 pub const MAX_EXPRESSIONS: usize = 2_000;
 
-/// The aggregates of version 1, by `DataFusion`'s names. In whatever order their rows come, and however they are cut, the merged
-/// states say the same, but for how sums of floats are rounded.
+/// The aggregate functions of version 1, by their names in `DataFusion`. Their merged states do not depend on how the rows are
+/// ordered or partitioned, except for rounding in sums of floats.
 pub const AGGREGATES: [&str; 14] = [
     "avg",
     "bit_and",
@@ -49,7 +49,8 @@ pub const AGGREGATES: [&str; 14] = [
     "var_pop",
 ];
 
-/// The aggregates that later versions add, each with its version. Approximate percentiles depend a little on how their rows are cut.
+/// The aggregate functions that later versions add, each with its version. Approximate percentiles depend slightly on how the
+/// rows are partitioned.
 pub const LATER_AGGREGATES: [(&str, u32); 8] = [
     ("approx_distinct", SKETCH_VERSION),
     ("approx_median", DISTINCT_VERSION),
@@ -61,7 +62,7 @@ pub const LATER_AGGREGATES: [(&str, u32); 8] = [
     ("covar_samp", DISTINCT_VERSION),
 ];
 
-/// The first version that has an aggregate. `None` if none has it.
+/// Returns the first version that supports an aggregate function, or `None` if no version does.
 pub fn version_of(function: &str, is_distinct: bool) -> Option<u32> {
     if is_distinct {
         return matches!(function, "count" | "sum").then_some(DISTINCT_VERSION);
@@ -70,19 +71,19 @@ pub fn version_of(function: &str, is_distinct: bool) -> Option<u32> {
     AGGREGATES.contains(&function).then_some(1).or_else(later)
 }
 
-/// What stands for the schema of a share's answer where states are asked for: never that of any schema, so a server that knows no
-/// aggregations refuses the share instead of answering its rows.
+/// Returns the schema hash for a share that requests aggregate states. It never matches the hash of a real schema, so a server
+/// without aggregations rejects the share instead of returning its rows.
 pub fn schema_hash(aggregation: &[u8]) -> u64 {
     xxh3_64_with_seed(aggregation, HASH_SEED).max(1)
 }
 
 impl Aggregation {
-    /// The bytes that [`Aggregation::parse`] reads.
+    /// Encodes the aggregation in the form that [`Aggregation::parse`] reads.
     pub fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
 
-    /// Reads what was encoded, of a version that is known.
+    /// Decodes an aggregation. Fails if it is malformed, too large or of an unknown version.
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         if bytes.len() > MAX_BYTES {
             return Err(Error::invalid(format!("aggregation of {} bytes; at most {MAX_BYTES} are read", bytes.len())));

@@ -1,4 +1,4 @@
-//! Bytes in JSON: as base64 text.
+//! Serializes bytes as base64 text in JSON.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,11 +13,11 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     STANDARD.decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// The same of bytes that may be absent.
+/// Serializes optional bytes as base64 text.
 pub(crate) mod optional {
     use serde::{Deserializer, Serializer};
 
-    // The signature is that of serde.
+    // Serde requires this signature.
     #[allow(clippy::ref_option)]
     pub(crate) fn serialize<S: Serializer>(bytes: &Option<Vec<u8>>, serializer: S) -> Result<S::Ok, S::Error> {
         match bytes {

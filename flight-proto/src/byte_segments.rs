@@ -1,27 +1,28 @@
-//! Bytes of an object, in pieces.
+//! The byte ranges that were fetched from an object.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Pieces of an object's bytes, in order of their offsets.
+/// Byte ranges of an object, ordered by offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ByteSegments {
     parts: Vec<(u64, Bytes)>,
 }
 
 impl ByteSegments {
-    /// A whole object.
+    /// Wraps the bytes of a whole object.
     pub fn whole(bytes: Bytes) -> Self {
         Self::at(0, bytes)
     }
 
-    /// The bytes that begin at `start`.
+    /// Wraps one byte range that begins at offset `start`.
     pub fn at(start: u64, bytes: Bytes) -> Self {
         Self { parts: vec![(start, bytes)] }
     }
 
-    /// The bytes of `range`, copied only where they straddle two reads; `None` when they were not fetched.
+    /// Returns the bytes of `range`, or `None` if they were not all fetched. The bytes are copied only if they span several
+    /// segments.
     pub fn get(&self, range: Range<u64>) -> Option<Bytes> {
         let first = self.parts.partition_point(|(start, bytes)| start + bytes.len() as u64 <= range.start);
         let (start, bytes) = self.parts.get(first)?;
@@ -33,7 +34,8 @@ impl ByteSegments {
         if from.checked_add(len)? <= bytes.len() {
             return Some(bytes.slice(from..from + len));
         }
-        // Page headers are asked for with room to spare, which a small chunk lacks: nothing is allocated for those.
+        // Page headers are requested with a generous length that can run past the end of a small chunk. Allocate nothing in that
+        // case.
         if self.parts.last().is_some_and(|(start, bytes)| start + (bytes.len() as u64) < range.end) {
             return None;
         }
@@ -54,28 +56,28 @@ impl ByteSegments {
         None
     }
 
-    /// A copy of some ranges, which keeps nothing else in memory; `None` when they were not all fetched.
+    /// Copies `ranges` into new buffers that keep no other bytes alive. Returns `None` if the ranges were not all fetched.
     pub fn copy_of(&self, ranges: &[Range<u64>]) -> Option<Self> {
         let copy = |range: &Range<u64>| Some(Self::at(range.start, Bytes::copy_from_slice(&self.get(range.clone())?)));
         ranges.iter().map(copy).collect()
     }
 
-    /// Where each piece begins, and its bytes.
+    /// Returns the offset and the bytes of each segment.
     pub fn pieces(&self) -> &[(u64, Bytes)] {
         &self.parts
     }
 
-    /// Bytes held.
+    /// Returns the total size of the segments, in bytes.
     pub fn len(&self) -> u64 {
         self.parts.iter().map(|(_, bytes)| bytes.len() as u64).sum()
     }
 
-    /// Whether nothing is held.
+    /// Returns whether there are no segments.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
 
-    /// Bytes from `start` to the end of the piece that holds it.
+    /// Returns the bytes from offset `start` to the end of the segment that contains it.
     pub fn tail(&self, start: u64) -> Option<Bytes> {
         let at = self.parts.partition_point(|(from, bytes)| from + bytes.len() as u64 <= start);
         let (from, bytes) = self.parts.get(at)?;
@@ -83,7 +85,7 @@ impl ByteSegments {
     }
 }
 
-/// Pieces that do not overlap, together.
+/// Merges segments, which must not overlap.
 impl FromIterator<ByteSegments> for ByteSegments {
     fn from_iter<I: IntoIterator<Item = Self>>(all: I) -> Self {
         let mut parts: Vec<(u64, Bytes)> = all.into_iter().flat_map(|segments| segments.parts).collect();

@@ -11,7 +11,7 @@ use std::ops::Deref;
 
 use crate::Error;
 
-/// The gRPC metadata key under which one node tells another the [`Cause::as_str`] of an error.
+/// The gRPC metadata key in which a node sends the [`Cause::as_str`] of an error to another node.
 pub const CAUSE_METADATA: &str = "flightcache-error-cause";
 
 /// A result whose error keeps its cause.
@@ -26,14 +26,14 @@ macro_rules! causes {
         }
 
         impl Cause {
-            /// Returns the name under which it travels between nodes.
+            /// Returns the name that identifies the cause in messages between nodes.
             pub const fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)*
                 }
             }
 
-            /// Returns `None` for a cause that only a later release knows.
+            /// Parses the name of a cause. Returns `None` for a cause that only a later release knows.
             pub fn parse(name: &str) -> Option<Self> {
                 [$(Self::$name),*].into_iter().find(|cause| cause.as_str() == name)
             }
@@ -43,7 +43,7 @@ macro_rules! causes {
 
 causes! {
     Syntax,
-    /// The planner refused the statement, for none of the more exact reasons.
+    /// The planner rejected the statement, and no more specific cause applies.
     InvalidStatement,
     UnknownColumn,
     UnknownTable,
@@ -57,13 +57,13 @@ causes! {
     /// A column is neither grouped nor aggregated, or an aggregate is misplaced.
     Grouping,
     UnboundParameter,
-    /// No value of this type can be cast to the other.
+    /// There is no cast from the source type to the target type.
     CannotCast,
     DivisionByZero,
     OutOfRange,
-    /// A text is no date, time or interval.
+    /// A string is not a valid date, time or interval.
     InvalidTime,
-    /// A text is no value of another type.
+    /// A string is not a valid value of the target type, which is not a date or time type.
     InvalidText,
     InvalidBinary,
     InvalidRegex,
@@ -71,10 +71,10 @@ causes! {
     TooManyRows,
     /// A function or a clause does not take this value.
     InvalidArgument,
-    /// The statement exceeds a limit that no other plan would keep.
+    /// The statement exceeds a limit, and would exceed it with any other plan too.
     StatementLimit,
     Timeout,
-    /// The guard stopped a job for its memory.
+    /// The guard stopped a job because it used too much memory.
     JobMemory,
     /// An operator was refused memory, and a plan that spills may succeed.
     OperatorMemory,
@@ -99,7 +99,7 @@ impl Error {
 }
 
 impl CausedError {
-    /// Puts what failed before the message.
+    /// Prefixes the message with `what`, which names the thing that failed.
     #[must_use]
     pub fn about(mut self, what: &str) -> Self {
         self.error.message = format!("{what}: {}", self.error.message);

@@ -1,4 +1,4 @@
-//! Column chunks that travel as they rest in a server: how a client says that it takes them, and what announces them.
+//! The wire format of chunk sets, which carry column chunks in their cached encoding.
 //!
 //! ```text
 //!  DoGet, flightcache-accept: chunks=2  -->  schema, then in row order, as the server sees fit:
@@ -6,8 +6,8 @@
 //!                                              chunk sets: some rows of all columns, encoded, in parts that follow each other
 //! ```
 //!
-//! A server may abandon a set of which parts were sent: its reader paused, and others needed the memory. Then it says so by a last part, which is
-//! empty, and the set's rows follow as record batches.
+//! A server may abandon a partly sent set if its reader has paused and other requests need the memory. The server then sends an
+//! empty last part, and the set's rows follow as record batches.
 
 use prost::Message as _;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -15,19 +15,19 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::error::{Error, Result};
 use crate::pb;
 
-/// Bytes of the largest chunk set: what a client has to hold before it can decode the first row.
+/// Maximum size of a chunk set, in bytes. A client has to buffer a whole set before it can decode the first row.
 pub const MAX_SET_BYTES: u64 = 128 << 20;
 
 /// Clients refuse a chunk set whose mean row is estimated to take more than this, so such rows are sent as record batches.
 pub const MAX_MEAN_ROW_BYTES: u64 = 64 << 20;
 
-/// Buffers of a chunk set begin at multiples of this.
+/// Alignment of the buffers in a chunk set, in bytes.
 pub const ALIGNMENT_BYTES: usize = 64;
 
-/// What a part's header begins with: no IPC message does, whose first bytes are a position within it.
+/// The prefix of a part's header. No IPC message has this prefix, because its first bytes are an offset within the message.
 const MARKER: &[u8] = b"FCCS";
 
-/// Announces a part of a chunk set, which holds some rows of exactly the answer's columns, in their order.
+/// The header of one part of a chunk set. The set holds some rows of exactly the response's columns, in the response's order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkSetPart {
     /// Bytes of the whole set.
@@ -36,13 +36,14 @@ pub struct ChunkSetPart {
     pub offset: u64,
     /// Rows of the set.
     pub rows: u64,
-    /// The object that the row group is of.
+    /// The URL of the object that contains the row group.
     pub url: String,
     /// The row group's number in its object.
     pub row_group: u32,
-    /// Of its rows, so many at the beginning are no part of the answer: they came before.
+    /// Number of leading rows of the set that the reader must skip, because they precede the rows of the response.
     pub skipped_rows: u64,
-    /// No more of the set comes. All of its rows that are part of the answer follow as record batches.
+    /// Whether the server abandoned the set. If so, no more parts follow, and the set's rows in the response are sent as record
+    /// batches.
     pub is_abandoned: bool,
 }
 
@@ -57,41 +58,41 @@ pub enum PieceFormat {
     Arrow,
 }
 
-/// A buffer of a piece.
+/// The description of one buffer of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferHead {
-    /// Its length.
+    /// Length of the buffer, in bytes.
     pub bytes: u64,
-    /// Of Parquet pages, where they lie in the object.
+    /// For Parquet pages, their byte offset in the object.
     pub offset: u64,
 }
 
-/// What is said of a piece.
+/// The description of one piece of a column chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PieceHead {
-    /// How it is written.
+    /// The piece's encoding.
     pub form: PieceFormat,
-    /// Its rows.
+    /// Number of rows in the piece.
     pub rows: u64,
-    /// Its buffers.
+    /// The descriptions of the piece's buffers.
     pub buffers: Vec<BufferHead>,
-    /// Of encoded rows, the bytes they take as Arrow.
+    /// For encoded rows, their size as Arrow in bytes.
     pub plain_bytes: u64,
-    /// Of Parquet: every data page refers to a dictionary.
+    /// For Parquet pages, whether every data page is dictionary-encoded.
     pub is_dictionary: bool,
 }
 
-/// What is said of a chunk set: the pieces of each column, in the answer's order.
+/// The header of a chunk set, which describes the pieces of each column in the response's column order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChunkSetHead {
-    /// By column.
+    /// The descriptions of the pieces, with one list for each column.
     pub chunks: Vec<Vec<PieceHead>>,
-    /// XXH3 of this head without it, and of the buffers with the padding before each.
+    /// XXH3 hash of this header with a zero checksum, followed by the buffers and the padding before each buffer.
     pub checksum: u64,
 }
 
 impl ChunkSetPart {
-    /// Reads a message's header; `None` if it announces no part.
+    /// Parses a message's header. Returns `None` if the message is not a part of a chunk set.
     pub fn parse(header: &[u8]) -> Result<Option<Self>> {
         let Some(announced) = header.strip_prefix(MARKER) else { return Ok(None) };
         let part = pb::ChunkSetPart::decode_length_delimited(announced)
@@ -100,7 +101,7 @@ impl ChunkSetPart {
         Ok(Some(Self { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned }))
     }
 
-    /// The header of its message.
+    /// Encodes this part's description as a message header.
     pub fn to_header(&self) -> Vec<u8> {
         let Self { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned } = self.clone();
         let part = pb::ChunkSetPart { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned };
@@ -111,7 +112,7 @@ impl ChunkSetPart {
 }
 
 impl ChunkSetHead {
-    /// The checksum it should have, in front of a body in so many parts.
+    /// Computes the checksum of this header followed by the slices of `body`.
     pub fn checksum_with<'a>(&self, body: impl IntoIterator<Item = &'a [u8]>) -> u64 {
         let mut hash = Xxh3Default::new();
         hash.update(&Self { chunks: self.chunks.clone(), checksum: 0 }.to_vec());
@@ -119,7 +120,7 @@ impl ChunkSetHead {
         hash.digest()
     }
 
-    /// Reads it.
+    /// Decodes the header from protobuf.
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         let unreadable = |why: &str| Error::internal(format!("the head of a chunk set cannot be read: {why}"));
         let head = pb::ChunkSetHead::decode(bytes).map_err(|e| unreadable(&e.to_string()))?;
@@ -137,7 +138,7 @@ impl ChunkSetHead {
         Ok(Self { chunks: chunks.collect::<Result<_>>()?, checksum: head.checksum })
     }
 
-    /// As it is written.
+    /// Encodes the header as protobuf.
     pub fn to_vec(&self) -> Vec<u8> {
         let piece = |piece: &PieceHead| pb::Piece {
             form: match piece.form {

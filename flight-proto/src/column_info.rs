@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 /// One column of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnInfo {
-    /// Name.
+    /// The column's name.
     pub name: String,
     /// Arrow type, in Arrow's notation.
     pub data_type: String,
-    /// Whether it may hold NULL.
+    /// Whether the column may contain NULL.
     pub nullable: bool,
-    /// Compressed bytes in the file, all row groups.
+    /// Compressed size of the column in the file, in bytes, summed over all row groups.
     pub compressed_bytes: u64,
-    /// Row groups whose chunk is resident.
+    /// Number of row groups whose chunk of this column is in memory.
     pub resident_chunks: u64,
-    /// Decoded bytes resident.
+    /// Decoded size of the column's chunks in memory, in bytes.
     pub resident_bytes: u64,
 }

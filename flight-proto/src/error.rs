@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Name of the gRPC metadata key that carries [`ErrorKind::as_str`].
 pub const ERROR_KIND_METADATA: &str = "flightcache-error-kind";
 
-/// What went wrong, by what the caller should do about it.
+/// The kind of an error, classified by what the caller should do about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
@@ -13,17 +13,17 @@ pub enum ErrorKind {
     InvalidRequest,
     /// No such object or column.
     NotFound,
-    /// The server does not know who asks: show a valid credential.
+    /// The caller is not authenticated: send a valid credential.
     Unauthenticated,
     /// Outside the declared sources or the caller's rights, or refused by the store.
     Denied,
-    /// The object was overwritten while it was read, or since the ticket was made: ask again.
+    /// The object was overwritten during the read, or since the ticket was created: repeat the request.
     Changed,
     /// The file is corrupt.
     Corrupt,
     /// The file uses a feature this build does not read.
     Unsupported,
-    /// A bound was hit: ask for less, or later.
+    /// A limit was reached: request less, or retry later.
     ResourceExhausted,
     /// The store cannot be reached after retries: retry later.
     Unavailable,
@@ -70,12 +70,12 @@ impl ErrorKind {
         }
     }
 
-    /// The kind a gRPC status code stands for; codes this project never sends are [`ErrorKind::Internal`].
+    /// Returns the kind for a gRPC status code. Codes that this project never sends map to [`ErrorKind::Internal`].
     pub fn from_grpc_code(code: i32) -> Self {
         Self::ALL.into_iter().find(|kind| kind.grpc_code() == code).unwrap_or(Self::Internal)
     }
 
-    /// Stable name, used in metadata, metrics and logs.
+    /// Returns the kind's stable name, which is used in metadata, metrics and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::InvalidRequest => "invalid_request",
@@ -93,7 +93,7 @@ impl ErrorKind {
         }
     }
 
-    /// Whether the same request may succeed when it is simply sent again.
+    /// Returns whether the same request may succeed if it is sent again.
     pub const fn is_retryable(self) -> bool {
         matches!(self, Self::Unavailable | Self::Changed | Self::Moved)
     }
@@ -105,13 +105,14 @@ impl ErrorKind {
 pub struct Error {
     /// What the caller should do.
     pub kind: ErrorKind,
-    /// For people: names the object, the range and the cause; never a credential.
+    /// A human-readable message that names the object, the range and the cause. It never contains a credential.
     pub message: String,
-    /// A server stated it: it was reached, whatever it could not reach itself.
+    /// Whether a server reported this error. If so, that server was reachable, even if the error says that something else was
+    /// not.
     pub is_stated: bool,
 }
 
-/// Whoever says it, it is the same.
+/// Compares the kind and the message, and ignores whether a server reported the error.
 impl PartialEq for Error {
     fn eq(&self, other: &Self) -> bool {
         (self.kind, &self.message) == (other.kind, &other.message)
@@ -122,18 +123,18 @@ impl PartialEq for Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// An error of `kind` with `message`.
+    /// Creates an error of `kind` with `message`.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), is_stated: false }
     }
 
-    /// The same as a server stated it.
+    /// Marks the error as reported by a server.
     #[must_use]
     pub fn stated(self) -> Self {
         Self { is_stated: true, ..self }
     }
 
-    /// Whether no server answered.
+    /// Returns whether the request failed because no server responded.
     pub fn is_unreached(&self) -> bool {
         self.kind == ErrorKind::Unavailable && !self.is_stated
     }

@@ -1,12 +1,12 @@
-//! `DoExchange`: many requests and their answers over one stream, in the app metadata of its messages.
+//! `DoExchange`: multiplexes many requests and their responses over one stream, in the app metadata of its messages.
 //!
 //! ```text
 //!  ExchangeRequests {open, rows, scans, cancel, close} --> server
 //!  ExchangeAnswers {schema, tags, counts, more, errors} + schema | batch <-- server
 //! ```
 //!
-//! The first message's descriptor holds a command that decides between two forms of the same: protobuf, and JSON for clients
-//! written by hand. Row reads travel as columns (tags, counts, rows), so that one costs a few bytes.
+//! The command in the first message's descriptor selects one of two equivalent formats: protobuf, or JSON for hand-written
+//! clients. Row reads are sent in columnar form (tags, counts, rows), so each read costs only a few bytes.
 
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType};
@@ -17,64 +17,65 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::pb;
 use crate::scan::ScanRequest;
 
-/// Bytes of one message of requests, at most: a server refuses the stream of a longer one.
+/// Maximum size of a request message, in bytes. The server rejects a stream that has a longer message.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
-/// Requests of one message, at most; and as many scans given up, and templates closed.
+/// Maximum number of requests in one message. The same limit applies to cancelled scans and to closed templates.
 pub const MAX_REQUESTS: usize = 4_096;
-/// Templates open at a time in one stream, at most.
+/// Maximum number of templates that are open at a time in one stream.
 pub const MAX_TEMPLATES: usize = 4_096;
-/// Templates, reads by template, and scans of one message, at most, and its two lists of numbers.
+/// Maximum number of length-delimited protobuf entries in one message: its templates, row reads and scans, and its two lists of
+/// numbers.
 const MAX_ENTRIES: usize = MAX_TEMPLATES + 2 * MAX_REQUESTS + 2;
-/// What a request takes beside what it names: tags, counts, numbers, lengths.
+/// Upper bound on the encoded overhead of a request, in bytes: its tags, counts, numbers and lengths.
 const ENVELOPE_BYTES: usize = 64;
 
-/// How requests and answers are written.
+/// The encoding of the requests and responses of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExchangeFormat {
     /// `flightcache.v1.ExchangeRequests` and `flightcache.v1.ExchangeAnswers`.
     Protobuf,
-    /// The same as JSON objects. All answers of a stream have one schema then, as plain Flight clients expect.
+    /// The same messages as JSON objects. All responses of a stream then have one schema, as ordinary Flight clients expect.
     Json,
 }
 
-/// What a client asks in one message.
+/// The requests that a client sends in one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ExchangeRequests {
-    /// Templates to prepare, before anything else of this message is looked at.
+    /// Templates to open, before the rest of this message is processed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open: Vec<RowTemplate>,
     /// Row reads, by template.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rows: Vec<RowReads>,
-    /// Scans.
+    /// Scans to start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scans: Vec<TaggedTicket>,
-    /// Tags of scans that nobody waits for any more.
+    /// Tags of the scans to cancel.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cancel: Vec<u64>,
-    /// Templates to forget, after everything else of this message.
+    /// Templates to close, after the rest of this message is processed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub close: Vec<u32>,
 }
 
-/// What row reads have in common.
+/// A prepared scan that many row reads share, so that each read only has to name its rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RowTemplate {
-    /// The client's number for it.
+    /// The id that the client chose for the template.
     pub template: u32,
-    /// All but the rows.
+    /// The scan to run, without row numbers.
     pub scan: ScanRequest,
 }
 
-/// Row reads by one template: the columns of a table of requests.
+/// A batch of row reads that use one template, in columnar form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RowReads {
     /// The template's number.
     pub template: u32,
-    /// One a read.
+    /// The tag of each read, which identifies its response.
     pub tags: Vec<u64>,
     /// How many of `rows` belong to each read, in order. Never empty once parsed, unless there are no tags.
     #[serde(default)]
@@ -83,13 +84,13 @@ pub struct RowReads {
     pub rows: Vec<u64>,
 }
 
-/// A scan and the tag its answers carry.
+/// A scan, and the tag that identifies its responses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "TaggedScan", into = "TaggedScan")]
 pub struct TaggedTicket {
-    /// The client's number for it.
+    /// The id that the client chose for the scan.
     pub tag: u64,
-    /// What `DoGet` takes. Not looked at yet: a bad ticket is that request's error.
+    /// A `DoGet` ticket. It is not parsed yet, so an invalid ticket fails only its own request.
     pub ticket: Vec<u8>,
 }
 
@@ -101,17 +102,17 @@ struct TaggedScan {
     scan: Map<String, Value>,
 }
 
-/// What a server says in one message.
+/// The metadata of one response message of an exchange.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExchangeAnswers {
-    /// The server's number for the schema of these answers. With a schema message: the number that it gets.
+    /// The server's id for the schema of these responses. In a schema message, the id that is assigned to the new schema.
     pub schema: u32,
     /// The reads whose rows are in the batch, in order.
     pub tags: Vec<u64>,
-    /// How many rows of the batch belong to each.
+    /// Number of rows in the batch that belong to each tag.
     pub counts: Vec<u32>,
-    /// There is one tag, and its answer goes on in a later message.
+    /// Whether the response continues in a later message. If so, this message has exactly one tag.
     pub more: bool,
     /// Requests that failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -121,16 +122,16 @@ pub struct ExchangeAnswers {
 /// A request that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// Its tag.
+    /// The tag of the failed request.
     pub tag: u64,
     /// What the caller should do.
     pub kind: ErrorKind,
-    /// For people.
+    /// A human-readable description of the error.
     pub message: String,
 }
 
 impl ExchangeFormat {
-    /// The command in the descriptor of the first message.
+    /// Returns the command that selects this format in the first message's descriptor.
     pub const fn command(self) -> &'static str {
         match self {
             Self::Protobuf => "flightcache.exchange.v1",
@@ -138,7 +139,7 @@ impl ExchangeFormat {
         }
     }
 
-    /// The form that a command asks for.
+    /// Returns the format that `command` selects.
     pub fn of_command(command: &[u8]) -> Result<Self> {
         [Self::Protobuf, Self::Json].into_iter().find(|form| form.command().as_bytes() == command).ok_or_else(|| {
             let known = [Self::Protobuf, Self::Json].map(Self::command).join(", ");
@@ -148,10 +149,10 @@ impl ExchangeFormat {
 }
 
 impl ExchangeRequests {
-    /// Reads app metadata.
+    /// Parses and validates the requests in a message's app metadata.
     pub fn parse(form: ExchangeFormat, bytes: &[u8]) -> Result<Self> {
         let mut requests: Self = match form {
-            // An array would be taken for the values of the keys.
+            // Serde would accept an array as the values of the fields.
             ExchangeFormat::Json if !bytes.trim_ascii_start().starts_with(b"{") => {
                 return Err(Error::invalid("exchange: requests are a JSON object"));
             }
@@ -171,7 +172,7 @@ impl ExchangeRequests {
         Ok(requests)
     }
 
-    /// Refuses more than one message may hold.
+    /// Fails if the message has too many requests, cancellations or closed templates.
     pub fn check_count(&self) -> Result<()> {
         let requests = self.rows.iter().map(|reads| reads.tags.len()).sum::<usize>() + self.scans.len();
         let most = requests.max(self.cancel.len()).max(self.close.len());
@@ -181,18 +182,18 @@ impl ExchangeRequests {
         Ok(())
     }
 
-    /// App metadata that [`ExchangeRequests::parse`] reads.
+    /// Encodes the requests as the app metadata that [`ExchangeRequests::parse`] reads.
     pub fn encode(self, form: ExchangeFormat) -> Vec<u8> {
         match form {
-            // Maps with string keys and numbers: nothing that JSON lacks.
+            // Serialization cannot fail, because JSON can represent numbers and maps with string keys.
             ExchangeFormat::Json => serde_json::to_vec(&self).unwrap_or_default(),
             ExchangeFormat::Protobuf => pb::ExchangeRequests::from(self).encode_to_vec(),
         }
     }
 }
 
-/// Refuses a message of more templates, reads and scans than one may hold before it is decoded: an empty one takes two bytes there, and
-/// hundreds in memory.
+/// Rejects a message with too many templates, reads and scans before it is decoded. An empty entry takes two bytes on the wire,
+/// but hundreds in memory.
 fn check_entries(mut bytes: &[u8]) -> Result<()> {
     let failed = |e| Error::invalid(format!("exchange: requests are not flightcache.v1.ExchangeRequests: {e}"));
     let mut entries = 0;
@@ -208,21 +209,21 @@ fn check_entries(mut bytes: &[u8]) -> Result<()> {
 }
 
 impl RowTemplate {
-    /// Bytes it takes in a message, at most.
+    /// Returns an upper bound on the encoded size of a template for `scan`, in bytes.
     pub fn encoded_bytes(scan: &ScanRequest) -> usize {
         ENVELOPE_BYTES + pb::ScanRequest::from(scan.clone()).encoded_len()
     }
 }
 
 impl TaggedTicket {
-    /// Bytes it takes in a message, at most.
+    /// Returns an upper bound on the encoded size of a request with `ticket`, in bytes.
     pub fn encoded_bytes(ticket: &[u8]) -> usize {
         ENVELOPE_BYTES + ticket.len()
     }
 }
 
 impl RowReads {
-    /// Bytes that a read of these rows takes in a message, at most.
+    /// Returns an upper bound on the encoded size of a read of `rows`, in bytes.
     pub fn encoded_bytes(rows: &[u64]) -> usize {
         ENVELOPE_BYTES + rows.iter().map(|&row| prost::encoding::encoded_len_varint(row)).sum::<usize>()
     }
@@ -242,7 +243,7 @@ impl RowReads {
 }
 
 impl ExchangeAnswers {
-    /// Reads app metadata.
+    /// Parses the responses in a message's app metadata.
     pub fn parse(form: ExchangeFormat, bytes: &[u8]) -> Result<Self> {
         match form {
             ExchangeFormat::Json => {
@@ -256,7 +257,7 @@ impl ExchangeAnswers {
         }
     }
 
-    /// App metadata that [`ExchangeAnswers::parse`] reads.
+    /// Encodes the responses as the app metadata that [`ExchangeAnswers::parse`] reads.
     pub fn encode(self, form: ExchangeFormat) -> Vec<u8> {
         match form {
             ExchangeFormat::Json => serde_json::to_vec(&self).unwrap_or_default(),
@@ -266,12 +267,12 @@ impl ExchangeAnswers {
 }
 
 impl Failure {
-    /// The failure of the request with this tag.
+    /// Creates the failure of the request with this tag.
     pub fn new(tag: u64, error: Error) -> Self {
         Self { tag, kind: error.kind, message: error.message }
     }
 
-    /// What went wrong, as the server states it.
+    /// Converts the failure into an error that is marked as reported by a server.
     pub fn into_error(self) -> Error {
         Error::new(self.kind, self.message).stated()
     }
@@ -319,7 +320,7 @@ impl From<ExchangeRequests> for pb::ExchangeRequests {
         let open = requests.open.into_iter();
         let rows = requests.rows.into_iter().map(|reads| {
             let RowReads { template, tags, counts, rows } = reads;
-            // One each is what no counts say.
+            // An empty list of counts means one row for each read.
             let counts = if counts.iter().all(|&count| count == 1) { Vec::new() } else { counts };
             pb::RowReads { template, tags, counts, rows }
         });

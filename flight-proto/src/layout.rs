@@ -4,16 +4,16 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The header has what all row groups of a scan share.
+/// The information that all row groups of a scan have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutHeader {
-    /// The ticket of a share that has no objects yet.
+    /// A ticket for a share of the scan, to which the client adds the objects to read.
     #[serde(with = "crate::base64_bytes")]
     pub ticket: Vec<u8>,
-    /// The schema of the scan's rows, as a flight has it.
+    /// The schema of the scan's rows, encoded as in a `FlightInfo`.
     #[serde(with = "crate::base64_bytes")]
     pub schema: Vec<u8>,
-    /// For an Iceberg or Delta table, the text that opens this very snapshot.
+    /// For an Iceberg or Delta table, the table reference that opens exactly this snapshot.
     pub pinned: Option<String>,
 }
 
@@ -28,7 +28,7 @@ pub struct LayoutObject {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutRowGroup {
     pub number: u32,
-    /// Deleted rows do not count, and those that the filter drops do.
+    /// Number of rows in the row group, without deleted rows and before the filter is applied.
     pub rows: u64,
     /// The estimated size of the scan's columns as Arrow.
     pub bytes: u64,

@@ -1,4 +1,4 @@
-//! The vocabulary that Flightcache's servers and clients share. No I/O happens here.
+//! The protocol types that Flightcache's servers and clients share. This crate performs no I/O.
 //!
 //! ```text
 //!  ScanRequest --plan--> Ticket (scan | share) --DoGet--> batches + ScanStats
@@ -6,11 +6,11 @@
 //!      url                  slot --SlotMap--> owner
 //! ```
 //!
-//! Reading order: [`scan`] (what a user asks), [`predicate`] and [`aggregation`] (what
-//! a program asks), [`object`] and [`slot`] (what it means),
-//! [`slot_map`] (who owns it), [`route`] (who is asked), [`ticket`] (what travels), [`accept`] and [`chunks`] (how rows may travel), [`exchange`] (many over
-//! one stream), [`action`], [`listing`] and [`mod@write`] (the rest of the protocol), [`error`] (how things fail), [`span`] (traces). [`thrift`] checks Parquet's metadata before it is
-//! read, and [`text`] makes text safe for terminals.
+//! Reading order: [`scan`] (a user's request), [`predicate`] and [`aggregation`] (pushed-down filters and aggregates), [`object`]
+//! and [`slot`] (how data is identified), [`slot_map`] (which node owns a slot), [`route`] (routing headers), [`ticket`] (the
+//! argument of `DoGet`), [`accept`] and [`chunks`] (response formats), [`exchange`] (many requests over one stream), [`action`],
+//! [`listing`] and [`mod@write`] (the rest of the protocol), [`error`] (error kinds), [`span`] (traces). [`thrift`] checks
+//! Parquet's metadata before it is read, and [`text`] makes text safe for terminals.
 
 pub mod accept;
 pub mod action;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The entries that one [`ListPage`] has at most. A key has up to 1,024 bytes, so a page fits a frame.
+/// Maximum number of entries in one [`ListPage`]. A key has up to 1,024 bytes, so a page fits in a frame.
 pub const MAX_PAGE_ENTRIES: usize = 500;
 
 /// What to list.
@@ -14,19 +14,19 @@ pub struct ListRequest {
     pub url: Option<String>,
 }
 
-/// Some entries of a listing.
+/// One page of a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPage {
-    /// Sorted by name.
+    /// The page's entries, sorted by name.
     pub entries: Vec<ListEntry>,
 }
 
 /// A source, a prefix, an object, a table or a dataset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListEntry {
-    /// What it is.
+    /// The kind of the entry.
     pub kind: EntryKind,
-    /// Its canonical URL, or a table's name. The URLs of sources and prefixes end in `/`.
+    /// The entry's canonical URL, or a table's name. The URLs of sources and prefixes end in `/`.
     pub name: String,
     /// The size of an object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,7 +53,7 @@ pub enum EntryKind {
     Prefix,
     /// A file, of any format.
     Object,
-    /// A name of the server's, or of one of its catalogs.
+    /// A named table of the server, or of one of its catalogs.
     Table,
     /// A dataset in the cluster.
     Dataset,
@@ -63,14 +63,14 @@ pub enum EntryKind {
 }
 
 impl ListEntry {
-    /// An entry of which only the name is known.
+    /// Creates an entry that has only a kind and a name.
     pub fn new(kind: EntryKind, name: impl Into<String>) -> Self {
         Self { kind, name: name.into(), size_bytes: None, modified_ms: None, location: None, dataset: None }
     }
 }
 
 impl EntryKind {
-    /// Its name in JSON.
+    /// Returns the kind's name in JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Source => "source",

@@ -2,18 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Where a server stands between its start and its end.
+/// The lifecycle state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It has begun, and owns nothing yet.
+    /// The node has started, and owns no slots yet.
     Joining,
-    /// It owns slots.
+    /// The node owns slots.
     #[default]
     Active,
-    /// It owns nothing any more, and is still there.
+    /// The node has given up its slots, but is still running.
     Draining,
-    /// It is gone. No slot map names it.
+    /// The node has left the cluster, and appears in no slot map.
     Left,
 }
 
@@ -21,7 +21,7 @@ impl NodeState {
     /// Every state.
     pub const ALL: [Self; 4] = [Self::Joining, Self::Active, Self::Draining, Self::Left];
 
-    /// The name, as JSON has it.
+    /// Returns the state's name in JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -31,34 +31,35 @@ impl NodeState {
         }
     }
 
-    /// The state of a name.
+    /// Parses the name of a state.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.as_str() == name)
     }
 
-    /// The state whose nodes own the slots, among nodes in these states: active. Where no node is active, those that drain own the
-    /// slots, or else whoever there is: some node has to answer. `None` where there is no node.
+    /// Returns the state that a node must have to own slots, given the states of all nodes. This is normally `Active`. Some node
+    /// has to respond, so without active nodes it is `Draining`, or else any state that occurs. Returns `None` if there are no
+    /// nodes.
     pub fn that_owns(states: impl Iterator<Item = Self>) -> Option<Self> {
         let preferred = [Self::Active, Self::Draining, Self::Joining, Self::Left];
         states.min_by_key(|state| preferred.iter().position(|owning| owning == state))
     }
 }
 
-/// A server of the cluster. Servers and clients of other versions may know more or less of it.
+/// A server of the cluster. Servers and clients of other versions may know more or fewer of its fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// Stable name.
     pub id: String,
-    /// Flight location, such as `grpc+tcp://10.0.0.7:50051`; `None` where the server does not know how it is reached
-    /// (then: the connection the map came from).
+    /// The node's Flight location, such as `grpc+tcp://10.0.0.7:50051`. `None` if the server does not know its own address, in
+    /// which case a client uses the connection that the slot map came from.
     pub uri: Option<String>,
-    /// It owns as many slots as this is of the sum over active nodes.
+    /// The node's relative weight. Its fraction of the slots is this weight divided by the total weight of the active nodes.
     #[serde(default = "one")]
     pub weight: u64,
-    /// Whether it owns slots, or will, or did.
+    /// The node's lifecycle state, which decides whether it owns slots.
     #[serde(default)]
     pub state: NodeState,
-    /// Time of its start in ms since 1970: tells two runs under one name apart. 0 where nothing does.
+    /// The node's start time in milliseconds since 1970, or 0 if it is unknown. It distinguishes two runs with the same id.
     #[serde(default)]
     pub incarnation: u64,
 }

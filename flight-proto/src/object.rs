@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::error::Error;
 
-/// The version of an object: what makes two reads of the same URL the same bytes.
+/// The version of an object. Two reads of the same URL and version return the same bytes.
 ///
 /// Entity tags are equal with or without their quotes, since some stores leave them out in listings.
 #[derive(Clone, Debug, Eq)]
@@ -18,7 +18,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// The version stated by an `ETag` or a version id. Weak tags (`W/"…"`) never match in `If-Match`, so they are no version.
+    /// Creates a version from an `ETag` or a version id. Weak tags (`W/"…"`) never match in `If-Match`, so they are ignored.
     pub fn new(etag: Option<&str>, id: Option<&str>) -> Option<Self> {
         match (etag, id) {
             (Some(tag), _) if !tag.is_empty() && !tag.starts_with("W/") => Some(Self::ETag(tag.into())),
@@ -27,7 +27,7 @@ impl Version {
         }
     }
 
-    /// Whether it is an entity tag, and the text that counts.
+    /// Returns the key that versions are compared by: whether this is an entity tag, and its text without quotes.
     fn key(&self) -> (bool, &str) {
         match self {
             Self::ETag(tag) => (true, tag.trim_matches('"')),
@@ -71,14 +71,16 @@ impl FromStr for Version {
     }
 }
 
-/// One version of one object, as one footer tells it. Objects without a version are read, never cached, so they have no id.
+/// Identifies one version of an object, as read with one particular footer. Objects without a version are read but never cached,
+/// so they have no id.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ObjectId {
     /// Canonical URL.
     pub url: Arc<str>,
     /// The version all of its bytes come from.
     pub version: Version,
-    /// XXH3-64 of the footer that they are read by: what is read by a wrong one is something else.
+    /// XXH3-64 hash of the footer that the object is read with. It is part of the id because a wrong footer would produce
+    /// different data.
     pub footer: u64,
 }
 

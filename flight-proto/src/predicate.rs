@@ -10,10 +10,10 @@ pub use crate::pb::{
     Binary, Bloom, Call, Case, Cast, Expression, Expressions, Hint, InList, KeySet, Like, Operator, Predicate, Values, When,
 };
 
-/// The newest version there is.
+/// The newest version of the predicate format.
 pub const VERSION: u32 = 4;
 
-/// The version of servers that take the path of a field, such as `bbox.xmin`, wherever they take the name of a column.
+/// The first version in which servers accept the path of a field, such as `bbox.xmin`, wherever they accept a column name.
 pub const FIELDS_VERSION: u32 = 4;
 
 /// The version that adds hints and [`LATER_FUNCTIONS`].
@@ -25,22 +25,23 @@ pub const CHECKED_VERSION: u32 = 3;
 /// The version that every server with predicates reads.
 pub const FIRST_VERSION: u32 = 1;
 
-/// Hints of one predicate. A reader skips the ones beyond.
+/// Maximum number of hints in one predicate. A reader skips any further hints.
 pub const MAX_HINTS: usize = 64;
 
-/// Bytes of memory that the encoded key sets of one predicate may take together, once they are read.
+/// Maximum total memory of one predicate's key sets after decoding, in bytes.
 pub const MAX_KEY_SET_BYTES: usize = 32 << 20;
 
-/// Levels an expression may nest. Protobuf's readers stop at 100 messages, and a level may take three.
+/// Maximum nesting depth of an expression. Protobuf readers stop at 100 nested messages, and one level may take three messages.
 pub const MAX_DEPTH: usize = 30;
 
-/// A predicate longer than this is refused.
+/// Maximum size of an encoded predicate, in bytes.
 pub const MAX_BYTES: usize = 4 << 20;
 
-/// Items of lists that a predicate refers to, all references together: each becomes an expression.
+/// Maximum number of list items in a predicate, summed over all references to lists. Each item becomes an expression.
 pub const MAX_ITEMS: usize = 1 << 18;
 
-/// The functions of [`FIRST_VERSION`], by `DataFusion`'s names: of their arguments alone, and the same everywhere and always.
+/// The functions of [`FIRST_VERSION`], by their names in `DataFusion`. Their results depend only on their arguments, and not on
+/// the machine or the time.
 pub const FUNCTIONS: [&str; 37] = [
     "abs",
     "ascii",
@@ -118,12 +119,12 @@ pub const CHECKED_FUNCTIONS: [&str; 8] = [
 ];
 
 impl Predicate {
-    /// The bytes that [`Predicate::parse`] reads.
+    /// Encodes the predicate in the form that [`Predicate::parse`] reads.
     pub fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
 
-    /// Reads what was encoded, of a version that is known.
+    /// Decodes a predicate. Fails if it is malformed, too large or of an unknown version.
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         if bytes.len() > MAX_BYTES {
             return Err(Error::invalid(format!("predicate of {} bytes; at most {MAX_BYTES} are read", bytes.len())));
@@ -137,7 +138,7 @@ impl Predicate {
 }
 
 impl Expression {
-    /// An expression of this kind.
+    /// Creates an expression of this kind.
     pub fn new(kind: Kind) -> Self {
         Self { kind: Some(kind) }
     }

@@ -16,15 +16,15 @@ pub(crate) struct CandidateSet(Vec<Candidate>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Candidate {
-    /// Its place in the slot map.
+    /// The node's index in the slot map.
     index: u32,
-    /// The bytes of its id, if that is a UUID. A node without one draws 0, and ranks last.
+    /// The bytes of the node's id, if the id is a UUID. A node without a UUID scores 0, and ranks last.
     uuid: Option<[u8; 16]>,
     weight: u64,
 }
 
 impl CandidateSet {
-    /// Those of the nodes that may own: see [`NodeState::that_owns`].
+    /// Selects the nodes that may own slots. See [`NodeState::that_owns`].
     pub(crate) fn of(nodes: &[Node]) -> Self {
         let owning = NodeState::that_owns(nodes.iter().map(|node| node.state));
         let mut owners: Vec<(u32, &Node)> = (0..).zip(nodes).filter(|(_, node)| Some(node.state) == owning).collect();
@@ -33,12 +33,12 @@ impl CandidateSet {
         Self(owners.into_iter().map(candidate).collect())
     }
 
-    /// The place of the one there is, if there is no other.
+    /// Returns the candidate's index in the slot map, if there is exactly one candidate.
     pub(crate) fn only(&self) -> Option<u32> {
         if let [only] = &self.0[..] { Some(only.index) } else { None }
     }
 
-    /// The places of the `count` nodes that rank first, or of all if there are fewer.
+    /// Returns the indexes of the `count` best-ranked nodes for `slot`, or of all candidates if there are fewer.
     pub(crate) fn best(&self, slot: Slot, count: usize) -> Vec<u32> {
         let score = |candidate: &Candidate| candidate.uuid.map_or(0.0, |uuid| slot.score(uuid, candidate.weight));
         let mut drawn: Vec<(f32, usize)> = self.0.iter().map(score).zip(0..).collect();

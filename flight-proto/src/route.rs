@@ -1,20 +1,21 @@
-//! How a request says why it was sent to this server of a cluster and not to another.
+//! The headers that route requests between the servers of a cluster.
 
-/// Header of a `DoGet` that was sent where a slot map says: the map's epoch. A server that knows a newer one, by which the ticket's
-/// slot is not its own, answers [`crate::ErrorKind::Moved`].
+/// Request header of a `DoGet` that was routed by a slot map. Its value is the map's epoch. If the server has a newer map in
+/// which it does not own the ticket's slot, it responds with [`crate::ErrorKind::Moved`].
 ///
-/// Whoever sends it asks for what this server reads itself. For all others, row groups of other owners are read there.
+/// With this header, the server reads all requested row groups itself. Without it, row groups of other owners are read at those
+/// owners.
 pub const EPOCH_HEADER: &str = "flightcache-epoch";
 
-/// The epoch that is sent where no map says who should be asked, because the owners cannot be reached.
+/// The epoch that a client sends when it cannot reach the owners, and so chooses a server without a slot map.
 pub const NO_EPOCH: u64 = 0;
 
-/// Header of the answer to a `DoGet` by a server of several: the number of other answers it is sending. Of two owners, the one that has
-/// fewer is the one to ask.
+/// Response header of a `DoGet` in a cluster: the number of other responses that the server is sending. A client should prefer
+/// the owner with the lower number.
 pub const ANSWERS_HEADER: &str = "flightcache-answers";
 
-/// Header of a `DoGet` of one server by another, for column chunks as they rest: a [`PeerRequestKind`]. They come as
-/// [`crate::chunks`].
+/// Request header with which a server fetches column chunks from a peer in their cached encoding. Its value is a
+/// [`PeerRequestKind`], and the response has the format of [`crate::chunks`].
 pub const PEER_HEADER: &str = "flightcache-peer";
 
 /// Header of one server's request to another: the user to charge, their weight, their limit on memory in bytes or 0, whether the
@@ -22,22 +23,22 @@ pub const PEER_HEADER: &str = "flightcache-peer";
 /// percent-encoded. Servers ignore it in the requests of authenticated clients.
 pub const USER_HEADER: &str = "flightcache-user";
 
-/// What a server that is asked for column chunks does about them.
+/// The way in which a server handles a peer's request for column chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRequestKind {
-    /// Sends those that are resident, and loads none.
+    /// Sends the chunks that are in memory, and loads nothing.
     Resident,
-    /// Sends all, and loads what is missing, if it is their slot's preferred owner.
+    /// Sends all chunks, and loads missing chunks if the server is their slot's preferred owner.
     Load,
     /// Loads what is missing, and sends nothing.
     Warm,
 }
 
 impl PeerRequestKind {
-    /// Every ask.
+    /// All kinds of peer requests.
     pub const ALL: [Self; 3] = [Self::Resident, Self::Load, Self::Warm];
 
-    /// As the header has it.
+    /// Returns the header value for this kind.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Resident => "resident",

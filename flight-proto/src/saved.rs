@@ -1,27 +1,28 @@
-//! The one reader of text that users save: scripts, settings, secrets, PEM files, traces and rows.
+//! Decodes text files that users provide: scripts, settings, secrets, PEM files, traces and rows.
 //!
-//! It takes UTF-8 and UTF-16, with or without a byte order mark, and gives UTF-8 without one. Excel's "Unicode Text" and the `>` of
-//! Windows PowerShell write UTF-16. Line ends stay as they are, since only a format knows where they are data.
+//! The input may be UTF-8 or UTF-16, with or without a byte order mark. The output is UTF-8 without a mark. Excel's "Unicode
+//! Text" and the `>` of Windows PowerShell write UTF-16. Line endings are unchanged, since only the file's format knows where
+//! they are data.
 
 use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
 
-/// Stands for what is no character. No UTF-8 text contains it, so the text is refused.
+/// The byte that replaces an invalid character. It never occurs in UTF-8, so the text is rejected later.
 const INVALID: u8 = 0xFF;
 /// A low surrogate, which is no character by itself.
 const UNPAIRED: u16 = 0xDC00;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// The bytes pass unchecked, so this serves for a code page too.
+    /// UTF-8. The bytes pass through unchecked, so this variant also works for a code page.
     Utf8,
     Utf16Le,
     Utf16Be,
 }
 
-/// Reads saved text as UTF-8. What is invalid in its encoding is invalid in UTF-8.
+/// A reader that converts a text file to UTF-8. Input that is invalid in its own encoding becomes invalid UTF-8.
 pub struct SavedText<R> {
     input: Input<Chain<Cursor<Vec<u8>>, R>>,
-    /// The encoding that the first bytes decided, if they did.
+    /// The encoding that was detected from the first bytes, if any.
     pub detected: Option<Encoding>,
 }
 
@@ -31,7 +32,8 @@ enum Input<R> {
 }
 
 impl<R: BufRead> SavedText<R> {
-    /// A byte order mark decides the encoding, then `stated`, then the zeros of UTF-16. UTF-32 is [`io::ErrorKind::InvalidData`].
+    /// Creates a reader. The encoding comes from a byte order mark, or else from `stated`, or else from the zero bytes of UTF-16.
+    /// UTF-32 fails with [`io::ErrorKind::InvalidData`].
     pub fn new(mut input: R, stated: Option<Encoding>) -> io::Result<Self> {
         let mut start = Vec::new();
         input.by_ref().take(4).read_to_end(&mut start)?;
@@ -65,19 +67,19 @@ impl<R: BufRead> Read for SavedText<R> {
     }
 }
 
-/// All of a text. An error names the first line that is not Unicode, and quotes nothing.
+/// Decodes a whole text file. An error names the first line that is not valid Unicode, and quotes none of the text.
 pub fn text(saved: impl AsRef<[u8]>) -> io::Result<String> {
     let text = String::from_utf8(transcoded(saved.as_ref())?).map_err(|error| {
         let valid = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
         let line = valid.replace("\r\n", "\n").split(['\n', '\r']).count();
         invalid(format!("line {line}: the text is not UTF-8: save the file as UTF-8"))
     })?;
-    // A tool that takes the mark for text adds a second one.
+    // A tool that mistakes the byte order mark for text adds a second mark.
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// The lines of a PEM file or of a list of secrets, in which no line end or byte order mark is data. Files keep their marks when they
-/// are joined. The comments of a PEM file may be in any code page.
+/// Decodes a PEM file or a list of secrets, normalizes its line endings, and removes all byte order marks, which concatenated
+/// files can have anywhere. Invalid characters are replaced, because the comments of a PEM file may use any code page.
 pub fn lines(saved: impl AsRef<[u8]>) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&transcoded(saved.as_ref())?).replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
@@ -101,7 +103,7 @@ pub struct Utf16<R> {
 }
 
 impl<R: BufRead> Utf16<R> {
-    /// `code_unit` is `u16::from_le_bytes` or `u16::from_be_bytes`.
+    /// Creates a reader. `code_unit` sets the byte order, and is `u16::from_le_bytes` or `u16::from_be_bytes`.
     pub fn new(input: R, code_unit: fn([u8; 2]) -> u16) -> Self {
         Self { input, code_unit }
     }

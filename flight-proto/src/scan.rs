@@ -1,4 +1,4 @@
-//! Scans: what to read, and what reading it took.
+//! Scan requests, and the statistics of running them.
 
 mod json;
 
@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::pb;
 use crate::table::table_text;
 
-/// Bytes that one row of a response may take as Arrow, uncompressed. Only the columns that are returned count.
+/// Maximum size of one response row as uncompressed Arrow, in bytes. Only the returned columns count.
 pub const MAX_ROW_BYTES: usize = 100 << 20;
 
 /// Whether what a scan reads may stay in the cache.
@@ -20,11 +20,11 @@ pub enum Populate {
     /// Chunks enter the cache as its admission rule says.
     #[default]
     Auto,
-    /// Resident chunks are used; nothing this scan loads stays.
+    /// The scan uses cached chunks, but does not cache the chunks that it loads.
     Never,
 }
 
-/// How the record batches of an answer are compressed, as Arrow IPC has it.
+/// The Arrow IPC compression of a response's record batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compression {
@@ -34,40 +34,43 @@ pub enum Compression {
     Zstd,
 }
 
-/// What to read. The JSON and protobuf forms also have the keys `version` and `timestamp`, which are read into `url`.
+/// A request to read rows of a table. The JSON and protobuf forms also have the keys `version` and `timestamp`, which are read
+/// into `url`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "ScanJson")]
 pub struct ScanRequest {
     /// One object (`s3://bucket/key.parquet`), a prefix ending in `/`, a glob, a table's name, or [an earlier state](crate::table) of a table.
     pub url: String,
-    /// Columns to return, in this order; `None`: all; empty: none, only row counts.
+    /// The columns to return, in this order. `None` returns all columns, and an empty list returns only row counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns: Option<Vec<String>>,
     /// SQL boolean expression over the columns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
-    /// At most this many rows.
+    /// Maximum number of rows to return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// Numbers of the table's live rows, answered in this order, repeats included.
+    /// The positions of the rows to return, counted among the table's undeleted rows. Rows are returned in this order, including
+    /// repeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<Vec<u64>>,
     /// Whether what this scan reads may stay in the cache.
     #[serde(default)]
     pub populate: Populate,
-    /// How the answer is to be compressed. It costs the server CPU, and pays on links slower than a few Gbit/s.
+    /// The compression of the response. It costs the server CPU time, and pays off on links slower than a few Gbit/s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<Compression>,
-    /// A [`crate::predicate::Predicate`], encoded, beside the filter or instead of it. Base64 in JSON.
+    /// An encoded [`crate::predicate::Predicate`], which applies in addition to any `filter`. It is base64 in JSON.
     #[serde(default, with = "crate::base64_bytes::optional", skip_serializing_if = "Option::is_none")]
     pub predicate: Option<Vec<u8>>,
-    /// A [`crate::aggregation::Aggregation`] over the columns returned, encoded: the answer is its states, not the rows. Base64 in JSON.
+    /// An encoded [`crate::aggregation::Aggregation`] over the scan's columns. If it is set, the response has partial aggregate
+    /// states instead of rows. It is base64 in JSON.
     #[serde(default, with = "crate::base64_bytes::optional", skip_serializing_if = "Option::is_none")]
     pub aggregation: Option<Vec<u8>>,
 }
 
 impl ScanRequest {
-    /// All of `url`.
+    /// Creates a scan of all rows and columns of `url`.
     pub fn new(url: impl Into<String>) -> Self {
         Self { url: url.into(), ..Self::default() }
     }
@@ -82,7 +85,7 @@ impl ScanRequest {
         Self::try_from(message)
     }
 
-    /// The protobuf form.
+    /// Encodes the request as protobuf.
     pub fn to_protobuf(&self) -> Vec<u8> {
         pb::ScanRequest::from(self.clone()).encode_to_vec()
     }
@@ -96,7 +99,7 @@ impl From<ScanRequest> for pb::ScanRequest {
             no_columns: scan.columns.as_ref().is_some_and(Vec::is_empty),
             columns: scan.columns.unwrap_or_default(),
             filter: scan.filter.unwrap_or_default(),
-            // An empty row list has no protobuf form of its own; no rows is what a limit of zero says.
+            // Protobuf cannot distinguish an empty row list from an absent list, so a limit of zero expresses it.
             limit: if no_rows { Some(0) } else { scan.limit },
             rows: scan.rows.unwrap_or_default(),
             populate: match scan.populate {
@@ -112,7 +115,8 @@ impl From<ScanRequest> for pb::ScanRequest {
             .into(),
             predicate: scan.predicate.unwrap_or_default(),
             aggregation: scan.aggregation.unwrap_or_default(),
-            // They stay in `url`, which an older server refuses. It would skip these fields.
+            // The version and the timestamp stay in `url`, so an older server rejects the request. It would silently ignore these
+            // fields.
             version: String::new(),
             timestamp: String::new(),
         }
@@ -152,7 +156,7 @@ impl TryFrom<pb::ScanRequest> for ScanRequest {
     }
 }
 
-/// What serving a scan took, so far. Travels as JSON in the app metadata of each batch and in the trailer
+/// The cumulative statistics of a scan. They are sent as JSON in the app metadata of each batch, and in the trailer
 /// [`SCAN_STATS_TRAILER`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -163,7 +167,7 @@ pub struct ScanStats {
     pub bytes: u64,
     /// Row groups read at least in part.
     pub row_groups: u64,
-    /// Row groups sent as they rest.
+    /// Number of row groups that were sent in their cached encoding.
     pub row_groups_as_chunks: u64,
     /// Row groups skipped by statistics, Bloom filters or because no row of their filter columns matched.
     pub row_groups_pruned: u64,
@@ -180,9 +184,9 @@ pub struct ScanStats {
     pub chunks_hit: u64,
     /// Column chunks that had to be loaded, or whose load by another request was waited for.
     pub chunks_missed: u64,
-    /// Of the missed ones: those that came from local disks.
+    /// Number of missed chunks that came from local disks.
     pub chunks_from_disk: u64,
-    /// Of the missed ones: those that came from another server of the cluster.
+    /// Number of missed chunks that came from another server of the cluster.
     pub chunks_pulled: u64,
     /// Bytes read from the object store on behalf of this scan.
     pub store_bytes: u64,
@@ -198,7 +202,8 @@ pub struct ScanStats {
     pub aggregate_us: u64,
     /// Time spent encoding, in microseconds.
     pub encode_us: u64,
-    /// A fingerprint of the objects that are read and their versions; zero where some have none. Nothing to sum.
+    /// A fingerprint of the scanned objects and their versions, or zero if any object has no version. It is zero in a sum of
+    /// statistics.
     #[serde(skip_serializing_if = "is_zero")]
     pub versions: u64,
     /// The response may be older than its source's freshness allows: revalidation failed or took too long (`--stale-if-error`).

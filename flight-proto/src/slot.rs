@@ -1,4 +1,4 @@
-//! Hash slots: where a part of an object lives.
+//! Hash slots, which assign each footer and row group of an object to nodes.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -21,9 +21,9 @@ pub enum Part {
 }
 
 impl Slot {
-    /// The slot of a part: XXH3-64 of the URL, seeded with the part, modulo [`SLOT_COUNT`].
+    /// Returns the slot of a part of an object: XXH3-64 of the URL, seeded with the part, modulo [`SLOT_COUNT`].
     ///
-    /// The version takes no part in it: an overwritten object stays with its owner.
+    /// The object's version is not hashed, so an overwritten object stays with its owner.
     pub fn of(url: &str, part: Part) -> Self {
         let seed = match part {
             Part::Footer => u64::MAX,
@@ -32,28 +32,29 @@ impl Slot {
         Self((xxh3_64_with_seed(url.as_bytes(), seed) % u64::from(SLOT_COUNT)) as u16)
     }
 
-    /// Every slot, in order.
+    /// Returns all slots in order.
     pub fn all() -> impl Iterator<Item = Self> + Clone {
         (0..SLOT_COUNT).map(Self)
     }
 
-    /// The slot's number.
+    /// Returns the slot's number.
     pub const fn get(self) -> u16 {
         self.0
     }
 
-    /// What a node, by the bytes of its UUID, draws for the slot: those that draw most own it.
+    /// Returns the score for this slot of the node with the given UUID and weight. The nodes with the highest scores own the
+    /// slot.
     ///
-    /// Weighted rendezvous hashing: −w / ln u, where u in (0, 1) is the hash of node and slot and w the node's weight (Schindelhauer and
-    /// Schomaker, "Weighted Distributed Hash Tables", 2005, the logarithmic method). Half the precision of its computation: equal
-    /// scores are told apart by UUIDs, the smaller first.
+    /// This is weighted rendezvous hashing: −w / ln u, where u in (0, 1) is the hash of node and slot, and w is the node's weight
+    /// (Schindelhauer and Schomaker, "Weighted Distributed Hash Tables", 2005, the logarithmic method). The score is computed as
+    /// `f64` and rounded to `f32`. Among equal scores, the smaller UUID ranks first.
     pub fn score(self, node: [u8; 16], weight: u64) -> f32 {
         let mut drawn = [0; 18];
         drawn[..16].copy_from_slice(&node);
         drawn[16..].copy_from_slice(&self.0.to_le_bytes());
-        // 53 bits and a half: never 0, never 1.
+        // Take 53 bits of the hash and add one half, so that `u` lies strictly between 0 and 1.
         let u = ((xxh3_64(&drawn) >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
-        // The same to the last bit on every machine, unlike the system's.
+        // `libm` returns the same bits on every machine, unlike the system's logarithm.
         (-(weight as f64) / libm::log(u)) as f32
     }
 }

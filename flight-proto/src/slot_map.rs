@@ -28,13 +28,14 @@ pub struct SlotRange {
 /// How many slots a node owns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotsOwned {
-    /// As their preferred owner.
+    /// Number of slots for which the node is the preferred owner.
     pub preferred: u32,
-    /// As any of their owners.
+    /// Number of slots that the node owns, whether preferred or not.
     pub total: u32,
 }
 
-/// The nodes of a cluster, and which of them own which slot: valid as of an epoch that only grows.
+/// The nodes of a cluster, and the assignment of slots to them. Each version of the map has a higher epoch than the previous
+/// version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "SlotMapFields")]
 pub struct SlotMap {
@@ -53,7 +54,7 @@ pub struct SlotMap {
 struct SlotMapFields {
     epoch: u64,
     nodes: Vec<Node>,
-    // Older servers list the owners of each slot instead. Their nodes rank alike.
+    // Older servers list the owners of each slot instead of this field. They rank nodes in the same way.
     #[serde(default = "one_owner")]
     replicas: u32,
     #[serde(default)]
@@ -64,10 +65,10 @@ const fn one_owner() -> u32 {
     1
 }
 
-/// Owners that were asked for, and so need not be ranked again. No part of a map's value.
+/// Caches the owners of slots, so that each slot is ranked only once. It is ignored when maps are compared.
 #[derive(Clone)]
 struct OwnerCache {
-    /// By slot.
+    /// The node indexes of each slot's owners, indexed by slot.
     owners: Box<[OnceLock<Box<[u32]>>]>,
     ranges: OnceLock<Vec<SlotRange>>,
 }
@@ -93,12 +94,13 @@ impl fmt::Debug for OwnerCache {
 }
 
 impl SlotMap {
-    /// The map of a cluster of one.
+    /// Creates the map of a cluster with a single node.
     pub fn single(epoch: u64, node: Node) -> Self {
         Self::unchecked(epoch, vec![node], one_owner(), BTreeMap::new())
     }
 
-    /// The map of these nodes. Each slot has `replicas` owners, and some have `extra_owners` beside them; or as many as there are.
+    /// Creates a map of `nodes`. Each slot has `replicas` owners plus its entry in `extra_owners`, but at most as many owners as
+    /// there are eligible nodes.
     pub fn new(epoch: u64, nodes: Vec<Node>, replicas: u32, extra_owners: BTreeMap<Slot, u32>) -> Result<Self> {
         if nodes.is_empty() || replicas == 0 {
             return Err(Error::invalid("slot map: no node owns anything"));
@@ -111,53 +113,54 @@ impl SlotMap {
         Self { epoch, nodes, replicas, extra_owners, candidates, computed: OwnerCache::default() }
     }
 
-    /// The map of some of the nodes. `None` if there is none of them.
+    /// Returns a map of only the nodes that satisfy `is_kept`, or `None` if no node does.
     #[doc(hidden)]
     pub fn restricted_to(&self, is_kept: impl Fn(&Node) -> bool) -> Option<Self> {
         let nodes = self.nodes.iter().filter(|node| is_kept(node)).cloned().collect();
         Self::new(self.epoch, nodes, self.replicas, self.extra_owners.clone()).ok()
     }
 
-    /// Grows with every change of ownership.
+    /// Returns the map's epoch, which increases with every change of ownership.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// All nodes.
+    /// Returns all nodes of the map.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// The preferred owner of a slot.
+    /// Returns the preferred owner of a slot.
     pub fn owner(&self, slot: Slot) -> &Node {
         &self.nodes[self.owner_indexes(slot)[0] as usize]
     }
 
-    /// All owners of a slot, preferred first: at least one.
+    /// Returns all owners of a slot, with the preferred owner first. There is always at least one owner.
     pub fn owners(&self, slot: Slot) -> impl ExactSizeIterator<Item = &Node> {
         self.owner_indexes(slot).iter().map(|&owner| &self.nodes[owner as usize])
     }
 
-    /// The owners of a slot, as indexes into [`SlotMap::nodes`]. Ranked when they are first asked for.
+    /// Returns the owners of a slot as indexes into [`SlotMap::nodes`]. They are computed on first use.
     pub fn owner_indexes(&self, slot: Slot) -> &[u32] {
         let extra = self.extra_owners.get(&slot).copied().unwrap_or(0);
         let count = self.replicas.saturating_add(extra) as usize;
-        // At least one: `new` checked that there is a node, and that slots have owners.
+        // The list is never empty, because `new` checked that there is a node and that `replicas` is positive.
         self.computed.owners[usize::from(slot.get())].get_or_init(|| self.candidates.best(slot, count).into())
     }
 
-    /// Every node that may own slots, as they rank for this one: its owners, and then those whom it goes to if its owners are gone.
+    /// Returns all nodes that may own slots, ranked for `slot`: first its owners, and then the nodes that take over if the owners
+    /// are gone.
     pub fn ranked(&self, slot: Slot) -> impl Iterator<Item = &Node> {
         let ranked = self.candidates.best(slot, usize::MAX);
         ranked.into_iter().map(|index| &self.nodes[index as usize])
     }
 
-    /// The nodes that a slot goes to if its owners are gone, one after the other.
+    /// Returns the nodes that take over a slot if its owners are gone, in order of preference.
     pub fn successors(&self, slot: Slot) -> impl Iterator<Item = &Node> {
         self.ranked(slot).skip(self.owner_indexes(slot).len())
     }
 
-    /// The owners of all slots, in slot order. All slots are ranked for it, once.
+    /// Returns the owners of all slots, in slot order. The first call ranks the nodes for every slot.
     pub fn ranges(&self) -> &[SlotRange] {
         self.computed.ranges.get_or_init(|| {
             let mut ranges: Vec<SlotRange> = Vec::new();
@@ -172,7 +175,7 @@ impl SlotMap {
         })
     }
 
-    /// Of each of [`SlotMap::nodes`]: how many slots prefer it, and how many it owns in all.
+    /// Returns, for each of [`SlotMap::nodes`], the number of slots that it owns as preferred owner and in total.
     pub fn slots_owned(&self) -> Vec<SlotsOwned> {
         let mut owned = vec![SlotsOwned::default(); self.nodes.len()];
         for range in self.ranges() {
@@ -185,7 +188,7 @@ impl SlotMap {
         owned
     }
 
-    /// The node that owns every slot alone, if there is one: no other may own any.
+    /// Returns the node that owns every slot, if it is the only node that may own slots.
     pub fn sole_owner(&self) -> Option<&Node> {
         self.candidates.only().map(|index| &self.nodes[index as usize])
     }

@@ -1,4 +1,4 @@
-//! Where a request belongs in a trace, as OpenTelemetry has it.
+//! The OpenTelemetry trace context of a request.
 
 use std::fmt;
 use std::num::{NonZeroU64, NonZeroU128};
@@ -20,11 +20,11 @@ pub const TRACEPARENT_HEADER: &str = "traceparent";
 /// [W3C's `traceparent`]: https://www.w3.org/TR/trace-context/#traceparent-header
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanContext {
-    /// The same for all that happens on behalf of one user's request.
+    /// The id of the trace, which all work for one user request shares.
     pub trace_id: NonZeroU128,
-    /// The span itself.
+    /// The id of this span.
     pub span_id: NonZeroU64,
-    /// Whether spans of this trace are exported. Who began the trace has decided it.
+    /// Whether the spans of this trace are exported, as decided by the process that started the trace.
     pub is_sampled: bool,
 }
 
@@ -51,7 +51,7 @@ fn parse(text: &str) -> Option<SpanContext> {
         if is_hex { u128::from_str_radix(field, 16).ok() } else { None }
     };
     let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
-    // Later versions may have more fields. 255 is none.
+    // Later versions may have more fields. Version 255 is invalid.
     if version == 0xff || version == 0 && fields.next().is_some() {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Iceberg and Delta tables: naming one of their states, and what `info` says of them.
+//! References to snapshots of Iceberg and Delta tables, and the summary that `info` reports for such a table.
 //!
 //! Every request names a table by one text. A URL or a name stands for the table's current state. An earlier state is JSON:
 //! `{"url": "s3://lake/orders/", "version": "41"}`. Servers without time travel refuse that text, where they would ignore a new field.
@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::column_info::ColumnInfo;
 
-/// The text of a table at a version: a Delta version, or an Iceberg snapshot id, tag or branch.
+/// Returns a reference to `table` at a version: a Delta version, or an Iceberg snapshot id, tag or branch.
 ///
 /// ```
 /// assert_eq!(flightcache_proto::table::at_version("orders", "41"), r#"{"url":"orders","version":"41"}"#);
@@ -17,12 +17,13 @@ pub fn at_version(table: &str, version: &str) -> String {
     with_key(table, "version", version)
 }
 
-/// The text of a table as it was at a time, such as `2026-12-01 00:00:00`. A time without an offset is UTC.
+/// Returns a reference to `table` as it was at a time, such as `2026-12-01 00:00:00`. A time without an offset is UTC.
 pub fn at_timestamp(table: &str, timestamp: &str) -> String {
     with_key(table, "timestamp", timestamp)
 }
 
-/// The text of a table with the keys that a request has beside it. The server refuses a text with both.
+/// Combines a request's `url`, `version` and `timestamp` into one table reference. The server rejects a reference with both a
+/// version and a timestamp.
 pub(crate) fn table_text(mut url: String, version: Option<String>, timestamp: Option<String>) -> String {
     if let Some(version) = version {
         url = at_version(&url, &version);
@@ -67,18 +68,18 @@ pub struct TableSummary {
     pub partitioning: Vec<String>,
     /// The table's columns, with their sizes in all files.
     pub columns: Vec<ColumnInfo>,
-    /// Data files.
+    /// Number of data files.
     pub files: u64,
     /// Rows, without the deleted ones.
     pub rows: u64,
-    /// Rows that the data files still have and the table no longer does.
+    /// Number of rows that are deleted from the table, but still present in its data files.
     pub deleted_rows: u64,
     /// Bytes of the data files.
     pub size_bytes: u64,
     /// Column chunks that the table's columns have in the data files.
     pub chunks: u64,
-    /// Those of them that are in the memory of the server that was asked.
+    /// Number of the table's column chunks that are in the responding server's memory.
     pub resident_chunks: u64,
-    /// The bytes that they take there.
+    /// Size of the table's chunks in that server's memory, in bytes.
     pub resident_bytes: u64,
 }

@@ -1,12 +1,14 @@
-//! Text for people. Names, values and messages come from files and stores, so any of them may hold what a terminal would obey.
+//! Makes text safe to display. Names, values and messages come from files and stores, so they may contain terminal control
+//! sequences.
 
 use std::fmt::Write as _;
 
-/// The key of a field's metadata whose value heads a column without a name in tables for people: what the statement says, such as `1 + 1`.
+/// The field metadata key that holds the display heading of an unnamed column. The heading is the expression's SQL text, such as
+/// `1 + 1`.
 pub const HEADING_METADATA: &str = "flightcache.heading";
 
-/// Whether a character acts on a terminal instead of showing: a control character, a separator of lines or paragraphs, or a control of
-/// the Unicode bidirectional algorithm (UAX #9), which reorders the text around it.
+/// Returns whether a character controls a terminal instead of being displayed: a control character, a line or paragraph
+/// separator, or a control of the Unicode bidirectional algorithm (UAX #9), which reorders the text around it.
 pub fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{206f}')
@@ -22,7 +24,8 @@ pub fn push_escaped(text: &mut String, character: char) {
     }
 }
 
-/// One line that does nothing to a terminal but show. Tabs and line breaks become spaces.
+/// Returns `text` as one line that is safe to print on a terminal. Tabs and line breaks become spaces, and other unprintable
+/// characters are escaped.
 ///
 /// ```
 /// assert_eq!(flightcache_proto::text::printable("a\x1b[2J\nb\u{202e}"), r"a\u001b[2J b\u202e");
@@ -35,12 +38,12 @@ pub fn printable(text: &str) -> String {
     shown
 }
 
-/// As [`printable`], but line feeds stay.
+/// Escapes `text` as [`printable`] does, but keeps line feeds.
 pub fn printable_lines(text: &str) -> String {
     text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
 }
 
-/// A name as a quoted identifier of SQL: in double quotes, with its own quotes doubled.
+/// Returns `name` as a quoted SQL identifier: in double quotes, with its own quotes doubled.
 #[doc(hidden)]
 pub fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))

@@ -1,23 +1,24 @@
-//! A look at Thrift bytes before the Parquet reader trusts them: the reader makes room for as many row groups as a list states.
+//! Validates Thrift bytes before the Parquet reader parses them, because that reader allocates for as many row groups as a list
+//! claims to have.
 //!
 //! The compact protocol, as the Thrift specification describes it (`thrift-compact-protocol.md`).
 
-/// Structures in structures; a footer's own go seven deep.
+/// Maximum nesting depth of Thrift values. A Parquet footer nests seven levels deep.
 const MAX_DEPTH: u32 = 32;
 
-/// Whether the bytes begin with a structure all of whose lengths and list sizes fit the bytes that are there.
+/// Returns whether `bytes` begins with a struct whose lengths and list sizes all fit within `bytes`.
 pub fn is_plausible(bytes: &[u8]) -> bool {
     let mut rest = bytes;
     skip(&mut rest, STRUCT, MAX_DEPTH).is_some()
 }
 
-/// Whether the structure that the bytes begin with has a field of this id.
+/// Returns whether the struct at the start of `bytes` has a field with this id.
 pub fn has_field(bytes: &[u8], id: u64) -> bool {
     let mut rest = bytes;
     let mut last = 0_u64;
     let mut next_id = || {
         let head = byte(&mut rest).filter(|head| *head != 0)?;
-        // An id is a difference to the last one, or else a zigzag number of its own.
+        // A field id is either a delta from the previous id, or a separate zigzag varint.
         last = if head >> 4 == 0 { varint(&mut rest)? >> 1 } else { last + u64::from(head >> 4) };
         if !BOOLEANS.contains(&(head & 15)) {
             skip(&mut rest, head & 15, MAX_DEPTH)?;
@@ -27,8 +28,8 @@ pub fn has_field(bytes: &[u8], id: u64) -> bool {
     std::iter::from_fn(&mut next_id).any(|found| found == id)
 }
 
-/// Calls `found` for each value at a path of field ids, with its places in the lists on the way, and with the value if it is an
-/// integer.
+/// Calls `found` for each value at a path of field ids. `found` receives the value's indexes in the enclosing lists, and the
+/// value itself if it is an integer.
 ///
 /// It stops where the bytes are malformed.
 #[doc(hidden)]
@@ -36,7 +37,7 @@ pub fn find(mut bytes: &[u8], path: &[u64], found: &mut dyn FnMut(&[usize], Opti
     descend(&mut bytes, STRUCT, path, &mut Vec::new(), found);
 }
 
-/// Moves past a value of type `kind`, as [`find`] says.
+/// Consumes a value of type `kind`, and reports the values at `path` as [`find`] describes.
 fn descend(
     rest: &mut &[u8],
     kind: u8,
@@ -63,7 +64,7 @@ fn descend(
         Some((wanted, inner)) if kind == STRUCT => {
             let mut id = 0;
             while let head @ 1.. = byte(rest)? {
-                // An id is a difference to the last one, or else a zigzag number of its own.
+                // A field id is either a delta from the previous id, or a separate zigzag varint.
                 id = if head >> 4 == 0 { varint(rest)? >> 1 } else { u64::from(head >> 4).saturating_add(id) };
                 match head & 15 {
                     kind if BOOLEANS.contains(&kind) => {}
@@ -91,7 +92,7 @@ const UUID: u8 = 13;
 fn skip(rest: &mut &[u8], kind: u8, depth: u32) -> Option<()> {
     let depth = depth.checked_sub(1)?;
     match kind {
-        // In a list; a field's boolean is its type.
+        // A boolean takes a byte only in a collection. A boolean field stores its value in its type code.
         _ if BOOLEANS.contains(&kind) || kind == BYTE => take(rest, 1),
         _ if VARINTS.contains(&kind) => varint(rest).map(drop),
         DOUBLE => take(rest, 8),

@@ -18,7 +18,7 @@ pub enum Ticket {
 /// One endpoint's share of a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Share {
-    /// The scan it is a share of.
+    /// The scan that this share is a part of.
     pub scan: ScanRequest,
     /// The parts to read, in order.
     pub objects: Vec<ObjectShare>,
@@ -26,9 +26,10 @@ pub struct Share {
     pub epoch: u64,
     /// Arrow schema (encapsulated IPC message) of the columns the scan touches, where the share's own objects do not determine it.
     pub schema: Option<Vec<u8>>,
-    /// Fingerprint of the answer's schema, which an overwritten object may no longer have; zero where the reader checks that itself.
+    /// A fingerprint of the response's schema, which detects an object that was overwritten with another schema. It is zero if
+    /// the reader checks the schema itself.
     pub schema_hash: u64,
-    /// When the scan was planned, in microseconds since 1970: what `now()` means in its filter.
+    /// The time at which the scan was planned, in microseconds since 1970. It is the value of `now()` in the scan's filter.
     pub asked_at_us: i64,
 }
 
@@ -39,12 +40,12 @@ pub struct ObjectShare {
     pub url: String,
     /// Display form of the version the share was planned on; `None` for objects without one.
     pub version: Option<String>,
-    /// Row groups to read; `None`: all of the object, which may then follow it to a newer version.
+    /// The row groups to read. `None` reads the whole object, and then a newer version of the object may be read instead.
     pub row_groups: Option<Vec<u32>>,
 }
 
 impl Ticket {
-    /// The scan that it is, or is a share of.
+    /// Returns the scan that the ticket reads, in whole or in part.
     pub fn request(&self) -> &ScanRequest {
         match self {
             Self::Scan(request) => request,
@@ -80,7 +81,7 @@ impl Ticket {
         }
     }
 
-    /// The opaque form. Never starts with `{`.
+    /// Encodes the ticket in its opaque form, which never starts with `{`.
     pub fn encode(&self) -> Vec<u8> {
         let kind = match self.clone() {
             Self::Scan(scan) => pb::ticket::Kind::Scan(scan.into()),

@@ -18,12 +18,12 @@ pub struct Warning {
 }
 
 impl Warning {
-    /// Unprintable characters of the message are escaped, since it may quote keys.
+    /// Creates a warning. Unprintable characters in the message are escaped, since the message may quote object keys.
     pub fn new(code: &str, message: &str) -> Self {
         Self { code: code.to_owned(), message: crate::text::printable(message) }
     }
 
-    /// The value of [`WARNING_HEADER`], in ASCII. The message is cut after about `max_bytes`.
+    /// Encodes the warning as an ASCII value for [`WARNING_HEADER`]. The message is truncated after about `max_bytes`.
     #[doc(hidden)]
     pub fn to_header(&self, max_bytes: usize) -> String {
         let mut json = format!(r#"{{"code":"{}","message":""#, self.code);

@@ -15,9 +15,9 @@ pub use self::redundancy::Redundancy;
 pub use self::ttl::parse_ttl;
 use crate::error::{Error, Result};
 
-/// What the URL of a dataset in the cluster begins with.
+/// The URL prefix of datasets that are stored in the cluster.
 pub const SCRATCH_ROOT: &str = "scratch://";
-/// The longest [`PutRequest::token`].
+/// Maximum length of a [`PutRequest::token`], in bytes.
 pub const MAX_TOKEN_BYTES: usize = 1 << 10;
 /// The app metadata of the last message of a put with [`PutRequest::explicit_commit`].
 pub const COMMIT_METADATA: &[u8] = b"commit";
@@ -26,17 +26,17 @@ pub const COMMIT_METADATA: &[u8] = b"commit";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PutMode {
-    /// Replaces it.
+    /// Replaces the existing data.
     #[default]
     Replace,
-    /// Fails.
+    /// Fails if the destination exists.
     Create,
-    /// Adds the rows to it.
+    /// Appends the rows to the existing data.
     Append,
 }
 
 impl PutMode {
-    /// Its name in JSON.
+    /// Returns the mode's name in JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Replace => "replace",
@@ -68,7 +68,7 @@ impl FromStr for PutMode {
 pub struct PutRequest {
     /// An object or a prefix in a store, or `scratch://NAME`.
     pub url: String,
-    /// What to do if it exists.
+    /// What to do if the destination exists.
     #[serde(default)]
     pub mode: PutMode,
     /// How long a scratch dataset lives. In JSON, text such as `"90m"`, or a number of seconds.
@@ -80,18 +80,19 @@ pub struct PutRequest {
     /// Makes an append idempotent: another append with the same token adds nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// The put is committed only if its last message has [`COMMIT_METADATA`]. For clients that end their stream normally after a failure.
+    /// Whether the put commits only if its last message has [`COMMIT_METADATA`]. This protects clients that end their stream
+    /// normally even after a failure.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub explicit_commit: bool,
 }
 
 impl PutRequest {
-    /// Replaces what is at a URL.
+    /// Creates a request that replaces the data at `url`.
     pub fn new(url: impl Into<String>) -> Self {
         Self { url: url.into(), ..Self::default() }
     }
 
-    /// Reads the JSON.
+    /// Parses the JSON command of a `DoPut`.
     pub fn parse(json: &[u8]) -> Result<Self> {
         serde_json::from_slice(json).map_err(|e| Error::invalid(format!("the command of a put cannot be read: {e}")))
     }
@@ -107,7 +108,7 @@ pub struct Written {
     pub version: Option<String>,
     /// Rows added; 0 for a duplicate.
     pub rows: u64,
-    /// Their size as Parquet.
+    /// Size of the added rows as Parquet, in bytes.
     pub bytes: u64,
     /// An earlier append had the same token, so nothing was added.
     pub duplicate: bool,
@@ -132,9 +133,9 @@ pub struct DeleteRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Deleted {
-    /// Objects or datasets.
+    /// Number of objects or datasets that were deleted.
     pub objects: u64,
-    /// Their size, without redundancy.
+    /// Total size of the deleted data in bytes, without redundancy.
     pub bytes: u64,
 }
 
@@ -144,7 +145,7 @@ pub struct Deleted {
 pub enum DatasetHealth {
     /// All shards are on distinct live nodes.
     Healthy,
-    /// It can be read, but survives fewer losses than its redundancy says.
+    /// The dataset is readable, but tolerates fewer node failures than its redundancy promises.
     Degraded,
     /// Too few shards are on live nodes.
     Unavailable,
@@ -154,7 +155,7 @@ impl DatasetHealth {
     /// Every state.
     pub const ALL: [Self; 3] = [Self::Healthy, Self::Degraded, Self::Unavailable];
 
-    /// Its name in JSON.
+    /// Returns the state's name in JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
@@ -167,25 +168,25 @@ impl DatasetHealth {
 /// A dataset in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatasetInfo {
-    /// `scratch://NAME`.
+    /// The dataset's URL, `scratch://NAME`.
     pub url: String,
-    /// The caller that created or last replaced it, as the audit log names callers.
+    /// The caller that created or last replaced the dataset, named as in the audit log.
     pub owner: String,
-    /// Its rows.
+    /// Number of rows in the dataset.
     pub rows: u64,
-    /// Its size as Parquet.
+    /// Size of the dataset as Parquet, in bytes.
     pub size_bytes: u64,
-    /// The size of all its shards.
+    /// Total size of the dataset's shards, in bytes.
     pub stored_bytes: u64,
-    /// One for the first put, and one for each append.
+    /// Number of parts: one for the first put, and one for each append.
     pub parts: u64,
-    /// That of the part which survives the fewest losses.
+    /// The redundancy of the part that tolerates the fewest lost shards.
     pub redundancy: Redundancy,
-    /// When it was last written, in milliseconds since 1970.
+    /// The time of the last write to the dataset, in milliseconds since 1970.
     pub modified_ms: u64,
-    /// When it expires, in milliseconds since 1970.
+    /// The dataset's expiry time, in milliseconds since 1970.
     pub expires_ms: u64,
-    /// That of its worst part.
+    /// The health of the dataset's least healthy part.
     pub health: DatasetHealth,
 }
 
@@ -193,20 +194,20 @@ pub struct DatasetInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScratchStats {
-    /// The node's quota.
+    /// The node's quota for scratch data, in bytes.
     pub capacity_bytes: u64,
-    /// The node's data shards and first copies.
+    /// Bytes of the node's data shards and first copies.
     pub data_bytes: u64,
-    /// All of the node's shards.
+    /// Bytes of all shards on the node.
     pub stored_bytes: u64,
     /// The number of datasets that the caller may read.
     pub dataset_count: u64,
-    /// At most [`ScratchStats::MAX_DATASETS`] of them: those in the worst health first, then the largest.
+    /// Up to [`ScratchStats::MAX_DATASETS`] datasets that the caller may read: the least healthy first, and then the largest.
     pub datasets: Vec<DatasetInfo>,
 }
 
 impl ScratchStats {
-    /// A listing of `scratch://` has the others.
+    /// Maximum number of datasets in the statistics. A listing of `scratch://` returns all datasets.
     pub const MAX_DATASETS: usize = 100;
 
     /// Adds the bytes of another node of the cluster, which has the same datasets.

@@ -1,4 +1,4 @@
-//! Zones. Each caches its own copy of the data, so each has a slot map of its own nodes.
+//! Zones of a cluster. Each zone caches its own copy of the data, so each zone has a slot map of only its own nodes.
 //!
 //! A node without a zone uses the map of all nodes, as released ones do. Both kinds can share a cluster: the best-ranked node of all
 //! is also the best-ranked one of its zone, so it owns the slot in either map.
@@ -15,7 +15,7 @@ use crate::{Error, Node, NodeState, Result, SlotMap};
 /// Header of any request: the zone of its sender. Servers use it only to count the bytes between zones.
 pub const ZONE_HEADER: &str = "flightcache-zone";
 
-/// Accepts what Kubernetes accepts as the value of a label.
+/// Checks that a zone's name has 1 to 63 of the characters that Kubernetes allows in the value of a label.
 pub fn check_name(zone: &str) -> Result<()> {
     if (1..=63).contains(&zone.len()) && zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
         return Ok(());
@@ -44,18 +44,18 @@ impl Zones {
         self.all.nodes().iter().filter(move |node| node.state == NodeState::Active && self.zone_of(&node.id) == zone)
     }
 
-    /// The zones that have nodes. `None` stands for the nodes without one.
+    /// Returns the zones that have nodes. `None` stands for the nodes without a zone.
     pub fn names(&self) -> BTreeSet<Option<&str>> {
         self.all.nodes().iter().map(|node| self.zone_of(&node.id)).collect()
     }
 
-    /// The map that the nodes of a zone use. It has the cluster's epoch.
+    /// Returns the slot map that the nodes of `zone` use. It has the cluster's epoch.
     pub fn slot_map(&self, zone: Option<&str>) -> Arc<SlotMap> {
         let of_zone = zone.and_then(|_| self.all.restricted_to(|node| self.zone_of(&node.id) == zone));
         of_zone.map_or_else(|| Arc::clone(&self.all), Arc::new)
     }
 
-    /// Each node, with its zone and the slots that it owns there. The nodes of a zone are adjacent.
+    /// Returns each node with its zone and the number of slots that it owns in that zone, grouped by zone.
     pub fn slots_owned(&self) -> Vec<(Node, Option<&str>, SlotsOwned)> {
         let mut all = Vec::new();
         for zone in self.names() {

@@ -1,4 +1,4 @@
-//! How many bytes arrays take. There are two answers, which may be far apart:
+//! Measures the size of Arrow arrays in bytes. There are two measures, which can differ widely:
 //!
 //! - [`held_bytes`]: the memory that arrays keep alive. Ten rows that were cut out of a million hold all of these.
 //! - [`copied_bytes`]: what their rows take by themselves, in a copy or in a message.
@@ -13,13 +13,13 @@ use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{ByteArrayType, DataType};
 use arrow::error::ArrowError;
 
-/// Allocations round up to as much, and a few bytes more are not worth a copy.
+/// Unused bytes that are tolerated in each buffer. Allocations round up to this size, and a few extra bytes are not worth a copy.
 const SLACK_BYTES_PER_BUFFER: usize = 64;
 
-/// Tells what views take, with what they show of their buffers.
+/// A function that returns the size in bytes of string or binary views, including the data that they refer to.
 type ViewBytes<'a> = &'a dyn Fn(&ScalarBuffer<u128>, &[Buffer], Option<&NullBuffer>) -> usize;
 
-/// Bytes of memory the arrays keep alive: the capacity of every distinct buffer, counted once.
+/// Returns the bytes of memory that the arrays keep alive: the capacity of every distinct buffer, counted once.
 ///
 /// A buffer made from a slice of a foreign allocation, such as `bytes::Bytes`, counts as that slice: Arrow does not know what
 /// lies behind it.
@@ -31,7 +31,7 @@ pub fn held_bytes<'a>(arrays: impl IntoIterator<Item = &'a ArrayRef>) -> usize {
     seen.values().sum()
 }
 
-/// Capacities by allocation.
+/// Records the capacity of each buffer of `data` and its children in `seen`, keyed by the address of the allocation.
 fn collect(data: &ArrayData, seen: &mut HashMap<usize, usize>) {
     for buffer in data.buffers().iter().chain(data.nulls().map(NullBuffer::buffer)) {
         let capacity = seen.entry(buffer.data_ptr().as_ptr() as usize).or_default();
@@ -42,7 +42,8 @@ fn collect(data: &ArrayData, seen: &mut HashMap<usize, usize>) {
     }
 }
 
-/// Bytes of right-sized buffers for these rows alone. The values of a dictionary all count, used or not. A string counts for each view of it.
+/// Returns the bytes that right-sized buffers would need for the array's rows. All values of a dictionary count, even unused
+/// values. A string counts once for each view that refers to it.
 pub fn copied_bytes(array: &dyn Array) -> usize {
     copied_bytes_with(array, &|views, _, _| {
         let behind = |view: &u128| if *view as u32 > MAX_INLINE_VIEW_LEN { *view as u32 as usize } else { 0 };
@@ -50,7 +51,8 @@ pub fn copied_bytes(array: &dyn Array) -> usize {
     })
 }
 
-/// The same, where `of_views` tells what string and binary views take: who writes them may share what several of them show.
+/// Returns the bytes that right-sized buffers would need for the array's rows, using `of_views` to measure string and binary
+/// views. This lets a writer that deduplicates views count their shared bytes once.
 pub fn copied_bytes_with(array: &dyn Array, of_views: ViewBytes<'_>) -> usize {
     let rows = array.len();
     let nulls = array.nulls().filter(|nulls| nulls.null_count() > 0);
@@ -112,7 +114,7 @@ fn of_list_view<O: OffsetSizeTrait>(array: &GenericListViewArray<O>, of_views: V
 
 fn of_union(array: &UnionArray, of_views: ViewBytes<'_>) -> usize {
     let children = array.fields().iter().map(|(id, _)| match array.offsets() {
-        // A dense one has values of the rows of its type only.
+        // In a dense union, each child holds values only for the rows of its own type.
         Some(offsets) => {
             let rows = array.type_ids().iter().zip(offsets.iter()).filter(|(of, _)| **of == id);
             of_ranges(array.child(id), rows.map(|(_, offset)| (*offset as usize, 1)), of_views)
@@ -123,8 +125,8 @@ fn of_union(array: &UnionArray, of_views: ViewBytes<'_>) -> usize {
     array.len() + offsets + children.sum::<usize>()
 }
 
-/// What ranges of values take, each a start and a length. If they leave some out, the mean value stands for all. If they overlap, no value
-/// counts twice.
+/// Estimates the bytes of the values in `ranges`, each given as a start and a length. If the ranges have gaps, the estimate uses
+/// the mean size of a value. If the ranges overlap, no value counts twice.
 fn of_ranges(values: &ArrayRef, ranges: impl Iterator<Item = (usize, usize)>, of_views: ViewBytes<'_>) -> usize {
     let (mut first, mut last, mut shown) = (usize::MAX, 0, 0);
     for (start, length) in ranges.filter(|(_, length)| *length > 0) {
@@ -134,8 +136,8 @@ fn of_ranges(values: &ArrayRef, ranges: impl Iterator<Item = (usize, usize)>, of
     copied_bytes_with(&values.slice(first.min(last), between), of_views) * shown.min(between) / between.max(1)
 }
 
-/// The same values in buffers of their own and of the right size, or the same array if its buffers are about that already:
-/// at most a quarter, and 64 bytes a buffer, more than its rows need.
+/// Copies the array into right-sized buffers of its own. Returns the array itself if its buffers exceed the size of its rows by
+/// at most a quarter, plus 64 bytes for each buffer.
 ///
 /// Buffers that nobody shares are shrunk in place. The values of a dictionary all stay, used or not.
 pub fn compact(mut array: ArrayRef) -> ArrayRef {
@@ -146,15 +148,16 @@ pub fn compact(mut array: ArrayRef) -> ArrayRef {
     if held <= needed + needed / 4 + SLACK_BYTES_PER_BUFFER * buffers.len().max(1) {
         return array;
     }
-    // Every type can be copied; if one could not, its array is good as it is.
+    // Every type can be copied. If a copy does fail, the original array is still usable.
     let Ok(copy) = copy(&array.to_data()) else { return array };
     let mut copied = make_array(copy);
     copied.shrink_to_fit();
-    // Views may share bytes among them, which a copy unfolds.
+    // Views can share bytes that a copy duplicates, so the copy may be larger than the original.
     if held_bytes([&copied]) < held { copied } else { array }
 }
 
-/// Copies the rows, and what a plain copy still shares: the data buffers of views, the values of dictionaries.
+/// Makes a deep copy of the rows, including what an ordinary copy would share: the data buffers of views and the values of
+/// dictionaries.
 pub fn copy(data: &ArrayData) -> Result<ArrayData, ArrowError> {
     let mut copied = MutableArrayData::new(vec![data], false, data.len());
     copied.try_extend(0, 0, data.len())?;
@@ -169,7 +172,7 @@ pub fn copy(data: &ArrayData) -> Result<ArrayData, ArrowError> {
     copied.into_builder().child_data(children).build()
 }
 
-/// Whether there are views or dictionaries in it.
+/// Returns whether `data` contains views or dictionaries at any depth.
 fn is_shared_by_copies(data: &ArrayData) -> bool {
     matches!(data.data_type(), DataType::Utf8View | DataType::BinaryView | DataType::Dictionary(..))
         || data.child_data().iter().any(is_shared_by_copies)

@@ -13,16 +13,16 @@ pub struct SetCapacityRequest {
 /// Output of [`EVICT`](super::EVICT).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evicted {
-    /// Column chunks dropped.
+    /// Number of column chunks evicted.
     pub chunks: u64,
-    /// Bytes they held.
+    /// Total size of the evicted chunks, in bytes.
     pub bytes: u64,
-    /// Footers dropped.
+    /// Number of footers evicted.
     pub footers: u64,
 }
 
 impl Evicted {
-    /// A message for the user if the URL that was evicted matched nothing in memory. What was on disk only is evicted, but not counted.
+    /// Returns a warning for the user if `url` matched nothing in memory. Data that was only on disk is evicted, but not counted.
     ///
     /// ```
     /// let nothing = flightcache_proto::action::Evicted::default();
@@ -42,14 +42,14 @@ impl Evicted {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Erased {
-    /// The nodes whose cache files no longer hold the bytes.
+    /// Number of nodes whose cache files no longer hold the bytes.
     pub nodes: u64,
     /// The nodes that were down, each as its id and its location. They erase the bytes when they return.
     pub down: Vec<String>,
 }
 
 impl Erased {
-    /// A message for the user if nodes were down.
+    /// Returns a warning for the user if any nodes were down.
     pub fn warning(&self) -> Option<String> {
         let down = self.down.join(", ");
         (!down.is_empty()).then(|| format!("these nodes are down, and their disks keep the bytes until they return: {down}"))
@@ -59,11 +59,11 @@ impl Erased {
 /// Output of [`WARM`](super::WARM), once per row group and once at the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WarmProgress {
-    /// Row groups done.
+    /// Number of row groups warmed so far.
     pub row_groups_done: u64,
-    /// Row groups in all.
+    /// Total number of row groups to warm.
     pub row_groups_total: u64,
-    /// Column chunks found resident.
+    /// Number of column chunks that were already cached.
     pub chunks_hit: u64,
     /// Column chunks loaded.
     pub chunks_missed: u64,

@@ -10,29 +10,30 @@ use crate::slot_map::{SlotMap, SlotRange};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SlotMapRequest {
-    /// The owners of every slot are to be listed: hundreds of kilobytes in a cluster. Clients compute them.
+    /// Whether to list the owners of every slot. The list takes hundreds of kilobytes in a cluster, so clients normally compute
+    /// the owners themselves.
     #[serde(default)]
     pub ranges: bool,
 }
 
-/// Output of [`SLOT_MAP`](super::SLOT_MAP). Who can rank nodes reads it as a [`SlotMap`].
+/// Output of [`SLOT_MAP`](super::SLOT_MAP). A client that can rank nodes itself deserializes the output as a [`SlotMap`].
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct SlotMapAnswer<'a> {
     #[serde(flatten)]
     map: &'a SlotMap,
-    /// The owners of every slot, if they were asked for. Where one node owns everything, they are always told.
+    /// The owners of every slot. Present if they were requested, or if one node owns all slots.
     #[serde(skip_serializing_if = "Option::is_none")]
     slots: Option<&'a [SlotRange]>,
     /// The bytes that nodes have yet to move to other owners, by node id.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_to_move: Option<&'a BTreeMap<String, u64>>,
-    /// The nodes that the server has set aside, by id.
+    /// The nodes that the server avoids as unhealthy, by node id, each with the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     set_aside: Option<&'a BTreeMap<String, super::Sickness>>,
 }
 
 impl<'a> SlotMapAnswer<'a> {
-    /// What a map answers to a request.
+    /// Builds the response to `request` from `map`.
     pub fn new(map: &'a SlotMap, request: SlotMapRequest) -> Self {
         let has_ranges = request.ranges || map.sole_owner().is_some();
         Self { map, slots: has_ranges.then(|| map.ranges()), left_to_move: None, set_aside: None }
@@ -55,9 +56,9 @@ impl<'a> SlotMapAnswer<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
-    /// Its id, or the beginning of it that no other node shares.
+    /// The node's id, or a unique prefix of the id.
     pub node: String,
-    /// Another server passed it on: it is not to be passed on again.
+    /// Whether another server forwarded this request. A forwarded request is not forwarded again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed_on: bool,
 }

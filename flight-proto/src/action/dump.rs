@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 pub struct DumpPart {
     /// A statement with its semicolon, or a comment.
     pub text: String,
-    /// Why the script may lack definitions.
+    /// A warning that explains why the script may be missing definitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

@@ -11,35 +11,35 @@ use crate::error::{Error, Result};
 pub struct FooterRequest {
     /// The object's canonical URL.
     pub url: String,
-    /// Display form of the version it has to be of; any, if that is not said.
+    /// The required version of the object, in display form. `None` accepts any version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// The store must not have confirmed that version longer ago than this.
+    /// Maximum time since the store last confirmed the version, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age_ms: Option<u64>,
 }
 
-/// Output of [`FOOTER`](super::FOOTER): what the bytes are that follow it, which a file ends with.
+/// Output of [`FOOTER`](super::FOOTER): the header that describes the footer bytes in the following results.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FooterAnswerHead {
-    /// Display form of the version they are of.
+    /// The version of the object that the footer belongs to, in display form.
     pub version: String,
     /// Size of the object, in bytes.
     pub size: u64,
-    /// How long ago the store was asked, at most, when it confirmed that version.
+    /// Upper bound on the time since the request with which the store confirmed the version, in milliseconds.
     pub age_ms: u64,
-    /// Where in the object they lie: start and length of each piece.
+    /// The offset in the object and the length of each byte range that follows.
     pub pieces: Vec<(u64, u64)>,
-    /// A fingerprint of them, and of what is said here.
+    /// A checksum of the footer bytes, the URL, the version, the size and the byte ranges.
     pub hash: u64,
 }
 
-/// Longer footers are not told: each server reads them itself.
+/// Maximum size of a footer that is sent between servers, in bytes. Each server reads larger footers from the store itself.
 pub const MAX_FOOTER_ANSWER_BYTES: u64 = 4 << 20;
 
 impl FooterAnswerHead {
-    /// What is told of bytes that come in parts.
+    /// Creates the header for the footer bytes in `parts`, each given with its offset in the object.
     pub fn new(url: &str, version: String, size: u64, age_ms: u64, parts: &[(u64, &[u8])]) -> Self {
         let pieces = parts.iter().map(|(start, bytes)| (*start, bytes.len() as u64)).collect();
         let mut head = Self { version, size, age_ms, pieces, hash: 0 };
@@ -47,7 +47,7 @@ impl FooterAnswerHead {
         head
     }
 
-    /// A fingerprint of the bytes, and of what is said of them.
+    /// Computes the checksum of the footer bytes, the URL, the version, the size and the byte ranges.
     fn hash_of<'a>(&self, url: &str, parts: impl Iterator<Item = &'a [u8]>) -> u64 {
         let mut hasher = Xxh3Default::new();
         hasher.update(format!("{url} {} {} {:?}", self.version, self.size, self.pieces).as_bytes());
@@ -55,7 +55,7 @@ impl FooterAnswerHead {
         hasher.digest()
     }
 
-    /// The number of bytes that follow; an error if they cannot be those of a footer.
+    /// Returns the number of footer bytes that follow. Fails if the byte ranges are empty, too large or outside the object.
     pub fn total_bytes(&self) -> Result<u64> {
         let is_inside = |&(start, len): &(u64, u64)| len > 0 && start.checked_add(len).is_some_and(|end| end <= self.size);
         let total = self.pieces.iter().fold(0, |sum: u64, (_, len)| sum.saturating_add(*len));
@@ -65,7 +65,7 @@ impl FooterAnswerHead {
         Ok(total)
     }
 
-    /// Refuses bytes that are not the ones that were told.
+    /// Verifies that `bytes` have the length and the checksum that this header states.
     pub fn check(&self, url: &str, bytes: &[u8]) -> Result<()> {
         if bytes.len() as u64 != self.total_bytes()? || self.hash_of(url, std::iter::once(bytes)) != self.hash {
             return Err(Error::internal(format!("{url}: a footer came garbled")));

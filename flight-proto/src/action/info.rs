@@ -12,25 +12,26 @@ use crate::column_info::ColumnInfo;
 pub struct ObjectInfo {
     /// Canonical URL.
     pub url: String,
-    /// Version, if it has one.
+    /// The object's version, if the store reports a version.
     pub version: Option<String>,
-    /// Size of the object.
+    /// Size of the object, in bytes.
     pub size_bytes: u64,
-    /// Rows.
+    /// Number of rows in the object.
     pub rows: u64,
     /// Columns, as the schema announces them.
     pub columns: Vec<ColumnInfo>,
-    /// Row groups.
+    /// The object's row groups.
     pub row_groups: Vec<RowGroupInfo>,
-    /// Bytes of its chunks that are resident, decoded.
+    /// Decoded size of the object's chunks in memory, in bytes.
     pub resident_bytes: u64,
-    /// With the first object of a prefix or a glob: how many files there are no part of the table, by reason.
+    /// Number of files that are excluded from the table, by reason. Set only on the first object of a prefix or a glob.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub left_out: BTreeMap<String, u64>,
     /// Rows of the object that its table has deleted. `rows` does not count them.
     #[serde(skip_serializing_if = "crate::scan::is_zero")]
     pub deleted_rows: u64,
-    /// With the first object of an Iceberg or Delta table: its snapshot. A table without files has one result with nothing but this and `url`.
+    /// The snapshot of an Iceberg or Delta table. Set only on the table's first object. A table without files returns one result
+    /// that has only this field and `url`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<Box<crate::table::TableSummary>>,
 }
@@ -38,14 +39,14 @@ pub struct ObjectInfo {
 /// One row group of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowGroupInfo {
-    /// Rows.
+    /// Number of rows in the row group.
     pub rows: u64,
     /// Compressed bytes in the file.
     pub compressed_bytes: u64,
     /// Uncompressed bytes, as the file states them.
     pub uncompressed_bytes: u64,
-    /// Hash slot.
+    /// The hash slot that the row group belongs to.
     pub slot: u16,
-    /// Column chunks resident.
+    /// Number of the row group's column chunks that are in memory.
     pub resident_chunks: u64,
 }

@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 /// Input of [`CACHED`](super::CACHED).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CachedRequest {
-    /// The chunks that are asked about.
+    /// The chunks to look for, grouped by object.
     pub objects: Vec<ObjectChunks>,
 }
 
 /// The chunks of some columns in some row groups of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectChunks {
-    /// Its canonical URL.
+    /// The object's canonical URL.
     pub url: String,
-    /// See [`crate::ObjectId::footer`].
+    /// The hash of the object's footer. See [`crate::ObjectId::footer`].
     pub footer: u64,
     /// Row groups, by number.
     pub row_groups: Vec<u32>,
@@ -26,20 +26,20 @@ pub struct ObjectChunks {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RenewedRequest {
-    /// At most [`MAX_RENEWED`].
+    /// The overwritten objects, at most [`MAX_RENEWED`] in one request.
     pub objects: Vec<OverwrittenObject>,
 }
 
-/// Objects one [`RenewedRequest`] names at most.
+/// Maximum number of objects in one [`RenewedRequest`].
 pub const MAX_RENEWED: usize = 1_000;
 
 /// An object that was overwritten.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OverwrittenObject {
-    /// Its canonical URL.
+    /// The object's canonical URL.
     pub url: String,
-    /// Display form of the version it has now, where that is known.
+    /// The object's new version in display form, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 }
@@ -48,19 +48,20 @@ pub struct OverwrittenObject {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TablesRequest {
-    /// What was said of names, in any order.
+    /// The latest definition of each table name, in any order.
     pub tables: Vec<NamedTable>,
 }
 
-/// What was said last of a table's name. Of two sayings the later one holds; of two at the same time, the greater URL.
+/// The latest definition of a table name. Definitions replicate as a last-writer-wins map, and the greater URL wins a tie.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NamedTable {
-    /// The name.
+    /// The table's name.
     pub name: String,
-    /// What it stands for; nothing once it is dropped.
+    /// The URL that the name refers to, or `None` if the table was dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// When that was said: milliseconds since 1970, and later than all that was known there.
+    /// The time of the definition, in milliseconds since 1970. It is later than every definition that its server knew at the
+    /// time.
     pub at: u64,
 }

@@ -2,17 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The bytes that follow a [`ProbeResponse`]. Their time shows a narrow link.
+/// Number of padding bytes that follow a [`ProbeResponse`]. Their transfer time reveals a slow link.
 pub const PROBE_BYTES: usize = 256 << 10;
 
 /// Input of [`PROBE`](super::PROBE).
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeRequest {
-    /// The id of a node that seems sick to the sender. The receiver probes it too, so all come to their verdicts at the same
-    /// time.
+    /// The id of a node that the sender suspects to be unhealthy. The receiver probes that node too, so all nodes reach a verdict
+    /// at the same time.
     pub doubted: Option<String>,
-    /// From a server: the root of a source. The action then fails unless the receiver's store responds, and has no results.
+    /// The root of a source to check, which only servers send. If it is set, the action returns no results, and fails unless the
+    /// receiver's store responds.
     pub source: Option<String>,
 }
 
@@ -20,27 +21,27 @@ pub struct ProbeRequest {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeResponse {
-    /// The node cannot reach a store that another node can.
+    /// Whether the node cannot reach a store that another node can reach.
     pub lacks_store: bool,
 }
 
-/// Why a node is set aside.
+/// The reason why a node is considered unhealthy and avoided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Sickness {
-    /// It refuses or closes connections.
+    /// The node refuses or closes connections.
     Unreachable,
-    /// It takes connections, and does not respond.
+    /// The node accepts connections, but does not respond.
     Silent,
-    /// It responds far more slowly than the other nodes.
+    /// The node responds far more slowly than the other nodes.
     Slow,
     /// See [`ProbeResponse::lacks_store`].
     LacksStore,
 }
 
 impl Sickness {
-    /// Its name in metrics and JSON.
+    /// Returns the name that metrics and JSON use.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
@@ -60,7 +61,7 @@ impl Sickness {
         }
     }
 
-    /// Whether requests to such a node take long. With the other kinds, they fail at once.
+    /// Returns whether requests to such a node are slow. With the other kinds of sickness, requests fail immediately.
     pub const fn is_lag(self) -> bool {
         matches!(self, Self::Silent | Self::Slow)
     }

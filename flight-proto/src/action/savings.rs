@@ -45,19 +45,20 @@ pub struct WithSavings<T> {
     #[serde(flatten)]
     pub base: T,
     pub saved_bytes: Option<u64>,
-    /// [`Self::net_saved_requests`], or 0 if that is negative. Released clients take no negative number here.
+    /// [`Self::net_saved_requests`], or 0 if that is negative. Released clients reject a negative number here.
     pub saved_requests: Option<u64>,
-    /// The reads that were needed, less all reads and listings that were sent.
+    /// Number of store reads that would have been needed without a cache, minus all reads and listings that were sent.
     pub net_saved_requests: Option<i64>,
-    /// The same in dollars, with the bytes.
+    /// The net saving in dollars, including the cost of both requests and bytes.
     pub net_saved_cost: Option<f64>,
-    /// Only in a server's statistics: how often a row group's values of a costly expression were cached.
+    /// Number of times that a costly expression's values for a row group were found in the cache. Set only in a server's
+    /// statistics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values_reused: Option<u64>,
-    /// Only in a server's statistics: how often an index ruled out a row group, or most of its rows.
+    /// Number of times that an index ruled out a row group, or most of its rows. Set only in a server's statistics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub indexes_used: Option<u64>,
-    /// Only in a server's statistics: the part of its results' bytes that indexes take.
+    /// Bytes of the cached results that are indexes. Set only in a server's statistics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index_bytes: Option<u64>,
 }
@@ -104,7 +105,7 @@ impl<T> WithSavings<T> {
         }
     }
 
-    /// The requests that were saved, as well as the server tells them.
+    /// Returns the net number of saved requests, or the non-negative count if the server reports only that count.
     pub fn net_requests(&self) -> Option<i64> {
         self.net_saved_requests.or(self.saved_requests.map(u64::cast_signed))
     }
@@ -120,7 +121,8 @@ impl<T> WithSavings<T> {
         self.index_bytes = sum(self.index_bytes, other.index_bytes);
     }
 
-    /// The share of the bytes asked for that did not come from the store, given those that did. `None` if nothing was asked for.
+    /// Returns the fraction of the requested bytes that the cache saved, given that `store_bytes` came from the store. Returns
+    /// `None` if no bytes were requested or no savings were reported.
     pub fn saved_share(&self, store_bytes: u64) -> Option<f64> {
         let saved = self.saved_bytes.filter(|&saved| saved > 0 || store_bytes > 0)? as f64;
         Some(saved / (saved + store_bytes as f64))
@@ -167,7 +169,7 @@ impl WithSavings<TableUsage> {
 }
 
 impl UsageReport {
-    /// See [`Usage::by_user`].
+    /// Returns the totals of each user, as [`Usage::by_user`] does.
     pub fn by_user(&self) -> Vec<(String, WithSavings<Totals>)> {
         let mut users = BTreeMap::<String, WithSavings<Totals>>::new();
         for row in &self.rows {
@@ -178,7 +180,7 @@ impl UsageReport {
         users
     }
 
-    /// See [`Usage::into_parts`].
+    /// Splits the report into parts that each fit in a gRPC message, as [`Usage::into_parts`] does.
     pub fn into_parts(self) -> Vec<Self> {
         const ROWS: usize = 256;
         let rows = self.rows.chunks(ROWS).map(|rows| Self { rows: rows.to_vec(), ..Self::default() });

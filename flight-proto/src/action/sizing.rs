@@ -7,26 +7,27 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 #[non_exhaustive]
 pub struct Sizing {
-    /// The sums over all nodes: the memory's points first, each tier's by ascending size. A tier that no node has is left out.
+    /// The estimates, summed over all nodes. The memory tier comes first, and each tier is ordered by ascending capacity. A tier
+    /// that no node has is omitted.
     pub points: Vec<SizingPoint>,
     /// Nodes that did not respond.
     pub missing_nodes: Vec<String>,
 }
 
-/// The tier whose capacity is varied. The other keeps its real one.
+/// The cache tier whose capacity an estimate varies. The other tier keeps its real capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum SizingTier {
-    /// `--capacity`.
+    /// The memory tier, whose size is set by `--capacity`.
     #[default]
     Memory,
-    /// `--disk-capacity`.
+    /// The disk tier, whose size is set by `--disk-capacity`.
     Disk,
 }
 
 impl SizingTier {
-    /// Its name in JSON and in `system.sizing`.
+    /// Returns the tier's name in JSON and in `system.sizing`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -52,7 +53,7 @@ pub struct SizingPoint {
     pub store_bytes: u64,
     /// Requests to the store.
     pub store_requests: u64,
-    /// Their price, in dollars.
+    /// Cost of the reads from the store, in dollars.
     pub store_cost: f64,
     /// Bytes read from the store in the last hour.
     #[doc(hidden)]
@@ -63,7 +64,7 @@ pub struct SizingPoint {
 }
 
 impl SizingPoint {
-    /// The share of the bytes asked for that did not come from the store; `None` before the first request.
+    /// Returns the fraction of the requested bytes that did not come from the store, or `None` before the first request.
     pub fn hit_rate(&self) -> Option<f64> {
         (self.asked_bytes > 0).then(|| 1.0 - self.store_bytes as f64 / self.asked_bytes as f64)
     }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SourcesRequest {
-    /// How long the server waits for its catalogs to list their tables, which are left out after that. Zero asks no catalog. One second by
-    /// default, and 30 at most.
+    /// Maximum time that the server waits for its catalogs to list their tables, in milliseconds. Tables that arrive later are
+    /// omitted, and zero skips the catalogs. The default is one second, and the maximum is 30 seconds.
     pub catalog_wait_ms: u64,
 }
 
@@ -25,11 +25,11 @@ impl Default for SourcesRequest {
 pub struct SourcesInfo {
     /// Canonical URLs of the roots, which end in `/`.
     pub sources: Vec<String>,
-    /// Tables of SQL: names, and the URLs they stand for. A catalog's table stands for its own name, such as `prod.sales.orders`: only the
+    /// Maps each SQL table name to its URL. A catalog's table maps to its own name, such as `prod.sales.orders`, because only the
     /// catalog knows which files at its location are committed.
     pub tables: BTreeMap<String, String>,
-    /// The newest [`crate::predicate::Predicate`] the server reads.
+    /// The newest version of [`crate::predicate::Predicate`] that the server supports.
     pub predicate_version: u32,
-    /// The newest [`crate::aggregation::Aggregation`] the server reads.
+    /// The newest version of [`crate::aggregation::Aggregation`] that the server supports.
     pub aggregation_version: u32,
 }

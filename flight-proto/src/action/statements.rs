@@ -6,32 +6,32 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StatementsRequest {
-    /// The id of one that is to end, or the beginning of it. Then only that one is told.
+    /// The id of a statement to cancel, or a prefix of the id. If it is set, the response lists only that statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancel: Option<String>,
-    /// Another server passed it on, for this caller, or for one who may manage.
+    /// The original caller, if another server forwarded this request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passed_on: Option<PassedOn>,
 }
 
-/// Whom a server asks for.
+/// The caller on whose behalf a server forwards a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassedOn {
-    /// Its name; none for who may see all.
+    /// The caller's name, or `None` if the caller may see all statements.
     pub caller: Option<String>,
 }
 
-/// A SQL statement under way.
+/// A running SQL statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatementInfo {
-    /// Names it to [`STATEMENTS`](super::STATEMENTS).
+    /// The id that identifies the statement in a [`STATEMENTS`](super::STATEMENTS) request.
     pub id: String,
-    /// The node that answers it.
+    /// The node that runs the statement.
     pub node: String,
-    /// Who asked.
+    /// The caller that submitted the statement.
     pub caller: String,
-    /// The beginning of its text.
+    /// The beginning of the statement's text.
     pub sql: String,
-    /// How long ago it was asked.
+    /// Time since the statement was submitted, in milliseconds.
     pub running_ms: u64,
 }

@@ -8,37 +8,37 @@ use serde::{Deserialize, Serialize};
 pub struct Stats {
     /// Version of the server.
     pub version: String,
-    /// The vector instructions that its kernels use: `avx2`, `sse2` or `neon`. Empty from older servers.
+    /// The vector instructions that the server's kernels use: `avx2`, `sse2` or `neon`. Older servers leave this field empty.
     pub instruction_set: String,
     /// Seconds since start.
     pub uptime_s: u64,
-    /// Capacity of the chunk cache.
+    /// Capacity of the chunk cache, in bytes.
     pub capacity_bytes: u64,
-    /// Bytes beyond the capacity that loads and evicted-but-streaming chunks may hold.
+    /// Bytes beyond the capacity that may be held by loads, and by evicted chunks that are still being streamed.
     pub reserve_bytes: u64,
     /// Bytes of resident chunks.
     pub resident_bytes: u64,
-    /// Bytes reserved by loads under way.
+    /// Bytes reserved by loads in flight.
     pub in_flight_bytes: u64,
     /// Bytes of evicted chunks that streams still hold.
     pub streaming_bytes: u64,
-    /// Of them: encoded.
+    /// Bytes of the resident chunks that are encoded.
     pub resident_encoded_bytes: u64,
-    /// Of them: bytes of Arrow arrays.
+    /// Bytes of the resident chunks that are stored as Arrow arrays.
     pub resident_arrow_bytes: u64,
-    /// Of them: Parquet bytes.
+    /// Bytes of the resident chunks that are stored as Parquet.
     pub resident_parquet_bytes: u64,
-    /// Resident chunks.
+    /// Number of chunks in memory.
     pub resident_chunks: u64,
-    /// Resident footers.
+    /// Number of footers in memory.
     pub resident_footers: u64,
     /// Bytes of resident footers.
     pub footer_bytes: u64,
     /// Chunk look-ups that hit.
     pub chunks_hit: u64,
-    /// Chunk look-ups that missed (joined loads included).
+    /// Number of chunk lookups that missed, including lookups that joined a load in flight.
     pub chunks_missed: u64,
-    /// Of the misses: those that joined a load already under way.
+    /// Number of chunk misses that joined a load already in flight.
     pub chunks_joined: u64,
     /// Times a chunk was decoded from Parquet pages for the rows of a response.
     pub chunks_decoded: u64,
@@ -52,17 +52,18 @@ pub struct Stats {
     pub disk_bytes: u64,
     /// Chunks and footers on disk.
     pub disk_records: u64,
-    /// Directories that are switched off, since reads or writes keep failing.
+    /// Number of cache directories that are disabled because reads or writes keep failing.
     pub disk_directories_off: u64,
     /// Bytes read from disk.
     pub disk_read_bytes: u64,
     /// Bytes written to disk.
     pub disk_written_bytes: u64,
-    /// Of the misses: chunks that came from disk.
+    /// Number of chunk misses that were served from disk.
     pub chunks_from_disk: u64,
-    /// Chunks that came from other servers of the cluster: for a miss, or because they moved here.
+    /// Number of chunks fetched from other servers of the cluster, either after a miss or because the chunks moved to this
+    /// server.
     pub chunks_pulled: u64,
-    /// Bytes that came from other servers, of arrays or of Parquet.
+    /// Bytes fetched from other servers, as arrays or as Parquet.
     pub pulled_bytes: u64,
     /// Requests sent to object stores: reads, listings, writes and deletes, with their retries.
     pub store_requests: u64,
@@ -70,13 +71,13 @@ pub struct Stats {
     pub store_bytes: u64,
     /// Encoded bytes sent to clients.
     pub served_bytes: u64,
-    /// Scans answered or under way.
+    /// Number of scans, completed or in flight.
     pub scans: u64,
     /// Requests served from the cache beyond their freshness bound, under `--stale-if-error`.
     pub stale_responses: u64,
-    /// The share of the capacity that reusable results may take; 0 with `--reuse off`.
+    /// Bytes of the capacity that reusable results may take. It is 0 with `--reuse off`.
     pub result_capacity_bytes: u64,
-    /// Of the resident bytes: reusable results.
+    /// Resident bytes that hold reusable results.
     pub result_bytes: u64,
     /// Row groups whose matching rows were cached, so that their filter was not evaluated.
     pub masks_reused: u64,
@@ -86,7 +87,7 @@ pub struct Stats {
     pub answers_reused: u64,
     /// Masks, states and whole results that were computed and offered to the cache.
     pub results_published: u64,
-    /// Those that were computed and were too large for it.
+    /// Number of masks, states and whole results that were computed, but were too large to cache.
     pub results_bypassed: u64,
     /// Scratch datasets; `None` without `--scratch-capacity`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,8 +96,8 @@ pub struct Stats {
 
 macro_rules! sum_of_stats {
     ($($field:ident),*) => {
-        /// Of several servers: figures are added; the version is the lowest, the time up the longest, and the instruction set the last by
-        /// name, which of `avx2` and `sse2` is the slower.
+        /// Combines the statistics of several servers. Counters are added. The sum has the lowest version, the longest uptime,
+        /// and the instruction set that sorts last by name, so the slower `sse2` wins over `avx2`.
         impl std::iter::Sum for Stats {
             fn sum<I: Iterator<Item = Self>>(servers: I) -> Self {
                 servers

@@ -4,19 +4,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::table::{deserialize_version, table_text};
 
-/// Input of [`TABLE`](super::TABLE) that may ask for a part of the table. Servers that state no snapshot in a table's schema refuse the parts.
+/// Input of [`TABLE`](super::TABLE) that can request only a part of the table. Servers that report no snapshot in a table's
+/// schema reject such requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "TableJson")]
 pub struct TableRequest {
-    /// As [`UrlRequest::url`](super::UrlRequest::url).
+    /// The table to describe, as in [`UrlRequest::url`](super::UrlRequest::url).
     pub url: String,
-    /// As [`UrlRequest::now`](super::UrlRequest::now).
+    /// Whether to revalidate with the store, as in [`UrlRequest::now`](super::UrlRequest::now).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
-    /// Without effect, as in a [`UrlRequest`](super::UrlRequest) for this action.
+    /// This flag is ignored, as it is in a [`UrlRequest`](super::UrlRequest) for this action.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed_on: bool,
-    /// Without it, all objects are described.
+    /// The part of the table to describe. `None` describes all objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<TablePart>,
 }
@@ -46,57 +47,59 @@ impl From<TableJson> for TableRequest {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TablePart {
-    /// Its schema, and no objects. Files that cannot be read are no error.
+    /// Only the table's schema, without objects. Unreadable files do not cause an error.
     Schema,
-    /// What a planner opens it with: the schema alone of an Iceberg or Delta table, and all objects of any other.
+    /// The data that a planner needs to open the table: only the schema of an Iceberg or Delta table, and all objects of any
+    /// other table.
     Open,
     /// At least the objects that a scan reads. If the scan will have to read from the store, the store confirms their versions first.
     Scan {
-        /// The columns that it reads.
+        /// The columns that the scan reads.
         columns: Vec<String>,
-        /// A `flightcache.v1.Predicate` that its rows match.
+        /// The scan's filter, as an encoded `flightcache.v1.Predicate`.
         #[serde(default, with = "crate::base64_bytes::optional", skip_serializing_if = "Option::is_none")]
         predicate: Option<Vec<u8>>,
     },
 }
 
-/// Output of [`TABLE`](super::TABLE): an object, a prefix or a glob as one table, as its objects are now.
+/// Output of [`TABLE`](super::TABLE): the current state of an object, a prefix or a glob, described as one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableInfo {
-    /// The newest [`crate::predicate::Predicate`] the server reads.
+    /// The newest version of [`crate::predicate::Predicate`] that the server supports.
     pub predicate_version: u32,
-    /// The newest [`crate::aggregation::Aggregation`] the server reads; zero: none.
+    /// The newest version of [`crate::aggregation::Aggregation`] that the server supports, or zero if it supports no
+    /// aggregations.
     #[serde(default)]
     pub aggregation_version: u32,
     /// The columns, as an Arrow IPC message's metadata.
     #[serde(with = "crate::base64_bytes")]
     pub schema: Vec<u8>,
-    /// The columns are not those of one object: shares of it have to name them.
+    /// Whether the schema is not that of a single object. If so, each share of a scan must carry the schema.
     pub spans_objects: bool,
-    /// In the order of their rows.
+    /// The table's objects, in row order.
     pub objects: Vec<TableObject>,
-    /// How many there are, of which [`TableInfoPart`] may follow.
+    /// Total number of objects, including the objects that follow in [`TableInfoPart`] results.
     #[serde(default)]
     pub objects_total: u64,
-    /// Arrow IPC streams, one after the other, with a row for each object and, for each column of the table, five columns: its least
-    /// and its greatest value (NULL: not known), how many values are NULL (NULL: not known), whether the least (1) and the
-    /// greatest (2) are values of the column and not mere bounds, and about how many bytes its values take (NULL: not known).
+    /// Column statistics as concatenated Arrow IPC streams, with one row for each object. Each table column has five columns
+    /// here: the minimum, the maximum, the NULL count, flags that say whether the minimum (1) and the maximum (2) are exact
+    /// values and not only bounds, and the approximate size in bytes. An unknown statistic is NULL.
     #[serde(with = "crate::base64_bytes")]
     pub statistics: Vec<u8>,
 }
 
-/// Objects of a [`TableInfo`] that are too many for one message: those after the ones that were told.
+/// The next objects of a [`TableInfo`] that has too many objects for one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableInfoPart {
-    /// As [`TableInfo::objects`].
+    /// The objects that continue [`TableInfo::objects`].
     pub objects: Vec<TableObject>,
-    /// Of them, as [`TableInfo::statistics`].
+    /// The statistics of these objects, in the format of [`TableInfo::statistics`].
     #[serde(with = "crate::base64_bytes")]
     pub statistics: Vec<u8>,
 }
 
 impl TableInfo {
-    /// Takes further objects up.
+    /// Appends the objects and statistics of `more`.
     pub fn extend(&mut self, more: TableInfoPart) {
         self.objects.extend(more.objects);
         self.statistics.extend(more.statistics);
@@ -111,17 +114,17 @@ pub struct TableObject {
     /// Display form of its version; absent where the store gives none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Size of the object.
+    /// Size of the object, in bytes.
     pub bytes: u64,
-    /// Rows and estimated bytes as Arrow of each row group.
+    /// The row count and the estimated Arrow size in bytes of each row group.
     pub row_groups: Vec<(u64, u64)>,
-    /// Where in the object each row group begins: with the first page of its first column.
+    /// The byte offset of each row group in the object, which is the offset of its first column's first page.
     #[serde(default)]
     pub offsets: Vec<u64>,
-    /// Columns of its own. Where it is alone, they are the table's first ones.
+    /// Number of columns in the object itself. If the table has only this object, they are the table's first columns.
     #[serde(default)]
     pub columns: u64,
-    /// What its rows are sorted by, as it says itself.
+    /// The sort order that the object's metadata declares.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sorted_by: Vec<SortedBy>,
 }
@@ -129,9 +132,9 @@ pub struct TableObject {
 /// One column that rows are sorted by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SortedBy {
-    /// Its number among the table's.
+    /// The column's index in the table's schema.
     pub column: u32,
-    /// From the greatest to the least.
+    /// Whether the values are in descending order.
     pub descending: bool,
     /// NULLs come before all values.
     pub nulls_first: bool,
@@ -141,9 +144,9 @@ pub struct SortedBy {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BoundsRequest {
-    /// One object.
+    /// The URL of a single object.
     pub url: String,
-    /// One of its columns.
+    /// The name of the column whose bounds are requested.
     pub column: String,
 }
 
@@ -153,8 +156,8 @@ pub struct Bounds {
     /// Display form of the object's version; absent where the store gives none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// An Arrow IPC stream with a row for each row group: its least and its greatest value, or what bounds them, as its statistics
-    /// have it. NULL: not known.
+    /// An Arrow IPC stream with one row for each row group, which holds the lower and upper bound from the row group's
+    /// statistics. An unknown bound is NULL.
     #[serde(with = "crate::base64_bytes")]
     pub bounds: Vec<u8>,
 }

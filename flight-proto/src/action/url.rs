@@ -11,16 +11,16 @@ use crate::table::{deserialize_version, table_text};
 pub struct UrlRequest {
     /// A table, as in [`crate::ScanRequest::url`].
     pub url: String,
-    /// For [`TABLE`](super::TABLE): the store is to be asked, however fresh what is known may be.
+    /// Whether [`TABLE`](super::TABLE) must revalidate with the store, even if the cached metadata is fresh.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
-    /// For [`EVICT`](super::EVICT): another server passed it on; it is not to be passed on again.
+    /// Whether another server forwarded this [`EVICT`](super::EVICT) request. A forwarded request is not forwarded again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed_on: bool,
 }
 
 impl UrlRequest {
-    /// What concerns a URL, as it is asked first.
+    /// Creates a request for `url` with both flags off.
     pub fn new(url: impl Into<String>) -> Self {
         Self { url: url.into(), now: false, passed_on: false }
     }

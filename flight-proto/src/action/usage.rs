@@ -20,37 +20,38 @@ use super::StatementInfo;
 pub struct Usage {
     /// One row for each user and table.
     pub rows: Vec<UsageRow>,
-    /// Between nodes, the rows of requests that read granted views. They depend on hidden rows, so only managers get them, within `rows`.
+    /// The usage rows of requests that read granted views, sent only between nodes. This usage depends on hidden data, so only
+    /// managers receive it, as part of `rows`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub concealed_rows: Vec<UsageRow>,
-    /// The sums of those rows for each table, and the tables that are only resident. The most processor time comes first.
+    /// The usage summed for each table, including tables that are cached but unused. Sorted by descending CPU time.
     pub tables: Vec<TableUsage>,
     /// The statements in flight, the longest first.
     pub statements: Vec<StatementUsage>,
-    /// Nodes that did not respond. Their part is missing.
+    /// The nodes that did not respond, and whose usage is therefore missing.
     pub missing_nodes: Vec<String>,
 }
 
 /// What one user has used of one table.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UsageRow {
-    /// As the audit log names them. Without credentials, `everybody@` and the client's host.
+    /// The user's name as in the audit log. Without credentials, the name is `everybody@` followed by the client's host.
     pub user: String,
     /// The table's location. `None` for work without a table, and for tables that are not listed.
     pub url: Option<String>,
-    /// The figures.
+    /// The user's usage of the table.
     #[serde(flatten)]
     pub totals: Totals,
 }
 
-/// What was used of one table.
+/// The usage of one table by all users.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TableUsage {
-    /// Its location.
+    /// The table's location.
     pub url: String,
-    /// Its name in SQL, if it has one.
+    /// The table's name in SQL, if it has a name.
     pub name: Option<String>,
-    /// The figures.
+    /// The table's usage, summed over all users.
     #[serde(flatten)]
     pub totals: Totals,
 }
@@ -58,36 +59,36 @@ pub struct TableUsage {
 /// A statement in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatementUsage {
-    /// Which it is.
+    /// The statement's id, node, caller and text.
     #[serde(flatten)]
     pub statement: StatementInfo,
-    /// As in [`UsageRow::user`].
+    /// The user who submitted the statement, named as in [`UsageRow::user`].
     pub user: String,
-    /// Its processor time so far, on the node that answers it.
+    /// The statement's CPU time so far on the node that runs it, in microseconds.
     pub cpu_us: u64,
 }
 
-/// Figures that add up, over users and over tables.
+/// Usage counters that can be summed over users and over tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Totals {
-    /// SQL statements. One that reads several tables counts for the first of them.
+    /// Number of SQL statements. A statement that reads several tables counts only for the first table.
     pub statements: u64,
-    /// Statements and scans that read the table. One that reads several tables counts for each.
+    /// Number of statements and scans that read the table. A request that reads several tables counts for each table.
     pub reads: u64,
-    /// Processor time. A statement's is divided equally between its tables, as are its `sent_bytes`.
+    /// CPU time, in microseconds. A statement's CPU time and `sent_bytes` are divided equally between its tables.
     pub cpu_us: u64,
     /// Bytes sent to clients.
     pub sent_bytes: u64,
     /// Requests to the object store: reads, listings, writes and deletes, with their retries.
     pub store_requests: u64,
-    /// The bytes that they read.
+    /// Bytes read from the object store.
     pub store_bytes: u64,
-    /// Their cost in dollars, by the server's `prices`.
+    /// Cost of the store requests in dollars, according to the server's `prices`.
     pub store_cost: f64,
     /// Column chunks that were needed.
     pub chunks: u64,
-    /// Those that came from memory, a disk or another node.
+    /// Number of needed chunks that came from memory, a disk or another node.
     pub chunks_cached: u64,
     /// Bytes in memory now. Users share a table's bytes in proportion to their `chunks`.
     pub resident_bytes: u64,
@@ -117,7 +118,7 @@ impl AddAssign for Totals {
 }
 
 impl Usage {
-    /// The totals of each user. The most processor time comes first.
+    /// Returns the totals of each user, sorted by descending CPU time.
     pub fn by_user(&self) -> Vec<(String, Totals)> {
         let mut users = std::collections::BTreeMap::<String, Totals>::new();
         for row in &self.rows {
@@ -128,7 +129,7 @@ impl Usage {
         users
     }
 
-    /// Splits it into results that each fit a message of gRPC. Collecting them gives it back.
+    /// Splits the usage into parts that each fit in a gRPC message. Merging the parts restores the original.
     pub fn into_parts(self) -> Vec<Self> {
         const ROWS: usize = 256;
         let rows = self.rows.chunks(ROWS).map(|rows| Self { rows: rows.to_vec(), ..Self::default() });
@@ -156,7 +157,7 @@ impl Extend<Self> for Usage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsageRequest {
-    /// Another server asks for this node's part alone.
+    /// Whether another server forwarded this request, to get only this node's usage.
     pub passed_on: bool,
 }
 
@@ -164,6 +165,6 @@ pub struct UsageRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CancelUserRequest {
-    /// As in [`StatementInfo::caller`] or [`UsageRow::user`].
+    /// The user whose statements are cancelled, named as in [`StatementInfo::caller`] or [`UsageRow::user`].
     pub user: String,
 }

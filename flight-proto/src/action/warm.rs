@@ -10,12 +10,13 @@ use crate::write::parse_ttl;
 /// The most rules in a configuration file, and the most that can be created at run time.
 pub const MAX_WARM_RULES: usize = 256;
 const MAX_NAME_BYTES: usize = 240;
-/// Of a rule's table, columns and filter together.
+/// Maximum combined length of a rule's table, columns and filter, in bytes.
 const MAX_TEXT_BYTES: usize = 32 << 10;
 const MIN_EVERY: Duration = Duration::from_millis(100);
 const MAX_EVERY: Duration = Duration::from_hours(24);
 
-/// Has a cluster follow a table: it loads new files, and releases those that have left the table or the filter.
+/// A rule that keeps a table cached. The cluster loads new files, and releases files that have left the table or no longer match
+/// the filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WarmRule {
@@ -24,22 +25,23 @@ pub struct WarmRule {
     pub name: String,
     /// A table's name or URL.
     pub table: String,
-    /// `None` for all. The filter's columns are loaded too.
+    /// The columns to load, or `None` for all columns. The filter's columns are loaded too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns: Option<Vec<String>>,
-    /// A SQL boolean expression, which each turn evaluates anew. Row groups that cannot match it are left out.
+    /// A SQL boolean expression, which is evaluated again each time the rule runs. Row groups that cannot match it are not
+    /// loaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
     /// The time between two listings of the table. In JSON it is text such as `30s`, or a number of seconds.
     #[serde(default = "default_every", serialize_with = "serialize_every", deserialize_with = "deserialize_every")]
     pub every: Duration,
-    /// Whether other work cannot evict the table's chunks.
+    /// Whether the table's chunks are pinned, so that other work cannot evict them.
     #[serde(default)]
     pub pin: bool,
 }
 
 impl WarmRule {
-    /// A rule for all of a table, every 30 seconds, without pins.
+    /// Creates a rule that loads the whole table, lists it every 30 seconds, and pins nothing.
     pub fn new(table: impl Into<String>) -> Self {
         Self { name: String::new(), table: table.into(), columns: None, filter: None, every: default_every(), pin: false }
     }
@@ -49,7 +51,7 @@ impl WarmRule {
         parse_ttl(text).ok().filter(|every| (MIN_EVERY..=MAX_EVERY).contains(every)).ok_or_else(invalid_every)
     }
 
-    /// The rule with its name, if it is within the limits.
+    /// Validates the rule and returns it. An empty name is replaced by the table's name.
     pub fn checked(mut self) -> Result<Self> {
         if self.name.is_empty() {
             self.name.clone_from(&self.table);
@@ -93,7 +95,8 @@ fn deserialize_every<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Durat
         .map_err(serde::de::Error::custom)
 }
 
-/// Input of [`WARM_RULES`](super::WARM_RULES). Without a field it lists the rules. Otherwise the response has the one rule that it names.
+/// Input of [`WARM_RULES`](super::WARM_RULES). If no field is set, the response lists all rules. Otherwise it has only the rule
+/// that the request names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WarmRulesRequest {
@@ -105,47 +108,49 @@ pub struct WarmRulesRequest {
     pub unfollow: Option<String>,
 }
 
-/// A rule, and how far the cluster has followed it.
+/// A warm rule, and the cluster's progress in loading its table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WarmRuleStatus {
     #[serde(flatten)]
     pub rule: WarmRule,
-    /// It comes from a configuration file.
+    /// Whether the rule comes from a configuration file.
     pub is_configured: bool,
-    /// See [`WarmFigures::state`].
+    /// The rule's state, as returned by [`WarmFigures::state`].
     pub state: String,
-    /// The node that lists the table; `None` before the rule's first turn.
+    /// The node that lists the table, or `None` before the rule has first run.
     pub leader: Option<String>,
-    /// Of all nodes together.
+    /// The rule's statistics, summed over all nodes.
     #[serde(flatten)]
     pub figures: WarmFigures,
 }
 
-/// What is cached of a rule's table. Bytes are those of chunks and footers in their cached form, or as Parquet until they are loaded.
+/// Statistics on how much of a rule's table is cached. Chunks and footers count with their cached size, or with their Parquet
+/// size until they are loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct WarmFigures {
-    /// All that the rule selects.
+    /// Total bytes that the rule selects.
     pub wanted_bytes: u64,
-    /// In memory.
+    /// Selected bytes that are in memory.
     pub resident_bytes: u64,
-    /// Pinned in memory.
+    /// Selected bytes that are pinned in memory.
     pub pinned_bytes: u64,
-    /// On local disks.
+    /// Selected bytes that are on local disks.
     pub disk_bytes: u64,
-    /// Still to be loaded.
+    /// Selected bytes that are still to be loaded.
     pub pending_bytes: u64,
-    /// The oldest data, for which neither memory nor disk has room.
+    /// Bytes of the oldest data, which fits neither in memory nor on disk.
     pub unfit_bytes: u64,
-    /// The age of the newest listing that is loaded as far as it fits; `None` until one is.
+    /// Age in milliseconds of the newest listing whose data was loaded as far as it fits. `None` until the first listing is
+    /// loaded.
     pub behind_ms: Option<u64>,
-    /// Why the last turn failed.
+    /// The error of the rule's last run, if that run failed.
     pub error: Option<String>,
 }
 
 impl WarmFigures {
-    /// `failing`, `loading`, `partial` if some data does not fit, or `warm`.
+    /// Returns `failing`, `loading`, `partial` (some data does not fit) or `warm`.
     pub fn state(&self) -> &'static str {
         match self {
             Self { error: Some(_), .. } => "failing",
@@ -155,7 +160,7 @@ impl WarmFigures {
         }
     }
 
-    /// Adds the figures of another node.
+    /// Adds the statistics of another node.
     pub fn merge(&mut self, other: Self) {
         self.wanted_bytes = self.wanted_bytes.saturating_add(other.wanted_bytes);
         self.resident_bytes = self.resident_bytes.saturating_add(other.resident_bytes);

@@ -1,4 +1,4 @@
-//! Copies or Reed-Solomon.
+//! The redundancy of a scratch dataset: full copies, or Reed-Solomon coding.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,12 +15,13 @@ pub struct Redundancy {
 }
 
 impl Redundancy {
-    /// The most data and parity shards together.
+    /// Maximum number of data and parity shards together.
     pub const MAX_SHARDS: usize = 16;
-    /// The most copies.
+    /// Maximum number of full copies.
     pub const MAX_COPIES: usize = 3;
 
-    /// `None` beyond the limits, and for several data shards without parity.
+    /// Creates a redundancy of `data` data shards and `parity` parity shards. Returns `None` if the counts are outside the
+    /// limits, or if there are several data shards without parity.
     pub fn new(data: usize, parity: usize) -> Option<Self> {
         let is_valid = match data {
             0 => false,
@@ -30,27 +31,27 @@ impl Redundancy {
         is_valid.then_some(Self { data: data as u8, parity: parity as u8 })
     }
 
-    /// The cheapest that survives the loss of one of so many nodes. One copy for a single node.
+    /// Returns the cheapest redundancy that survives the loss of one of `nodes` nodes. A single node gets one copy.
     pub fn cheapest_for(nodes: usize) -> Self {
         Self { data: nodes.clamp(2, Self::MAX_SHARDS) as u8 - 1, parity: u8::from(nodes > 1) }
     }
 
-    /// The shards that a read needs.
+    /// Returns the number of data shards, which is the number of shards that a read needs.
     pub const fn data(self) -> usize {
         self.data as usize
     }
 
-    /// The shards that may be lost.
+    /// Returns the number of parity shards, which is the number of shards that may be lost.
     pub const fn parity(self) -> usize {
         self.parity as usize
     }
 
-    /// All shards. Each needs a node of its own.
+    /// Returns the total number of shards. Each shard needs its own node.
     pub const fn shards(self) -> usize {
         self.data() + self.parity()
     }
 
-    /// Whether each shard has all bytes.
+    /// Returns whether each shard is a full copy of the data.
     pub const fn is_copies(self) -> bool {
         self.data == 1
     }
