@@ -15,7 +15,7 @@ fn main() {
     println!("{}", instructions(&compiler, &target, &directory));
 }
 
-/// What Cargo is told, once the crate is compiled or refused.
+/// Compiles the hook's crate, and returns the instructions for Cargo: how to link the crate, or a warning if compilation failed.
 pub(crate) fn instructions(compiler: &str, target: &str, directory: &str) -> String {
     match compile(compiler, target, directory) {
         Ok(()) => format!("cargo::rustc-link-search={directory}\ncargo::rustc-cfg=has_alloc_error_hook"),

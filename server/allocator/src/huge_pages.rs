@@ -76,17 +76,18 @@ mod linux {
     use std::sync::atomic::{AtomicU64, AtomicUsize};
 
     const PAGE_BYTES: usize = 2 << 20;
-    /// Further cores share the slots of these.
+    /// Number of cores that have their own slots. Any further cores share these slots.
     const CORES: usize = 128;
     const SLOTS_PER_CORE: usize = 8;
     const COUNT_BITS: u32 = 28;
 
-    /// The advised [`Pages`], or 0. Whoever takes a value out withdraws its advice. If that comes after its memory was allocated
-    /// again, the new block only misses its huge pages.
+    /// The ranges that are currently advised, each an encoded [`Pages`] or 0. The thread that removes a range withdraws its
+    /// advice. If the memory was reallocated by then, the new block merely gets no huge pages.
     static SLOTS: [[AtomicU64; SLOTS_PER_CORE]; CORES] = [const { [const { AtomicU64::new(0) }; SLOTS_PER_CORE] }; CORES];
     static TURN: AtomicUsize = AtomicUsize::new(0);
 
-    /// Whether jemalloc does step 1. Without it, no advised range would ever merge again.
+    /// Whether huge pages are enabled and jemalloc marks its mappings `MADV_NOHUGEPAGE`. Without that mark, an advised range
+    /// would never merge with its neighbours again.
     static IS_ON: LazyLock<bool> = LazyLock::new(|| {
         let mode = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
         let is_overridden =
@@ -94,12 +95,13 @@ mod linux {
         mode.is_ok_and(|mode| !mode.contains("[never]")) && !is_overridden
     });
 
-    /// Consecutive huge pages: the number of the first, and in the lowest [`COUNT_BITS`] how many there are.
+    /// A range of huge pages. The high bits hold the number of the first page, and the lowest [`COUNT_BITS`] bits hold the page
+    /// count.
     #[derive(Clone, Copy)]
     pub(super) struct Pages(u64);
 
     impl Pages {
-        /// The huge pages that lie within a block, before its last byte.
+        /// Returns the huge pages that lie wholly within a block and before its last byte, if there are any.
         #[inline]
         pub(super) fn within(block: *mut u8, bytes: usize) -> Option<Self> {
             if bytes <= PAGE_BYTES || block.is_null() {

@@ -8,46 +8,50 @@ use std::time::{Duration, Instant};
 
 use crate::{Share, lock};
 
-/// The limit while no [`Allowance`] exists.
+/// The memory limit of all jobs together, in bytes, while no [`Allowance`] exists.
 const DEFAULT_LIMIT_BYTES: usize = 512 << 20;
-/// Jobs of at most this size may exceed the limit by [`SMALL_JOBS_BYTES`] together. So they neither wait nor fail beside a large one.
+/// Maximum size of a small job, in bytes. Small jobs may together exceed the limit by [`SMALL_JOBS_BYTES`], so they neither wait
+/// nor fail because of a large job.
 const SMALL_JOB_BYTES: usize = 8 << 20;
 const SMALL_JOBS_BYTES: usize = 64 << 20;
-/// One owner's jobs may have so many eighths of the limit undeclared, and at least so many bytes. If they get stuck, others have the rest.
+/// The fraction of the limit, in eighths, that one owner's jobs may allocate without declaring it, and below it the minimum in
+/// bytes. The rest stays available to other owners if these jobs get stuck.
 const OWNER_EIGHTHS: usize = 5;
 const MIN_OWNER_BYTES: usize = 512 << 20;
-/// An owner with a limit of their own may exceed it by half, and at least by this: for plans, copies and what expressions make.
+/// Minimum number of bytes by which an owner may exceed their own limit. The headroom is otherwise half of that limit, and covers
+/// plans, copies and the results of expressions.
 const MIN_OWNER_HEADROOM_BYTES: usize = 64 << 20;
-/// How long an allocation waits for stopped jobs to free their memory, and how often it looks.
+/// Maximum time that an allocation waits for stopped jobs to free their memory. `WAIT_STEP` is the polling interval.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 const WAIT_STEP: Duration = Duration::from_millis(2);
-/// Set in an account's bytes once they no longer count in the total.
+/// Flag bit in an account's byte count. It is set once the account's bytes no longer count in the total.
 const CLOSED: usize = 1 << (usize::BITS - 1);
 
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 static ALLOWED_BYTES: AtomicUsize = AtomicUsize::new(0);
-/// By address. The allocator takes this lock, so every holder has to be exempt.
+/// The open accounts, keyed by address. The allocator takes this lock, so a thread must be exempt from accounting while it holds
+/// the lock.
 static OPEN: Mutex<BTreeMap<usize, Arc<Account>>> = Mutex::new(BTreeMap::new());
 
 /// Why a job was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// It was the largest when memory ran out, or asked for more than can be addressed.
+    /// The job was the largest when memory ran out, or it requested more memory than can be addressed.
     Memory = 1,
-    /// Its time is over.
+    /// The job exceeded its time limit.
     Timeout,
-    /// Its [`Job`](crate::Job) was dropped: nobody wants its result, or the result is complete.
+    /// The [`Job`](crate::Job) was dropped, because its result is complete or no longer needed.
     Dropped,
-    /// One of its tasks panicked.
+    /// One of the job's tasks panicked.
     Panicked,
 }
 
-/// Bytes that all jobs of the process have allocated and not freed.
+/// Returns the bytes that all jobs of the process have allocated and not freed.
 pub fn allocated_bytes() -> usize {
     TOTAL_BYTES.load(Relaxed)
 }
 
-/// Bytes that all jobs of the process may allocate together.
+/// Returns the maximum number of bytes that all jobs of the process may allocate together.
 pub fn limit_bytes() -> usize {
     match ALLOWED_BYTES.load(Relaxed) {
         0 => DEFAULT_LIMIT_BYTES,
@@ -55,18 +59,18 @@ pub fn limit_bytes() -> usize {
     }
 }
 
-/// Bytes that the jobs of one owner may allocate beyond what they have declared.
+/// Returns the maximum number of bytes that one owner's jobs may allocate beyond what they have declared.
 pub fn owner_limit_bytes() -> usize {
     let limit = limit_bytes();
     (limit / 8 * OWNER_EIGHTHS).max(MIN_OWNER_BYTES).min(limit)
 }
 
-/// Bytes of jobs that were stopped, and go on computing.
+/// Returns the bytes held by jobs that were stopped but are still computing.
 pub fn stuck_bytes() -> usize {
     crate::exempt(|| lock(&OPEN).values().filter(|account| account.is_stuck()).map(|account| account.bytes()).sum())
 }
 
-/// A part of the limit, for as long as it exists. Each server in a process has one.
+/// Adds bytes to the process-wide memory limit of jobs until it is dropped. Each server in a process holds one allowance.
 #[derive(Debug)]
 pub struct Allowance(usize);
 
@@ -85,27 +89,27 @@ impl Drop for Allowance {
     }
 }
 
-/// Only numbers, since the allocator changes and drops it.
+/// The memory account of one job. It holds only numbers, because the allocator itself updates and drops it.
 #[derive(Debug, Default)]
 pub(crate) struct Account {
-    /// A hash of its owner's name. Jobs without a name have one owner.
+    /// A hash of the owner's name. All jobs without a name share one owner.
     owner: u64,
-    /// The limit on the bytes of all the owner's jobs, if they have one.
+    /// The limit on the total bytes of the owner's jobs, if the owner has a limit.
     owner_bytes: Option<usize>,
     is_stuck: AtomicBool,
-    /// A [`Stop`], or 0.
+    /// The [`Stop`] cause as a number, or 0 if the job was not stopped.
     stop: AtomicU8,
-    /// The grace period after its stop is over.
+    /// Whether the grace period after the job's stop has expired.
     is_overdue: AtomicBool,
     bytes: AtomicUsize,
     bytes_at_stop: AtomicUsize,
     declared_bytes: AtomicUsize,
-    /// What its initializers were granted in place of a refusal, freed or not.
+    /// Total bytes granted to the job's initializers that would otherwise have been refused. Freed bytes still count.
     spared_bytes: AtomicUsize,
 }
 
 impl Account {
-    /// The caller is exempt.
+    /// Creates and registers an account. The calling thread must be exempt from accounting.
     pub(crate) fn open(share: Option<&Share>) -> Arc<Self> {
         let with_headroom = |bytes: usize| bytes.saturating_add((bytes / 2).max(MIN_OWNER_HEADROOM_BYTES));
         let owner_bytes = share.and_then(|share| share.memory_bytes).map(with_headroom);
@@ -114,7 +118,8 @@ impl Account {
         account
     }
 
-    /// Takes it out of the total. What outlives a job belongs to a cache, which has a budget of its own. The caller is exempt.
+    /// Removes the account's bytes from the total. Memory that outlives a job belongs to a cache, which has its own budget. The
+    /// calling thread must be exempt from accounting.
     pub(crate) fn close(self: &Arc<Self>) {
         lock(&OPEN).remove(&Arc::as_ptr(self).addr());
         TOTAL_BYTES.fetch_sub(self.bytes.fetch_or(CLOSED, Relaxed), Relaxed);
@@ -124,7 +129,7 @@ impl Account {
         self.bytes.load(Relaxed) & !CLOSED
     }
 
-    /// Bytes that no other budget has granted it.
+    /// Returns the job's allocated bytes that no other budget has granted.
     fn undeclared_bytes(&self) -> usize {
         self.bytes().saturating_sub(self.declared_bytes.load(Relaxed))
     }
@@ -139,7 +144,7 @@ impl Account {
         [Stop::Memory, Stop::Timeout, Stop::Dropped, Stop::Panicked].into_iter().find(|&cause| cause as u8 == stop)
     }
 
-    /// The first cause stays.
+    /// Marks the job as stopped. If the job is already stopped, the first cause is kept.
     pub(crate) fn stop(&self, cause: Stop) {
         if !self.is_stopped() {
             self.bytes_at_stop.store(self.bytes(), SeqCst);
@@ -163,19 +168,20 @@ impl Account {
         self.is_stuck.store(true, Relaxed);
     }
 
-    /// Counts bytes as spared, unless all of them would then exceed `max_bytes`.
+    /// Adds `bytes` to the total granted to initializers. Returns false and adds nothing if the total would exceed `max_bytes`.
     pub(crate) fn try_spare(&self, bytes: usize, max_bytes: usize) -> bool {
         self.spared_bytes
             .fetch_update(Relaxed, Relaxed, |spared| spared.checked_add(bytes).filter(|&sum| sum <= max_bytes))
             .is_ok()
     }
 
-    /// By how much it would have grown since its stop, with so many bytes more.
+    /// Returns how much the job would have grown since it was stopped, if it allocated `bytes` more.
     pub(crate) fn growth_since_stop(&self, bytes: usize) -> usize {
         self.bytes().saturating_add(bytes).saturating_sub(self.bytes_at_stop.load(SeqCst))
     }
 
-    /// Charges bytes within the limit, of which `freed_bytes` are about to be given back. Returns `None` once this account is stopped.
+    /// Charges `bytes` within the limit, given that `freed_bytes` are about to be released. Returns `None` once this account is
+    /// stopped.
     ///
     /// At a limit, the job with the most undeclared bytes is stopped. If that is another one, the thread waits for it to free them. The
     /// caller is exempt.
@@ -219,8 +225,9 @@ impl Account {
             || self.make_room(growth, limit, |account| (account.owner == self.owner).then(|| account.undeclared_bytes()))
     }
 
-    /// Returns whether there is room among the accounts for which `counted` has bytes. If not, it stops one of them, unless there will be room
-    /// once those that are stopped already have ended. Stuck ones are not expected to.
+    /// Returns whether `growth` more bytes fit within `limit`, summing the accounts for which `counted` returns a size. If not,
+    /// stops the job with the most undeclared bytes, unless there will be room once the jobs that are already stopped have ended.
+    /// Stuck jobs are not expected to end.
     fn make_room(self: &Arc<Self>, growth: usize, limit: usize, counted: impl Fn(&Self) -> Option<usize>) -> bool {
         let open = lock(&OPEN);
         let members = || open.values().filter_map(|account| Some((account, counted(account)?)));
@@ -235,9 +242,9 @@ impl Account {
         fits(|_| true)
     }
 
-    /// Charges bytes whatever the limit. The account is open.
+    /// Charges `bytes` regardless of the limit. The account must be open.
     pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        // No allocation of more can succeed.
+        // A larger allocation cannot succeed anyway.
         let bytes = bytes.min(CLOSED >> 12);
         TOTAL_BYTES.fetch_add(bytes, Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
@@ -245,7 +252,8 @@ impl Account {
     }
 }
 
-/// Stops the job with the most undeclared bytes, if it has at least `min_bytes`. Returns whether there was one. The caller is exempt.
+/// Stops the job with the most undeclared bytes among the jobs that hold at least `min_bytes`. Returns whether a job was stopped.
+/// The calling thread must be exempt from accounting.
 pub(crate) fn stop_largest(min_bytes: usize) -> bool {
     let open = lock(&OPEN);
     let large = open.values().filter(|account| !account.is_stopped() && account.bytes() >= min_bytes);
@@ -263,7 +271,7 @@ impl Charge {
         self.bytes
     }
 
-    /// Gives the bytes back early.
+    /// Returns the bytes to the account before the charge is dropped.
     pub(crate) fn release(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         if self.account.bytes.fetch_sub(bytes, Relaxed) & CLOSED == 0 {
@@ -278,7 +286,8 @@ impl Drop for Charge {
     }
 }
 
-/// Tells how much of a job's memory another budget has granted. Such bytes do not make it the one that is stopped.
+/// A handle for reporting how much of a job's memory another budget has granted. Declared bytes do not count when a job is chosen
+/// to be stopped.
 #[derive(Debug)]
 pub struct Declared(pub(crate) Arc<Account>);
 

@@ -1,4 +1,4 @@
-//! The allocator that charges armed threads, and refuses those of stopped jobs.
+//! The allocator that charges allocations to the current thread's job, and refuses the allocations of stopped jobs.
 //!
 //! An allocator must not unwind. It returns null, the caller reports that to `handle_alloc_error`, and the hook there unwinds.
 
@@ -11,23 +11,26 @@ use crate::armed::with_armed;
 use crate::blocks::{self, ALIGN, INTERVAL_BYTES};
 use crate::{Guard, exempt, initializer, pause, scheduler};
 
-/// How much a stopped job may grow, to reach the end of its poll, before large blocks are refused, then plain ones, and then all.
+/// Bytes by which a stopped job may grow to finish its poll before large blocks are refused. The next two constants are the
+/// thresholds for plain blocks and for all blocks.
 const LARGE_BLOCKS_GROWTH: usize = 4 << 20;
 const PLAIN_BLOCKS_GROWTH: usize = 8 << 20;
 const ALL_BLOCKS_GROWTH: usize = 32 << 20;
-/// The inner node of a `BTreeMap` takes at least this. Its insertion cannot unwind from that allocation.
+/// Minimum size of an inner node of a `BTreeMap`, in bytes. An insertion cannot safely unwind from the allocation of such a node.
 const MIN_TREE_NODE_BYTES: usize = 120;
 
-/// What a stopped job may still allocate within initializers, whether it frees it or not. One that works on a statement's input may never end.
+/// Total bytes that a stopped job may still allocate inside initializers, including bytes that it frees again. The limit is
+/// needed because an initializer that processes a statement's input may never end.
 const INITIALIZER_BYTES: usize = 32 << 20;
-/// Each of those blocks costs a walk of the stack, and counts as at least this.
+/// Minimum number of bytes that a block allocated in an initializer counts for, because each such block costs a stack walk.
 const MIN_INITIALIZER_BLOCK_BYTES: usize = 256;
 
 static IS_UNWINDING_ON: AtomicBool = AtomicBool::new(true);
-/// The hook is set. It stays, so a refusal always finds it.
+/// Whether the allocation error hook is set. The hook is never removed, so it is present for every refusal.
 static CAN_REFUSE: AtomicBool = AtomicBool::new(false);
 
-/// Whether the allocator may refuse memory to a stopped job, which then unwinds. It is on until this is called, and holds for the process.
+/// Sets whether the allocator may refuse memory to a stopped job, which then unwinds. The setting is on by default, and applies
+/// to the whole process.
 ///
 /// While it is off, a stopped job gets all the memory that it asks for until its poll returns. A program that turns it off before its first
 /// job never sets the hook, so it aborts as any other does when the system has no memory.
@@ -35,7 +38,7 @@ pub fn set_unwinding(is_on: bool) {
     IS_UNWINDING_ON.store(is_on, Ordering::Relaxed);
 }
 
-/// `std::alloc::set_alloc_error_hook`, which a crate for stable Rust cannot name.
+/// The type of `std::alloc::set_alloc_error_hook`, which a crate for stable Rust cannot name.
 pub type SetHook = fn(fn(Layout));
 
 /// An allocator whose blocks are charged to the jobs that allocate them.
@@ -52,12 +55,13 @@ enum Admission {
 }
 
 impl<A> Accounted<A> {
-    /// Without `set_hook` it refuses nothing, so jobs stop only between polls.
+    /// Wraps the allocator `inner`. Without `set_hook`, no allocation is refused, so jobs stop only between polls.
     pub const fn new(inner: A, set_hook: Option<SetHook>) -> Self {
         Self { inner, set_hook }
     }
 
-    /// Decides on a new block, which replaces one of `old_size` that is charged with `old_charge`.
+    /// Decides whether a new block is tracked, untracked or refused. In a reallocation, `old_size` and `old_charge` are the size
+    /// and the charged bytes of the replaced block.
     #[inline]
     fn admit(&self, layout: Layout, old_size: usize, old_charge: usize) -> Admission {
         pause::note_allocator_call();
@@ -100,13 +104,14 @@ impl<A> Accounted<A> {
     }
 }
 
-/// Whether a block is granted so that an initializer can finish. The job is refused its first block after that.
+/// Returns whether to grant a block so that a running initializer can finish. The job's first block after the initializer is
+/// refused.
 fn is_spared(account: &Account, layout: Layout) -> bool {
     initializer::is_running() && account.try_spare(layout.size().max(MIN_INITIALIZER_BLOCK_BYTES), INITIALIZER_BYTES)
 }
 
-/// Whether a stopped job is refused a block. It is refused as late as possible, and where code expects it most: large buffers may always
-/// unwind, when their capacity overflows. *Plain* blocks are text and small boxes.
+/// Returns whether to refuse a block to a stopped job. Refusals come as late as possible, and first where code expects them:
+/// allocating a large buffer can always unwind, because its capacity may overflow. *Plain* blocks are text and small boxes.
 fn is_refused(layout: Layout, growth: usize, is_overdue: bool) -> bool {
     let allowed_growth = if layout.size() >= INTERVAL_BYTES {
         LARGE_BLOCKS_GROWTH
@@ -118,7 +123,7 @@ fn is_refused(layout: Layout, growth: usize, is_overdue: bool) -> bool {
     is_overdue || growth > allowed_growth
 }
 
-/// The payload of the unwinding. No panic hook runs for it.
+/// The panic payload with which a refused allocation unwinds. No panic hook runs for it.
 struct Refused;
 
 fn unwind_if_armed(layout: Layout) {
@@ -129,19 +134,20 @@ fn unwind_if_armed(layout: Layout) {
     let _ = writeln!(std::io::stderr(), "memory allocation of {} bytes failed", layout.size());
 }
 
-/// Whether this program's allocator counts the memory of jobs, and can stop them within a call.
+/// Returns whether this program's allocator counts the memory of jobs, and can stop a job in the middle of a call.
 pub fn is_enforced() -> bool {
     let guard = Guard::open(None, None, None);
     crate::armed::arm(&guard, || drop(std::hint::black_box(Vec::<u8>::with_capacity(INTERVAL_BYTES))));
     IS_UNWINDING_ON.load(Ordering::Relaxed) && CAN_REFUSE.load(Ordering::Acquire)
 }
 
-/// The layout of a tracked block. `None` if it is too large to exist.
+/// Returns `layout` with the alignment of a tracked block, or `None` if the size would overflow.
 fn tracked(layout: Layout) -> Option<Layout> {
     layout.align_to(ALIGN).ok()
 }
 
-/// Allocates a block as it was admitted.
+/// Allocates a block according to `admission`, and records its charge if the block is tracked. Returns null if the block was
+/// refused.
 #[inline]
 fn allocate(admission: Admission, layout: Layout, allocate: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
     match admission {

@@ -11,13 +11,14 @@ use crate::guard::Guard;
 type Slot = Cell<*const Arc<Guard>>;
 
 thread_local! {
-    /// Null, or a reference that a frame of [`arm`] further up this thread's stack holds.
+    /// The guard that this thread is armed for, or null. A frame of [`arm`] further up the stack keeps the guard alive.
     static ARMED: Slot = const { Cell::new(ptr::null()) };
-    /// The same, but it stays while the thread is exempt.
+    /// The guard of the job that this thread works for, or null. Unlike `ARMED`, it stays set while the thread is exempt.
     static WORKS_FOR: Slot = const { Cell::new(ptr::null()) };
 }
 
-/// Puts a slot's earlier value back, when a scope returns or unwinds. The fences keep the scope's work inside it, as a signal's handler sees it.
+/// Restores a thread-local slot's previous value when a scope returns or unwinds. Compiler fences keep the scope's work inside
+/// the scope, as seen by a signal handler.
 struct Restore(&'static std::thread::LocalKey<Slot>, *const Arc<Guard>);
 
 impl Restore {
@@ -44,7 +45,8 @@ pub(crate) fn arm<T>(guard: &Arc<Guard>, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Runs work whose allocations are neither charged nor refused, and which is never put to sleep: work on state that jobs share, such as a cache or a lock's contents.
+/// Runs `work` without charging or refusing its allocations, and without pausing the thread. Use this for state that jobs share,
+/// such as a cache or the contents of a lock.
 #[inline]
 pub fn exempt<T>(work: impl FnOnce() -> T) -> T {
     let _armed = Restore::replacing(&ARMED, ptr::null());
@@ -57,13 +59,13 @@ pub async fn exempt_future<T>(work: impl Future<Output = T>) -> T {
     std::future::poll_fn(|cx| exempt(|| work.as_mut().poll(cx))).await
 }
 
-/// Looks at the guard that the thread is armed for.
+/// Calls `look` with the guard that the thread is armed for. Returns `None` if the thread is not armed.
 #[inline]
 pub(crate) fn with_armed<T>(look: impl FnOnce(&Arc<Guard>) -> T) -> Option<T> {
     with(ARMED.get(), look)
 }
 
-/// The guard of the job that the thread works for, armed or exempt.
+/// Returns the guard of the job that the thread works for, whether the thread is armed or exempt.
 pub(crate) fn works_for() -> Option<Arc<Guard>> {
     with(WORKS_FOR.get(), Arc::clone)
 }

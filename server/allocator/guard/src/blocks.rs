@@ -1,4 +1,5 @@
-//! The blocks that are charged to an account, by address. Whichever thread frees one, its own account gets the bytes back.
+//! Tracks the blocks that are charged to accounts, by address. A freed block is credited to its own account, whichever thread
+//! frees it.
 //!
 //! Only a sample of the small blocks is tracked, as heap profilers do: one for about each [`INTERVAL_BYTES`] that a thread allocates, which is
 //! charged for all of those bytes. The estimate has no bias, is within some percent at a GiB, and returns to 0 when all is freed.
@@ -13,21 +14,21 @@ use crate::account::Charge;
 use crate::lock;
 
 pub(crate) const ALIGN: usize = 4 << 10;
-/// Blocks of this size are all tracked, each for its own bytes.
+/// The mean sampling interval, in bytes. Every block of at least this size is tracked, and is charged with its exact size.
 pub(crate) const INTERVAL_BYTES: usize = 512 << 10;
 const SHARD_BITS: u32 = 8;
 
-/// No other lock is taken inside these.
+/// The charges of tracked blocks, sharded by address. No other lock is taken while a shard is locked.
 static SHARDS: [Mutex<BTreeMap<usize, Charge>>; 1 << SHARD_BITS] = [const { Mutex::new(BTreeMap::new()) }; 1 << SHARD_BITS];
 
 thread_local! {
     static BYTES_TO_SAMPLE: Cell<usize> = const { Cell::new(INTERVAL_BYTES) };
     static RANDOM: Cell<u64> = const { Cell::new(0x2545_F491_4F6C_DD1D) };
-    /// The thread holds a shard's lock, so what it frees is a node of that map.
+    /// Whether the thread holds a shard's lock. If so, any block that it frees is a node of that shard's map.
     static IS_IN_SHARD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The bytes to charge for a new block; 0 if it is not tracked.
+/// Returns the bytes to charge for a new block, or 0 if the block is not tracked.
 #[inline]
 pub(crate) fn sample(size: usize) -> usize {
     if size >= INTERVAL_BYTES {
@@ -42,7 +43,8 @@ pub(crate) fn sample(size: usize) -> usize {
     }
 }
 
-/// Intervals are random, or a loop might always be sampled at the same one of its allocations.
+/// Draws the next sampling interval, and returns the bytes to charge. Intervals are random, because a fixed interval might always
+/// sample the same allocation of a loop.
 #[cold]
 fn next_sample(size: usize) -> usize {
     let mut left = BYTES_TO_SAMPLE.get();
@@ -61,7 +63,7 @@ pub(crate) fn track(block: *mut u8, charge: Charge) {
     in_shard(block, |shard| shard.insert(block.addr(), charge));
 }
 
-/// The charge of a block, if it was tracked.
+/// Stops tracking a block, and returns its charge if it was tracked.
 #[inline]
 pub(crate) fn untrack(block: *mut u8) -> Option<Charge> {
     if !block.addr().is_multiple_of(ALIGN) || IS_IN_SHARD.get() {

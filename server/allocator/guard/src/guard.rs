@@ -1,4 +1,4 @@
-//! What a job's tasks, its supervisor and the watchdog share: its account, and whether it is stopped.
+//! The state that a job's tasks, its supervisor and the watchdog share: the job's memory account, and whether the job is stopped.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -14,33 +14,34 @@ use crate::progress::Progress;
 use crate::threads::Threads;
 use crate::{Payer, Share, armed, exempt, lock, scheduler, watchdog};
 
-/// How long a stopped job has to reach the end of its polls by itself.
+/// The grace period in which a stopped job can finish its current polls by itself.
 const GRACE: Duration = Duration::from_millis(200);
-/// A stopped job is stuck once one poll has used this much processor time, while the job freed nothing. The load of the host does not count.
+/// CPU time that one poll of a stopped job must use, while the job frees no memory, for the job to count as stuck. Using CPU time
+/// makes this independent of the host's load.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// A stopped job lingers if it is still in a poll after this much wall time.
 const LINGERS_AFTER: Duration = Duration::from_secs(1);
-/// While memory is short, a stuck job is not throttled for this much processor time.
+/// CPU time for which a stuck job may run unthrottled while memory is short, so that it can finish and free its memory.
 const FINISHING_TIME: Duration = Duration::from_secs(10);
-/// How the standard library and Arrow panic when a size does not fit its type.
+/// Parts of the panic messages that the standard library and Arrow use when a size overflows its type.
 const TOO_LARGE: [&str; 5] =
     ["capacity overflow", "offset overflow", "failed to round", "failed to create layout", "LayoutError"];
 
-/// By address. No guard is dropped while the lock is held.
+/// All live guards, keyed by address. No guard is dropped while the lock is held.
 static GUARDS: Mutex<BTreeMap<usize, Weak<Guard>>> = Mutex::new(BTreeMap::new());
 
 /// The state of one job. Its memory counts until the last reference to this is dropped.
 #[derive(Debug)]
 pub struct Guard {
     pub(crate) account: Arc<Account>,
-    /// The job's tasks hold them. They return to the pool with the last task.
+    /// The job's threads. The job's tasks keep them alive, and they return to the pool when the last task ends.
     pub(crate) threads: Weak<Threads>,
     stopped: CancellationToken,
-    /// The opening thread's clock, and the reading at which the job's time is over.
+    /// The CPU clock of the thread that opened the guard, and the reading of that clock at which the job times out.
     time_limit: Option<(ThreadClock, Duration)>,
     names: Option<Names>,
-    /// A thread takes the lock before and after each poll, also one that unwinds, and the watchdog at each look at a stopped job. No other
-    /// lock of this crate is taken inside it, but for the allocator's.
+    /// The progress of the job's polls. A thread takes the lock before and after each poll, even if the poll unwinds, and the
+    /// watchdog takes it whenever it checks a stopped job. Of this crate's locks, only the allocator's are taken inside it.
     progress: Mutex<Progress>,
 }
 
@@ -79,22 +80,22 @@ impl Guard {
         })
     }
 
-    /// The guard of the job that the current thread works for.
+    /// Returns the guard of the job that the current thread works for.
     pub fn current() -> Option<Arc<Self>> {
         armed::works_for()
     }
 
-    /// The id that its job was started with.
+    /// Returns the id that the job was started with.
     pub fn id(&self) -> Option<&str> {
         self.names.as_ref().map(|names| names.id.as_str())
     }
 
-    /// What its work is charged to.
+    /// Returns the payer that the job's work is charged to.
     pub fn payer(&self) -> Option<&Payer> {
         self.names.as_ref().map(|names| &names.payer)
     }
 
-    /// Bytes that the job has allocated and not freed, as estimated from a sample.
+    /// Returns the bytes that the job has allocated and not freed, as estimated from a sample.
     pub fn bytes(&self) -> usize {
         self.account.bytes()
     }
@@ -103,7 +104,8 @@ impl Guard {
         Declared(Arc::clone(&self.account))
     }
 
-    /// Why it was stopped, if it was. From then on its tasks vanish, so a stream that one of them fed may seem complete.
+    /// Returns why the job was stopped, or `None` if it was not. A stopped job's tasks are dropped, so a stream that a task fed
+    /// may wrongly appear complete.
     pub fn cause(&self) -> Option<Stop> {
         self.account.cause()
     }
@@ -115,18 +117,19 @@ impl Guard {
         self.names.as_ref().map(Names::share).inspect(|share| scheduler::interrupt(share));
     }
 
-    /// Waits until it is stopped.
+    /// Waits until the job is stopped, and returns the cause.
     pub async fn stopped(&self) -> Stop {
         self.stopped.cancelled().await;
         self.cause().unwrap_or(Stop::Dropped)
     }
 
-    /// Is cancelled when the job is stopped.
+    /// Returns a token that is cancelled when the job is stopped.
     pub fn token(&self) -> CancellationToken {
         self.stopped.child_token()
     }
 
-    /// Runs work on an armed thread, unless the job is stopped. A panic stops the job. What the work made is dropped if the job stopped meanwhile.
+    /// Runs `work` with its allocations charged to this job, unless the job is stopped. A panic stops the job. The result is
+    /// dropped if the job was stopped during the call.
     pub(crate) fn call<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> Result<T, Stop> {
         let mut made = None;
         if !self.account.is_stopped() {
@@ -140,14 +143,15 @@ impl Guard {
             (Some(made), None) => Ok(made),
             (_, cause) => {
                 let cause = cause.unwrap_or(Stop::Panicked);
-                // The allocator cannot wake anybody.
+                // The allocator can mark the job as stopped, but cannot wake the tasks that wait for the stop.
                 self.stop(cause);
                 Err(cause)
             }
         }
     }
 
-    /// The watchdog's look at it.
+    /// Performs the watchdog's periodic check: enforces the time limit, ends the grace period, and throttles the job if it is
+    /// stuck.
     pub(crate) fn watch(&self, now: Instant) {
         if self.time_limit.is_some_and(|(clock, end)| clock.read() >= end) {
             self.account.stop(Stop::Timeout);
@@ -169,7 +173,8 @@ impl Guard {
             tracing::warn!(owner, ?cause, "a stopped statement or filter is still computing: it goes on at the lowest priority");
             self.threads.upgrade().inspect(|threads| threads.demote());
         }
-        // A low priority does not spare a container's CPU quota. But only by finishing can the job free its memory.
+        // A low-priority thread still uses up a container's CPU quota, so it is paused too. But the job can free its memory only
+        // by finishing, so it may run for a while if memory is short.
         let may_finish = computed < FINISHING_TIME && allocated_bytes() > limit_bytes() / 2;
         if !may_finish {
             self.threads.upgrade().inspect(|threads| threads.pause());
@@ -191,19 +196,20 @@ fn cause_of(panic: &(dyn Any + Send)) -> Stop {
     if text.is_some_and(|text| TOO_LARGE.iter().any(|words| text.contains(words))) { Stop::Memory } else { Stop::Panicked }
 }
 
-/// The caller is exempt.
+/// Returns all live guards. The calling thread must be exempt from accounting.
 pub(crate) fn all() -> Vec<Arc<Guard>> {
     lock(&GUARDS).values().filter_map(Weak::upgrade).collect()
 }
 
-/// Jobs of the process that run, or whose tasks or results still hold memory.
+/// Returns the number of jobs in the process that are running, or whose tasks or results still hold memory.
 pub fn open_jobs() -> usize {
     exempt(|| lock(&GUARDS).len())
 }
 
-/// An owner's jobs that were stopped a second ago or more, and are still in a poll.
+/// Returns the number of `owner`'s jobs that were stopped at least a second ago and are still in a poll.
 ///
-/// This goes by the wall clock, so it includes jobs that are not stuck yet. The more of them share the cores, the later each would be.
+/// This uses the wall clock, so it includes jobs that do not count as stuck yet. Measured in CPU time, jobs would be detected
+/// later the more of them share the cores.
 pub fn stuck_jobs_of(owner: &str) -> usize {
     let now = Instant::now();
     let lingers = |guard: &&Arc<Guard>| {

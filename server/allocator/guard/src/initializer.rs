@@ -1,4 +1,5 @@
-//! Tells whether the thread runs the initializer of a `Once`, `LazyLock` or `OnceLock`. Unwinding from there poisons the first two for good.
+//! Detects whether the thread is running the initializer of a `Once`, `LazyLock` or `OnceLock`. Unwinding from an initializer
+//! permanently poisons a `Once` or a `LazyLock`.
 //!
 //! The standard library calls every initializer from one function that is not generic, so all their stacks share a return address. It has no
 //! public name. It is learned by comparing the stack inside an initializer with the stack outside, and checked on another initializer.
@@ -7,15 +8,17 @@ use std::ffi::{c_int, c_void};
 use std::hint::black_box;
 use std::sync::{LazyLock, Once, OnceLock};
 
-/// Empty if initializers cannot be recognised. The first caller fills it; that caller is exempt, and takes no lock meanwhile.
+/// The return addresses that mark a stack as inside an initializer, or none if initializers cannot be recognised. The first
+/// caller computes them while it is exempt, and takes no lock meanwhile.
 static MARKERS: OnceLock<Vec<usize>> = OnceLock::new();
 
-/// Whether [`is_running`] works with this compiler and its options. The caller is exempt.
+/// Returns whether [`is_running`] works with this compiler and its options. The calling thread must be exempt from accounting.
 pub(crate) fn is_recognised() -> bool {
     !markers().is_empty()
 }
 
-/// Walks the stack, which takes microseconds. The caller is exempt.
+/// Returns whether the thread is inside an initializer. This walks the stack, which takes microseconds. The calling thread must
+/// be exempt from accounting.
 pub(crate) fn is_running() -> bool {
     let markers = markers();
     let mut is_found = false;
@@ -30,7 +33,7 @@ fn markers() -> &'static [usize] {
     MARKERS.get_or_init(|| {
         let mut markers = Vec::new();
         black_box(Once::new()).call_once(|| markers = return_addresses());
-        // Each is removed once only: this code runs in an initializer itself.
+        // Remove each outer address only once, because this code itself runs in an initializer.
         for outside in return_addresses() {
             markers.iter().position(|&inside| inside == outside).map(|at| markers.swap_remove(at));
         }
@@ -57,7 +60,7 @@ type Visit<'a> = &'a mut dyn FnMut(usize) -> bool;
 fn walk(mut visit: Visit<'_>) {
     const NO_REASON: c_int = 0;
     const END_OF_STACK: c_int = 5;
-    // Of the unwinder that the standard library links for panics.
+    // These functions belong to the unwinder that the standard library links for panics.
     unsafe extern "C" {
         fn _Unwind_Backtrace(step: extern "C" fn(*mut c_void, *mut c_void) -> c_int, visit: *mut c_void) -> c_int;
         fn _Unwind_GetIP(frame: *mut c_void) -> usize;

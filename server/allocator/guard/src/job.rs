@@ -24,8 +24,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// A job that counts towards the processor time, the memory and the stuck jobs of `payer`'s user. Its tasks can read `id` from
-    /// [`Guard::current`].
+    /// Creates a job that counts towards the CPU time, the memory and the stuck jobs of `payer`'s user. The job's tasks can read
+    /// `id` from [`Guard::current`].
     pub fn new(threads: Arc<Threads>, payer: Payer, id: String) -> Self {
         Self { guard: Guard::open(Some(&threads), Some(Names { payer, id }), None), threads }
     }
@@ -52,11 +52,13 @@ impl Drop for Job {
     }
 }
 
-/// Once its job is stopped, it drops its work and stays pending until its own owner aborts it.
+/// A task that runs under a job's guard. Once the job is stopped, the task drops its future and stays pending until its owner
+/// aborts it.
 struct GuardedTask<T>(Option<Task<T>>);
 
 struct Task<T> {
-    /// The first to be dropped: its memory is free before the account closes, and before other jobs get the threads.
+    /// The task's future. It is dropped first, so its memory is freed before the account closes and before other jobs get the
+    /// threads.
     work: BoxFuture<T>,
     guard: Arc<Guard>,
     _threads: Option<Arc<Threads>>,
@@ -89,7 +91,7 @@ pub fn inherit<T: 'static>(work: BoxFuture<T>) -> BoxFuture<T> {
     }
 }
 
-/// As [`inherit`], for a blocking task. It unwinds if the job is stopped.
+/// Makes a blocking task a part of the current job, as [`inherit`] does for a future. The task unwinds if the job is stopped.
 pub fn inherit_blocking<T: 'static>(work: Box<dyn FnOnce() -> T + Send>) -> Box<dyn FnOnce() -> T + Send> {
     let Some(guard) = with_armed(Arc::clone) else { return work };
     let threads = guard.threads.upgrade();
@@ -99,8 +101,8 @@ pub fn inherit_blocking<T: 'static>(work: Box<dyn FnOnce() -> T + Send>) -> Box<
     })
 }
 
-/// Runs work on the current thread: for the job that the thread works for, even if it is exempt, or else as a job that may use
-/// `time` of the processor.
+/// Runs `work` on the current thread under a guard. If the thread works for a job, even while exempt, the work belongs to that
+/// job. Otherwise it runs as a new job with a CPU time limit of `time`.
 pub fn confine<T>(time: Duration, work: impl FnOnce() -> T) -> Result<T, Stop> {
     works_for().unwrap_or_else(|| Guard::open(None, None, Some(time))).call(work)
 }

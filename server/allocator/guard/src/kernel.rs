@@ -1,4 +1,5 @@
-//! What Linux can tell of a single thread, and do to one that will not stop. Elsewhere the clock is the wall's, and the functions do nothing.
+//! Linux calls that measure a thread's CPU time, and slow down a thread that does not stop. On other systems the clock measures
+//! wall time, and the other functions do nothing.
 
 pub(crate) use imp::{ThreadClock, install_pause, lower_priority, pause, sleep, thread_id};
 
@@ -14,10 +15,10 @@ mod imp {
     use std::time::Duration;
 
     const LOWEST_PRIORITY: i32 = 19;
-    /// Nothing else in the programs uses it, and by default it is ignored.
+    /// The signal that pauses a thread. Nothing else in the programs uses this signal, and it is ignored by default.
     const PAUSE_SIGNAL: i32 = libc::SIGURG;
 
-    /// Set once the handler is installed.
+    /// The function that the signal handler calls. It is set once the handler is installed.
     static ON_SIGNAL: OnceLock<fn()> = OnceLock::new();
 
     /// The processor time of one thread. Any thread may read it.
@@ -25,7 +26,7 @@ mod imp {
     pub(crate) struct ThreadClock(libc::clockid_t);
 
     impl ThreadClock {
-        /// It makes no system call.
+        /// Returns the calling thread's clock, without a system call.
         pub(crate) fn current() -> Self {
             let mut id = 0;
             // SAFETY: the thread is the calling one, and `id` is valid for writing.
@@ -33,7 +34,7 @@ mod imp {
             Self(if has_clock { id } else { libc::CLOCK_MONOTONIC })
         }
 
-        /// Zero once the thread has ended.
+        /// Returns the thread's CPU time, or zero once the thread has ended.
         pub(crate) fn read(self) -> Duration {
             let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
             // SAFETY: `time` is valid for writing. If the call fails, it stays zero.
@@ -83,7 +84,7 @@ mod imp {
         }
     }
 
-    /// Makes a thread of this process call the function of [`install_pause`], wherever it is.
+    /// Interrupts a thread of this process with a signal, so that it calls the function passed to [`install_pause`].
     pub(crate) fn pause(thread: u32) {
         if ON_SIGNAL.get().is_some() {
             // SAFETY: the call takes numbers only, and reaches no other process.

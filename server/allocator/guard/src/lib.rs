@@ -53,7 +53,8 @@ pub use scheduler::{Core, Payer, Share, scheduled, set_cores};
 pub use threads::{Purpose, Threads, before_parking};
 pub use watchdog::{limit_resident_bytes, throttle_stuck_jobs};
 
-/// No lock of this crate guards more than one collection, so a panic leaves nothing half changed.
+/// Locks `mutex` and ignores poisoning. No lock of this crate guards more than one collection, so a panic leaves nothing half
+/// changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,5 @@
-//! Where the thread of a stuck job sleeps. It must not hold a lock that others need, and no library says when it holds one.
+//! Chooses where the thread of a stuck job sleeps. The thread must not hold a lock that other threads need, and libraries do not
+//! report when they hold a lock.
 //!
 //! The watchdog signals the thread at each tick. The thread then sleeps at the first of these places:
 //!
@@ -16,15 +17,16 @@ use crate::armed::with_armed;
 use crate::initializer;
 use crate::kernel::{self, ThreadClock};
 
-/// Processor time. It is far longer than a lock is held.
+/// CPU time that a thread must spend without calling the allocator before it may sleep in the signal handler. This is far longer
+/// than any lock is held.
 pub(crate) const QUIET: Duration = Duration::from_millis(5);
-/// A little less than a tick of the watchdog.
+/// Duration of one sleep, which is a little less than a tick of the watchdog.
 const PAUSE: Duration = Duration::from_micros(24_500);
 
 thread_local! {
-    /// Since the last signal.
+    /// Whether the thread has called the allocator since the last signal.
     static HAS_CALLED_ALLOCATOR: AtomicBool = const { AtomicBool::new(true) };
-    /// The thread's processor time at the last signal that followed such a call.
+    /// The thread's CPU time, in microseconds, at the last signal that followed a call to the allocator.
     static QUIET_SINCE_US: AtomicU64 = const { AtomicU64::new(0) };
     static IS_DUE: AtomicBool = const { AtomicBool::new(false) };
 }
@@ -34,14 +36,14 @@ pub(crate) fn note_allocator_call() {
     HAS_CALLED_ALLOCATOR.with(|has_called| has_called.store(true, Relaxed));
 }
 
-/// Runs in the signal's handler, so it must not allocate, lock or panic.
+/// Puts the thread to sleep if that is safe. This runs in the signal handler, so it must not allocate, lock or panic.
 pub(crate) fn on_signal() {
     if sleeps_at_signal(ThreadClock::current().read()) {
         kernel::sleep(PAUSE);
     }
 }
 
-/// Runs in the allocator, for a stuck job. The caller is exempt.
+/// Puts the thread of a stuck job to sleep if a pause is due and safe. The allocator calls this while the thread is exempt.
 pub(crate) fn before_allocation() {
     if IS_DUE.with(|is_due| is_due.swap(false, Relaxed)) && !std::thread::panicking() && !initializer::is_running() {
         kernel::sleep(PAUSE);

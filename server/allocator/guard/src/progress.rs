@@ -1,4 +1,4 @@
-//! The polls that a job is in, and how long they have computed since it was stopped.
+//! Tracks a job's polls in progress, and the CPU time that they have used since the job was stopped.
 
 use std::time::{Duration, Instant};
 
@@ -8,14 +8,14 @@ use crate::kernel::ThreadClock;
 pub(crate) struct Progress {
     polls: Vec<Poll>,
     stopped_at: Option<Instant>,
-    /// The fewest bytes that the job has held since.
+    /// The fewest bytes that the job has held since it was stopped.
     lowest_bytes: Option<usize>,
 }
 
 #[derive(Debug)]
 struct Poll {
     clock: ThreadClock,
-    /// The clock's reading when the job got to its lowest bytes.
+    /// The clock's reading when the job's memory last reached a new minimum.
     since: Option<Duration>,
 }
 
@@ -32,12 +32,13 @@ impl Progress {
         !self.polls.is_empty()
     }
 
-    /// Wall time since the first [`Self::look`].
+    /// Returns the wall time since the first call of [`Self::look`].
     pub(crate) fn stopped_for(&self, now: Instant) -> Duration {
         self.stopped_at.map_or(Duration::ZERO, |stopped_at| now.saturating_duration_since(stopped_at))
     }
 
-    /// Looks at a stopped job that holds `bytes`. Returns the most processor time that one poll has used while the job freed nothing.
+    /// Records that the stopped job holds `bytes`. Returns the most CPU time that any one poll has used while the job freed no
+    /// memory.
     pub(crate) fn look(&mut self, now: Instant, bytes: usize, read: impl Fn(ThreadClock) -> Duration) -> Duration {
         self.stopped_at.get_or_insert(now);
         if self.lowest_bytes.is_none_or(|lowest| bytes < lowest) {

@@ -9,24 +9,28 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::{exempt, kernel, lock, scheduler};
 
-/// Plans nest as deep as statements do, and are dropped by recursion. Only the pages that are used take memory.
+/// Stack size of a job's thread, in bytes. Plans nest as deeply as statements do, and are dropped recursively. Only the pages
+/// that are used take memory.
 const STACK_BYTES: usize = 64 << 20;
-/// So many leases of one purpose have a thread for each core. Further ones have a quarter: the cores are busy anyway.
+/// Number of leases per purpose that get a thread for each core. Further leases get a quarter as many threads, because the cores
+/// are busy anyway.
 const WIDE_LEASES: usize = 16;
-/// Further scans share one runtime, since nothing else bounds their number.
+/// Maximum number of runtimes leased to scans. Further scans share one runtime, since nothing else bounds their number.
 const MAX_SCAN_LEASES: usize = 128;
-/// Runtimes that were not leased for this long end, except for a few.
+/// Idle time after which a runtime is shut down. `KEPT_RUNTIMES` idle runtimes are kept regardless.
 const MAX_IDLE: Duration = Duration::from_secs(10);
 const KEPT_RUNTIMES: usize = 3;
 
-/// The most recently used last. Leases take and return runtimes under the lock, and the watchdog ends them outside it.
+/// The idle runtimes, with the most recently used last. Leases take and return runtimes under the lock, and the watchdog shuts
+/// runtimes down outside the lock.
 static IDLE: Mutex<Vec<(Workers, Instant)>> = Mutex::new(Vec::new());
-/// The lock is held while the runtime starts. If that fails, the next caller tries again.
+/// The runtime that jobs share. The lock is held while the runtime starts. If the start fails, the next caller tries again.
 static SHARED: Mutex<Option<Arc<Threads>>> = Mutex::new(None);
 static LEASES: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
 static BEFORE_PARKING: OnceLock<fn()> = OnceLock::new();
 
-/// Registers a hook that the threads of jobs call, unarmed, when they run out of work. It must not panic. Only the first one counts.
+/// Registers a hook that job threads call, outside any job's accounting, when they run out of work. The hook must not panic. Only
+/// the first registration takes effect.
 pub fn before_parking(hook: fn()) {
     BEFORE_PARKING.get_or_init(|| hook);
 }
@@ -34,7 +38,7 @@ pub fn before_parking(hook: fn()) {
 /// What threads are leased for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// One thread is enough.
+    /// Planning a statement, which needs only one thread.
     Planning,
     Statement,
     /// The expressions of one request's scans.
@@ -46,7 +50,7 @@ pub enum Purpose {
 pub struct Threads {
     handle: Handle,
     workers: Option<Workers>,
-    /// `None` if it is the shared one.
+    /// The purpose of the lease, or `None` for the shared runtime.
     purpose: Option<Purpose>,
 }
 
@@ -54,9 +58,10 @@ pub struct Threads {
 struct Workers {
     runtime: Runtime,
     count: usize,
-    /// The kernel's ids of the threads that are alive. Each takes the lock when it starts and ends, and the watchdog to signal them.
+    /// The kernel ids of the live threads. Each thread takes the lock when it starts and ends, and the watchdog takes the lock to
+    /// signal the threads.
     ids: Arc<Mutex<Vec<u32>>>,
-    /// Raising a priority again needs a privilege.
+    /// Whether the threads have the lowest priority. This is permanent, because raising a priority needs a privilege.
     is_demoted: AtomicBool,
 }
 
@@ -88,7 +93,7 @@ impl Workers {
     }
 
     fn for_each_thread(&self, act: fn(u32)) {
-        // While the lock is held, no thread of the list ends and leaves its id to another.
+        // While the lock is held, no listed thread can end, so its id cannot be reused by another thread.
         lock(&self.ids).iter().copied().for_each(act);
     }
 
@@ -100,7 +105,7 @@ impl Workers {
 }
 
 impl Threads {
-    /// Leases threads in a process that uses so many cores.
+    /// Leases a runtime from the pool, or starts a new runtime. `cores` is the number of cores that the process uses.
     pub fn lease(purpose: Purpose, cores: usize) -> io::Result<Arc<Self>> {
         exempt(|| {
             let leases = LEASES[purpose as usize].load(Ordering::Relaxed);
@@ -116,7 +121,7 @@ impl Threads {
         })
     }
 
-    /// Threads that any number of jobs share. They are never demoted.
+    /// Returns the threads that any number of jobs share. Their priority is never lowered.
     pub fn shared(cores: usize) -> io::Result<Arc<Self>> {
         exempt(|| match &mut *lock(&SHARED) {
             Some(shared) => Ok(Arc::clone(shared)),
@@ -128,12 +133,12 @@ impl Threads {
         Arc::new(Self { handle: workers.runtime.handle().clone(), workers: Some(workers), purpose })
     }
 
-    /// Tasks that are spawned here directly have no guard.
+    /// Returns the runtime's handle. Tasks that are spawned on it directly have no guard.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Whether they have the lowest priority, because a stopped job keeps one of them busy.
+    /// Returns whether the threads have the lowest priority, because a stopped job keeps one of them busy.
     pub fn is_demoted(&self) -> bool {
         self.workers.as_ref().is_some_and(Workers::is_demoted)
     }
@@ -145,7 +150,8 @@ impl Threads {
         }
     }
 
-    /// Asks demoted threads to sleep for most of a tick of the watchdog. Those that work for a stuck job do, where it is safe.
+    /// Signals demoted threads to sleep for most of a watchdog tick. Only threads that work for a stuck job sleep, and only where
+    /// that is safe.
     pub(crate) fn pause(&self) {
         if let Some(workers) = self.workers.as_ref().filter(|workers| workers.is_demoted()) {
             workers.for_each_thread(kernel::pause);
@@ -158,17 +164,17 @@ impl Drop for Threads {
         if let Some(purpose) = self.purpose {
             LEASES[purpose as usize].fetch_sub(1, Ordering::Relaxed);
         }
-        // This may be one of the runtime's own threads, which cannot end it.
+        // The current thread may belong to the runtime, and a runtime cannot be shut down from its own thread.
         exempt(|| lock(&IDLE).extend(self.workers.take().map(|workers| (workers, Instant::now()))));
     }
 }
 
-/// Ends the runtimes that are not needed. Returns whether more may have to be ended later.
+/// Shuts down the idle runtimes that are not needed. Returns whether more runtimes may have to be shut down later.
 pub(crate) fn trim(now: Instant) -> bool {
     let mut idle = lock(&IDLE);
     let mut surplus = idle.len().saturating_sub(KEPT_RUNTIMES);
     let is_needless = |(workers, since): &mut (Workers, Instant)| {
-        // A library may have left a task of its own there, which cleans up.
+        // A library may have left a cleanup task on the runtime, which must finish first.
         let ends =
             (workers.is_demoted() || surplus > 0 && now - *since >= MAX_IDLE) && workers.runtime.metrics().num_alive_tasks() == 0;
         surplus = surplus.saturating_sub(usize::from(ends));

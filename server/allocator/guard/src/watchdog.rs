@@ -1,4 +1,5 @@
-//! One thread that looks at all jobs: it ends grace periods, enforces time limits, and keeps the process within its resident memory.
+//! The watchdog thread, which checks all jobs periodically. It ends grace periods, enforces time limits, and keeps the process
+//! within its limit on resident memory.
 
 use std::sync::{LazyLock, Mutex};
 use std::thread::{self, Thread};
@@ -7,16 +8,17 @@ use std::time::{Duration, Instant};
 use crate::{account, guard, kernel, lock, pause, scheduler, threads};
 
 const TICK: Duration = Duration::from_millis(25);
-/// It sleeps after so many ticks without a job. Until then, a new job need not wake it.
+/// Number of ticks without a job after which the watchdog parks. Until then, a new job does not need to wake it.
 const IDLE_TICKS: usize = 200;
-/// Smaller jobs are not why the process is too large.
+/// Minimum size in bytes of a job that is stopped to reduce resident memory. Smaller jobs are not why the process is too large.
 const MIN_STOPPED_BYTES: usize = 32 << 20;
-/// After a stop for the resident set, the allocator gets this long to return the memory to the system.
+/// Time that the allocator gets to return memory to the system after a job was stopped to reduce resident memory.
 const RETURN_TIME: Duration = Duration::from_secs(2);
 
 type ResidentLimit = Box<dyn Fn() -> u64 + Send>;
 
-/// The watchdog holds the lock while it calls the function, which must not panic: that would end the watchdog.
+/// The function that returns the limit on resident bytes. The watchdog calls it with the lock held. It must not panic, as that
+/// would end the watchdog.
 static RESIDENT_LIMIT: Mutex<Option<ResidentLimit>> = Mutex::new(None);
 static WATCHDOG: LazyLock<Option<Thread>> = LazyLock::new(|| {
     let started = thread::Builder::new().name("watchdog".to_owned()).spawn(watch);
@@ -24,13 +26,15 @@ static WATCHDOG: LazyLock<Option<Thread>> = LazyLock::new(|| {
     Some(started.ok()?.thread().clone())
 });
 
-/// Has the largest job stopped whenever the process's anonymous resident memory exceeds a limit, which may change. This catches what the
-/// accounts do not see: stacks, C libraries, fragmentation. It is for the program to call, since a library does not own its process.
+/// Makes the watchdog stop the largest job whenever the process's anonymous resident memory exceeds `limit`, whose value may
+/// change. This catches memory that the accounts miss: stacks, C libraries and fragmentation. Only a program should call this,
+/// since a library does not own its process.
 pub fn limit_resident_bytes(limit: impl Fn() -> u64 + Send + 'static) {
     *lock(&RESIDENT_LIMIT) = Some(Box::new(limit));
 }
 
-/// Has stuck jobs sleep nearly all the time. This takes the signal `SIGURG`, so it is for the program to call.
+/// Makes stuck jobs sleep nearly all the time. This installs a handler for `SIGURG`, so only a program should call it, not a
+/// library.
 pub fn throttle_stuck_jobs() {
     kernel::install_pause(pause::on_signal);
 }
@@ -61,14 +65,15 @@ fn watch() {
     }
 }
 
-/// The last guard: it stops one job at a time while the process is too large.
+/// The last line of defence, which stops one job at a time while the process exceeds its limit on resident memory.
 #[derive(Default)]
 pub(crate) struct ResidentGuard {
     next_stop_at: Option<Instant>,
 }
 
 impl ResidentGuard {
-    /// `read` returns the resident bytes and their limit. It is called only if a job could be stopped.
+    /// Stops the largest job if the process is too large. `read` returns the resident bytes and their limit, and is called only
+    /// if a job could be stopped.
     pub(crate) fn look(&mut self, now: Instant, read: impl FnOnce() -> Option<(u64, u64)>) {
         if self.next_stop_at.is_none_or(|at| now >= at)
             && account::allocated_bytes() >= MIN_STOPPED_BYTES

@@ -35,16 +35,16 @@ const SLICE: Duration = Duration::from_millis(5);
 static QUEUE: Mutex<Queue> = Mutex::new(Queue::new(usize::MAX / 2));
 
 thread_local! {
-    /// The core of a job's thread.
+    /// The core that this thread holds, if it is a job's thread.
     static HELD: RefCell<Option<Core>> = const { RefCell::new(None) };
     static HAS_CORE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// One request's claim to the machine: whose it is, and what it has used.
+/// The scheduling state of one request: its user, the user's weight and memory limit, and the CPU time that the request has used.
 #[derive(Debug)]
 pub struct Share {
     pub user: Arc<str>,
-    /// Users who want more than there is get processor time in proportion to this.
+    /// The user's weight. When the cores are contended, users get CPU time in proportion to their weights.
     pub weight: f64,
     /// The limit on the memory of all the user's jobs, if they have one.
     pub memory_bytes: Option<usize>,
@@ -53,7 +53,7 @@ pub struct Share {
     used_ns: AtomicU64,
 }
 
-/// What work is charged to. It lives until all of that work has been charged.
+/// A handle to the request that work is charged to. It stays alive until all of that work has been charged.
 pub type Payer = Arc<dyn AsRef<Share> + Send + Sync>;
 
 impl Share {
@@ -63,7 +63,7 @@ impl Share {
         Self { user, weight, memory_bytes, key, used_ns: AtomicU64::new(0) }
     }
 
-    /// The request's processor time so far.
+    /// Returns the CPU time that the request has used so far.
     pub fn used(&self) -> Duration {
         Duration::from_nanos(self.used_ns.load(Ordering::Relaxed))
     }
@@ -75,12 +75,12 @@ impl AsRef<Self> for Share {
     }
 }
 
-/// Sets how many cores the process shares. Until then, no work waits.
+/// Sets the number of cores that the scheduler shares out. Until this is called, no work waits.
 pub fn set_cores(cores: usize) {
     change(|queue| queue.cores = cores);
 }
 
-/// Changes the queue, and wakes the work that gets a core by that.
+/// Applies `change` to the queue, and wakes any work that is granted a core as a result.
 fn change<T>(change: impl FnOnce(&mut Queue) -> T) -> T {
     exempt(|| {
         let mut queue = lock(&QUEUE);
@@ -92,7 +92,7 @@ fn change<T>(change: impl FnOnce(&mut Queue) -> T) -> T {
     })
 }
 
-/// The watchdog's look. Returns whether any work waits.
+/// Grants any cores that have become available, and returns whether work is waiting. The watchdog calls this periodically.
 pub(crate) fn tick() -> bool {
     change(|queue| queue.has_waiting())
 }
@@ -105,7 +105,7 @@ pub(crate) fn interrupt(share: &Share) {
     });
 }
 
-/// A place in the queue, and then a core.
+/// A request for a core. It waits in the queue until it is granted, and then holds the core until it is dropped.
 pub struct Core {
     ticket: Arc<Ticket>,
     payer: Payer,
@@ -138,7 +138,7 @@ impl Core {
         Poll::Pending
     }
 
-    /// Computes on the current thread, and frees the core.
+    /// Runs `work` on the current thread, and then releases the core.
     pub fn run<T>(mut self, work: impl FnOnce() -> T) -> T {
         self.begin();
         work()
@@ -225,7 +225,7 @@ pub(crate) fn preempt(payer: &Payer, account: &Account) {
     }
 }
 
-/// Frees the core of a job's thread.
+/// Releases the core that the current job thread holds, if any.
 pub(crate) fn release() {
     exempt(|| drop(HELD.take()));
 }

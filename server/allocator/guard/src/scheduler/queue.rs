@@ -1,4 +1,4 @@
-//! Which work gets the next core: weighted fair queueing on two levels, with the time as an argument.
+//! Decides which work gets the next core, by weighted fair queueing on two levels. The caller passes in the current time.
 //!
 //! 1. Each user has a *virtual time*: their processor time, divided by their weight. The waiting user with the least goes first.
 //! 2. A user's requests fall into *lanes* by the time that they have used. Lanes share the user's time in the same way, and those of short
@@ -19,31 +19,34 @@ use std::time::{Duration, Instant};
 
 use super::Share;
 
-/// Seconds of virtual time that an idle user or lane may be behind.
+/// Maximum virtual time, in seconds, by which an idle user or lane may lag behind the others.
 const CREDIT: f64 = 0.1;
-/// A holder that is ahead by more than this is outranked. It is more than a slice, so equals take turns.
+/// Lead in virtual time, in seconds, above which the holder of a core is outranked. It is longer than a time slice, so equal
+/// users take turns.
 const SLACK: f64 = 0.01;
-/// The processor time up to which a request is in each lane, and the lane's weight.
+/// For each lane, the maximum CPU time that its requests have used, and the lane's weight.
 const LANES: [(Duration, f64); 4] = [
     (Duration::from_millis(10), 1.0),
     (Duration::from_millis(100), 0.5),
     (Duration::from_secs(1), 0.125),
     (Duration::MAX, 0.0625),
 ];
-/// A holder no longer counts after this time: it blocks, or is in a call that never allocates. The kernel shares the cores with it.
+/// Time after which running work no longer counts as holding a core. Such work is blocked, or is in a call that never allocates,
+/// so the kernel shares the cores between it and other work.
 const MAX_HOLD: Duration = Duration::from_secs(1);
-/// The same for work that has not begun. Its future may not be polled any more.
+/// Time after which work that was granted a core but has not started no longer counts as holding it. Its future may never be
+/// polled again.
 const MAX_UNUSED: Duration = Duration::from_millis(10);
-/// A user is alone once no other has had a core for so long.
+/// A user counts as alone once no other user has been granted a core for this long.
 const ALONE_AFTER: Duration = Duration::from_millis(100);
-/// Idle users are forgotten when there are so many.
+/// Number of tracked users at which idle users are removed.
 const MAX_USERS: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Ticket {
     user: u64,
     lane: usize,
-    /// The address of its share.
+    /// The address of the request's `Share`, which identifies the request.
     request: usize,
     is_granted: AtomicBool,
     has_begun: AtomicBool,
@@ -78,7 +81,7 @@ struct User {
     /// The greatest virtual time at which one of the lanes got a core.
     clock: f64,
     lanes: [Lane; LANES.len()],
-    /// Waiting and holding.
+    /// Number of the user's tickets that are waiting for a core or holding a core.
     tickets: usize,
 }
 
@@ -97,7 +100,7 @@ pub(super) struct Queue {
     holders: Vec<(Arc<Ticket>, Instant)>,
     waiting: usize,
     last_user: u64,
-    /// When a core last went to another user than the one before.
+    /// The last time that a core was granted to a different user than the previous core.
     shared_at: Option<Instant>,
 }
 
@@ -132,7 +135,7 @@ impl Queue {
         ticket
     }
 
-    /// Returns false if the ticket waits no longer.
+    /// Sets the waker to call when `ticket` is granted a core. Returns false if the ticket is no longer waiting.
     pub(super) fn set_waker(&mut self, ticket: &Arc<Ticket>, waker: &Waker) -> bool {
         let user = self.users.iter_mut().find(|user| user.key == ticket.user);
         let entry = user.and_then(|user| user.lanes[ticket.lane].waiting.iter_mut().rfind(|(own, _)| Arc::ptr_eq(own, ticket)));
@@ -145,7 +148,7 @@ impl Queue {
         own.filter_map(|(_, waker)| waker.clone()).collect()
     }
 
-    /// Ends a ticket that has `spent` so much processor time.
+    /// Removes a ticket, and charges the CPU time `spent` to its user and its lane.
     pub(super) fn remove(&mut self, ticket: &Arc<Ticket>, spent: Duration) {
         let Some(user) = self.users.iter_mut().find(|user| user.key == ticket.user) else { return };
         let lane = &mut user.lanes[ticket.lane];
@@ -185,13 +188,14 @@ impl Queue {
         wakers
     }
 
-    /// A user's virtual time, with what their holders have not paid yet. Otherwise a user whose work never returns would stay first.
+    /// Returns a user's virtual time, including the uncharged time of their running work. Otherwise a user whose work never
+    /// returns would stay first in the queue.
     fn time_of(&self, user: &User, now: Instant) -> f64 {
         let own = self.holders.iter().filter(|(holder, _)| holder.user == user.key && holder.has_begun.load(Relaxed));
         user.time + own.map(|(_, since)| now.duration_since(*since).min(MAX_HOLD)).sum::<Duration>().as_secs_f64() / user.weight
     }
 
-    /// Whether the first work of a user's lane may start. Marks the holders that it outranks.
+    /// Returns whether the first waiting work in a user's lane may start. Marks the holders of cores that this work outranks.
     fn make_room(&self, user: &User, lane: usize, now: Instant) -> bool {
         if self.holders.len() < self.cores {
             return true;
