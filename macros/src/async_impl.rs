@@ -52,7 +52,8 @@ fn split(method: &mut ImplItemFn, prefix: &str) -> ImplItemFn {
     inherent.sig.generics = parse_quote!(<'call>);
     inherent.block = parse_quote!({
         Box::pin(async move {
-            // An async block has the type of its first `return`. With this one, the others are coerced as in a function.
+            // An async block takes its type from its first `return`. This unreachable `return` fixes the type, so later returns
+            // are coerced as in a function.
             if let Some(never) = None::<#output> {
                 return never;
             }

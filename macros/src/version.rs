@@ -1,4 +1,4 @@
-//! The number of the release, and the commit that is built.
+//! Builds the version string from the release number and the commit that is being built.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ fn checkout(root: &Path) -> Option<(String, PathBuf)> {
     let arguments = ["rev-parse", "--show-prefix", "--git-path", "logs/HEAD", "HEAD"];
     let output = Command::new("git").current_dir(root).args(arguments).output().ok().filter(|output| output.status.success())?;
     let output = String::from_utf8(output.stdout).ok()?;
-    // With a prefix, the sources were copied into another project, whose commits say nothing about them.
+    // A non-empty prefix means that the sources were copied into another project's repository, whose commits do not identify
+    // them.
     let ["", log, commit] = output.lines().collect::<Vec<_>>()[..] else { return None };
     Some((commit.get(..9)?.to_owned(), root.join(log)))
 }
