@@ -40,7 +40,7 @@ pub struct ChunkSetPart {
     pub url: String,
     /// The row group's number in its object.
     pub row_group: u32,
-    /// Number of leading rows of the set that the reader must skip, because they precede the rows of the response.
+    /// Number of leading rows of the set that the reader must skip, because they were sent earlier.
     pub skipped_rows: u64,
     /// Whether the server abandoned the set. If so, no more parts follow, and the set's rows in the response are sent as record
     /// batches.

@@ -425,7 +425,7 @@ mod tests {
 
     #[test]
     fn a_message_of_empty_entries_is_refused() {
-        // Templates without anything: two bytes each.
+        // Each empty template takes two bytes.
         let refused =
             |entries: usize| ExchangeRequests::parse(ExchangeFormat::Protobuf, &[0x0a, 0].repeat(entries)).unwrap_err().message;
         assert!(refused(MAX_MESSAGE_BYTES / 2).contains("at most"));

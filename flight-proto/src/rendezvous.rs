@@ -71,7 +71,7 @@ mod tests {
         Node { id: format!("{uuid:032x}"), weight, ..Node::default() }
     }
 
-    /// The nodes' ids, best first for a slot.
+    /// Returns the nodes' ids in their ranking for `slot`, best first.
     fn ranked(nodes: &[Node], slot: Slot) -> Vec<&str> {
         let best = CandidateSet::of(nodes).best(slot, nodes.len());
         best.into_iter().map(|index| &*nodes[index as usize].id).collect()
@@ -82,7 +82,7 @@ mod tests {
         Slot::all().map(|slot| &*nodes[candidates.best(slot, 1)[0] as usize].id).collect()
     }
 
-    /// Nodes of random ids and of weights within a factor of four.
+    /// Generates nodes with random ids, and with weights within a factor of four of each other.
     fn nodes(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Node>> {
         let nodes = proptest::collection::btree_map(any::<u128>(), 1_024_u64..4_096, count);
         nodes.prop_map(|nodes| nodes.into_iter().map(|(uuid, weight)| node(uuid, weight)).collect())
@@ -91,7 +91,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(12))]
 
-        /// Whatever the order of the nodes, and however many are asked for.
+        /// The ranking depends neither on the order of the nodes nor on how many owners are requested.
         #[test]
         fn the_best_are_the_first_of_the_whole_ranking(nodes in nodes(1..8), count in 0_usize..9) {
             let reversed: Vec<Node> = nodes.iter().rev().cloned().collect();
@@ -119,14 +119,14 @@ mod tests {
             let mut moved = 0;
             for ((slot, before), after) in Slot::all().zip(without).zip(with).filter(|((_, before), after)| before != after) {
                 prop_assert_eq!(after, &joining.id, "slot {} moved between two others", slot.get());
-                // Should it leave again, or crash, its second takes over.
+                // If the new node leaves or crashes, the second-ranked node takes over.
                 prop_assert_eq!(ranked(&nodes, slot)[1], before);
                 moved += 1;
             }
             let total: u64 = nodes.iter().map(|node| node.weight).sum();
             let share = joining.weight as f64 / total as f64;
             let fair = f64::from(SLOT_COUNT) * share;
-            // Slots are drawn: for the shares of many nodes, chance is wider than a tenth.
+            // Slots are assigned at random, so with many nodes a share can deviate by more than a tenth by chance.
             let chance = fair + 5.0 * (fair * (1.0 - share)).sqrt();
             prop_assert!(f64::from(moved) <= chance.max(1.1 * fair), "{} slots moved, {} are fair", moved, fair);
         }
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn equal_scores_rank_by_id() {
-        // Ids that are no UUIDs draw nothing.
+        // Nodes whose ids are not UUIDs score 0.
         let nodes = ["c", "b", "\u{e9}0000000000000000000000000000000", "a"];
         let nodes = nodes.map(|id| Node { id: id.to_owned(), ..Node::default() });
         let slot = Slot::try_from(7).unwrap();

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn scores_are_the_same_everywhere() {
-        // Computed apart, with Python's xxhash and math.log: nodes and clients of any version have to agree on these.
+        // These values were computed independently, with Python's xxhash and math.log. Nodes and clients of all versions must
+        // agree on them.
         let node = 0x0123_4567_89ab_cdef_0123_4567_89ab_cdef_u128.to_be_bytes();
         let scores = [0, 1, 16_383].map(|slot| Slot(slot).score(node, 1_024).to_bits());
         assert_eq!(scores, [3467.8674_f32, 14344.788, 1808.1976].map(f32::to_bits));
@@ -87,7 +88,7 @@ mod tests {
 
     #[test]
     fn slots_are_stable_and_spread() {
-        // Fixed, by another implementation of XXH3: clients and servers of other versions compute the same.
+        // These values come from another implementation of XXH3. Clients and servers of all versions must compute the same slots.
         assert_eq!(Slot::of("s3://lake/t.parquet", Part::Footer).get(), 5052);
         assert_eq!(Slot::of("s3://lake/t.parquet", Part::RowGroup(0)).get(), 4880);
         let mut quarters = [0_u32; 4];

@@ -168,10 +168,10 @@ mod tests {
 
     #[test]
     fn sizes_beyond_the_bytes_are_refused() {
-        // Field 4, a list of structures: two, of which each ends at once; then the end.
+        // Field 4 is a list of two empty structs, followed by the end of the outer struct.
         assert!(is_plausible(&[0x49, 0x2c, 0, 0, 0]));
         assert!(!is_plausible(&[0x49, 0x2c, 0, 0]));
-        // The same list, stating 2^31 - 1.
+        // The same list, but it claims 2^31 - 1 elements.
         assert!(!is_plausible(&[0x49, 0xfc, 0xff, 0xff, 0xff, 0xff, 0x07, 0, 0]));
         // A string longer than what is left.
         assert!(!is_plausible(&[0x18, 0x05, b'a', 0]));

@@ -1,7 +1,7 @@
 //! Measures the size of Arrow arrays in bytes. There are two measures, which can differ widely:
 //!
-//! - [`held_bytes`]: the memory that arrays keep alive. Ten rows that were cut out of a million hold all of these.
-//! - [`copied_bytes`]: what their rows take by themselves, in a copy or in a message.
+//! - [`held_bytes`]: the memory that arrays keep alive. A slice of ten rows out of a million keeps the whole million alive.
+//! - [`copied_bytes`]: the bytes that the rows alone would take, in a copy or in a message.
 
 use std::collections::HashMap;
 

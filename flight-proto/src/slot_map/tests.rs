@@ -3,7 +3,7 @@ use crate::action::{SlotMapAnswer, SlotMapRequest};
 use crate::node::NodeState;
 use crate::slot::SLOT_COUNT;
 
-/// Nodes with UUIDs for ids, as servers have them.
+/// Returns `count` nodes whose ids are UUIDs, like the ids of real servers.
 fn nodes(count: u128) -> Vec<Node> {
     let node = |at: u128| {
         let digits = format!("{:032x}", (at + 1) * 0x0123_4567_89ab_cdef_0123);

@@ -1,4 +1,4 @@
-//! Jobs under the programs' allocator. The limit is the process's, so the tests take turns.
+//! Tests of jobs under the programs' allocator. The memory limit is global to the process, so the tests run one at a time.
 
 use std::collections::{BTreeMap, LinkedList};
 use std::hint::black_box;
@@ -19,7 +19,7 @@ mod build;
 const MIB: usize = 1 << 20;
 const HOUR: Duration = Duration::from_hours(1);
 
-/// A test's turn, and its limit.
+/// Holds the lock that serializes the tests, and the current test's memory limit.
 struct Limit {
     _allowance: Allowance,
     _turn: MutexGuard<'static, ()>,

@@ -1,4 +1,4 @@
-//! The mappings and the resident set of large blocks. Both are the process's, so the tests take turns.
+//! Tests of the mappings and the resident memory of large blocks. Both are global to the process, so the tests run one at a time.
 #![cfg(target_os = "linux")]
 
 use std::fs::read_to_string;
@@ -31,7 +31,7 @@ fn is_advised(address: usize) -> bool {
     lines.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" hg")
 }
 
-/// Each core has slots of its own, so the bound on mappings is known only for a thread that stays on one.
+/// Pins the thread to one core. Each core has its own slots, so the bound on mappings is known only for a pinned thread.
 #[allow(unsafe_code)]
 fn stay_on_this_core() {
     // SAFETY: an empty set is all zeros, and the size is the set's.
@@ -70,7 +70,8 @@ fn mappings_do_not_grow_with_blocks() {
             _ => {}
         }
     }
-    // Eight advised ranges take two each. The others are those of threads, and jemalloc's, which grow in size.
+    // Each of the eight advised ranges adds two mappings. The rest belong to threads and to jemalloc, whose mappings grow in
+    // size.
     assert!(blocks.len() > 400 && mappings() <= before + 64, "{} blocks: {before} mappings became {}", blocks.len(), mappings());
 }
 

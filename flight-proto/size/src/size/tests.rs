@@ -1,4 +1,4 @@
-//! Arrays weigh what they keep alive, and rest in buffers of their own.
+//! Tests that an array's size is the memory that it keeps alive, and that a compacted array has its own buffers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use arrow::datatypes::{DataType, Field, Fields, Int32Type, IntervalUnit, TimeUni
 use super::{compact, copied_bytes, held_bytes};
 
 const ROWS: usize = 4_096;
-/// A slice that starts and ends inside bytes of bitmaps.
+/// The offset and length of a slice that starts and ends in the middle of a bitmap's byte.
 const SLICE: (usize, usize) = (1_003, 61);
 const BITS: usize = 8;
-/// Each is longer than what a view holds in itself.
+/// Length of each test string, in bytes. It is too long to be inlined in a view.
 const STRING_BYTES: usize = 21;
 const KEEPS: i32 = 7;
 
@@ -41,7 +41,7 @@ fn to(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     cast(array, data_type).unwrap()
 }
 
-/// Lists of three.
+/// Groups `values` into lists of three.
 fn lists(values: ArrayRef) -> ArrayRef {
     let offsets = OffsetBuffer::from_lengths(std::iter::repeat_n(3, values.len() / 3));
     Arc::new(ListArray::new(field(values.data_type()), offsets, values, None))
@@ -61,7 +61,7 @@ fn union(sparse: bool) -> ArrayRef {
     Arc::new(UnionArray::try_new(fields, types, offsets, vec![integers(rows), strings(rows)]).unwrap())
 }
 
-/// Every kind of layout, and the bytes its slice needs.
+/// Returns an array of every kind of layout, each with the bytes that its slice needs.
 fn zoo() -> Vec<(ArrayRef, usize)> {
     let rows = SLICE.1;
     let nulls_bytes = rows.div_ceil(BITS);
@@ -209,7 +209,7 @@ fn empty_slices_hold_nothing() {
         let name = array.data_type().to_string();
         let empty = compact(array.slice(SLICE.0.min(array.len()), 0));
         assert_eq!((empty.len(), empty.data_type()), (0, array.data_type()));
-        // A dictionary's values stay.
+        // A dictionary keeps its values even when it has no rows.
         assert!(name.contains("Dictionary") || held_bytes([&empty]) <= 512, "{name}: {}", held_bytes([&empty]));
     }
 }

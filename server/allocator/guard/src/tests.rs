@@ -1,6 +1,6 @@
-//! Tests under the allocator that a compiler without the hook gives. `../../tests/guard.rs` has those with it.
+//! Tests of the allocator without the allocation error hook. `../../tests/guard.rs` has the tests with the hook.
 //!
-//! Accounts are the process's, so the tests take turns.
+//! Accounts are global to the process, so the tests run one at a time.
 
 use std::alloc::System;
 use std::hint::black_box;
@@ -98,14 +98,14 @@ mod pauses {
         let guard = Guard::open(None, None, None);
         guard.stop(Stop::Timeout);
         guard.account.set_stuck();
-        // Takes a pause that earlier work has left due.
+        // Consume any pause that is still due from earlier work.
         arm(&guard, || block(8));
         let before = SLEEPS.get();
         arm(&guard, work);
         SLEEPS.get() - before
     }
 
-    /// A thread that signals itself runs the handler before this returns.
+    /// Sends the pause signal to the current thread, which runs the handler before this function returns.
     fn signal() {
         kernel::pause(kernel::thread_id().unwrap());
     }
@@ -138,7 +138,7 @@ mod pauses {
         assert_eq!(sleeps(|| arm(&Guard::open(None, None, None), work)), 0);
     }
 
-    /// So does the destructor of a batch whose buffers belong to a cache.
+    /// The destructor of a batch whose buffers belong to a cache frees memory and takes a lock in this way.
     #[test]
     fn a_thread_that_frees_memory_and_takes_a_lock_sleeps_at_its_next_allocation() {
         let cache = Mutex::new(());

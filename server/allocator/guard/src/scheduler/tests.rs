@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::queue::{Queue, Ticket};
 use super::{SLICE, Share};
 
-/// Requests that each keep one thread busy for ever, on two cores.
+/// A simulated machine with two cores, on which each request keeps one thread busy forever.
 struct Machine {
     queue: Queue,
     now: Instant,
