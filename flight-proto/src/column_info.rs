@@ -15,6 +15,6 @@ pub struct ColumnInfo {
     pub compressed_bytes: u64,
     /// Number of row groups whose chunk of this column is in memory.
     pub resident_chunks: u64,
-    /// Decoded size of the column's chunks in memory, in bytes.
+    /// Bytes that the column's chunks take in the memory cache.
     pub resident_bytes: u64,
 }

@@ -22,7 +22,7 @@ pub struct ObjectInfo {
     pub columns: Vec<ColumnInfo>,
     /// The object's row groups.
     pub row_groups: Vec<RowGroupInfo>,
-    /// Decoded size of the object's chunks in memory, in bytes.
+    /// Bytes that the object's chunks take in the memory cache.
     pub resident_bytes: u64,
     /// Number of files that are excluded from the table, by reason. Set only on the first object of a prefix or a glob.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
