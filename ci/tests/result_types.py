@@ -70,16 +70,18 @@ def read_statements():
 
 @contextlib.contextmanager
 def serving_table(directory):
-    """Clients of a server that has the table `t`, and the tables `kept`, `nested` and `typed` of the sample of 0.1.3."""
+    """Clients of a server that has the table `t`, and the tables `kept`, `nested`, `typed` and `dated` of the samples."""
     pq.write_table(pa.table({name: pa.repeat(value, 2) for name, value in ROW.items()}), directory / "t.parquet")
     for name in ("kept", "nested", "variants"):
         shutil.copy(RELEASED / f"2f3959f8/lake/{name}.parquet", directory)
+    shutil.copytree(RELEASED / "2da644c6/lake/logs", directory / "logs")
     (directory / "server.toml").write_text("[tables]\n" + "".join(f'{name} = "{directory.as_uri()}/{name}.parquet"\n' for name in ("t", "kept", "nested")))
     server = Server("--source", f"{directory.as_uri()}/", "--config", directory / "server.toml", env={})
     try:
         doors = Doors(server, BIN / "flightcache")
         with doors.connection:
             doors.execute(f"CREATE EXTERNAL TABLE typed (id BIGINT, v VARIANT) STORED AS PARQUET LOCATION '{directory.as_uri()}/variants.parquet'")
+            doors.execute(f"CREATE EXTERNAL TABLE dated STORED AS PARQUET LOCATION '{directory.as_uri()}/logs/' OPTIONS (folder_time true)")
             yield doors
     finally:
         server.stop()

@@ -1,5 +1,6 @@
 """What was released keeps working: its surface, its files and its tickets. `ci/released/README.md` describes the samples."""
 
+import itertools
 import json
 import shutil
 import statistics
@@ -25,7 +26,7 @@ DATASETS = ("copies2", "copies3", "coded", "appended", "replaced")
 # By configuration file: the file with what its release printed for it.
 PRINTED_CONFIGURATIONS = {
     **{name: name for name in ("5792b31/server.toml", "5792b31/changed.toml", "8f86b38/server.toml", "8f86b38/catalogs.toml")},
-    **{f"{commit}/{name}.toml": f"{commit}/printed.toml" for commit in ("8203975", "2f3959f8") for name in ("server", "printed")},
+    **{f"{commit}/{name}.toml": f"{commit}/printed.toml" for commit in ("8203975", "2f3959f8", "2da644c6") for name in ("server", "printed")},
 }
 
 
@@ -36,10 +37,32 @@ def store():
         yield store
 
 
-def test_nothing_of_the_released_surface_disappears():
+@pytest.fixture(scope="module")
+def present():
+    return surface(BIN, ROOT)
+
+
+def test_nothing_of_the_released_surface_disappears(present):
     released = set((RELEASED / "surface.txt").read_text().splitlines())
     assert {line.split()[0] for line in released} == {"action", "column", "command", "encoding", "flag", "function", "metric", "python", "route", "setting"}
-    assert sorted(released - surface(BIN, ROOT)) == []
+    assert sorted(released - present) == []
+
+
+def test_the_names_that_0_1_4_listed_remain(present):
+    """These lists were made without `surface.py`. The test translates them into its lines."""
+
+    def lines(name):
+        return (RELEASED / f"2da644c6/{name}.txt").read_text().splitlines()
+
+    released = {f"{kind} {line}" for kind in ("action", "function", "route") for line in lines(f"{kind}s")}
+    for command, flags in (line.split(":") for line in lines("flags")):
+        released |= {f"flag {command} {flag}" for flag in flags.split()}
+    for name, kind, *labels in map(str.split, lines("metrics") + lines("rare_metrics")):
+        released |= {f"metric {name} {kind}", *(f"metric {name} label {label}" for label in labels)}
+    for table, columns in itertools.groupby((line.split(maxsplit=2) for line in lines("system")), key=lambda column: column[0]):
+        released |= {f"column {table} {name} at {at} is {kind}" for at, (_, name, kind) in enumerate(columns)}
+    assert sorted(released - present) == []
+    assert set(lines("variables")) - {line.split()[-1] for line in present if " env " in line} == set()
 
 
 def test_the_disk_answers_without_the_store_and_its_tombstone_holds(store, tmp_path):
@@ -131,7 +154,7 @@ def test_the_data_directory_keeps_the_identity(store, tmp_path):
     assert after["uuid"] == before["uuid"] and after["incarnation"] > before["incarnation"]
 
 
-@pytest.mark.parametrize("commit", ["5792b31", "2f3959f8"])
+@pytest.mark.parametrize("commit", ["5792b31", "2f3959f8", "2da644c6"])
 def test_the_trace_is_read(commit):
     trace = RELEASED / commit / "trace.jsonl"
     exported = run(BIN / "flightcache-bench", "export", trace, "-")

@@ -1,84 +1,21 @@
-"""What the clusters of 0.1.2 and later stored opens whole. `ci/released/README.md` describes the samples."""
+"""What the clusters of 0.1.2 and 0.1.3 stored opens whole. `ci/released/README.md` describes the samples."""
 
 import contextlib
-import json
 import shutil
 import types
-from dataclasses import dataclass
 
-import pyarrow.parquet as pq
 import pytest
-from aws.mock import Mock, Refusal, as_json
-from conftest import BIN, Server, free_ports
 from doors import until
-from formats.store import is_data_file, recording_bucket
+from formats.store import is_data_file
 from putting import metric, put
 from pyarrow import flight
-from released_samples import RELEASED, restored_cluster, serving, stats, tombstones
-from surface import run
+from released_samples import Sample, assert_case, assert_dump_restores, assert_names_are_listed, in_order, keys_of, restored_cluster, serving, stats, tombstones
 from tenants import User
 
 DATASETS = ("copies2", "coded", "appended", "instants", "etl/orders")
-
-
-@dataclass(frozen=True)
-class Sample:
-    commit: str
-    datasets: tuple[str, ...]
-    # The chunks and footers in `disk/`.
-    disk_records: int
-
-    def __truediv__(self, name):
-        return RELEASED / self.commit / name
-
-    def json(self, name):
-        return json.loads((self / name).read_text())
-
-    def rows(self, name):
-        return pq.read_table(self / "expected" / name)
-
-    def user(self, node, name):
-        return User(node, self.json("tokens.json")[name])
-
-    def bucket(self):
-        lake = self / "lake"
-        return recording_bucket({str(path.relative_to(lake)): path.read_bytes() for path in lake.rglob("*") if path.is_file()})
-
-    @contextlib.contextmanager
-    def configured(self, directory):
-        """Serves the lake and the catalog, and writes `server.toml` into `directory`."""
-        responses = self.json("catalog.json")
-
-        class Catalog(Mock):
-            def respond(self, request):
-                if response := responses.get(request.path):
-                    return as_json(200, response)
-                raise Refusal(404, "NoSuchTableException", "No such table")
-
-        shutil.copy(self / "cluster.secret", directory)
-        with self.bucket() as store, Catalog() as catalog:
-            (directory / "server.toml").write_text((self / "server.toml").read_text().replace("http://127.0.0.1:9", catalog.url))
-            yield store
-
-
 V0_1_2 = Sample("8203975", DATASETS, disk_records=14)
 V0_1_3 = Sample("2f3959f8", (*DATASETS, "copied_variants"), disk_records=21)
 SAMPLES = (V0_1_2, V0_1_3)
-
-
-def in_order(table):
-    return table.sort_by(table.column_names[0])
-
-
-def assert_case(sample, node, case):
-    sender = sample.user(node, case["as"])
-    if "error" in case:
-        assert case["error"] in sender.refusal(case["statement"]), case
-    else:
-        found = sender.table(case["statement"])
-        expected = sample.rows(case["rows"])
-        assert (found.column_names, found.schema.types) == (expected.column_names, expected.schema.types), case
-        assert in_order(found).to_pylist() == in_order(expected).to_pylist(), case
 
 
 def assert_grants_and_rules(sample, admin):
@@ -165,14 +102,7 @@ def test_a_revocation_reaches_the_node_that_missed_it(clusters):
 
 
 def test_discovered_tables_keep_their_names(clusters):
-    listed = {f"{row['table_schema']}.{row['table_name']}" for row in clusters(V0_1_3).admin.table("SHOW TABLES").to_pylist()}
-    assert set((V0_1_3 / "tables.txt").read_text().split()) <= listed
-
-
-def keys_of(value, path):
-    if isinstance(value, dict):
-        return {path}.union(*(keys_of(inner, f"{path}.{key}") for key, inner in value.items()))
-    return {path}.union(*(keys_of(inner, path) for inner in value)) if isinstance(value, list) else {path}
+    assert_names_are_listed(V0_1_3, clusters(V0_1_3).admin)
 
 
 def test_the_results_of_actions_keep_their_keys(clusters):
@@ -184,20 +114,10 @@ def test_the_results_of_actions_keep_their_keys(clusters):
 
 def test_a_dump_restores_a_new_node(tmp_path):
     sample = V0_1_3
-    (tmp_path / "token").write_text(sample.json("tokens.json")["admin"])
-    with sample.configured(tmp_path) as store:
-        flags = ("--config", tmp_path / "server.toml", "--gossip", f"127.0.0.1:{free_ports(1)}", "--data-directory", tmp_path / "data")
-        node = Server(*flags, env=store.env)
-        try:
-            put(sample.user(node, "etl"), "scratch://etl/orders", sample.rows("etl-orders.parquet"))
-            replayed = run(BIN / "flightcache", "--server", node.uri, "--token-file", tmp_path / "token", "sql", "--file", sample / "dump.sql")
-            assert replayed.returncode == 0, replayed.stderr
-            for case in sample.json("expected/cases.json"):
-                if case["after_dump"]:
-                    assert_case(sample, node, case)
-            assert_grants_and_rules(sample, sample.user(node, "admin"))
-        finally:
-            node.stop()
+    with sample.new_node(tmp_path) as (_, node):
+        put(sample.user(node, "etl"), "scratch://etl/orders", sample.rows("etl-orders.parquet"))
+        assert_dump_restores(sample, node, tmp_path)
+        assert_grants_and_rules(sample, sample.user(node, "admin"))
 
 
 def test_a_node_remembers_its_peers(sample, tmp_path):

@@ -1,0 +1,128 @@
+"""What the package of 0.1.4 offered and stored keeps working. `ci/released/README.md` describes the samples."""
+
+import ast
+import hashlib
+import inspect
+import json
+import pickle
+import pkgutil
+import re
+import subprocess
+import sys
+
+import flightcache
+import pyarrow.parquet as pq
+import pytest
+from conftest import ROOT, load, servers
+from test_open import host  # noqa: F401
+
+# The second module imports the first.
+load("sample_store", "ci/tests/sample_store.py")
+bucket = load("bucket", "ci/tests/bucket.py")
+released_files = load("released_files", "ci/tests/released_files.py")
+
+SAMPLE = ROOT / "ci/released/2da644c6"
+SHARDS = json.loads((SAMPLE / "expected/shards.json").read_text())
+OPEN = """
+import json, flightcache
+flightcache._local.IDLE_S = 0.4
+cache = flightcache.open("s3://lake/")
+# An eviction waits until the disk's index is restored.
+cache.evict("s3://lake/none.parquet")
+print(json.dumps([cache.query("FROM mine ORDER BY id").to_arrow()["id"].to_pylist(), repr(cache.scan("s3://lake/neighbour.parquet").to_arrow().to_pylist())]))
+"""
+
+
+@pytest.fixture(scope="module")
+def store():
+    with bucket.bucket() as store:
+        store.objects.update(released_files.unpacked(SAMPLE / "lake"))
+        yield store
+
+
+@pytest.fixture(scope="module")
+def cache(store):
+    # A pickle has room for a port of five digits.
+    server = servers.Server("--source", "s3://lake/", env=store.env, listen=f"127.0.0.1:{servers.free_ports(1)}")
+    with flightcache.connect(server.uri) as cache:
+        yield cache
+    server.stop()
+
+
+def batches(shard):
+    """The ids in each batch. As in the sample, a large batch is its length and a digest."""
+    ids = [batch["id"].to_numpy() for batch in shard]
+    return [each.tolist() if len(each) < 100 else f"{len(each)} {hashlib.sha256(each.tobytes()).hexdigest()[:16]}" for each in ids]
+
+
+@pytest.mark.parametrize("recorded", SHARDS, ids=lambda recorded: "-".join(map(str, recorded["shards"].values())))
+def test_shards_keep_their_order_and_resume_from_a_stored_state(cache, recorded):
+    assert [batches(shard) for shard in cache.shards(**recorded["shards"])] == recorded["batches"]
+    resumed = cache.shards(**recorded["shards"])[1]
+    resumed.load_state_dict(recorded["state"])
+    assert batches(resumed) == recorded["batches"][1][recorded["after"] :]
+
+
+def unpickled(name, cache):
+    address = cache.location.rpartition("/")[2].encode()
+    return pickle.loads((SAMPLE / f"pickles/{name}.pickle").read_bytes().replace(b"127.0.0.1:00000", address))
+
+
+@pytest.mark.parametrize(("name", "recorded", "done"), [("shard", 0, 2), ("filtered_shard", 2, 0), ("delta_shard", 3, 0)])
+def test_a_pickled_shard_has_the_rest_of_its_batches(cache, name, recorded, done):
+    assert batches(unpickled(name, cache)) == SHARDS[recorded]["batches"][1][done:]
+
+
+def test_a_pickled_scan_and_dataset_keep_their_arguments(cache):
+    # The scan has the rows 89, 4, 35 and 1, a filter for odd ids, and a limit of two.
+    rows = pq.read_table(SAMPLE / "lake/train", columns=["id", "word"]).take([89, 35])
+    assert unpickled("scan", cache).to_arrow().to_pylist() == rows.to_pylist()
+    # The dataset is version 0 of `events`, which ends at the id 19, with a filter for the ids from 17.
+    assert sorted(unpickled("dataset", cache).to_table()["id"].to_pylist()) == [17, 18, 19]
+
+
+def test_a_pickled_connection_keeps_its_names_and_settings(cache):
+    hour = "SELECT hour(TIMESTAMPTZ '2026-01-01 00:00:00+00')"
+    with unpickled("connection", cache) as restored:
+        results = [restored.sql(hour), restored.query(hour), *(restored.sql(f"SELECT id FROM {name} ORDER BY id") for name in ("early", "frame", "joined"))]
+        assert [rows.to_arrow().column(0).to_pylist() for rows in results] == [[9], [1], list(range(20)), [3, 4, 25], [3, 4]]
+
+
+def test_open_finds_its_directory_with_the_view_and_the_disk(host, store):  # noqa: F811
+    env = host.env | store.env
+    variables = sorted(item for item in env.items() if item[0].startswith(("AWS_", "AZURE_", "GOOGLE_", "GCS_", "CLOUDSDK_")))
+    directory = released_files.unpack(SAMPLE / "opened", host.servers / hashlib.sha256(json.dumps(["s3://lake/", variables]).encode()).hexdigest()[:32])
+    for folder in (host.servers, directory):
+        folder.chmod(0o700)
+    mine, neighbour = json.loads(subprocess.check_output([sys.executable, "-c", OPEN], env=env))
+    assert (mine, neighbour) == ([0, 1, 2], repr(pq.read_table(SAMPLE / "lake/neighbour.parquet").to_pylist()))
+    assert "neighbour.parquet" not in store.reads
+
+
+def assert_takes(function, parameters):
+    """Checks that a function has the released parameters with their defaults, and that calls need no others."""
+    namespace = {}
+    exec(f"def released({parameters}): pass", namespace)
+    released = list(inspect.signature(namespace["released"]).parameters.values())
+    present = [each.replace(annotation=each.empty) for each in inspect.signature(function).parameters.values() if each.name != "self"]
+    positional = [each for each in released if each.kind < each.KEYWORD_ONLY]
+    assert present[: len(positional)] == positional and all(each in present for each in released), function
+    assert all(each.default is not each.empty for each in present if each not in released), function
+
+
+def test_the_public_names_remain():
+    for line in (SAMPLE / "python.txt").read_text().splitlines():
+        name, rest = re.fullmatch(r"([\w.]+)(.*)", line).groups()
+        # It can be imported only with pyspark. test_spark.py uses it.
+        if name.startswith("flightcache.spark."):
+            continue
+        item = pkgutil.resolve_name(name)
+        match rest.split(maxsplit=1):
+            case ["is", base]:
+                assert base in [each.__name__ for each in item.__mro__], line
+            case ["has", key]:
+                assert key in item.__annotations__, line
+            case ["=", value]:
+                assert item == ast.literal_eval(value), line
+            case [_, *_]:
+                assert_takes(item, rest[1:-1])
