@@ -48,6 +48,24 @@ jobs:
       - run: .github/prepare-runner
       - run: ci/test-upgrade
 
+  released-tests:
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The last release's tests are taken from the history.
+          fetch-depth: 0
+      - run: .github/prepare-runner
+      - name: Build the programs, and install Azurite
+        run: |
+          source ci/setup
+          install_azurite
+          cargo build --locked --workspace --lib --bins --tests
+      - run: ci/test-released --all
+
   build:
     if: github.ref_type == 'tag'
     runs-on: ubuntu-24.04
@@ -136,7 +154,7 @@ jobs:
 
   # Only this job may write, and it runs none of the repository's code.
   publish:
-    needs: [test, upgrade, build, wheels]
+    needs: [test, upgrade, released-tests, build, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release
