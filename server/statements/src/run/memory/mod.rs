@@ -1,12 +1,13 @@
 //! Memory and disk of statements.
 //!
-//! 1. All statements share one pool (`pool.rs`). Sorts and aggregates spill when it refuses them.
+//! 1. All statements share one pool (`pool.rs`). Sorts and aggregates spill when it refuses them (`spill.rs`).
 //! 2. Hash joins cannot spill. Those that will not fit, by estimate, are planned as sort-merge joins (`flightcache_pipeline`).
 //! 3. If an estimate was too low, the statement fails before its first row, and runs again with only operators that spill (`run/retry.rs`).
 //!
 //! The pool knows only what operators declare. The guard (`run/supervisor.rs`) counts all that a statement allocates.
 
 mod pool;
+mod spill;
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use flightcache_proto::{Error, Result};
 use object_store::memory::InMemory;
 
 use self::pool::StatementPool;
+use self::spill::SpillDirectory;
 use crate::SqlConfig;
 
 /// A sort merges one more spilled file at a time for each of so many bytes of all memory. Unbounded, the first that merges would take what all others
@@ -26,21 +28,19 @@ const MIN_MERGED_FILES: u64 = 4;
 
 /// Memory and disk that all statements share. No statement reads files by it: a store that is empty stands where the local one would.
 pub(super) fn runtime_env(config: &SqlConfig) -> Result<Arc<RuntimeEnv>> {
-    let mode = match &config.spill_directory {
-        _ if config.spill_bytes == 0 => DiskManagerMode::Disabled,
-        None => DiskManagerMode::OsTmpDirectory,
-        Some(path) => DiskManagerMode::Directories(vec![path.clone()]),
+    let mode = if config.spill_bytes == 0 {
+        DiskManagerMode::Disabled
+    } else {
+        let directory = SpillDirectory::new(config.spill_directory.as_deref(), config.spill_bytes);
+        DiskManagerMode::Custom(Arc::new(directory.map_err(|e| Error::invalid(format!("sql_spill_directory: {e}")))?))
     };
     let merged_files = (config.memory_bytes / MERGED_FILE_BYTES).max(MIN_MERGED_FILES) as usize;
-    let disk = DiskManagerBuilder::default()
-        .with_mode(mode)
-        .with_max_temp_directory_size(config.spill_bytes)
-        .with_max_spill_merge_fan_in(merged_files);
+    let disk = DiskManagerBuilder::default().with_mode(mode).with_max_spill_merge_fan_in(merged_files);
     let runtime_env = RuntimeEnvBuilder::new()
         .with_memory_pool(Arc::new(StatementPool::new(config.memory_bytes as usize)))
         .with_disk_manager_builder(disk)
         .build_arc()
-        .map_err(|e| Error::invalid(format!("sql_spill_directory: {}", e.strip_backtrace())))?;
+        .map_err(|e| Error::internal(e.strip_backtrace()))?;
     runtime_env.register_object_store(ObjectStoreUrl::local_filesystem().as_ref(), Arc::new(InMemory::new()));
     Ok(runtime_env)
 }
