@@ -70,13 +70,14 @@ public final class Calls {
         try (Statement statement = connection.createStatement()) {
           return statement.execute(words[0]) ? rows(statement.getResultSet()) : List.of();
         }
-      case "query", "update", "executePrepared":
+      case "query", "labelled", "update", "executePrepared":
         try (PreparedStatement statement = connection.prepareStatement(words[0])) {
           for (int at = 1; at < words.length; at++) {
             set(statement, at, words[at].split(":", 2));
           }
           return switch (name) {
             case "query" -> rows(statement.executeQuery());
+            case "labelled" -> labelled(statement.executeQuery());
             case "update" -> statement.executeUpdate();
             default -> statement.execute();
           };
@@ -170,6 +171,20 @@ public final class Calls {
         for (int at = 1; at <= rows.getMetaData().getColumnCount(); at++) {
           Object value = rows.getObject(at);
           row.add(value instanceof Array array ? Arrays.asList((Object[]) array.getArray()) : value);
+        }
+        all.add(row);
+      }
+      return all;
+    }
+  }
+
+  private static List<Object> labelled(ResultSet rows) throws SQLException {
+    try (rows) {
+      List<Object> all = new ArrayList<>();
+      while (rows.next()) {
+        Map<String, Object> row = new LinkedHashMap<>();
+        for (int at = 1; at <= rows.getMetaData().getColumnCount(); at++) {
+          row.put(rows.getMetaData().getColumnLabel(at), rows.getObject(at));
         }
         all.add(row);
       }

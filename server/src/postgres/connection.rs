@@ -4,25 +4,29 @@
 //! as a constant does. Logs get the text without the values.
 
 use std::collections::HashMap;
+use std::num::NonZeroUsize;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::DataType;
 use flightcache_postgres::values::text_of_binary;
 use flightcache_postgres::{Scalar, Type};
 use flightcache_statements::constants;
 use futures::FutureExt as _;
+use lru::LruCache;
 use pgwire::messages::PgWireFrontendMessage as Request;
 use pgwire::messages::data::{NoData, ParameterDescription};
 use pgwire::messages::extendedquery::{Bind, BindComplete, CloseComplete, Parse, ParseComplete};
 use pgwire::messages::response::{EmptyQueryResponse, ReadyForQuery, TransactionStatus};
 use pgwire::messages::startup::{Authentication, BackendKeyData, ParameterStatus, SecretKey};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::Registration;
 use super::command::{Command, INSERT_TAG};
 use super::execute::Portal;
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result, SYNTAX_ERROR};
 use super::lifetime::Lifetime;
+use super::prepared::{Prepared, SharedView};
 use super::rows::{self, Formats};
 use super::script;
 use super::session::Session;
@@ -33,6 +37,8 @@ use crate::sql::{Handle, MAX_SQL_BYTES, PreparedStatement};
 
 /// Prepared statements of one connection. Drivers keep a few hundred.
 const MAX_STATEMENTS: usize = 10_000;
+/// Maximum number of texts whose descriptions a connection keeps after their unnamed statement was replaced.
+const MAX_UNNAMED_TEXTS: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 /// What a statement or a portal takes beside its text.
 pub(super) const ENTRY_BYTES: usize = 256;
 /// `Describe` and `Close` name a statement so, and else a portal.
@@ -44,6 +50,11 @@ pub(super) struct Connection {
     pub(super) writer: Writer,
     pub(super) budget: Arc<RequestBudget>,
     pub(super) statements: HashMap<String, Statement>,
+    /// What the client knows of its last unnamed statements, by the hash of their text. asyncpg describes such a statement once,
+    /// and then parses it again for each run.
+    pub(super) unnamed_views: LruCache<u128, SharedView>,
+    /// The portal of the last `Bind`, for as long as all later messages were about that portal.
+    last_bound: Option<String>,
     /// Cursors too. A portal is taken out while it runs, so a cancellation or an error drops it.
     pub(super) portals: HashMap<String, Portal>,
     pub(super) lifetime: Lifetime,
@@ -52,10 +63,7 @@ pub(super) struct Connection {
 }
 
 pub(super) struct Statement {
-    text: Arc<str>,
-    types: Vec<Type>,
-    /// The types of its columns, if the client was told them.
-    described: Option<Vec<Type>>,
+    prepared: Prepared,
     /// `Describe` has failed for it. A client that sent that with `Parse` takes the name for free.
     has_failed: bool,
     _bytes: RequestBytes,
@@ -69,6 +77,8 @@ impl Connection {
             writer,
             budget,
             statements: HashMap::new(),
+            unnamed_views: LruCache::sparse(MAX_UNNAMED_TEXTS),
+            last_bound: None,
             portals: HashMap::new(),
             lifetime: Lifetime::new(),
             reported: None,
@@ -171,6 +181,16 @@ impl Connection {
         ) {
             self.session.receive();
         }
+        // The responses since `Bind` may be taken back only if they are all about its portal.
+        let portal = match &request {
+            Request::Describe(target) if target.target_type != STATEMENT => Some(target.name.as_deref().unwrap_or_default()),
+            Request::Execute(execute) => Some(execute.name.as_deref().unwrap_or_default()),
+            _ => None,
+        };
+        if portal != self.last_bound.as_deref() {
+            self.last_bound = None;
+            self.writer.clear_mark();
+        }
         match request {
             Request::Query(query) => self.query(&query.query).await,
             Request::Parse(parse) => self.parse(parse).await,
@@ -252,7 +272,13 @@ impl Connection {
         if self.statements.get(&name).is_some_and(|known| !known.has_failed) {
             return Err(Failure::new("42P05", format!("prepared statement \"{name:.100}\" already exists")));
         }
-        self.statements.insert(name, Statement { text: text.into(), types, described: None, has_failed: false, _bytes: bytes });
+        let view = if name.is_empty() {
+            Arc::clone(self.unnamed_views.get_or_insert(xxh3_128(text.as_bytes()), SharedView::default))
+        } else {
+            SharedView::default()
+        };
+        let prepared = Prepared { text: text.into(), parameters: types.into(), view, is_described: false };
+        self.statements.insert(name, Statement { prepared, has_failed: false, _bytes: bytes });
         self.writer.send(&ParseComplete::new())
     }
 
@@ -263,7 +289,7 @@ impl Connection {
     }
 
     /// The command of a statement whose parameters have no values yet.
-    fn unbound(&self, text: &str, type_of: impl Fn(usize) -> Option<Type>) -> Result<Command> {
+    pub(super) fn unbound(&self, text: &str, type_of: impl Fn(usize) -> Option<Type>) -> Result<Command> {
         let typed = |index: usize| {
             let name = format!("${}", index + 1);
             type_of(index).map_or_else(|| name.clone(), |of_type| constants::typed(&name, of_type))
@@ -273,7 +299,7 @@ impl Connection {
     }
 
     /// Plans `sql`, to learn its parameters or else `to_describe` its rows. Logs show `text`.
-    async fn plan(&mut self, sql: String, text: &str, to_describe: bool) -> Result<PreparedStatement> {
+    pub(super) async fn plan(&mut self, sql: String, text: &str, to_describe: bool) -> Result<PreparedStatement> {
         let caller = self.session.reader(&self.registration.port, true)?;
         Ok(self.response(caller, text).plan(Handle::of(sql), to_describe).await?)
     }
@@ -310,19 +336,19 @@ impl Connection {
     async fn describe_statement(&mut self, name: &str) -> Result<()> {
         let statement = self.statement(name)?;
         statement.has_failed = true;
-        let text = Arc::clone(&statement.text);
-        let parameters = statement.types.clone();
-        let schema: Option<SchemaRef> = match self.unbound(&text, |index| Some(parameters[index]))? {
-            Command::Query(sql) => Some(self.plan(sql, &text, true).await?.schema),
-            command => self.local_schema(&command)?,
-        };
-        self.statement(name)?.has_failed = false;
-        self.writer.send(&ParameterDescription::new(parameters.into_iter().map(Type::oid).collect()))?;
-        let Some(schema) = schema else { return self.writer.send(&NoData::new()) };
-        let types = rows::types(&schema);
-        rows::describe(&schema, &types, &Formats::default(), &mut self.writer)?;
-        self.statement(name)?.described = Some(types);
-        Ok(())
+        let prepared = statement.prepared.clone();
+        let description = self.describe(&prepared).await?;
+        if let Some(description) = &description {
+            self.record_description(&prepared, description)?;
+        }
+        let statement = self.statement(name)?;
+        statement.has_failed = false;
+        statement.prepared.is_described = true;
+        self.writer.send(&ParameterDescription::new(prepared.parameters.iter().copied().map(Type::oid).collect()))?;
+        match description {
+            Some(description) => rows::describe(&description, &Formats::default(), &mut self.writer),
+            None => self.writer.send(&NoData::new()),
+        }
     }
 
     fn bind(&mut self, bind: Bind) -> Result<()> {
@@ -331,9 +357,9 @@ impl Connection {
             self.portals.remove("");
         }
         let name = bind.statement_name.unwrap_or_default();
-        let text = Arc::clone(&self.statement(&name)?.text);
-        self.set_active(&text);
-        let types = self.statement(&name)?.types.clone();
+        let statement = self.statement(&name)?.prepared.clone();
+        let Prepared { text, parameters: types, .. } = &statement;
+        self.set_active(text);
         if bind.parameters.len() != types.len() {
             let message =
                 format!("bind message supplies {} parameters, but the statement requires {}", bind.parameters.len(), types.len());
@@ -343,7 +369,7 @@ impl Connection {
         formats.check(types.len())?;
         let bytes = RequestBytes::new(&self.budget);
         let mut constants = Vec::with_capacity(types.len());
-        for (at, (value, of_type)) in bind.parameters.iter().zip(types).enumerate() {
+        for (at, (value, of_type)) in bind.parameters.iter().zip(types.iter().copied()).enumerate() {
             let text = match value {
                 Some(value) if formats.is_binary(at) => Some(text_of_binary(of_type, value)?),
                 value => value.as_ref().map(|text| text.to_vec()),
@@ -354,16 +380,18 @@ impl Connection {
             constants.push(constants::constant(text.as_deref(), of_type));
             bytes.grow(constants[at].len())?;
         }
-        let Statement { text, described, .. } = self.statement(&name)?;
         let sql = script::with_constants(text, MAX_SQL_BYTES, |index| constants[index].clone()).ok_or_else(too_long)?;
+        statement.check_bind(&sql)?;
         let mut bytes = bytes;
         bytes.resize(
             ENTRY_BYTES + portal_name.len() + text.len() + sql.len() + size_of_val(&bind.result_column_format_codes[..]),
         )?;
         let mut portal = Portal::new(Arc::clone(text), Command::parse(&sql)?, bytes);
         portal.formats = Formats(bind.result_column_format_codes);
-        portal.described = described.clone().map(|types| (types, !constants.is_empty()));
-        self.add_portal(portal_name, portal)?;
+        portal.statement = Some(statement);
+        self.add_portal(portal_name.clone(), portal)?;
+        self.last_bound = Some(portal_name);
+        self.writer.set_mark();
         self.writer.send(&BindComplete::new())
     }
 }

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
-use flightcache_postgres::Type;
 use flightcache_statements::{Assignment, Handle, SessionStatement, Snapshots};
 use pgwire::messages::data::NoData;
 use pgwire::messages::extendedquery::PortalSuspended;
@@ -11,7 +9,9 @@ use pgwire::messages::response::{CommandComplete, EmptyQueryResponse, Transactio
 
 use super::command::Command;
 use super::connection::{Connection, ENTRY_BYTES};
+use super::description::Description;
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, Result};
+use super::prepared::Prepared;
 use super::rows::{self, Formats, Rows};
 use crate::access::Caller;
 use crate::flight::RequestBytes;
@@ -26,8 +26,8 @@ pub(super) struct Portal {
     text: Arc<str>,
     command: Command,
     pub(super) formats: Formats,
-    /// The types that the client expects, and whether the statement has parameters.
-    pub(super) described: Option<(Vec<Type>, bool)>,
+    /// The statement that `Bind` made it from. Simple queries and cursors have none.
+    pub(super) statement: Option<Prepared>,
     /// Once a query has started.
     rows: Option<Rows>,
     /// It outlives a transaction that commits.
@@ -47,7 +47,7 @@ impl Portal {
             text,
             command,
             formats: Formats::default(),
-            described: None,
+            statement: None,
             rows: None,
             is_held: false,
             snapshots: None,
@@ -111,12 +111,12 @@ impl Connection {
         Ok(())
     }
 
-    /// The columns of a command that the door answers itself.
-    pub(super) fn local_schema(&self, command: &Command) -> Result<Option<SchemaRef>> {
+    /// Returns the columns of a command whose rows do not come from a statement of its own.
+    pub(super) fn local_description(&self, command: &Command) -> Result<Option<Description>> {
         Ok(match command {
-            Command::Show(name) => Some(self.show(name.as_deref())?.schema),
+            Command::Show(name) => Some(self.show(name.as_deref())?.description),
             Command::Fetch { name, is_move: false, .. } => {
-                self.portals.get(name).and_then(|cursor| Some(Arc::clone(&cursor.rows.as_ref()?.schema)))
+                self.portals.get(name).and_then(|cursor| Some(cursor.rows.as_ref()?.description.clone()))
             }
             _ => None,
         })
@@ -144,30 +144,56 @@ impl Connection {
         Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"))
     }
 
-    /// Starts a portal that returns rows, unless it runs already.
-    async fn start(&mut self, portal: &mut Portal) -> Result<()> {
+    /// Starts a portal that returns rows, unless it runs already. With `is_describing`, the client gets its description next.
+    async fn start(&mut self, portal: &mut Portal, is_describing: bool) -> Result<()> {
         self.check_not_failed(&portal.command)?;
-        let mut rows = match (&portal.rows, &portal.command) {
-            (None, Command::Query(sql)) => self.start_query(sql, &portal.text).await?,
-            (None, Command::Show(name)) => self.show(name.as_deref())?,
-            _ => return Ok(()),
-        };
-        if let Some((types, has_parameters)) = &portal.described {
-            rows.send_as(types, *has_parameters)?;
+        match (&portal.rows, &portal.command, &portal.statement) {
+            (None, Command::Query(sql), Some(statement)) => {
+                let required = self.required_description(statement, is_describing).await?;
+                let rows = portal.rows.insert(self.start_query(sql, &portal.text).await?);
+                if let Some(required) = required {
+                    return rows.send_as(&required, !statement.parameters.is_empty());
+                }
+                self.widen_for_later_runs(statement, rows).await?;
+                // `Bind` has a format for each column of the former description.
+                let format_count = portal.formats.0.len();
+                if format_count > 1 && format_count != rows.description.columns().len() && statement.description().is_some() {
+                    return Err(Failure::outdated());
+                }
+            }
+            (None, Command::Query(sql), None) => portal.rows = Some(self.start_query(sql, &portal.text).await?),
+            (None, Command::Show(name), _) => portal.rows = Some(self.show(name.as_deref())?),
+            _ => {}
         }
-        portal.rows = Some(rows);
         Ok(())
+    }
+
+    /// Returns the outcome of a step of a portal. If its rows did not fit their description, it prepares the client's next try.
+    async fn with_recovery<T>(&mut self, portal: &mut Portal, outcome: Result<T>) -> Result<T> {
+        if outcome.as_ref().is_err_and(|failure| failure.is_outdated) {
+            if let (Command::Query(sql), Some(statement), Some(rows)) = (&portal.command, &portal.statement, portal.rows.take()) {
+                self.prepare_recovery(statement, sql, rows).await;
+            } else {
+                self.writer.retract();
+            }
+        }
+        outcome
     }
 
     /// A query starts here, which spares planning it twice.
     pub(super) async fn describe_portal(&mut self, name: String) -> Result<()> {
         let mut portal = self.take_portal(&name)?;
         let timeout = self.session.settings.timeout();
-        within(timeout, self.start(&mut portal)).await?;
-        match (&portal.rows, self.local_schema(&portal.command)?) {
-            (Some(rows), _) => rows::describe(&rows.schema, &rows.types, &portal.formats, &mut self.writer)?,
-            (None, Some(schema)) => rows::describe(&schema, &rows::types(&schema), &portal.formats, &mut self.writer)?,
-            (None, None) => self.writer.send(&NoData::new())?,
+        let started = within(timeout, self.start(&mut portal, true)).await;
+        self.with_recovery(&mut portal, started).await?;
+        let description = portal.rows.as_ref().map(|rows| rows.description.clone());
+        if let Some(description) = description.or(self.local_description(&portal.command)?) {
+            if let Some(statement) = &portal.statement {
+                self.record_description(statement, &description)?;
+            }
+            rows::describe(&description, &portal.formats, &mut self.writer)?;
+        } else {
+            self.writer.send(&NoData::new())?;
         }
         self.portals.insert(name, portal);
         Ok(())
@@ -177,7 +203,8 @@ impl Connection {
     pub(super) async fn execute(&mut self, portal: &mut Portal, limit: Option<u64>, is_simple: bool) -> Result<()> {
         self.writer.shows_warnings = self.session.settings.shows_warnings();
         let timeout = self.session.settings.timeout();
-        match within(timeout, self.run(portal, limit, is_simple)).await? {
+        let outcome = within(timeout, self.run(portal, limit, is_simple)).await;
+        match self.with_recovery(portal, outcome).await? {
             Some(tag) if tag.is_empty() => self.writer.send(&EmptyQueryResponse::new()),
             Some(tag) => self.writer.send(&CommandComplete::new(tag)),
             None => self.writer.send(&PortalSuspended::new()),
@@ -186,10 +213,10 @@ impl Connection {
 
     /// Returns the tag of its completion, or `None` if it has more rows.
     async fn run(&mut self, portal: &mut Portal, limit: Option<u64>, is_simple: bool) -> Result<Option<String>> {
-        self.start(portal).await?;
+        self.start(portal, false).await?;
         if let Some(rows) = &mut portal.rows {
             if is_simple {
-                rows::describe(&rows.schema, &rows.types, &portal.formats, &mut self.writer)?;
+                rows::describe(&rows.description, &portal.formats, &mut self.writer)?;
             }
             let count = rows.send(limit.unwrap_or(u64::MAX), &portal.formats, &mut self.writer).await?;
             self.session.apply_requests()?;
@@ -224,12 +251,19 @@ impl Connection {
                 let mut cursor = Portal::new(Arc::clone(&portal.text), Command::Query(query), bytes);
                 cursor.formats = Formats(vec![is_binary.into()]);
                 cursor.is_held = is_held;
-                self.start(&mut cursor).await?;
+                self.start(&mut cursor, false).await?;
                 cursor.snapshots.clone_from(&self.session.snapshots);
                 self.add_portal(name, cursor)?;
                 "DECLARE CURSOR".to_owned()
             }
             Command::Fetch { name, count, is_move } => {
+                // A prepared `FETCH` may meet another cursor of the same name.
+                if let Some(described) = portal.statement.as_ref().and_then(Prepared::description)
+                    && let Some(rows) = self.portals.get(&name).and_then(|cursor| cursor.rows.as_ref())
+                    && !described.has_same_types(&rows.description)
+                {
+                    return Err(Failure::outdated());
+                }
                 let mut cursor = self.take_portal(&name)?;
                 let count = self.fetch(portal, &mut cursor, count, limit, is_move, is_simple).await?;
                 self.portals.insert(name.clone(), cursor);
@@ -254,7 +288,7 @@ impl Connection {
         is_move: bool,
         is_simple: bool,
     ) -> Result<u64> {
-        self.start(cursor).await?;
+        self.start(cursor, false).await?;
         let rows = cursor.rows.as_mut().ok_or_else(|| Failure::new("55000", "the cursor's statement returns no rows"))?;
         let count = match (portal.unsent.take(), cursor.unsent.take()) {
             (Some(own), Some(last)) if Arc::ptr_eq(&own, &last) => *own,
@@ -270,7 +304,7 @@ impl Connection {
         }
         let formats = if is_simple { &cursor.formats } else { &portal.formats };
         if is_simple {
-            rows::describe(&rows.schema, &rows.types, formats, &mut self.writer)?;
+            rows::describe(&rows.description, formats, &mut self.writer)?;
         }
         let sent = rows.send(count.min(limit.unwrap_or(u64::MAX)), formats, &mut self.writer).await?;
         portal.unsent = (Some(sent) == limit).then(|| Arc::new(count - sent));

@@ -21,11 +21,20 @@ pub(super) struct Failure {
     pub(super) message: String,
     /// The connection ends with it.
     pub(super) is_fatal: bool,
+    /// The rows do not fit the statement's description, so the client has to prepare the statement again.
+    pub(super) is_outdated: bool,
 }
 
 impl Failure {
     pub(super) fn new(code: &'static str, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), is_fatal: false }
+        Self { code, message: message.into(), is_fatal: false, is_outdated: false }
+    }
+
+    /// Returns the error of a run that does not fit the description that its client has.
+    pub(super) fn outdated() -> Self {
+        let message = "cached plan must not change result type: prepare the statement again, or set full_schema for a table \
+                       whose files differ in their types";
+        Self { is_outdated: true, ..Self::new(NOT_SUPPORTED, message) }
     }
 
     pub(super) fn fatal(self) -> Self {
@@ -41,12 +50,15 @@ impl Failure {
     /// The fields of an error or a notice.
     pub(super) fn fields(&self, severity: &str) -> Vec<(u8, String)> {
         let message: String = self.message.chars().take(MAX_MESSAGE_CHARS).collect();
-        vec![
+        let mut fields = vec![
             (b'S', severity.to_owned()),
             (b'V', severity.to_owned()),
             (b'C', self.code.to_owned()),
             (b'M', printable_lines(&message)),
-        ]
+        ];
+        // Drivers prepare a statement again if the error names the routine in which PostgreSQL raises it.
+        fields.extend(self.is_outdated.then(|| (b'R', "RevalidateCachedQuery".to_owned())));
+        fields
     }
 }
 

@@ -3,7 +3,8 @@
 //! ```text
 //!  TCP --login.rs--> wire.rs: messages --connection.rs--> script.rs, command.rs --execute.rs--> crate::sql --rows.rs, copy.rs--> wire.rs
 //!                                                                                    |
-//!                                                                        session.rs, settings.rs, lifetime.rs
+//!                                                                        session.rs, settings.rs, lifetime.rs,
+//!                                                                        prepared.rs, description.rs
 //! ```
 //!
 //! Each connection is one task. Dropping it, or the handling of a message, drops the statement that runs, which stops its work.
@@ -11,10 +12,12 @@
 mod command;
 mod connection;
 mod copy;
+mod description;
 mod execute;
 mod failure;
 mod lifetime;
 mod login;
+mod prepared;
 mod rows;
 mod script;
 mod session;
@@ -31,6 +34,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use self::failure::{Failure, Result};
+use self::prepared::WidenedDescriptions;
 use crate::access::{Access, Caller};
 use crate::connections::{KeepAliveListener, serve_connections, stop_requested};
 use crate::flight::{PortBounds, RequestBudget};
@@ -52,6 +56,7 @@ pub(crate) struct PostgresPort {
     /// The oldest first, and some that have ended. The lock guards queue operations only.
     logging_in: Mutex<VecDeque<Weak<Notify>>>,
     cancels: Semaphore,
+    widened: WidenedDescriptions,
 }
 
 /// A connection's place among the open ones, until it is dropped.
@@ -77,6 +82,7 @@ impl PostgresPort {
             stopped,
             logging_in: Mutex::default(),
             cancels: Semaphore::new(MAX_CANCELS),
+            widened: WidenedDescriptions::new(),
         })
     }
 

@@ -4,9 +4,8 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use arrow::array::timezone::Tz;
-use arrow::array::{ArrayRef, RecordBatch, StringArray};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::array::{ArrayRef, NullArray, RecordBatch, StringArray};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use flightcache_postgres::values::{Column, Value};
 use flightcache_postgres::{Scalar, Type};
 use flightcache_proto::Error;
@@ -14,7 +13,8 @@ use pgwire::messages::copy::{CopyDone, CopyOutResponse};
 use pgwire::messages::data::{FieldDescription, RowDescription};
 
 use super::copy::{BINARY_HEADER, CopyFormat};
-use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, PROTOCOL_VIOLATION, Result};
+use super::description::{DescribedColumn, Description};
+use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result};
 use super::wire::Writer;
 use crate::request::Response;
 
@@ -38,27 +38,30 @@ impl Formats {
     }
 }
 
-pub(super) fn types(schema: &Schema) -> Vec<Type> {
-    schema.fields().iter().map(|field| Type::of_field(field)).collect()
-}
-
-pub(super) fn describe(schema: &Schema, types: &[Type], formats: &Formats, writer: &mut Writer) -> Result<()> {
-    check_width(schema)?;
-    let fields = schema.fields().iter().zip(types).enumerate().map(|(at, (field, sent_as))| {
-        let modifier = if sent_as.scalar == Scalar::Numeric { Type::modifier(field.data_type()) } else { -1 };
-        let name = field.name().replace('\0', "\u{fffd}");
-        FieldDescription::new(name, 0, 0, sent_as.oid(), sent_as.bytes(), modifier, formats.is_binary(at).into())
+/// Sends a `RowDescription`.
+pub(super) fn describe(description: &Description, formats: &Formats, writer: &mut Writer) -> Result<()> {
+    check_width(description)?;
+    let fields = description.columns().iter().enumerate().map(|(at, DescribedColumn { name, sent_as, modifier, .. })| {
+        let name = name.replace('\0', "\u{fffd}");
+        FieldDescription::new(name, 0, 0, sent_as.oid(), sent_as.bytes(), *modifier, formats.is_binary(at).into())
     });
     writer.send(&RowDescription::new(fields.collect()))
 }
 
-fn check_width(schema: &Schema) -> Result<()> {
-    i16::try_from(schema.fields().len()).map(drop).map_err(|_| Failure::new(LIMIT_EXCEEDED, "a result may have 32,767 columns"))
+fn check_width(description: &Description) -> Result<()> {
+    let too_wide = |_| Failure::new(LIMIT_EXCEEDED, "a result may have 32,767 columns");
+    i16::try_from(description.columns().len()).map(drop).map_err(too_wide)
 }
 
 pub(super) struct Rows {
+    /// The columns that the statement computes.
     pub(super) schema: SchemaRef,
-    pub(super) types: Vec<Type>,
+    /// The columns that the client receives.
+    pub(super) description: Description,
+    /// The position of each described column in `schema`. A column without one is NULL.
+    positions: Vec<Option<usize>>,
+    /// The described column that could not hold a value.
+    too_narrow: Option<DescribedColumn>,
     zone: Tz,
     source: Source,
     columns: Vec<Column>,
@@ -88,10 +91,13 @@ impl Rows {
     }
 
     fn of(schema: SchemaRef, source: Source, zone: &str) -> Result<Self> {
-        check_width(&schema)?;
+        let description = Description::of(&schema);
+        check_width(&description)?;
         let zone = zone.parse().map_err(|_| Error::internal(format!("no time zone {zone}")))?;
         Ok(Self {
-            types: types(&schema),
+            description,
+            positions: (0..schema.fields().len()).map(Some).collect(),
+            too_narrow: None,
             schema,
             zone,
             source,
@@ -102,18 +108,18 @@ impl Rows {
         })
     }
 
-    /// The client decodes by the types that it was told for the statement. A parameter's value may have changed one, as NaN or NULL does.
-    /// So may the files that it chooses.
-    pub(super) fn send_as(&mut self, described: &[Type], has_parameters: bool) -> Result<()> {
-        let holds = |((told, own), field): ((&Type, &Type), &Arc<Field>)| {
-            let may_fit = told.is_text() || own.is_number() && told.is_number();
-            told == own || *field.data_type() == DataType::Null || has_parameters && may_fit
-        };
-        if described.len() != self.types.len() || !described.iter().zip(&self.types).zip(self.schema.fields()).all(holds) {
-            return Err(changed_type());
+    /// Converts the rows to the columns that the client expects. This must be called before the first row is read.
+    pub(super) fn send_as(&mut self, description: &Description, has_parameters: bool) -> Result<()> {
+        if *description != self.description {
+            self.positions = description.positions_in(&self.schema, has_parameters).ok_or_else(Failure::outdated)?;
+            self.description = description.clone();
         }
-        self.types = described.to_vec();
         Ok(())
+    }
+
+    /// Stops a statement whose rows did not fit. Returns its own columns, and the described column that was too narrow, if any.
+    pub(super) fn into_mismatch(self) -> (SchemaRef, Option<DescribedColumn>) {
+        (self.schema, self.too_narrow)
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -131,7 +137,7 @@ impl Rows {
 
     /// Sends up to `limit` rows. Returns their count.
     pub(super) async fn send(&mut self, limit: u64, formats: &Formats, writer: &mut Writer) -> Result<u64> {
-        formats.check(self.types.len())?;
+        formats.check(self.positions.len())?;
         self.each(limit, writer, |row, writer| writer.send_with(b'D', |out| row.write_fields(formats, out))).await
     }
 
@@ -142,7 +148,7 @@ impl Rows {
     /// Sends all rows, each in a message of its own.
     pub(super) async fn copy(&mut self, format: &CopyFormat, writer: &mut Writer) -> Result<u64> {
         let code = i8::from(matches!(format, CopyFormat::Binary));
-        writer.send(&CopyOutResponse::new(code, self.types.len() as i16, vec![code.into(); self.types.len()]))?;
+        writer.send(&CopyOutResponse::new(code, self.positions.len() as i16, vec![code.into(); self.positions.len()]))?;
         let count = match format {
             CopyFormat::Binary => {
                 let mut header = BINARY_HEADER;
@@ -220,8 +226,18 @@ impl Rows {
             self.source = Source::Ended;
         }
         let Some(batch) = batch else { return Ok(false) };
-        for ((field, array), told) in self.schema.fields().iter().zip(batch.columns()).zip(&self.types) {
-            let column = Column::new(field, &narrowed(array, field, *told)?, Some(self.zone))
+        for (described, position) in self.description.columns().iter().zip(&self.positions) {
+            let converted = match *position {
+                Some(position) => described.convert(self.schema.field(position), batch.column(position)),
+                None => {
+                    Some((Field::new(&described.name, DataType::Null, true), Arc::new(NullArray::new(batch.num_rows())) as _))
+                }
+            };
+            let Some((field, array)) = converted else {
+                self.too_narrow = Some(described.clone());
+                return Err(Failure::outdated());
+            };
+            let column = Column::new(&field, &array, Some(self.zone))
                 .map_err(|e| Error::invalid(format!("column {:?}: {e}", field.name())))?;
             let column = column.in_microseconds();
             if column.is_truncated && !std::mem::replace(&mut self.has_warned, true) {
@@ -244,26 +260,6 @@ pub(super) fn warn(response: &Response, sent: &mut usize, writer: &mut Writer) -
     warnings.iter().skip(std::mem::replace(sent, warnings.len())).try_for_each(|warning| writer.warn("01000", &warning.message))
 }
 
-fn changed_type() -> Failure {
-    let message = "cached plan must not change result type: prepare the statement again, or set full_schema for a table whose \
-                   files differ in their types";
-    Failure::new(NOT_SUPPORTED, message)
-}
-
-/// Numbers in the narrower type that the client was told, if that changes none of them.
-fn narrowed(array: &ArrayRef, field: &Field, told: Type) -> Result<ArrayRef> {
-    let narrow = match told.scalar {
-        _ if told.is_array || told == Type::of_field(field) || !array.data_type().is_numeric() => return Ok(Arc::clone(array)),
-        Scalar::Int2 => DataType::Int16,
-        Scalar::Int4 => DataType::Int32,
-        Scalar::Int8 => DataType::Int64,
-        Scalar::Float4 => DataType::Float32,
-        _ => return Ok(Arc::clone(array)),
-    };
-    let is_exact = |narrowed: &ArrayRef| cast(narrowed, array.data_type()).is_ok_and(|back| *back == **array);
-    cast(array, &narrow).ok().filter(is_exact).ok_or_else(changed_type)
-}
-
 struct Row<'a> {
     rows: &'a Rows,
     at: usize,
@@ -271,11 +267,12 @@ struct Row<'a> {
 
 impl Row<'_> {
     fn values(&self) -> impl ExactSizeIterator<Item = (Value<'_>, Type)> {
-        self.rows.columns.iter().zip(&self.rows.types).map(|(column, sent_as)| (column.value(self.at), *sent_as))
+        let columns = self.rows.columns.iter().zip(self.rows.description.columns());
+        columns.map(|(column, described)| (column.value(self.at), described.sent_as))
     }
 
     fn write_fields(&self, formats: &Formats, out: &mut Vec<u8>) -> Result<()> {
-        out.extend_from_slice(&(self.rows.types.len() as u16).to_be_bytes());
+        out.extend_from_slice(&(self.rows.positions.len() as u16).to_be_bytes());
         for (at, (value, sent_as)) in self.values().enumerate() {
             value.write_field(sent_as, formats.is_binary(at), out)?;
         }

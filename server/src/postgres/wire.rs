@@ -36,6 +36,8 @@ pub(super) struct Writer {
     /// Whole messages, whenever a future of this connection may be dropped.
     pub(super) buffer: Vec<u8>,
     sent: usize,
+    /// The position in `buffer` to which [`Self::retract`] returns. Flushing clears it.
+    mark: Option<usize>,
     timeout: Duration,
     /// What `client_min_messages` says for the statement that runs.
     pub(super) shows_warnings: bool,
@@ -44,7 +46,7 @@ pub(super) struct Writer {
 pub(super) fn split(stream: SecureStream, budget: &Arc<RequestBudget>, timeout: Duration) -> (Reader, Writer) {
     let (input, output) = tokio::io::split(stream);
     let reader = Reader { stream: input, buffer: BytesMut::new(), held: RequestBytes::new(budget), timeout };
-    (reader, Writer { stream: output, buffer: Vec::new(), sent: 0, timeout, shows_warnings: true })
+    (reader, Writer { stream: output, buffer: Vec::new(), sent: 0, mark: None, timeout, shows_warnings: true })
 }
 
 impl Reader {
@@ -163,12 +165,27 @@ impl Writer {
         self.send(&NoticeResponse::new(Failure::new(code, message).fields("WARNING")))
     }
 
+    /// Marks the messages that follow as ones that [`Self::retract`] may take back.
+    pub(super) fn set_mark(&mut self) {
+        self.mark = Some(self.buffer.len());
+    }
+
+    pub(super) fn clear_mark(&mut self) {
+        self.mark = None;
+    }
+
+    /// Drops the messages after the mark. Returns `false` if there is no mark.
+    pub(super) fn retract(&mut self) -> bool {
+        self.mark.take().map(|mark| self.buffer.truncate(mark)).is_some()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.buffer.len() >= WRITE_BYTES
     }
 
     /// Waits until the client has taken all. Dropping the future loses nothing.
     pub(super) async fn flush(&mut self) -> Result<()> {
+        self.clear_mark();
         let timed_out = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
         while self.sent < self.buffer.len() {
             match tokio::time::timeout(self.timeout, self.stream.write(&self.buffer[self.sent..])).await.map_err(timed_out)?? {

@@ -7,10 +7,11 @@
 //! 4. [`Request::announce`] writes an audit line before the first row leaves. An `AnswerReport` writes the one at the end.
 //!
 //! `response.rs` takes a statement through these steps for the doors that encode rows themselves.
-//! `span.rs` ends a request's span.
+//! `span.rs` ends a request's span. `described.rs` fits rows to the description that a client received earlier.
 //!
 //! Tests: `ci/tests/test_requests.py`.
 
+mod described;
 mod renewal;
 mod response;
 mod span;
@@ -22,6 +23,7 @@ use flightcache_proto::{Error, ErrorKind};
 use http::HeaderMap;
 use tokio::time::Instant;
 
+pub(crate) use self::described::{cast_exactly, positions_by_name};
 pub(crate) use self::response::Response;
 pub(crate) use self::span::RequestSpan;
 use crate::access::{Access, Caller};

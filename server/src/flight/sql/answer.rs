@@ -11,6 +11,7 @@ use futures::{FutureExt as _, StreamExt as _};
 
 use super::super::encode::Encoder;
 use super::super::message::Message;
+use super::announced::AnnouncedColumns;
 use super::driver_types::{Types, converted};
 use super::{command, in_session_of, metadata, unsupported};
 use crate::access::Caller;
@@ -31,13 +32,15 @@ pub(in super::super) async fn open(
         Command::TicketStatementQuery(statement) => {
             let handle = Handle::parse(&statement.statement_handle)?;
             let types = if handle.has_driver_types { Types::OfDrivers } else { Types::Exact };
-            run(sql, handle, types, &in_session_of(&statement.statement_handle, caller)?, meter).await?
+            let announced = AnnouncedColumns::in_ticket(&statement.statement_handle)?;
+            run(sql, handle, types, &announced, &in_session_of(&statement.statement_handle, caller)?, meter).await?
         }
         Command::CommandStatementQuery(statement) => {
-            run(sql, Handle::of(&statement.query), Types::OfDrivers, caller, meter).await?
+            run(sql, Handle::of(&statement.query), Types::OfDrivers, &AnnouncedColumns::default(), caller, meter).await?
         }
         Command::CommandPreparedStatementQuery(prepared) => {
-            run(sql, Handle::parse(&prepared.prepared_statement_handle)?, Types::OfDrivers, caller, meter).await?
+            let handle = Handle::parse(&prepared.prepared_statement_handle)?;
+            run(sql, handle, Types::OfDrivers, &AnnouncedColumns::default(), caller, meter).await?
         }
         other => {
             let batch = metadata::batch(sql, other, caller).await?.ok_or_else(|| unsupported(other))?;
@@ -114,12 +117,13 @@ async fn run(
     sql: &Arc<Sql>,
     handle: Handle,
     types: Types,
+    announced: &AnnouncedColumns,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<(String, StatementStream)> {
     let text = handle.sql.clone();
     caller.asks(&text, "");
-    let mut answer = sql.run(handle, caller, meter).await?;
+    let mut answer = announced.fit(sql.run(handle, caller, meter).await?)?;
     if types == Types::OfDrivers {
         answer.schema = types.schema(&answer.schema);
         answer.batches = converted(answer.batches, Arc::clone(&answer.schema));

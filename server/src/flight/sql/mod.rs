@@ -4,6 +4,7 @@
 //! any server answers any of them. Answers have the types that drivers know (`driver_types.rs`), and say what their columns are (`column_metadata.rs`).
 
 mod actions;
+mod announced;
 mod answer;
 mod column_metadata;
 mod driver_types;
@@ -30,6 +31,7 @@ pub(super) use answer::{messages, open};
 pub(super) use driver_types::Types;
 pub(super) use put::{put, put_without_writing};
 
+use self::announced::AnnouncedColumns;
 use super::encode::encapsulated_schema;
 use super::service::endpoint;
 use super::session_cookie::{parse_settings, settings_text};
@@ -100,14 +102,15 @@ pub(super) async fn info(
     meter: &Arc<ScanMeter>,
 ) -> Result<FlightInfo> {
     let types = accepted.types;
-    let (schema, handle, is_write) = plan(sql, &descriptor.cmd, types, true, caller, meter).await?;
+    let Planned { schema, announced, handle, is_write } = plan(sql, &descriptor.cmd, types, true, caller, meter).await?;
+    let announced = announced.encode_to_vec();
     // A `SET` that came without a session may find one when it is run: this response offers a cookie.
     let session = (caller.session().is_some() || is_write || !schema.fields().is_empty()).then(|| {
         let settings = settings_text(caller.time_zone().ok().flatten().as_deref(), caller.postgres().is_some());
         TicketSession { settings: Some(settings) }.encode_to_vec()
     });
     let ticket = |handle: &Handle| -> Bytes {
-        let statement_handle = [handle.encode_to_vec(), session.clone().unwrap_or_default()].concat().into();
+        let statement_handle = [handle.encode_to_vec(), announced.clone(), session.clone().unwrap_or_default()].concat().into();
         TicketStatementQuery { statement_handle }.as_any().encode_to_vec().into()
     };
     let mut endpoints = Vec::new();
@@ -148,11 +151,20 @@ pub(super) async fn schema(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<SchemaResult> {
-    let (schema, ..) = plan(sql, &descriptor.cmd, types, false, caller, meter).await?;
+    let Planned { schema, .. } = plan(sql, &descriptor.cmd, types, false, caller, meter).await?;
     Ok(SchemaResult { schema: encapsulated_schema(&schema)? })
 }
 
-/// The schema of a command's answer, its handle if it is a statement, and whether running that writes rows.
+/// A command that was planned, and not run.
+struct Planned {
+    /// The schema of its result, in the types that the client receives.
+    schema: Arc<Schema>,
+    announced: AnnouncedColumns,
+    /// `None` for a command that asks for metadata.
+    handle: Option<Handle>,
+    is_write: bool,
+}
+
 async fn plan(
     sql: &Arc<Sql>,
     bytes: &Bytes,
@@ -160,10 +172,10 @@ async fn plan(
     needs_values: bool,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
-) -> Result<(Arc<Schema>, Option<Handle>, bool)> {
+) -> Result<Planned> {
     let command = command(bytes)?;
     if let Some(schema) = metadata::schema(&command) {
-        return Ok((schema, None, false));
+        return Ok(Planned { schema, announced: AnnouncedColumns::default(), handle: None, is_write: false });
     }
     let handle = match &command {
         Command::CommandStatementQuery(statement) => Handle::of(&statement.query),
@@ -172,7 +184,11 @@ async fn plan(
     };
     caller.asks(&handle.sql, "");
     let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, needs_values, caller, meter).await?;
-    Ok((types.schema(&schema), Some(Handle { has_driver_types: types == Types::OfDrivers, ..handle }), is_write))
+    let handle = Some(Handle { has_driver_types: types == Types::OfDrivers, ..handle });
+    // A write must not fail after it has taken effect.
+    let announced =
+        if is_write || schema.fields().is_empty() { AnnouncedColumns::default() } else { AnnouncedColumns::of(&schema) };
+    Ok(Planned { schema: types.schema(&schema), announced, handle, is_write })
 }
 
 #[cfg(test)]
