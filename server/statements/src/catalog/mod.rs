@@ -9,7 +9,7 @@ mod show;
 mod system;
 mod system_activity;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::ResolvedTableReference;
@@ -34,11 +34,13 @@ pub(crate) struct StatementCatalog {
     pub(crate) activity: Activity,
     /// What `pg_catalog` shows, once the statement has asked.
     listing: Arc<OnceCell<Arc<Listing>>>,
+    /// The result of [`Self::has_default_scope`].
+    has_default_scope: Arc<OnceLock<bool>>,
 }
 
 impl StatementCatalog {
     pub(crate) fn new(tables: Arc<Tables>, activity: Activity) -> Self {
-        Self { tables, activity, listing: Arc::default() }
+        Self { tables, activity, listing: Arc::default(), has_default_scope: Arc::default() }
     }
 }
 

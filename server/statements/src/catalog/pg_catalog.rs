@@ -65,13 +65,26 @@ impl StatementCatalog {
     }
 
     pub(crate) fn scope(&self) -> Scope {
-        let Names { registry, caller, .. } = &self.tables.names;
-        caller.postgres().map_or_else(default_scope, |session| Scope {
+        self.tables.names.caller.postgres().map_or_else(default_scope, |session| Scope {
             database: session.database.clone(),
             search_path: session.search_path.clone(),
-            is_default: session.database == CATALOG
+            is_default: self.has_default_scope(),
+        })
+    }
+
+    /// Returns whether the statement looks for unqualified names in `public` alone. That holds as long as no other schema of the
+    /// search path exists. The result stays the same for one statement, even if that statement discovers such a schema.
+    pub(crate) fn has_default_scope(&self) -> bool {
+        *self.has_default_scope.get_or_init(|| self.has_default_scope_now())
+    }
+
+    /// Returns what [`Self::has_default_scope`] would return for a statement that begins now.
+    pub(crate) fn has_default_scope_now(&self) -> bool {
+        let Names { registry, caller, .. } = &self.tables.names;
+        caller.postgres().is_none_or(|session| {
+            session.database == CATALOG
                 && session.search_path.iter().any(|schema| schema == SCHEMA)
-                && !session.search_path.iter().any(|schema| registry.has_schema(schema, caller)),
+                && !session.search_path.iter().any(|schema| registry.has_schema(schema, caller))
         })
     }
 

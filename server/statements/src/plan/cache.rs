@@ -28,6 +28,8 @@ type Key = (String, [Option<Vec<u8>>; 2], String);
 pub(crate) struct CachedStatement {
     pub(super) analysed: Arc<AnalysedStatement>,
     pub(super) views: Arc<UsedViews>,
+    /// Its unqualified names were taken to be in `public`, and not looked up along a search path.
+    pub(super) has_default_scope: bool,
     pub(super) files: FileChoice,
     /// What the needs of `files` were derived from.
     pub(super) needs_key: Option<NeedsKey>,

@@ -197,7 +197,15 @@ impl Planner {
                 (Arc::new(analyse(&request, parsed, &text, Grammar::Own, &scope, now).await?), scope)
             }
             Query::Parsed(_, text, _) | Query::Shaped(_, text, _) | Query::Analysed(_, text) => {
-                FileSearch { request, query, text, context, now, scope }.run(opening.has_all_files).await?
+                let search = |scope| FileSearch { request, query, text, context: context.clone(), now, scope };
+                let had_default_scope = scope.catalog.has_default_scope();
+                let found = search(Arc::clone(&scope)).run(opening.has_all_files).await;
+                // The search for an unknown table may have discovered a schema of the search path.
+                if had_default_scope && !scope.catalog.has_default_scope_now() {
+                    Box::pin(search(self.scope(request, opening.arrived_at)).run(opening.has_all_files)).await?
+                } else {
+                    found?
+                }
             }
         };
         scope.urls().iter().for_each(|url| meter.reads(url));
@@ -252,7 +260,13 @@ pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) 
 impl CachedStatement {
     fn new(analysed: AnalysedStatement, request: &StatementRequest, text: &Text, scope: &StatementScope) -> Result<Self> {
         let analysed = Arc::new(analysed.shareable(request, text, scope).map_err(|error| from_datafusion(&error))?);
-        Ok(Self { analysed, views: Arc::new(scope.tables.names.views()), files: FileChoice::default(), needs_key: None })
+        Ok(Self {
+            analysed,
+            views: Arc::new(scope.tables.names.views()),
+            has_default_scope: scope.catalog.has_default_scope(),
+            files: FileChoice::default(),
+            needs_key: None,
+        })
     }
 
     /// Caches it, if other requests can use it.
@@ -267,12 +281,13 @@ impl CachedStatement {
     /// Whether other requests can use it, if it was analysed in `scope`.
     fn is_shared_in(&self, scope: &StatementScope) -> bool {
         // On a search path, a view may be hidden by one that only another caller sees.
-        self.analysed.is_shared() && (self.views.is_empty() || scope.catalog.scope().is_default)
+        self.analysed.is_shared() && (self.views.is_empty() || scope.catalog.has_default_scope())
     }
 
-    /// Opens its tables for another request. Returns whether those and its views are as it was analysed with.
+    /// Opens its tables for another request. Returns whether those, its views and the lookup of names are as in its analysis.
     async fn holds_for(&self, resolver: &NameResolver) -> Result<bool> {
-        Ok(resolver.scope.tables.names.has_views(&self.views)
+        Ok(resolver.scope.catalog.has_default_scope() == self.has_default_scope
+            && resolver.scope.tables.names.has_views(&self.views)
             && self.analysed.holds_for(resolver).await.map_err(|error| from_datafusion(&error))?)
     }
 }
