@@ -225,3 +225,28 @@ def test_the_benchmark_finds_the_same_rows_and_reports_each_case(sides):
     command = [sys.executable, ROOT / "benches/postgres.py", BIN / "flightcache-server", sides.reference, *sizes]
     printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
     assert printed.count(" ms |") == 12 and "5 idle connections take" in printed, printed
+
+
+def test_operators_take_parameters_and_uuids_keep_their_type(sides):
+    owner = TYPES["id"][2]
+    documents = """(VALUES ('{"n": 9, "a": [1]}'::jsonb), ('{"s": "x"}'::jsonb)) v(meta)"""
+    calls = [
+        *((f"SELECT {test} FROM {documents}", value) for test, value in [
+            ("meta ? $1", "n"), ("meta?$1", "s"), ("meta?|$1", ["n", "z"]), ("meta ?& $1", ["n", "a"]), ("meta->$1", "n"), ("meta->>$1", "s"),
+            ("meta#>$1", ["a", "0"]), ("meta#>>$1", ["n"]), ("meta@>$1", '{"n": 9}'), ("$1<@meta", '{"s": "x"}'), ("meta-$1::text", "a"),
+            ("meta - $1", "a"), ("meta || $1", '{"z": 1}'), ("meta->'n' > $1", "10"), ("meta->'a'->$1::int", 0), ("$1::jsonb ? 'n'", '{"n": 1}'),
+        ]),
+        ("SELECT coalesce(id, id), CASE WHEN k = 1 THEN id END::text FROM types WHERE nullif(id, NULL) = $1", owner),
+        ("SELECT coalesce(id, $1) FROM types ORDER BY k", owner),
+        ("SELECT k FROM types WHERE greatest(id, id) = ANY ($1)", [owner]),
+        ("SELECT * FROM unnest($1::uuid[])", [owner]),
+    ]
+
+    async def call(url):
+        connection = await asyncpg.connect(url)
+        try:
+            return {sql: [tuple(row) for row in await connection.fetch(sql, value)] for sql, value in calls}
+        finally:
+            await connection.close()
+
+    sides.agree(lambda url: asyncio.run(call(url)))

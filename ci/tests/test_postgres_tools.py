@@ -315,3 +315,49 @@ def test_a_users_table_comes_before_a_later_table_of_the_catalog(sides):
             connection.execute("DROP VIEW over_locks")
             connection.execute("DROP VIEW pg_locks")
     assert found == [[(7,)], [(7,)], []]
+
+
+def test_rails_connects_and_loads_its_types(sides):
+    """The statements follow those of ActiveRecord 6.1."""
+    settings = ["SET client_min_messages TO 'warning'", "SET standard_conforming_strings = on", "SET intervalstyle = iso_8601", "SET SESSION timezone TO 'UTC'"]
+    types = """SELECT t.oid, t.typname, t.typelem, t.typdelim, t.typinput, r.rngsubtype, t.typtype, t.typbasetype FROM pg_type as t
+        LEFT JOIN pg_range as r ON oid = rngtypid WHERE t.typname IN ('int4', 'uuid') OR t.typinput = 'array_in(cstring,oid,integer)'::regprocedure"""
+
+    def call(url):
+        with psycopg.connect(url, autocommit=True) as connection:
+            tags = [connection.execute(sql).statusmessage for sql in settings]
+            found = {row[1]: row for row in connection.execute(types)}
+            shown = connection.execute("SELECT 'pg_catalog.array_in(cstring,oid,integer)'::regprocedure::text").fetchall()
+            return tags, [found[name] for name in ("int4", "_int4", "uuid", "_uuid")], "text" in found, shown
+
+    sides.agree(call)
+
+
+def test_intervals_are_written_in_the_style_of_the_connection(sides):
+    spans = "'0', '1 year 2 mons 3 days 04:05:06.789', '-14 mons', '-1 day +02:00', '1 day -00:00:00.000001', '100 hours', '-90.5 seconds', 'P-1Y-2M3DT-4H'"
+    queries = [
+        f"SELECT i, i::text, 'in ' || i, concat(i), to_json(i), ARRAY[i], ARRAY[i]::text[], i::text::interval FROM unnest(ARRAY[{spans}]::interval[]) i",
+        "SELECT span, span::text, row_to_json(t) FROM (SELECT span FROM types WHERE k = 1) t",
+        "SELECT * FROM span_texts",
+    ]
+
+    def call(url):
+        found = []
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.execute("CREATE VIEW span_texts AS SELECT span::text AS span FROM types WHERE k = 1")
+            for setting in ("RESET intervalstyle", "SET IntervalStyle = 'ISO_8601'", "SET intervalstyle TO DEFAULT"):
+                connection.execute(setting)
+                found.append(connection.info.parameter_status("IntervalStyle"))
+                # The second run may reuse the plan and the result of the first.
+                for sql in queries * 2:
+                    result = connection.pgconn.exec_(sql.encode())
+                    assert not result.error_message
+                    found.append([[result.get_value(row, at) for at in range(result.nfields)] for row in range(result.ntuples)])
+                with connection.cursor().copy("COPY (SELECT span FROM types ORDER BY k) TO STDOUT") as copy:
+                    found.append([bytes(line) for line in copy])
+            connection.execute("DROP VIEW span_texts")
+        return found
+
+    sides.agree(call)
+    with psycopg.connect(sides.ours) as connection, pytest.raises(psycopg.errors.FeatureNotSupported, match="postgres or iso_8601"):
+        connection.execute("SET intervalstyle = sql_standard")

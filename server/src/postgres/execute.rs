@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flightcache_statements::settings::interval_style;
 use flightcache_statements::{Assignment, Handle, SessionStatement, Snapshots};
 use pgwire::messages::data::NoData;
 use pgwire::messages::extendedquery::PortalSuspended;
@@ -141,7 +142,7 @@ impl Connection {
     async fn start_query(&mut self, sql: &str, text: &str) -> Result<Rows> {
         let caller = self.session.reader(&self.registration.port, false)?;
         let response = self.response(caller.clone(), text).start(Handle::of(sql)).await?;
-        Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"))
+        Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"), interval_style(&caller))
     }
 
     /// Starts a portal that returns rows, unless it runs already. With `is_describing`, the client gets its description next.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::array::timezone::Tz;
 use arrow::array::{ArrayRef, NullArray, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, SchemaRef};
-use flightcache_postgres::values::{Column, Value};
+use flightcache_postgres::values::{Column, IntervalStyle, Value};
 use flightcache_postgres::{Scalar, Type};
 use flightcache_proto::Error;
 use pgwire::messages::copy::{CopyDone, CopyOutResponse};
@@ -63,6 +63,7 @@ pub(super) struct Rows {
     /// The described column that could not hold a value.
     too_narrow: Option<DescribedColumn>,
     zone: Tz,
+    interval_style: IntervalStyle,
     source: Source,
     columns: Vec<Column>,
     /// Those of the columns' rows that are not sent yet.
@@ -80,8 +81,8 @@ enum Source {
 }
 
 impl Rows {
-    pub(super) fn new(response: Response, zone: &str) -> Result<Self> {
-        Self::of(Arc::clone(&response.schema), Source::Running(Box::new(response)), zone)
+    pub(super) fn new(response: Response, zone: &str, interval_style: IntervalStyle) -> Result<Self> {
+        Ok(Self { interval_style, ..Self::of(Arc::clone(&response.schema), Source::Running(Box::new(response)), zone)? })
     }
 
     pub(super) fn of_texts(columns: Vec<(&str, Vec<&str>)>) -> Result<Self> {
@@ -100,6 +101,7 @@ impl Rows {
             too_narrow: None,
             schema,
             zone,
+            interval_style: IntervalStyle::Postgres,
             source,
             columns: Vec::new(),
             left: 0..0,
@@ -239,7 +241,8 @@ impl Rows {
             };
             let column = Column::new(&field, &array, Some(self.zone))
                 .map_err(|e| Error::invalid(format!("column {:?}: {e}", field.name())))?;
-            let column = column.in_microseconds();
+            let mut column = column.in_microseconds();
+            column.set_interval_style(self.interval_style);
             if column.is_truncated && !std::mem::replace(&mut self.has_warned, true) {
                 let message = format!(
                     "column {:?} has nanoseconds, and PostgreSQL's types have microseconds: cast it to text for all digits",

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use flightcache_statements::Assignment;
 use flightcache_statements::settings::{
-    DEFAULT_ISOLATION, DEFAULT_READ_ONLY, ISOLATION, READ_ONLY, SETTINGS, STATEMENT_TIMEOUT, Setting, TIME_ZONE, Takes,
-    postgres_time_zone, postgres_version,
+    DEFAULT_ISOLATION, DEFAULT_READ_ONLY, INTERVAL_STYLE, ISOLATION, READ_ONLY, SETTINGS, STATEMENT_TIMEOUT, Setting, TIME_ZONE,
+    Takes, postgres_time_zone, postgres_version,
 };
 
 use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
@@ -20,7 +20,7 @@ pub(super) const REPORTED: [&str; 13] = [
     DEFAULT_READ_ONLY,
     "in_hot_standby",
     "integer_datetimes",
-    "IntervalStyle",
+    INTERVAL_STYLE,
     "is_superuser",
     "server_encoding",
     "server_version",
@@ -198,6 +198,10 @@ fn checked(name: &str, value: &str) -> Result<(String, String)> {
         })?,
         Takes::Only(_) => setting.canonical(value).map(str::to_owned).ok_or_else(|| {
             Failure::new(NOT_SUPPORTED, format!("parameter \"{name}\" is \"{default}\", and cannot be \"{value:.100}\""))
+        })?,
+        Takes::OneOf(list) => setting.canonical(value).map(str::to_owned).ok_or_else(|| {
+            let choices = list.replace(' ', " or ");
+            Failure::new(NOT_SUPPORTED, format!("parameter \"{name}\" can be {choices}, but not \"{value:.100}\""))
         })?,
         Takes::Zone => match postgres_time_zone(value).map_err(|_| invalid())? {
             named if named.eq_ignore_ascii_case(value) && !named.starts_with(['+', '-']) => named.to_string(),

@@ -41,7 +41,7 @@ pub use self::syntax::{
     IF_VOLATILE, JSON_ROWS, ROW_COLUMN, is_own_table_function, json_table_function, series_function, unnest_json,
 };
 pub use self::text::{Text, TokenStream, for_each_token, token_bytes};
-pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, question_operators, standard_tokens};
+pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, json_operators, standard_tokens};
 
 /// Begins the context that labels an error with its cause. `flightcache_frontend::error` reads it.
 pub const CAUSE_LABEL: &str = "cause: ";

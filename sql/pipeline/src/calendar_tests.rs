@@ -19,7 +19,7 @@ async fn planned(sql: &str, is_postgres: bool) -> (SessionState, LogicalPlan) {
     if is_postgres {
         flightcache_functions::set_time_zone(&mut state, "UTC").unwrap();
         let scope = flightcache_postgres::Scope { database: String::new(), search_path: Vec::new(), is_default: true };
-        flightcache_postgres::use_dialect(&mut state, scope).unwrap();
+        flightcache_postgres::use_dialect(&mut state, scope, flightcache_postgres::IntervalStyle::Postgres).unwrap();
     }
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap();
     let statement = parse_statements(tokens, &GenericDialect {}).unwrap().pop_front().unwrap();

@@ -10,7 +10,8 @@
 //! | `Planner` | [`flightcache_postgres::use_dialect`] | that dialect | next |
 //! | `WideDividends` | `frontend/src/identifiers/mod.rs` | a wide dividend, found in its first plan | last |
 //!
-//! The time zone also appends a rewrite to [`syntax_rewrites`], and the `PostgreSQL` dialect puts one before them.
+//! The time zone also appends a rewrite to [`syntax_rewrites`], and the `PostgreSQL` dialect puts one before them. That
+//! dialect also rewrites the planner's result, so that `json` is compared by value.
 //!
 //! `DataFusion`'s rules are named by their types, so one that is renamed does not compile. `tests.rs` fails if it gains or moves
 //! one.

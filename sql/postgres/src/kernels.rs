@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, internal_err};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{
-    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 use flightcache_datafusion::calendar::scale_interval;
 use flightcache_frontend::error::{Because as _, Cause};
@@ -19,13 +19,13 @@ use crate::catalog::oid_of_function;
 use crate::names::{quote_literal, quote_name, split_names};
 use crate::patterns;
 use crate::types::{INTERVAL, Scalar, Type};
-use crate::values::{self, Column, Numbers, Value};
+use crate::values::{self, Column, IntervalStyle, Numbers, Value};
 
 type Compute = dyn Fn(&[ArrayRef], &[FieldRef]) -> Result<ArrayRef> + Send + Sync;
 
-/// `(value, NULL of the wanted type, zone)`: converts a value by way of its text.
+/// `(value, NULL of the wanted type, zone[, reading])`: converts a value by way of its text. See [`first_argument`].
 pub(crate) static CONVERT: LazyLock<ScalarUDF> = LazyLock::new(|| function("_pg_convert", None, Volatility::Immutable, convert));
-/// `(value, NULL of JSON, zone)`
+/// `(value, NULL of JSON, zone[, reading])`
 pub(crate) static TO_JSON: LazyLock<ScalarUDF> = LazyLock::new(|| function("_pg_to_json", None, Volatility::Immutable, to_json));
 /// `(interval, factor, divisor)`
 pub(crate) static SCALE: LazyLock<ScalarUDF> =
@@ -158,8 +158,11 @@ fn function(
     volatility: Volatility,
     compute: impl Fn(&[ArrayRef], &[FieldRef]) -> Result<ArrayRef> + Send + Sync + 'static,
 ) -> ScalarUDF {
-    let takes_three = returns.is_none() || returns == Some(INTERVAL);
-    let signature = if takes_three { Signature::any(3, volatility) } else { Signature::variadic_any(volatility) };
+    let signature = match returns {
+        None => Signature::one_of(vec![TypeSignature::Any(3), TypeSignature::Any(4)], volatility),
+        Some(INTERVAL) => Signature::any(3, volatility),
+        Some(_) => Signature::variadic_any(volatility),
+    };
     ScalarUDF::new_from_impl(Kernel { name, signature, returns, compute: Arc::new(compute) })
 }
 
@@ -219,14 +222,24 @@ impl ScalarUDFImpl for Kernel {
     }
 }
 
-/// The first argument, with its instants in the zone that the third one names.
-fn in_zone(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<(Column, Arc<str>)> {
-    let zone: Arc<str> = ScalarValue::try_from_array(&arguments[2], 0)?.to_string().into();
-    Ok((Column::new(&fields[0], &arguments[0], Some(zone.parse()?))?, zone))
+/// Returns the first argument, with its instants in the zone that the third argument names, and that zone.
+///
+/// A fourth argument is an interval style, or else the name of the value's type. The plan has to name the type `uuid`, because
+/// the optimizer and other nodes keep only the bytes of a computed UUID.
+fn first_argument(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<(Column, Arc<str>)> {
+    let text = |argument: &ArrayRef| ScalarValue::try_from_array(argument, 0).map(|value| value.to_string());
+    let zone: Arc<str> = text(&arguments[2])?.into();
+    let reading = arguments.get(3).map(text).transpose()?.unwrap_or_default();
+    let mut column = match Type::of_name(&reading).map(|named| named.field(&zone)) {
+        Some(field) => Column::new(&field, &cast(&arguments[0], field.data_type())?, None)?,
+        None => Column::new(&fields[0], &arguments[0], Some(zone.parse()?))?,
+    };
+    column.set_interval_style(IntervalStyle::of_setting(&reading));
+    Ok((column, zone))
 }
 
 fn convert(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
-    let (column, zone) = in_zone(arguments, fields)?;
+    let (column, zone) = first_argument(arguments, fields)?;
     let from = Type::of_field(&fields[0]);
     let to = Type::of_field(&fields[1]);
     let texts = (0..arguments[0].len()).map(|row| match column.value(row) {
@@ -258,7 +271,7 @@ fn without_exponent(text: String, zone: &Arc<str>) -> String {
 }
 
 fn to_json(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
-    let (column, _) = in_zone(arguments, fields)?;
+    let (column, _) = first_argument(arguments, fields)?;
     let json = |row| {
         let value = Some(column.value(row)).filter(|value| !matches!(value, Value::Null))?;
         let mut text = Vec::new();
@@ -274,7 +287,7 @@ fn scale(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
     let divisors = cast(&arguments[2], &DataType::Float64)?;
     let numbers = factors.as_primitive::<Float64Type>().iter().zip(divisors.as_primitive::<Float64Type>());
     let scaled = numbers.enumerate().map(|(row, numbers)| match (intervals.value(row), numbers) {
-        (Value::Interval(interval), (Some(factor), Some(divisor))) => {
+        (Value::Interval(interval, _), (Some(factor), Some(divisor))) => {
             scale_interval([interval.months, interval.days, interval.nanoseconds], factor, divisor).map(Some)
         }
         _ => Ok(None),

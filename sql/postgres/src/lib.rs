@@ -27,12 +27,13 @@ use datafusion::common::Result;
 use datafusion::common::config::Dialect;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::prelude::SessionConfig;
-use flightcache_frontend::identifiers::DialectRewrite;
+use flightcache_frontend::identifiers::{DialectRewrite, PlanRewrite};
 
 pub use self::kernels::{register, text_function};
 pub use self::names::{offset_of_posix_zone, quote_literal, quote_name, split_names};
 pub use self::syntax::{SCHEMA_SEPARATOR, Scope};
 pub use self::types::{Scalar, Type};
+pub use self::values::IntervalStyle;
 
 /// The release whose behaviour is followed.
 pub const VERSION: &str = "15.0";
@@ -41,13 +42,14 @@ pub const VERSION: &str = "15.0";
 pub static STARTED: LazyLock<DateTime<Utc>> = LazyLock::new(Utc::now);
 
 /// Has a copy of a session plan its statement as `PostgreSQL` reads it. The session must have a time zone, and the functions of [`register`].
-pub fn use_dialect(state: &mut SessionState, scope: Scope) -> Result<()> {
+pub fn use_dialect(state: &mut SessionState, scope: Scope, interval_style: IntervalStyle) -> Result<()> {
     let options = state.config_mut().options_mut();
     options.sql_parser.dialect = Dialect::PostgreSQL;
     options.sql_parser.parse_float_as_decimal = true;
     let zone = options.execution.time_zone.as_deref().unwrap_or("UTC").into();
     set_scope(state.config_mut(), scope);
-    state.register_expr_planner(Arc::new(planner::Planner { zone }))
+    state.config_mut().set_extension(Arc::new(PlanRewrite(planner::compare_json_by_value)));
+    state.register_expr_planner(Arc::new(planner::Planner { zone, interval_style }))
 }
 
 /// Gives a session of [`use_dialect`] another scope.

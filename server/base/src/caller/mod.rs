@@ -127,7 +127,8 @@ impl Caller {
     /// All of the session that a statement's plan depends on. Fails if the session was lost.
     pub fn plan_context(&self) -> Result<String> {
         let names = self.postgres().map(|session| (&session.database, &session.search_path));
-        Ok(format!("{:?} {names:?}", self.time_zone()?))
+        let interval_style = self.postgres().and_then(|session| session.settings.get("IntervalStyle"));
+        Ok(format!("{:?} {names:?} {interval_style:?}", self.time_zone()?))
     }
 
     /// The caller's state on the request's connection.

@@ -45,7 +45,7 @@ impl Dependencies {
         on_large_stack(|| {
             let states = SessionStates::new(config, &Arc::default())?;
             let mut postgres = states.base().clone();
-            flightcache_postgres::use_dialect(&mut postgres, default_scope())
+            flightcache_postgres::use_dialect(&mut postgres, default_scope(), flightcache_postgres::IntervalStyle::Postgres)
                 .map_err(|e| Error::internal(e.strip_backtrace()))?;
             Ok(statements.iter().map(|statement| Self::of(statement, states.base(), &postgres)).collect())
         })?

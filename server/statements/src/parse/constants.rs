@@ -6,7 +6,8 @@
 use arrow::datatypes::Field;
 use datafusion::common::ParamValues;
 use datafusion::sql::sqlparser::tokenizer::Token;
-use flightcache_dialect::{Text, question_operators, token_bytes};
+use flightcache_dialect::parameters::check_value_count;
+use flightcache_dialect::{Text, json_operators, token_bytes};
 use flightcache_postgres::values::Column;
 use flightcache_postgres::{Scalar, Type, quote_literal};
 use flightcache_proto::Error;
@@ -21,7 +22,8 @@ pub(crate) fn with_values(sql: &str, values: &ParamValues) -> Result<String> {
         return Err(Error::invalid("a statement with parameters takes no /*! … */ comment in this dialect").into());
     }
     let mut tokens = checked_tokens(&Text::new(sql))?.into_owned();
-    question_operators(&mut tokens);
+    json_operators(&mut tokens);
+    check_value_count(&tokens, values).map_err(|error| from_datafusion(&error))?;
     flightcache_frontend::number_placeholders(&mut tokens);
     let mut text = String::new();
     let mut copied = 0;

@@ -120,7 +120,9 @@ impl StatementScope {
         now: DateTime<Utc>,
         nodes: usize,
     ) -> Result<StatementState> {
-        let mut state = self.planner.sessions.of_statement(spilling, now, nodes, self.caller().time_zone()?, grammar)?;
+        let interval_style = crate::request::settings::interval_style(self.caller());
+        let mut state =
+            self.planner.sessions.of_statement(spilling, now, nodes, self.caller().time_zone()?, interval_style, grammar)?;
         // A writer could otherwise disable a granted view's filter by adding a column `current_user` to its table.
         if self.tables.names.is_of_owner {
             state.config_mut().set_extension(Arc::new(KeywordsAreCalls));

@@ -13,6 +13,7 @@ use datafusion::prelude::SessionConfig;
 use flightcache_base::opaque::Opaque;
 use flightcache_guard::exempt;
 use flightcache_pipeline::{OperatorMemory, Profile};
+use flightcache_postgres::IntervalStyle;
 use flightcache_proto::{Error, Result};
 
 use super::folded_values::FoldedValues;
@@ -62,6 +63,7 @@ pub(crate) struct SessionStates {
 struct Kind {
     spills: bool,
     zone: Option<Arc<str>>,
+    interval_style: IntervalStyle,
     grammar: Grammar,
 }
 
@@ -160,9 +162,10 @@ impl SessionStates {
         now: DateTime<Utc>,
         nodes: usize,
         zone: Option<Arc<str>>,
+        interval_style: IntervalStyle,
         grammar: Grammar,
     ) -> Result<StatementState> {
-        let mut copy = self.copy(Kind { spills: spilling != Spilling::AsEstimated, zone, grammar })?;
+        let mut copy = self.copy(Kind { spills: spilling != Spilling::AsEstimated, zone, interval_style, grammar })?;
         let state = &mut copy.state;
         if spilling == Spilling::InFewPartitions {
             *state.config_mut() = state.config().clone().with_target_partitions(FEW_PARTITIONS).with_batch_size(SMALL_BATCH_ROWS);
@@ -190,7 +193,8 @@ impl SessionStates {
                 .map_err(|e| Error::internal(e.strip_backtrace()))?;
         }
         if kind.grammar == Grammar::Postgres {
-            flightcache_postgres::use_dialect(&mut state, default_scope()).map_err(|e| Error::internal(e.strip_backtrace()))?;
+            flightcache_postgres::use_dialect(&mut state, default_scope(), kind.interval_style)
+                .map_err(|e| Error::internal(e.strip_backtrace()))?;
         }
         Ok(StateCopy { config: state.config().clone(), state, kind })
     }

@@ -9,14 +9,15 @@ use std::sync::Arc;
 
 use flightcache_base::caller::{Caller, PostgresSession, Session, SessionState};
 use flightcache_base::telemetry::log::excerpt;
-use flightcache_postgres::offset_of_posix_zone;
+use flightcache_postgres::{IntervalStyle, offset_of_posix_zone};
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use self::Takes::{Anything, Boolean, Isolation, Only, SearchPath, Time, Zone};
+use self::Takes::{Anything, Boolean, Isolation, OneOf, Only, SearchPath, Time, Zone};
 use super::error::from_datafusion;
 use crate::{CATALOG, SCHEMA};
 
 pub const TIME_ZONE: &str = "TimeZone";
+pub const INTERVAL_STYLE: &str = "IntervalStyle";
 pub const DIALECT: &str = "dialect";
 pub const SEARCH_PATH: &str = "search_path";
 pub const READ_ONLY: &str = "transaction_read_only";
@@ -40,6 +41,8 @@ pub enum Takes {
     Anything,
     /// Only words of this list, which all mean the same.
     Only(&'static str),
+    /// One word of this list. Each word has its own meaning.
+    OneOf(&'static str),
     Boolean,
     Isolation,
     SearchPath,
@@ -101,7 +104,7 @@ pub static SETTINGS: [Setting; 39] = [
     of_postgres("application_name", "", Anything),
     of_postgres("client_min_messages", "notice", Anything),
     of_postgres("jit", "off", Anything),
-    of_postgres("IntervalStyle", "postgres", Only("postgres")),
+    of_postgres(INTERVAL_STYLE, "postgres", OneOf("postgres iso_8601")),
     of_postgres("bytea_output", "hex", Only("hex")),
     of_postgres("lc_numeric", "C", Only("c en_us.utf-8")),
     of_postgres("lc_time", "C", Only("c en_us.utf-8")),
@@ -143,6 +146,7 @@ impl Setting {
                 let is_known = |word: &str| word.is_empty() || list.split(' ').any(|known| known == word);
                 value.trim_matches('\'').split([',', ' ']).all(is_known).then(|| self.default.unwrap_or(self.value))
             }
+            OneOf(list) => list.split(' ').find(|known| *known == value),
             Boolean => boolean(&value).map(|is_on| if is_on { "on" } else { "off" }),
             Isolation if value == REPEATABLE_READ => Some(REPEATABLE_READ),
             Isolation => [READ_COMMITTED, "read uncommitted"].contains(&value.as_str()).then_some(READ_COMMITTED),
@@ -191,6 +195,12 @@ pub fn is_postgres_dialect(name: &str) -> Result<bool> {
         POSTGRES_DIALECT => Ok(true),
         _ => Err(Error::invalid(format!("there is no dialect {:?}: write {OWN_DIALECT} or {POSTGRES_DIALECT}", excerpt(name)))),
     }
+}
+
+/// Returns the style in which `PostgreSQL`'s dialect writes intervals for a caller.
+pub fn interval_style(caller: &Caller) -> IntervalStyle {
+    let value = caller.postgres().and_then(|session| session.settings.get(INTERVAL_STYLE));
+    value.map_or(IntervalStyle::Postgres, |value| IntervalStyle::of_setting(value))
 }
 
 pub fn dialect_of(caller: &Caller) -> &'static str {

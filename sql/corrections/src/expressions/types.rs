@@ -10,6 +10,7 @@ use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable as _, TryCast, cast, lit};
 use flightcache_datafusion::amended::list_contains;
+use flightcache_frontend::literals::item_type;
 use flightcache_frontend::markers::Marker;
 use flightcache_frontend::stand_in::stand_in;
 
@@ -99,7 +100,9 @@ fn convert(operand: &mut Expr, to: DataType) {
 /// `value = ANY (list)`, which is NULL if it finds nothing in a list with a NULL.
 fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
     let seeks_null = |part: &Expr| match part {
-        Expr::ScalarFunction(call) => call.name() == "array_position" && call.args.contains(&lit(ScalarValue::Null)),
+        Expr::ScalarFunction(call) => {
+            call.name() == "array_position" && call.args.iter().filter_map(Expr::as_literal).any(ScalarValue::is_null)
+        }
         _ => false,
     };
     Ok(match list {
@@ -111,7 +114,12 @@ fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
         list if contains(&list, seeks_null) => return not_impl_err!("ANY within the list of ANY. Write list_contains"),
         list => {
             let null = || lit(ScalarValue::Boolean(None));
-            let has_null = array_position(list.clone(), lit(ScalarValue::Null), lit(1_i64)).is_not_null();
+            // Coercion gives an untyped NULL any type but a binary of fixed size.
+            let null_item = match item_type(&list.get_type(schema)?) {
+                &DataType::FixedSizeBinary(size) => ScalarValue::FixedSizeBinary(size, None),
+                _ => ScalarValue::Null,
+            };
+            let has_null = array_position(list.clone(), lit(null_item), lit(1_i64)).is_not_null();
             let is_found = list_contains().call(vec![list.clone(), value]);
             is_found.or(has_null.and(null())).and(!array_empty(list))
         }

@@ -17,8 +17,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::common::{ParamValues, Result};
+use datafusion::common::{ParamValues, Result, plan_err};
 use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 pub use self::operands::OperandPlanner;
 pub use self::parameter::CONVERTED;
@@ -59,6 +60,21 @@ pub fn bind(plan: LogicalPlan, values: Option<&ParamValues>) -> Result<Bound> {
     // A function may refuse NULL where it takes a value.
     let plan = if values.is_some() { bound? } else { bound.unwrap_or(plan) };
     Ok(Bound { plan, parameters: Arc::new(Schema::new(fields)), inferred: Arc::new(Schema::new(exact)) })
+}
+
+/// Refuses more values than a statement with `?` has parameters. `tokens` are those of the text, before each `?` is numbered.
+///
+/// A statement that numbers or names all its parameters may leave values unused.
+pub fn check_value_count(tokens: &[TokenWithSpan], values: &ParamValues) -> Result<()> {
+    let ParamValues::List(values) = values else { return Ok(()) };
+    let names = tokens.iter().filter_map(|token| if let Token::Placeholder(name) = &token.token { Some(name) } else { None });
+    let unnumbered = names.clone().filter(|name| *name == "?").count();
+    let count = names.filter_map(|name| position(name)).fold(unnumbered, usize::max);
+    if unnumbered > 0 && values.len() > count {
+        let noun = if count == 1 { "parameter" } else { "parameters" };
+        return plan_err!("the statement has {count} {noun}, but {} values were given: write one ? for each value", values.len());
+    }
+    Ok(())
 }
 
 /// The number in `$1`.

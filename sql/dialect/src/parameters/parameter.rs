@@ -62,6 +62,8 @@ impl Parameter {
     pub(super) fn null(&self) -> Result<ScalarValue> {
         ScalarValue::try_new_null(&match &self.data_type {
             DataType::Interval(_) | DataType::Duration(_) => INTERVAL,
+            // A map is announced as text, but a NULL of text could not stand in its place.
+            map @ DataType::Map(..) => map.clone(),
             other => bindable(other),
         })
     }

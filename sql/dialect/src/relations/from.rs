@@ -4,7 +4,7 @@
 //! `DataFusion` takes the left one for `k`, and for `*` that of the table whose name comes first in the alphabet. So here `USING` becomes `ON`,
 //! and each mention of the merged column is replaced.
 
-use datafusion::common::{Result, plan_err};
+use datafusion::common::{DFSchema, Result, plan_err};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator,
@@ -16,7 +16,7 @@ use super::sample::{SampleSize, sample_of_from};
 use super::unnest::is_unnest_of_columns;
 use super::wildcards::{VisibleColumn, VisibleColumns};
 use super::{Planning, is_deferred};
-use crate::nodes::{self, binary, call, derived, select_all};
+use crate::nodes::{self, binary, call, derived, is_named, select_all};
 use crate::refuse;
 
 /// Joined tables.
@@ -165,7 +165,7 @@ impl Planning<'_> {
                 // Otherwise each `*` above the join would leave out one of the two columns.
                 join.join_constraint = datafusion::common::JoinConstraint::On;
                 let pairs = merged_pairs(&using, &visible, &right)?;
-                self.merge(&mut visible, &mut right, &pairs, false, false);
+                self.merge(&mut visible, &mut right, &pairs, false, None);
             }
             visible.extend(right);
             return Ok(Joined { plan, visible });
@@ -196,7 +196,7 @@ impl Planning<'_> {
                 (None, _) => {}
             }
             if shows_left && shows_right {
-                self.merge(&mut visible, &mut right.visible, &pairs, is_right, is_full);
+                self.merge(&mut visible, &mut right.visible, &pairs, is_right, is_full.then(|| &**right.plan.schema()));
             }
         }
         let join = Join { relation: self.as_table(right.plan, None), global: false, join_operator };
@@ -234,6 +234,10 @@ impl Planning<'_> {
     }
 }
 
+/// The key of a field's metadata that names its extension type, and that name for a UUID.
+const EXTENSION_NAME: &str = "ARROW:extension:name";
+const UUID: &str = "arrow.uuid";
+
 /// The positions of the columns that `USING` or `NATURAL` merges, on the left and on the right.
 fn merged_pairs(constraint: &JoinConstraint, left: &[VisibleColumn], right: &[VisibleColumn]) -> Result<Vec<(usize, usize)>> {
     let sides = [(VisibleColumns::new(left), "left"), (VisibleColumns::new(right), "right")];
@@ -263,23 +267,31 @@ fn merged_pairs(constraint: &JoinConstraint, left: &[VisibleColumn], right: &[Vi
 
 impl Planning<'_> {
     /// Puts each merged column in the place of its left one, and removes its right one.
-    /// `PostgreSQL` moves merged columns to the front.
+    /// `PostgreSQL` moves merged columns to the front. For a full join, `full_join` is the schema of its right side.
     fn merge(
         &self,
         left: &mut Vec<VisibleColumn>,
         right: &mut Vec<VisibleColumn>,
         pairs: &[(usize, usize)],
         is_right: bool,
-        is_full: bool,
+        full_join: Option<&DFSchema>,
     ) {
         let mut is_merged = vec![false; right.len()];
         for &(at, other) in pairs {
             let column = &mut left[at];
-            if is_full {
+            if let Some(schema) = full_join {
                 let next = right[other].expr.clone();
+                let field = schema.field_with_unqualified_name(&right[other].name).ok();
+                let uuid = field.and_then(|field| field.extension_type_name()).filter(|name| *name == UUID);
                 match &mut column.expr {
+                    // `coalesce` drops the extension type.
+                    first if let Some(uuid) = uuid.filter(|_| self.is_postgres()) => {
+                        let text = |text: &str| Expr::value(Value::SingleQuotedString(text.to_owned()));
+                        let merged = call("coalesce", [first.clone(), next]);
+                        *first = call("with_metadata", [merged, text(EXTENSION_NAME), text(uuid)]);
+                    }
                     // The optimizer doubles each `coalesce` that is within another.
-                    Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
+                    Expr::Function(Function { args: FunctionArguments::List(list), name, .. }) if is_named(name, "coalesce") => {
                         list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(next)));
                     }
                     first => *first = call("coalesce", [first.clone(), next]),

@@ -18,7 +18,8 @@ use super::from::Joined;
 use super::wildcards::{VisibleColumn, VisibleColumns};
 use crate::CAUSE_LABEL;
 use crate::nodes::{
-    as_number, by_positions, derived, function_name, is_subquery, normalized, number, plain_text, quoted, sort_keys, take_expr,
+    as_number, by_positions, derived, for_own_expressions, function_name, is_subquery, normalized, number, plain_text, quoted,
+    sort_keys, take_expr,
 };
 use crate::walk::visit_expressions;
 
@@ -248,7 +249,11 @@ fn has_subquery(expr: &Expr) -> bool {
 /// unnamed item with a subquery, nor `t.a` beside `unnest` or beside a subquery that is named `a`.
 fn select_hidden_keys(keys: &mut [OrderByExpr], items: &mut Vec<Item>, renames: bool) {
     let has_subquery = |item: &Item| renames && matches!(&item.item, SelectItem::UnnamedExpr(expr) if has_subquery(expr));
-    let is_unnest = |expr: &mut Expr| function_name(expr).is_some_and(|name| name == "unnest");
+    let is_unnest = |expr: &mut Expr| {
+        let mut is_found = false;
+        for_own_expressions(expr, |part| is_found |= function_name(part).is_some_and(|name| name == "unnest"));
+        is_found
+    };
     // A subquery has the name of its column.
     let may_hide_any = items.iter().any(has_subquery) || items.iter_mut().filter_map(Item::expr).any(is_unnest);
     for key in keys {

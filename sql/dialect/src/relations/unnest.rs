@@ -2,10 +2,12 @@
 //!
 //! Here the lists become further columns of the left side, and are unnested in place. No join remains.
 
-use arrow::datatypes::DataType;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field};
 use datafusion::common::{Column, NullHandling, Result, TableReference, UnnestOptions, plan_err};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, cast, lit};
-use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, TableAlias, TableFactor};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, cast, lit};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr, TableAlias, TableFactor};
 
 use super::{Planning, column, columns_of};
 use crate::JSON_ROWS;
@@ -15,10 +17,14 @@ use crate::nodes::{for_own_expressions, is_named, normalized};
 pub(crate) fn is_unnest_of_columns(table: &mut TableFactor, is_first: bool) -> bool {
     let TableFactor::UNNEST { array_exprs, with_ordinality, .. } = table else { return false };
     let mut has_column = false;
+    let mut has_marked_items = false;
     for_own_expressions(array_exprs, |expr| {
         has_column |= matches!(expr, SqlExpr::Identifier(_) | SqlExpr::CompoundIdentifier(_));
+        // `PostgreSQL`'s dialect writes a cast as an operator whose right operand names the type.
+        has_marked_items |= matches!(expr, SqlExpr::BinaryOp { op: BinaryOperator::Custom(_), right, .. }
+            if matches!(right.to_string().as_str(), "'uuid'" | "'_uuid'" | "'_json'"));
     });
-    *with_ordinality || is_of_json(array_exprs) || (has_column && !is_first)
+    *with_ordinality || has_marked_items || is_of_json(array_exprs) || (has_column && !is_first)
 }
 
 pub(crate) fn is_of_json(lists: &[SqlExpr]) -> bool {
@@ -49,6 +55,7 @@ impl Planning<'_> {
             }
         }
         let kept = columns_of(&left);
+        let list_types = lists.iter().map(|list| list.get_type(left.schema())).collect::<Result<Vec<_>>>()?;
         let mut names: Vec<String> = (0..lists.len()).map(|at| format!("flightcache.list{at}")).collect();
         let lists = lists.into_iter().zip(&names).map(|(list, name)| list.alias(name));
         let mut plan = LogicalPlanBuilder::from(left).project(kept.iter().cloned().chain(lists))?;
@@ -63,6 +70,16 @@ impl Planning<'_> {
         let unnested = names.into_iter().map(Column::new_unqualified).collect();
         let plan = plan.unnest_columns_with_options(unnested, UnnestOptions::new().with_null_handling(null_handling))?;
 
+        // `DataFusion` drops the items' extension type. The other dialect's result types were released without it.
+        for (output, list_type) in outputs.iter_mut().zip(list_types).filter(|_| self.is_postgres()) {
+            if let DataType::List(item) | DataType::LargeList(item) = list_type
+                && item.extension_type_name().is_some()
+                && !item.data_type().is_nested()
+            {
+                let field = Field::clone(&item).with_nullable(true);
+                *output = Expr::Cast(Cast::new_from_field(Box::new(std::mem::take(output)), Arc::new(field)));
+            }
+        }
         let mut defaults: Vec<String> = (0..outputs.len()).map(|at| format!("unnest:{at}")).collect();
         // As in Athena, a list of structs gives a column for each field if the alias names them.
         if let [only] = &outputs[..]

@@ -78,8 +78,34 @@ fn with_signed_counts(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     signed
 }
 
+/// Restores the operators of `PostgreSQL`'s JSON that our tokenizer misreads.
+pub fn json_operators(tokens: &mut Vec<TokenWithSpan>) {
+    split_operators_from_words(tokens);
+    question_operators(tokens);
+}
+
+/// Turns `meta#` and `>>` into `meta` and `#>>`, and likewise for `#>` and `@>`. Our words may contain `#` and `@`.
+fn split_operators_from_words(tokens: &mut [TokenWithSpan]) {
+    for at in 0..tokens.len() {
+        let [first, next, rest @ ..] = &mut tokens[at..] else { break };
+        let Token::Word(word) = &first.token else { continue };
+        let operator = match (word.value.as_bytes(), &next.token) {
+            ([_, .., b'#'], Token::Gt) => Token::HashArrow,
+            ([_, .., b'#'], Token::ShiftRight) => Token::HashLongArrow,
+            ([_, .., b'@'], Token::Gt) => Token::AtArrow,
+            _ => continue,
+        };
+        // These operators take no number, so `item#>5` compares the column `item#`.
+        if word.quote_style.is_none() && !matches!(ahead(rest).next(), Some(Token::Number(..))) {
+            first.token = Token::make_word(&word.value[..word.value.len() - 1], None);
+            first.span.end.column = first.span.end.column.saturating_sub(1);
+            *next = TokenWithSpan::new(operator, Span::new(first.span.end, next.span.end));
+        }
+    }
+}
+
 /// Turns each `?` after an operand into `jsonb`'s operator `?`, `?|` or `?&`. It may have been numbered as a parameter.
-pub fn question_operators(tokens: &mut Vec<TokenWithSpan>) {
+fn question_operators(tokens: &mut Vec<TokenWithSpan>) {
     use Keyword as K;
     let mut follows_operand = false;
     for TokenWithSpan { token, span } in tokens.iter_mut().filter(|token| !matches!(token.token, Token::Whitespace(_))) {

@@ -25,6 +25,11 @@ pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);
 #[allow(clippy::type_complexity)] // It has no other use.
 pub struct DialectRewrite(pub Box<dyn Fn(&mut Statement, &SessionState) -> Result<()> + Send + Sync>);
 
+/// An extension of a session's configuration: another dialect's rewrite of the planner's result.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct PlanRewrite(pub fn(LogicalPlan) -> Result<LogicalPlan>);
+
 /// An extension of a session's configuration: how its tables give `read_parquet` the names of their files.
 #[derive(Debug)]
 pub struct FileNames(pub WithFileNames);
@@ -71,7 +76,10 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
     let is_described = take_described(&mut statement);
     let plan = wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?;
     check_sort_keys(&plan)?;
-    let mut plan = numbers.settle_plan(keep_inner_order(unnest_by_access(plan, state)?)?)?;
+    let mut plan = numbers.settle_plan(keep_inner_order(unnest_by_access(plan, state)?)?, state)?;
+    if let Some(rewrite) = state.config().get_extension::<PlanRewrite>() {
+        plan = rewrite.0(plan)?;
+    }
     make_printable(&mut plan, state.config_options())?;
     if is_described {
         let output_schema = Arc::new(LogicalPlan::describe_schema().try_into()?);

@@ -4,6 +4,7 @@
 //! outer query.
 
 mod attempt;
+mod grouping_keys;
 mod keywords;
 mod paths;
 mod scopes;
@@ -28,6 +29,8 @@ use flightcache_dialect::Text;
 use flightcache_dialect::walk::visit_expressions_mut;
 use flightcache_piece::children;
 
+#[doc(hidden)]
+pub use self::attempt::PlanRewrite;
 #[doc(hidden)]
 pub use self::attempt::tables as tables_to_open;
 pub use self::attempt::{DialectRewrite, FileNames, SyntaxRewrites};
@@ -122,6 +125,13 @@ pub async fn plan_text(state: &SessionState, mut statement: Statement, text: &Te
         if Box::pin(scopes::respell_by_scope(state, tokens, &name)).await? {
             plan = Box::pin(plan_tokens(state, tokens.clone())).await?;
         }
+    }
+    for column in grouping_keys::hidden_columns(&plan)? {
+        let tokens = match &mut tokens {
+            Some(tokens) => tokens,
+            none => none.insert(tokens_of(state, text)?),
+        };
+        plan = Box::pin(grouping_keys::respell(state, text, tokens, &column)).await?.unwrap_or(plan);
     }
     let with_variants = VariantNames::of(&plan)?.map(|names| names.within(state));
     let state = with_variants.as_deref().unwrap_or(state);
@@ -225,6 +235,9 @@ pub fn tokens_of(state: &SessionState, text: &Text) -> Result<Vec<TokenWithSpan>
         if is_ours { text.tokens().map(Cow::into_owned) } else { Tokenizer::new(&*dialect, text.sql()).tokenize_with_location() };
     let mut tokens = tokens.map_err(ParserError::from)?;
     number_placeholders(&mut tokens);
+    if dialect.is::<PostgreSqlDialect>() {
+        flightcache_dialect::json_operators(&mut tokens);
+    }
     Ok(tokens)
 }
 

@@ -78,7 +78,7 @@ pub fn without_clauses(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -> Result<VecDeque<Statement>> {
     let clauses = clause::take(&mut tokens);
     if dialect.is::<PostgreSqlDialect>() {
-        flightcache_dialect::question_operators(&mut tokens);
+        flightcache_dialect::json_operators(&mut tokens);
     }
     let tokens = flightcache_dialect::standard_tokens(tokens)?;
     let parse = |tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect| {

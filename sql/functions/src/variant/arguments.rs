@@ -58,7 +58,7 @@ impl Rewriter<'_> {
                 return self.unify(values.iter_mut()).map(|()| None);
             }
             // The `PostgreSQL` port casts by way of JSON what it takes for a struct, as it does a variant that has lost its mark.
-            ("_pg_convert", [value, wanted, _]) if self.is_variant(value) => {
+            ("_pg_convert", [value, wanted, ..]) if self.is_variant(value) => {
                 let cast = Cast::new_from_field(Box::new(std::mem::take(value)), wanted.to_field(self.schema)?.1);
                 return self.rewrite(Expr::Cast(cast)).map(Some);
             }

@@ -15,7 +15,7 @@ use flightcache_dialect::parameters;
 use flightcache_frontend::{identifiers, time_travel};
 use flightcache_pipeline::Profile;
 use flightcache_postgres::values::{Column, Value};
-use flightcache_postgres::{Scope, Type};
+use flightcache_postgres::{IntervalStyle, Scope, Type};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cells::{self, Rows};
@@ -55,7 +55,7 @@ impl Pipeline {
         }
         if self.is_postgres {
             let scope = Scope { database: "flightcache".to_owned(), search_path: vec!["public".to_owned()], is_default: true };
-            flightcache_postgres::use_dialect(&mut state, scope)?;
+            flightcache_postgres::use_dialect(&mut state, scope, IntervalStyle::Postgres)?;
         }
         state.mark_start_execution();
         let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(ParserError::from)?;

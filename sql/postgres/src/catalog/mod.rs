@@ -64,9 +64,11 @@ pub(crate) fn oid_of_table(name: &str) -> Option<usize> {
     }
 }
 
-/// The OID of a `regproc`. `-` stands for no function.
-pub(crate) fn oid_of_function(name: &str) -> u32 {
-    if name == "-" { 0 } else { oid_of(name) }
+/// Returns the OID of a `regproc` or a `regprocedure`. `-` stands for no function. No function in the catalog is overloaded, so
+/// the types of the arguments are ignored.
+pub(crate) fn oid_of_function(text: &str) -> u32 {
+    let name = text.split_once('(').map_or(text, |(name, _)| name).trim().trim_start_matches("pg_catalog.");
+    name.parse().unwrap_or_else(|_| if name == "-" { 0 } else { oid_of(name) })
 }
 
 /// Whether a statement may name a table that yields to a user's. The dialect then needs a [`Listing`] as an extension of the

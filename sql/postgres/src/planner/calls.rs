@@ -12,6 +12,8 @@ use flightcache_datafusion::calendar::offset_of_abbreviation;
 use flightcache_datafusion::checked::sum_udaf;
 use flightcache_dialect::walk::ExprWalks as _;
 
+use super::json::marked;
+use super::json_order::{with_sort_key, without_sort_key};
 use super::{Place, as_interval, text};
 use crate::kernels::{ROUND, SCALE};
 use crate::names::offset_of_posix_zone;
@@ -21,6 +23,10 @@ use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
     ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count \
     regexp_instr width_bucket _pg_overlaps array_agg first_value last_value nth_value age";
+
+/// The functions that get a hook only because they pass on values, which would otherwise lose the mark of JSON or of a UUID.
+pub(crate) const PASSING: &str = "min max any_value first last arg_min arg_max min_by max_by mode quantile_disc list if ifnull \
+    unnest array_append array_prepend array_cat list_compact list_remove_all list_replace_all";
 
 /// The functions whose arguments meet in one type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
@@ -51,6 +57,13 @@ impl Place<'_> {
             "sum" if matches!(first, DataType::Int64 | DataType::UInt32) => cast(call, DataType::Decimal128(20, 0)),
             "sum" if matches!(first, DataType::UInt8 | DataType::UInt16) => cast(call, DataType::Int64),
             "sum" if first == DataType::Float32 => cast(call, DataType::Float32),
+            "min" | "max" | "mode" | "quantile_disc"
+                if let [value, ..] = &mut arguments[..]
+                    && let Some(mark) = self.mark(value) =>
+            {
+                *value = with_sort_key(std::mem::take(value))?;
+                marked(without_sort_key(call), mark)?
+            }
             "avg" if matches!(first, DataType::Interval(_)) => {
                 SCALE.call(vec![with_function(&call, true), lit(1.0), nullif(with_function(&call, false), lit(0_i64))])
             }

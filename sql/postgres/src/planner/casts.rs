@@ -15,7 +15,7 @@ use super::{Place, as_interval, text};
 use crate::catalog::REGPROC;
 use crate::kernels::{CONVERT, FUNCTION_OID, ROUND};
 use crate::types::{Scalar, TIMESTAMP, Type};
-use crate::values;
+use crate::values::{self, IntervalStyle};
 
 impl Place<'_> {
     pub(super) fn cast(&self, expr: Expr, to: Type) -> Result<Expr> {
@@ -29,6 +29,9 @@ impl Place<'_> {
         let native = |expr| cast(expr, field.data_type().clone());
         let from = self.data_type(&expr);
         let from_type = self.field(&expr).map(|field| Type::of_field(&field));
+        // The engine neither reads nor writes these items as `PostgreSQL` does.
+        let has_own_text = to.scalar == Scalar::Uuid
+            || to.scalar != Scalar::Bytea && from_type.is_some_and(|from| matches!(from.scalar, Scalar::Uuid | Scalar::Interval));
         Ok(match (expr, to.scalar) {
             (Expr::Literal(ScalarValue::Null, _), _) => self.null(to)?,
             (expr, _) if to.is_number() && self.is_regproc(&expr) => native(FUNCTION_OID.call(vec![expr])),
@@ -46,7 +49,7 @@ impl Place<'_> {
             }
             (expr, Scalar::Json) if self.mark(&expr) == Some(Mark::Jsonb) => json::call("_json", vec![expr])?,
             (expr, _) if from_type == Some(to) && !from.is_integer() => expr,
-            (expr, _) if to.is_array && !from.is_string() => native(expr),
+            (expr, _) if to.is_array && !from.is_string() && !has_own_text => native(expr),
             (expr, _) if to.is_text() && (from.is_string() || from.is_integer() || from == DataType::Boolean) => native(expr),
             (expr, Scalar::Int2 | Scalar::Int4 | Scalar::Int8 | Scalar::Oid) if !to.is_array => native(match from {
                 _ if from.is_floating() => ROUND.call(vec![expr]),
@@ -72,8 +75,15 @@ impl Place<'_> {
                 | Scalar::Timestamp
                 | Scalar::Timestamptz,
             ) if !to.is_array => native(expr),
-            (expr, _) => CONVERT.call(vec![expr, self.null(to)?, lit(&**self.zone)]),
+            (expr, _) => CONVERT.call(self.conversion(expr, to)?),
         })
+    }
+
+    /// Returns the arguments of a kernel that converts a value by way of its text.
+    pub(super) fn conversion(&self, value: Expr, to: Type) -> Result<Vec<Expr>> {
+        let style = (self.interval_style == IntervalStyle::Iso8601).then(|| IntervalStyle::ISO_8601.to_owned());
+        let reading = self.uuid_type(&value).map(Type::name).or(style);
+        Ok([value, self.null(to)?, lit(&**self.zone)].into_iter().chain(reading.map(lit)).collect())
     }
 
     /// Whether an expression is a variant, or JSON that is taken from one and cast to JSON. A later rule folds such casts into
@@ -119,6 +129,12 @@ impl Place<'_> {
         let typed = types.iter().position(|data_type| !data_type.is_null() && !data_type.is_string());
         if let Some(typed) = typed.filter(|_| types.iter().any(DataType::is_string)).map(|at| operands[at].clone()) {
             operands.iter_mut().try_for_each(|operand| self.read_as(operand, &typed))?;
+        }
+        // The engine finds no common type for 16 bytes and a NULL or a parameter.
+        if types.contains(&DataType::Null) && operands.iter().any(|value| self.uuid_type(value) == Some(Scalar::Uuid.into())) {
+            for (operand, _) in operands.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_null()) {
+                **operand = self.cast(std::mem::take(operand), Scalar::Uuid.into())?;
+            }
         }
         if types.iter().any(DataType::is_floating) {
             for (operand, _) in operands.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_decimal()) {
@@ -166,7 +182,15 @@ impl Place<'_> {
             }
             Expr::Between(between) => self.meet(&mut [&mut between.expr, &mut between.low, &mut between.high])?,
             Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
-            Expr::ScalarFunction(call) => self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?,
+            Expr::ScalarFunction(call) => {
+                self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?;
+                // The engine would round text to the places of a decimal constant beside it.
+                if call.args.iter().any(|value| value.as_literal().is_some() && self.data_type(value).is_decimal()) {
+                    for text in call.args.iter_mut().filter(|value| self.data_type(value).is_string()) {
+                        *text = self.cast(std::mem::take(text), Scalar::Numeric.into())?;
+                    }
+                }
+            }
             Expr::Case(case) => {
                 let (mut tests, mut results): (Vec<_>, Vec<_>) =
                     case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
@@ -209,6 +233,7 @@ impl Place<'_> {
             // Unlike a cast, the output of a boolean is `t`.
             "output" if from == DataType::Boolean => left(cast(expr, DataType::Utf8), lit(1)),
             "output" => self.cast(expr, Scalar::Text.into())?,
+            "items" if self.uuid_type(&expr).is_some() => self.cast(expr, Type { scalar: Scalar::Text, is_array: true })?,
             // The engine counts a negative index from the end.
             "index" if from.is_signed_integer() && !matches!(expr, Expr::Literal(ScalarValue::Int64(Some(0..)), _)) => {
                 greatest(vec![cast(expr, DataType::Int64), lit(0_i64)])

@@ -12,12 +12,13 @@ use datafusion::logical_expr::{Expr, cast, lit, when};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
 use flightcache_functions::json::{Mark, call};
 
+use super::json_order::{with_sort_key, without_sort_key};
 use super::{Place, text};
 use crate::kernels::TO_JSON;
 use crate::types::{Scalar, Type};
 use crate::values;
 
-fn marked(json: Expr, mark: Mark) -> Result<Expr> {
+pub(super) fn marked(json: Expr, mark: Mark) -> Result<Expr> {
     call(if mark == Mark::Jsonb { "_jsonb" } else { "_json" }, vec![json])
 }
 
@@ -50,7 +51,7 @@ impl Place<'_> {
             (json, _) if self.mark(&json).is_some() => return marked(json, Mark::Json),
             (value, _) => value,
         };
-        Ok(TO_JSON.call(vec![value, self.null(Scalar::Json.into())?, lit(&**self.zone)]))
+        Ok(TO_JSON.call(self.conversion(value, Scalar::Json.into())?))
     }
 
     /// The struct that `ROW(…)` or the name of a table stands for. Other expressions stay.
@@ -113,12 +114,13 @@ impl Place<'_> {
     pub(super) fn json_operator(&self, op: &Op, left: &mut Expr, right: &mut Expr) -> Result<Option<Expr>> {
         let jsonb = |operand: &mut Expr| self.cast_to_jsonb(std::mem::take(operand));
         let marks = || [&*left, &*right].map(|operand| self.mark(operand));
+        let is_constant = |operand: &Expr| text(operand).is_some() || matches!(operand, Expr::Placeholder(_));
         let planned = match op {
             Op::AtArrow | Op::ArrowAt if [&*left, &*right].iter().any(|array| self.is_array(array)) => return Ok(None),
             Op::AtArrow => call("_jsonb_contains", vec![jsonb(left)?, jsonb(right)?]),
             Op::ArrowAt => call("_jsonb_contains", vec![jsonb(right)?, jsonb(left)?]),
             Op::Question => {
-                let key = std::mem::take(right);
+                let key = self.cast(std::mem::take(right), Scalar::Text.into())?;
                 let has = call("_jsonb_has", vec![jsonb(left)?, make_array(vec![key.clone()]), lit(0)])?;
                 when(key.is_not_null(), has).end()
             }
@@ -139,7 +141,7 @@ impl Place<'_> {
             // Beside a constant, only `jsonb` is merged. Beside text, both are text.
             Op::StringConcat => match marks() {
                 [Some(_), Some(_)] => call("_jsonb_concat", vec![jsonb(left)?, jsonb(right)?]),
-                [Some(Mark::Jsonb), None] | [None, Some(Mark::Jsonb)] if text(left).or(text(right)).is_some() => {
+                [Some(Mark::Jsonb), None] | [None, Some(Mark::Jsonb)] if is_constant(left) || is_constant(right) => {
                     call("_jsonb_concat", vec![jsonb(left)?, jsonb(right)?])
                 }
                 _ => return Ok(None),
@@ -164,11 +166,11 @@ impl Place<'_> {
         self.field(expr).is_some_and(|field| Type::of_field(&field).is_array)
     }
 
-    fn may_be_json(&self, expr: &Expr) -> bool {
+    pub(super) fn may_be_json(&self, expr: &Expr) -> bool {
         text(expr).map_or_else(|| self.mark(expr).is_some(), |text| values::parse(text, Scalar::Json.into(), self.zone).is_ok())
     }
 
-    /// Restores the mark that `CASE`, `coalesce`, `array_agg` and their like drop from the values that they pass on.
+    /// Restores the mark of JSON or of a UUID that `CASE`, `coalesce`, `array_agg` and their like drop from the values that they pass on.
     pub(super) fn keep_mark(&self, expr: Expr) -> Result<Expr> {
         let (name, values): (_, Vec<&Expr>) = match &expr {
             Expr::Alias(alias) if matches!(*alias.expr, Expr::AggregateFunction(_)) => return self.keep_mark(expr.unalias()),
@@ -176,11 +178,14 @@ impl Place<'_> {
                 ("", case.when_then_expr.iter().map(|(_, then)| &**then).chain(case.else_expr.as_deref()).collect())
             }
             Expr::ScalarFunction(call) => (call.name(), call.args.iter().collect()),
-            Expr::AggregateFunction(call) => ("", call.params.args.iter().collect()),
+            Expr::AggregateFunction(call) => ("", call.params.args.iter().take(1).collect()),
             Expr::WindowFunction(call) => ("", call.params.args.iter().collect()),
             Expr::Unnest(unnest) => ("", vec![&*unnest.expr]),
             _ => return Ok(expr),
         };
+        if values.iter().any(|value| self.uuid_type(value).is_some()) {
+            return Ok(self.as_uuid(expr));
+        }
         let mark = |value: &&Expr| match self.field(value)?.as_ref() {
             field if let DataType::List(item) = field.data_type() => Mark::of(item),
             field => Mark::of(field),
@@ -188,7 +193,10 @@ impl Place<'_> {
         let is_text = |value: &&Expr| self.data_type(value).is_string() && !self.may_be_json(value);
         let Some(mark) = values.iter().filter_map(mark).max().filter(|_| !values.iter().any(is_text)) else { return Ok(expr) };
         match self.data_type(&expr) {
-            _ if matches!(name, "greatest" | "least") => not_impl_err!("{name} of JSON is not supported: use CASE"),
+            _ if let (Expr::ScalarFunction(choice), "greatest" | "least") = (&expr, name) => {
+                let keyed = values.into_iter().cloned().map(with_sort_key).collect::<Result<_>>()?;
+                marked(without_sort_key(choice.func.call(keyed)), mark)
+            }
             _ if name == "nullif" && mark == Mark::Jsonb => call("_jsonb_nullif", values.into_iter().cloned().collect()),
             DataType::List(item) if item.data_type().is_string() => {
                 Ok(cast(expr, DataType::List(Arc::new(mark.on(Field::clone(&item))))))

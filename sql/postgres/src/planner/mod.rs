@@ -6,8 +6,10 @@
 mod calls;
 mod casts;
 mod json;
+mod json_order;
 mod operators;
 mod periods;
+mod uuids;
 
 use std::sync::Arc;
 
@@ -18,10 +20,12 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
-pub(crate) use self::calls::{CHOICES, HOOKED};
+pub(crate) use self::calls::{CHOICES, HOOKED, PASSING};
+pub(crate) use self::json_order::compare_json_by_value;
 pub(crate) use self::periods::overlaps;
 use crate::kernels::SCALE;
 use crate::types::Type;
+use crate::values::IntervalStyle;
 
 /// The right operand names the type.
 pub(crate) const CAST: &str = "<cast>";
@@ -42,17 +46,19 @@ pub(crate) const LONG_ARROW: &str = "<long arrow>";
 #[derive(Debug)]
 pub(crate) struct Planner {
     pub(crate) zone: Arc<str>,
+    pub(crate) interval_style: IntervalStyle,
 }
 
 /// Where an expression is planned.
 struct Place<'a> {
     schema: &'a DFSchema,
     zone: &'a Arc<str>,
+    interval_style: IntervalStyle,
 }
 
 impl ExprPlanner for Planner {
     fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        let place = Place { schema, zone: &self.zone };
+        let place = Place { schema, zone: &self.zone, interval_style: self.interval_style };
         let BinaryOperator::Custom(hook) = &expr.op else { return place.operator(expr) };
         let name = text(&expr.right).unwrap_or_default();
         Ok(PlannerResult::Planned(match (hook.as_str(), Type::of_name(name)) {

@@ -8,6 +8,7 @@ use datafusion::functions_nested::expr_fn::array_has;
 use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
+use flightcache_frontend::markers::Marker;
 
 use super::{Place, as_interval, text};
 use crate::kernels::SCALE;
@@ -15,6 +16,10 @@ use crate::types::{INTERVAL, Scalar, TIMESTAMP, Type};
 
 fn is_span(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
+}
+
+fn is_constructor(array: &Expr) -> bool {
+    matches!(array, Expr::ScalarFunction(call) if call.name() == "make_array")
 }
 
 impl Place<'_> {
@@ -31,7 +36,8 @@ impl Place<'_> {
             Op::StringConcat => {
                 for operand in [&mut left, &mut right] {
                     let data_type = self.data_type(operand);
-                    if !(data_type.is_string() || data_type.is_binary() || data_type.is_null()) {
+                    let is_bytea = data_type.is_binary() && self.uuid_type(operand).is_none();
+                    if !(data_type.is_string() || is_bytea || data_type.is_null()) {
                         *operand = self.cast(std::mem::take(operand), Scalar::Text.into())?;
                     }
                 }
@@ -46,6 +52,12 @@ impl Place<'_> {
                     return Ok(PlannerResult::Planned(SCALE.call(vec![left, factor, divisor])));
                 }
                 self.meet_in_arithmetic(&mut left, &mut right)?;
+                // An unsigned 64-bit integer is a `numeric`, so its quotients have the places of a decimal's.
+                let types = [&left, &right].map(|operand| self.data_type(operand));
+                let are_exact = types.iter().all(|of| of.is_integer() || of.is_decimal());
+                if op == Op::Divide && types.contains(&DataType::UInt64) && are_exact && Marker::of(&left).is_none() {
+                    Marker::Dividend.put(&mut left);
+                }
             }
             Op::Plus | Op::Minus => {
                 let types = [&left, &right].map(|operand| self.data_type(operand));
@@ -105,23 +117,25 @@ impl Place<'_> {
         if text(&array).is_some() || matches!(array, Expr::Placeholder(_) | Expr::Literal(ScalarValue::Null, _)) {
             array = self.cast(array, Type { scalar: item, is_array: true })?;
         }
+        let is_of_uuids = self.uuid_type(&array).is_some();
         let mut items = match array {
             Expr::Literal(ScalarValue::List(list), _) if list.is_valid(0) => {
                 let items = list.value(0);
                 (0..items.len()).map(|row| ScalarValue::try_from_array(&items, row).map(lit)).collect::<Result<Vec<_>>>()?
             }
             Expr::ScalarFunction(list) if list.name() == "make_array" => list.args,
-            // This cast only marks the items as JSON.
-            Expr::Cast(list) if item == Scalar::Json => return self.among(value, *list.expr),
+            // This cast only marks the items as JSON or as UUIDs.
+            Expr::Cast(list) if item == Scalar::Json || is_of_uuids && is_constructor(&list.expr) => {
+                return self.among(value, *list.expr);
+            }
             array if self.data_type(&array).is_null() => return self.null(Scalar::Bool.into()),
             array => {
                 if let DataType::List(item) = self.data_type(&array) {
                     self.read_as(&mut value, &self.null(Type::of_field(&item))?)?;
                 }
                 // A NULL item may be the value.
-                let has_null =
-                    datafusion::functions_nested::expr_fn::array_position(array.clone(), lit(ScalarValue::Null), lit(1))
-                        .is_not_null();
+                let null = if is_of_uuids { self.null(Scalar::Uuid.into())? } else { lit(ScalarValue::Null) };
+                let has_null = datafusion::functions_nested::expr_fn::array_position(array.clone(), null, lit(1)).is_not_null();
                 return Ok(array_has(array, value).or(has_null.and(self.null(Scalar::Bool.into())?)));
             }
         };

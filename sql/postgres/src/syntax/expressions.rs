@@ -2,13 +2,13 @@
 
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator as Op, CastKind, CharacterLength, DataType, ExactNumberInfo, Expr, Function, FunctionArg,
-    FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, Subscript, TypedString, UnaryOperator, Value,
+    FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, Subscript, TypedString, UnaryOperator, Value, Values,
     WindowFrameBound, WindowSpec, WindowType,
 };
 use flightcache_dialect::nodes::{binary, call, call_of, normalized, take_expr};
 
 use super::functions::arguments;
-use crate::planner::{AMONG, ARROW, AS, CALL, CAST, CHOICES, HOOKED, LONG_ARROW, UNIFY};
+use crate::planner::{AMONG, ARROW, AS, CALL, CAST, CHOICES, HOOKED, LONG_ARROW, PASSING, UNIFY};
 use crate::types::{Scalar, Type};
 
 pub(super) fn string(text: &str) -> Expr {
@@ -43,6 +43,26 @@ pub(super) fn narrow(expr: &mut Expr) {
     }
     if matches!(number, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits.parse::<i32>().is_ok())) {
         *expr = cast_to(take_expr(expr), Scalar::Int4);
+    }
+}
+
+/// Casts the constants in a column of `VALUES` to `uuid`, `json` or `jsonb`, if another cell has that cast. The planner refuses
+/// a column in which only some cells have a mark.
+pub(super) fn share_marked_types(values: &mut Values) {
+    fn bare(expr: &Expr) -> &Expr {
+        if let Expr::Nested(inner) = expr { bare(inner) } else { expr }
+    }
+    let marked_type = |cell: &Expr| match bare(cell) {
+        Expr::BinaryOp { op: Op::Custom(hook), right, .. } if hook == CAST => {
+            [Scalar::Uuid, Scalar::Json, Scalar::Jsonb].into_iter().find(|scalar| **right == string(&Type::from(*scalar).name()))
+        }
+        _ => None,
+    };
+    for at in 0..values.rows.first().map_or(0, |row| row.len()) {
+        let Some(scalar) = values.rows.iter().find_map(|row| marked_type(row.get(at)?)) else { continue };
+        for cell in values.rows.iter_mut().filter_map(|row| row.get_mut(at)).filter(|cell| matches!(bare(cell), Expr::Value(_))) {
+            *cell = cast_to(take_expr(cell), scalar);
+        }
     }
 }
 
@@ -174,7 +194,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             hooked(expr, CALL);
         }
         Expr::CompoundFieldAccess { access_chain, .. } => {
-            let is_item = matches!(access_chain.last(), Some(AccessExpr::Subscript(Subscript::Index { .. })));
+            let is_subscript = matches!(access_chain.last(), Some(AccessExpr::Subscript(_)));
             for step in access_chain {
                 match step {
                     AccessExpr::Subscript(Subscript::Index { index }) => in_form("index", index),
@@ -184,7 +204,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
                     AccessExpr::Dot(_) => {}
                 }
             }
-            if is_item {
+            if is_subscript {
                 hooked(expr, CALL);
             }
         }
@@ -197,6 +217,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
         Expr::InList { expr: value, .. } | Expr::Between { expr: value, .. } if !matches!(**value, Expr::Tuple(_)) => {
             hooked(expr, UNIFY);
         }
+        Expr::IsDistinctFrom(..) | Expr::IsNotDistinctFrom(..) => hooked(expr, UNIFY),
         Expr::Case { conditions, else_result, .. } => {
             conditions.iter_mut().map(|when| &mut when.result).chain(else_result.as_deref_mut()).for_each(narrow);
             hooked(expr, UNIFY);
@@ -259,7 +280,7 @@ const TAKE_REGEX: &str = "regexp_like regexp_match regexp_matches regexp_count r
 fn function(expr: &mut Expr) {
     let Expr::Function(function) = expr else { return };
     super::tables::strip_catalog(&mut function.name);
-    let name = function.name.to_string().to_ascii_lowercase();
+    let name = function.name.to_string().trim_matches('"').to_ascii_lowercase();
     let is_among = |names: &str| names.split(' ').any(|known| known == name);
     let rename = |function: &mut Function, name: &str| function.name = ObjectName::from(vec![Ident::new(name)]);
     if let Some(WindowType::WindowSpec(window)) = &mut function.over {
@@ -278,6 +299,7 @@ fn function(expr: &mut Expr) {
             rename(function, "_pg_format");
         }
         ("concat" | "concat_ws", values) => values.iter_mut().for_each(|value| in_form("output", value)),
+        ("array_to_string", [array, ..]) => in_form("items", array),
         ("regexp_match", _) => rename(function, "_pg_regexp_match"),
         ("regexp_matches", _) => {
             rename(function, "_pg_regexp_matches");
@@ -301,9 +323,10 @@ fn function(expr: &mut Expr) {
                 function.within_group.clear();
                 rename(function, if name == "mode" { "mode" } else { "quantile_disc" });
             }
+            hooked(expr, CALL);
         }
         _ if is_among(CHOICES) => hooked(expr, UNIFY),
-        _ if is_among(HOOKED) => hooked(expr, CALL),
+        _ if is_among(HOOKED) || is_among(PASSING) => hooked(expr, CALL),
         _ => {}
     }
 }

@@ -124,9 +124,10 @@ const JSON_PATH: &str =
 const MAX_SPELLED_ITEMS: usize = 100;
 
 /// The types that are the OID of something, each with the expressions for that OID and for its name.
-const REFERENCES: [(&str, &str, &str); 3] = [
+const REFERENCES: [(&str, &str, &str); 4] = [
     ("regclass", "_pg_lookup('relation', $1)::int8", "_pg_lookup('relation name', $1)"),
     ("regnamespace", "_pg_lookup('schema', $1)::int8", "_pg_lookup('schema name', $1)"),
+    ("regprocedure", "_pg_function_oid($1)::int8", "replace($1::text, 'pg_catalog.', '')"),
     ("regtype", "_pg_regtype($1)::int8", "_pg_format_type(_pg_regtype($1))"),
 ];
 

@@ -86,6 +86,7 @@ impl VisitorMut for Rewriter<'_> {
             *visible += 1;
         }
         if let SetExpr::Values(values) = &mut *query.body {
+            expressions::share_marked_types(values);
             values.rows.iter_mut().flat_map(|row| row.iter_mut()).for_each(expressions::narrow);
         }
         system_columns::in_sort_keys(query);

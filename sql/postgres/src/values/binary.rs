@@ -4,7 +4,7 @@ use flightcache_proto::Error;
 use flightcache_proto::cause::{Cause, Result};
 
 use super::text::write_array;
-use super::{DAY_S, Interval, Value};
+use super::{DAY_S, Interval, IntervalStyle, Value};
 use crate::types::{Scalar, Type};
 
 /// From 1970 to 2000.
@@ -67,7 +67,7 @@ impl Value<'_> {
                 let whole = seconds.checked_sub(EPOCH_DAYS * DAY_S)?.checked_mul(1_000_000)?;
                 out.extend(whole.checked_add((nanoseconds / 1_000).into())?.to_be_bytes());
             }
-            (Self::Interval(interval), _) => {
+            (Self::Interval(interval, _), _) => {
                 let interval = interval.to_arrow()?;
                 out.extend((interval.nanoseconds / 1_000).to_be_bytes());
                 out.extend([interval.days, interval.months].into_iter().flat_map(i32::to_be_bytes));
@@ -148,7 +148,8 @@ fn read_scalar(scalar: Scalar, bytes: &[u8]) -> Option<Vec<u8>> {
         Scalar::Interval => {
             let (time, mut rest) = bytes.split_first_chunk()?;
             let nanoseconds = i64::from_be_bytes(*time).checked_mul(1_000)?;
-            Value::Interval(Interval { nanoseconds, days: take_int4(&mut rest)?.into(), months: take_int4(&mut rest)?.into() })
+            let interval = Interval { nanoseconds, days: take_int4(&mut rest)?.into(), months: take_int4(&mut rest)?.into() };
+            Value::Interval(interval, IntervalStyle::Postgres)
         }
     };
     value.text(scalar.into())

@@ -1,4 +1,4 @@
-//! Intervals: their text in the style `postgres`, and what is read as one.
+//! Intervals: their text in each supported `IntervalStyle`, and what is read as one.
 
 use std::io::Write as _;
 
@@ -7,6 +7,25 @@ use flightcache_datafusion::calendar::scale_interval;
 
 use super::calendar::{parse_clock, write_time};
 use super::{DAY_NS, SECOND_NS};
+
+/// The value of the setting `IntervalStyle`, which decides how intervals are written as text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum IntervalStyle {
+    /// `1 year 2 mons 3 days 04:05:06`
+    #[default]
+    Postgres,
+    /// `P1Y2M3DT4H5M6S`
+    Iso8601,
+}
+
+impl IntervalStyle {
+    pub(crate) const ISO_8601: &str = "iso_8601";
+
+    /// Returns the style for a value of the setting.
+    pub fn of_setting(value: &str) -> Self {
+        if value == Self::ISO_8601 { Self::Iso8601 } else { Self::Postgres }
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Interval {
@@ -36,6 +55,26 @@ impl Interval {
         }
         out.extend_from_slice(if self.nanoseconds < 0 { "-" } else { sign }.as_bytes());
         write_time(out, self.nanoseconds.unsigned_abs());
+    }
+
+    /// Writes the ISO 8601 form. Each part has its own sign, as in `P-1DT2H`.
+    pub(super) fn write_iso_8601(self, out: &mut Vec<u8>) {
+        let write_parts = |parts: &[(i64, char)], out: &mut Vec<u8>| {
+            for (count, unit) in parts.iter().filter(|(count, _)| *count != 0) {
+                let _ = write!(out, "{count}{unit}");
+            }
+        };
+        let minutes = self.nanoseconds / (60 * SECOND_NS);
+        let seconds_ns = self.nanoseconds % (60 * SECOND_NS);
+        let is_zero = self == Self::default();
+        out.push(b'P');
+        write_parts(&[(self.months / 12, 'Y'), (self.months % 12, 'M'), (self.days, 'D')], out);
+        out.extend((self.nanoseconds != 0 || is_zero).then_some(b'T'));
+        write_parts(&[(minutes / 60, 'H'), (minutes % 60, 'M')], out);
+        if seconds_ns != 0 || is_zero {
+            // The quotient has at most 11 digits, so a double prints it exactly.
+            let _ = write!(out, "{}S", seconds_ns as f64 / SECOND_NS as f64);
+        }
     }
 
     /// Reads `1 year 2 mons -3 days 04:05:06`, `@ 1.5 hours ago`, `90s`, `1-2`, `3 04:05:06` and `P1Y2M3DT4H`.

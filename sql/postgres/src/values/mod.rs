@@ -29,6 +29,7 @@ use flightcache_variant::{is_variant, variants_as_json};
 pub use self::binary::text_of_binary;
 pub(crate) use self::input::parse;
 pub(crate) use self::interval::Interval;
+pub use self::interval::IntervalStyle;
 pub use self::json::Numbers;
 use crate::types::{INTERVAL, Scalar, Type};
 
@@ -59,7 +60,7 @@ pub enum Value<'a> {
     Infinite {
         is_negative: bool,
     },
-    Interval(Interval),
+    Interval(Interval, IntervalStyle),
     /// The items from one row up to another.
     List(&'a Column, usize, usize),
     /// The keys and values from one row up to another.
@@ -71,6 +72,7 @@ pub enum Value<'a> {
 pub struct Column {
     nulls: Option<NullBuffer>,
     values: Values,
+    interval_style: IntervalStyle,
     /// Digits below a microsecond were dropped.
     pub is_truncated: bool,
 }
@@ -174,7 +176,20 @@ impl Column {
                 )
             }
         };
-        Ok(Self { nulls: array.nulls().cloned(), values, is_truncated: false })
+        Ok(Self { nulls: array.nulls().cloned(), values, interval_style: IntervalStyle::Postgres, is_truncated: false })
+    }
+
+    /// Sets the style in which the column's intervals are written, at any depth.
+    pub fn set_interval_style(&mut self, style: IntervalStyle) {
+        self.interval_style = style;
+        let set = |column: &mut Self| column.set_interval_style(style);
+        match &mut self.values {
+            Values::List(_, items) => set(items),
+            Values::Map(_, entries) => entries.iter_mut().for_each(set),
+            Values::Struct(members) => members.iter_mut().map(|(_, member)| member).for_each(set),
+            Values::Union(_, members) => members.iter_mut().for_each(set),
+            _ => {}
+        }
     }
 
     /// Drops the digits below a microsecond, which `PostgreSQL`'s times lack. JSON keeps them.
@@ -198,7 +213,7 @@ impl Column {
                 *values = values.iter().enumerate().map(truncated).collect();
             }
             Values::List(_, items) if !matches!(items.values, Values::List(..)) => {
-                let null = Self { nulls: None, values: Values::Null, is_truncated: false };
+                let null = Self { nulls: None, values: Values::Null, ..**items };
                 **items = std::mem::replace(&mut **items, null).in_microseconds();
                 is_truncated = items.is_truncated;
             }
@@ -233,7 +248,8 @@ impl Column {
             Values::Time(values, unit) => Value::Time(values[row].saturating_mul(*unit)),
             Values::Duration(values, unit) => {
                 let day = DAY_NS / unit;
-                Value::Interval(Interval { months: 0, days: values[row] / day, nanoseconds: values[row] % day * unit })
+                let interval = Interval { months: 0, days: values[row] / day, nanoseconds: values[row] % day * unit };
+                Value::Interval(interval, self.interval_style)
             }
             Values::Timestamp(values, unit, zone) => {
                 let second = SECOND_NS / unit;
@@ -243,7 +259,7 @@ impl Column {
             }
             Values::Interval(values) => {
                 let IntervalMonthDayNano { months, days, nanoseconds } = values[row];
-                Value::Interval(Interval { months: months.into(), days: days.into(), nanoseconds })
+                Value::Interval(Interval { months: months.into(), days: days.into(), nanoseconds }, self.interval_style)
             }
             Values::List(offsets, items) => Value::List(items, offsets[row] as usize, offsets[row + 1] as usize),
             Values::Map(offsets, entries) => Value::Map(entries, offsets[row] as usize, offsets[row + 1] as usize),

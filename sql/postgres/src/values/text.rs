@@ -1,9 +1,9 @@
-//! The text format, with `DateStyle = ISO`, `IntervalStyle = postgres` and `bytea_output = hex`.
+//! The text format, with `DateStyle = ISO` and `bytea_output = hex`.
 
 use std::fmt::LowerExp;
 use std::io::Write as _;
 
-use super::{Numbers, Value, calendar};
+use super::{IntervalStyle, Numbers, Value, calendar};
 use crate::types::{Scalar, Type};
 
 impl Value<'_> {
@@ -55,7 +55,8 @@ impl Value<'_> {
             Self::Time(nanoseconds) => calendar::write_time(out, nanoseconds.unsigned_abs()),
             Self::Timestamp(seconds, nanoseconds, offset) => calendar::write_timestamp(out, seconds, nanoseconds, offset, false),
             Self::Infinite { is_negative } => out.extend_from_slice(if is_negative { b"-infinity" } else { b"infinity" }),
-            Self::Interval(interval) => interval.write(out),
+            Self::Interval(interval, IntervalStyle::Postgres) => interval.write(out),
+            Self::Interval(interval, IntervalStyle::Iso8601) => interval.write_iso_8601(out),
         }
     }
 }

@@ -9,7 +9,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, cast, lit};
 use flightcache_dialect::walk::with_stack;
 
 use super::super::is_comparison;
-use super::{Kind, NARROW_DIGITS, Operand, Pass, WIDE_DIGITS, item_type, with_items};
+use super::{DOUBLE_DIGITS, Kind, NARROW_DIGITS, Operand, Pass, WIDE_DIGITS, item_type, with_items};
 use crate::identifiers::is_wide_dividend;
 use crate::markers::Marker;
 use crate::stand_in::stand_in;
@@ -63,7 +63,7 @@ impl Pass<'_> {
             Expr::Case(case) => {
                 let (tests, results): (Vec<_>, Vec<_>) =
                     case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
-                self.choose(case.expr.as_deref_mut().into_iter().chain(tests).collect(), false)?;
+                self.choose_among_compared(case.expr.as_deref_mut().into_iter().chain(tests).collect())?;
                 self.choose(results.into_iter().chain(case.else_expr.as_deref_mut()).collect(), as_decimal)
             }
             Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
@@ -146,6 +146,7 @@ impl Pass<'_> {
                 data_type: DataType::Float64,
                 ..Operand::of_type(&decimal.data_type())
             }),
+            _ if typed.kind == Kind::Text => Operand { kind: Kind::Other, ..typed },
             _ => typed,
         }
     }
@@ -242,6 +243,9 @@ impl Pass<'_> {
     /// Plain literals and floats are left to later rules, which keep a compared column free of casts.
     fn compare(&mut self, mut exprs: Vec<&mut Expr>) -> Result<Operand> {
         let mut operands = exprs.iter_mut().map(|expr| self.operand(expr, false)).collect::<Result<Vec<_>>>()?;
+        if let Some(number) = self.number_for_text(&operands) {
+            return self.convert_all(exprs, operands, &number).map(|()| Operand::of_type(&DataType::Boolean));
+        }
         let is_decimal = matches!(Operand::common(&operands)?.0.kind, Kind::Decimal | Kind::Exact);
         for (expr, operand) in exprs.iter_mut().zip(&mut operands) {
             if !is_decimal {
@@ -255,6 +259,31 @@ impl Pass<'_> {
             self.convert_all(exprs, operands, &common)?;
         }
         Ok(Operand::of_type(&DataType::Boolean))
+    }
+
+    /// Returns the value in which text is compared with decimals, if the operands have both. A double also reads exponents.
+    pub(super) fn number_for_text(&self, operands: &[Operand]) -> Option<Operand> {
+        let has = |kind| operands.iter().any(|operand| operand.kind == kind);
+        if !(self.has_decimal_literals && has(Kind::Text) && has(Kind::Decimal)) {
+            return None;
+        }
+        let is_short = operands.iter().all(|operand| operand.whole + operand.places <= DOUBLE_DIGITS);
+        let is_double = is_short || has(Kind::Float) || operands.iter().any(Operand::is_wide);
+        let exact = DataType::Decimal256(WIDE_DIGITS as u8, NARROW_DIGITS as i8);
+        Some(Operand::of_type(if is_double { &DataType::Float64 } else { &exact }))
+    }
+
+    /// Like [`Self::choose`], for values that are compared with each other.
+    pub(super) fn choose_among_compared(&mut self, mut exprs: Vec<&mut Expr>) -> Result<()> {
+        let operands = exprs.iter_mut().map(|expr| self.operand(expr, false)).collect::<Result<Vec<_>>>()?;
+        let common = self.common_of_compared(&operands)?;
+        common.map_or(Ok(()), |common| self.convert_all(exprs, operands, &common))
+    }
+
+    /// Returns the value to whose type compared operands have to be converted, if there is one.
+    pub(super) fn common_of_compared(&self, operands: &[Operand]) -> Result<Option<Operand>> {
+        let (common, is_converted) = Operand::common(operands)?;
+        Ok(self.number_for_text(operands).or(is_converted.then_some(common)))
     }
 
     /// Rewrites values of which one becomes the result.

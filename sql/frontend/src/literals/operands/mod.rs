@@ -5,6 +5,7 @@
 //! | a decimal, and a literal with a point | decimals: `amount * 0.15` is exact. A quotient stays a double, as in `DuckDB` |
 //! | a decimal and a float, as results or keys | floats. `DataFusion`'s decimal of 15 places has no 1e-20 and no NaN |
 //! | two ranks that are subtracted | signed integers |
+//! | text and a decimal that are compared, in `PostgreSQL`'s dialect | numbers that keep the text's digits. `DataFusion` rounds it to the decimal's places |
 //! | a date or a time, and a number | an error. `DataFusion` takes the number for days since 1970 |
 //!
 //! A value that the planner took for a double never overflows as a decimal. Beyond 38 digits it is computed in 256 bits, and is
@@ -38,6 +39,8 @@ use crate::error::{Because as _, Cause};
 
 const NARROW_DIGITS: i16 = DECIMAL128_MAX_PRECISION as i16;
 const WIDE_DIGITS: i16 = DECIMAL256_MAX_PRECISION as i16;
+/// Decimals of at most this many digits are all different doubles.
+const DOUBLE_DIGITS: i16 = 15;
 
 /// The digits of literals, by the bits of the doubles that the planner reads. Those with an exponent are left out.
 #[doc(hidden)]
@@ -78,14 +81,15 @@ impl WrittenNumbers {
     }
 
     /// Rewrites the plan of the statement that has these literals.
-    pub(crate) fn settle_plan(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        Pass { numbers: self, scopes: Vec::new(), is_changed: false }.result(plan)
+    pub(crate) fn settle_plan(&self, plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+        let has_decimal_literals = state.config_options().sql_parser.parse_float_as_decimal;
+        Pass { numbers: self, scopes: Vec::new(), has_decimal_literals, is_changed: false }.result(plan)
     }
 
     /// Rewrites the filter that has these literals.
     pub fn settle_filter(&self, mut filter: Expr, schema: &DFSchema) -> Result<Expr> {
         let scopes = vec![(Arc::new(schema.clone()), Columns::new())];
-        Pass { numbers: self, scopes, is_changed: false }.operand(&mut filter, false)?;
+        Pass { numbers: self, scopes, has_decimal_literals: false, is_changed: false }.operand(&mut filter, false)?;
         Ok(filter)
     }
 
@@ -106,6 +110,8 @@ struct Pass<'a> {
     numbers: &'a WrittenNumbers,
     /// The columns that an expression can refer to. Those of its own query come last.
     scopes: Vec<(DFSchemaRef, Columns)>,
+    /// The dialect reads a literal with a point as a decimal.
+    has_decimal_literals: bool,
     /// Schemas may be out of date.
     is_changed: bool,
 }
@@ -125,6 +131,8 @@ enum Kind {
     Float,
     /// A date, a time or a timestamp.
     Time,
+    /// Text that is no literal.
+    Text,
     Other,
     /// It depends on a parameter or on a lambda, so its type may still change.
     Open,
@@ -156,6 +164,7 @@ impl Operand {
             }
             T::Float16 | T::Float32 | T::Float64 => (Kind::Float, 0, 0),
             T::Date32 | T::Date64 | T::Time32(_) | T::Time64(_) | T::Timestamp(..) => (Kind::Time, 0, 0),
+            T::Utf8 | T::LargeUtf8 | T::Utf8View => (Kind::Text, 0, 0),
             _ => (Kind::Other, 0, 0),
         };
         Self { kind, data_type: data_type.clone(), whole, places, has_written_items: false }

@@ -94,7 +94,7 @@ impl Pass<'_> {
         use LogicalPlan as P;
         if let P::Join(join) = &mut plan {
             for (left, right) in &mut join.on {
-                self.choose(vec![left, right], false)?;
+                self.choose_among_compared(vec![left, right])?;
                 // The keys of `USING` have to be columns.
                 if left.try_as_col().is_none() || right.try_as_col().is_none() {
                     join.join_constraint = JoinConstraint::On;
@@ -223,7 +223,7 @@ impl Pass<'_> {
         let first = column_at(plan.schema(), &columns, 0);
         if let Some(value) = compared {
             let mut operand = self.operand(value, false)?;
-            if let (common, true) = Operand::common(&[operand.clone(), first.clone()])? {
+            if let Some(common) = self.common_of_compared(&[operand.clone(), first.clone()])? {
                 self.convert(value, &mut operand, &common.data_type)?;
                 plan = self.retype(plan, 0, &common.data_type)?;
             }

@@ -1,0 +1,101 @@
+//! In `GROUP BY`, a column comes before an alias of the same name, whatever its letter case.
+//!
+//! In `SELECT lower(Status) AS Status … GROUP BY Status`, the planner folds both names to `status`. It finds the alias, so no
+//! error tells that the key has to be spelled as the column.
+
+use std::collections::{BTreeSet, HashSet};
+
+use datafusion::common::Result;
+use datafusion::common::config::Dialect;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::sql::sqlparser::keywords::Keyword as K;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+use flightcache_dialect::Text;
+use flightcache_dialect::walk::PlanWalks as _;
+
+use super::{is_name, plan_tokens, qualifier, quoted, tokens_of};
+
+/// Returns the names of the columns that an alias in lower case may have hidden from a `GROUP BY`.
+pub(super) fn hidden_columns(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+    let mut aliases = HashSet::new();
+    let mut columns = BTreeSet::new();
+    plan.apply_with_subqueries_dyn(|node| {
+        match node {
+            LogicalPlan::Aggregate(aggregate) if !aggregate.group_expr.is_empty() => {
+                let input = aggregate.input.schema();
+                let is_hidden = |name: &&String| {
+                    let folded = name.to_lowercase();
+                    aliases.contains(&folded) && !input.has_column_with_unqualified_name(&folded)
+                };
+                columns.extend(input.fields().iter().map(|field| field.name()).filter(is_hidden).cloned());
+            }
+            LogicalPlan::Projection(_) | LogicalPlan::Distinct(_) => {
+                node.apply_expressions_dyn(|expr| {
+                    if let Expr::Alias(alias) = expr {
+                        aliases.insert(alias.name.clone());
+                    }
+                    Ok(TreeNodeRecursion::Continue)
+                })?;
+            }
+            _ => {}
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(columns)
+}
+
+/// Spells each unquoted word of a `GROUP BY` as the column that it matches. Returns the new plan, if any word has changed.
+///
+/// A word keeps meaning the alias if the statement cannot be planned with the column.
+pub(super) async fn respell(
+    state: &SessionState,
+    text: &Text,
+    tokens: &mut [TokenWithSpan],
+    column: &str,
+) -> Result<Option<LogicalPlan>> {
+    let name = column.to_lowercase();
+    // `PostgreSQL` itself takes the alias, in a statement whose other words find their columns as they are written.
+    if state.config_options().sql_parser.dialect == Dialect::PostgreSQL {
+        let written = tokens_of(state, text)?;
+        if !(0..tokens.len()).any(|at| is_name(&written, at, &name) && !is_name(tokens, at, &name)) {
+            return Ok(None);
+        }
+    }
+    let mut plan = None;
+    for at in in_group_by(tokens) {
+        if is_name(tokens, at, &name) && qualifier(tokens, at).is_none() {
+            let word = std::mem::replace(&mut tokens[at].token, quoted(column));
+            match plan_tokens(state, tokens.to_vec()).await {
+                Ok(respelled) => plan = Some(respelled),
+                Err(_) => tokens[at].token = word,
+            }
+        }
+    }
+    Ok(plan)
+}
+
+/// Returns the positions of the words within `GROUP BY` clauses.
+fn in_group_by(tokens: &[TokenWithSpan]) -> Vec<usize> {
+    let mut positions = Vec::new();
+    let mut is_within = false;
+    let mut outside_parentheses = Vec::new();
+    let mut previous = K::NoKeyword;
+    for (at, token) in tokens.iter().enumerate() {
+        match &token.token {
+            Token::LParen => outside_parentheses.push(is_within),
+            Token::RParen => is_within = outside_parentheses.pop().unwrap_or(false),
+            Token::Word(word) => {
+                match word.keyword {
+                    K::BY => is_within = previous == K::GROUP,
+                    K::SELECT | K::WHERE | K::HAVING | K::QUALIFY => is_within = false,
+                    _ => positions.extend(is_within.then_some(at)),
+                }
+                previous = word.keyword;
+            }
+            _ => {}
+        }
+    }
+    positions
+}
