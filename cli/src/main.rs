@@ -36,7 +36,7 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use flightcache::action::{SlotMapAnswer, SlotMapRequest};
 use flightcache::table::{at_timestamp, at_version};
-use flightcache::text::is_unprintable;
+use flightcache::text::{is_unprintable, printable};
 use flightcache::{Client, ConnectOptions, Error, ErrorKind, Populate, Result, ScanRequest, Transfer};
 #[cfg(not(doc))]
 use flightcache_allocator as _;
@@ -448,6 +448,11 @@ async fn interrupted() {
     }
 }
 
+/// Returns a client that prints the warnings of its actions.
+fn printing_warnings(client: &Client) -> Client {
+    client.clone().on_warning(|warning| print_note(&format!("warning: {}", printable(&warning.message))))
+}
+
 async fn command(client: &Client, command: Command) -> Result<()> {
     match command {
         // They need no server, and are done.
@@ -473,7 +478,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
         Command::Ls { url, json: true, .. } => list::as_json(client, url.as_deref()).await,
         Command::Ls { url, json: false, output } => list::run(client, url.as_deref(), &output.target()?).await,
         Command::Info { table, json } => {
-            let objects = client.info(&table.text()).await?;
+            let objects = printing_warnings(client).info(&table.text()).await?;
             if json { print_json(&objects) } else { show::info(&objects) }
         }
         Command::Stats { cluster: true, json } => {
@@ -488,7 +493,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             let stats = client.stats_with_savings().await?;
             if json { print_json(&stats) } else { usage::print_after(show::stats(&stats), client).await }
         }
-        Command::Warm(args) => warm::run(client, *args).await,
+        Command::Warm(args) => warm::run(&printing_warnings(client), *args).await,
         Command::Refresh { url } => {
             client.refresh(&url).await?;
             print_line(&format!("{url} is refreshed"))
@@ -503,7 +508,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
         }
         Command::Evict { table, erase: false, json } => {
             let url = table.url.clone();
-            let evicted = client.evict(&table.text()).await?;
+            let evicted = printing_warnings(client).evict(&table.text()).await?;
             if let Some(warning) = evicted.warning(&url) {
                 print_note(&format!("warning: {warning}"));
             }

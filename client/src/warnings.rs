@@ -31,7 +31,7 @@ impl std::fmt::Debug for WarningHandler {
 }
 
 impl Client {
-    /// Returns a client that calls `handler` with the warnings of its scans, statements and `DataFusion` tables.
+    /// Returns a client that calls `handler` with the warnings of its scans, statements, actions and `DataFusion` tables.
     /// The handler must not block.
     ///
     /// ```no_run

@@ -5,9 +5,10 @@ use std::time::Instant;
 
 use arrow_flight::{FlightDescriptor, FlightEndpoint, FlightInfo, Result as ActionResult, Ticket as FlightTicket};
 use bytes::Bytes;
-use flightcache_proto::action::{self, TableRequest};
+use flightcache_proto::action::{self, Evicted, TableRequest, UrlRequest, WarmProgress};
 use flightcache_proto::{Error, Result, ScanRequest, Ticket};
 use futures::stream::BoxStream;
+use serde::Serialize;
 
 use super::actions::audited;
 use super::encode::encapsulated_schema;
@@ -16,6 +17,9 @@ use super::sql::messages;
 use crate::access::Caller;
 use crate::sql::Sql;
 use crate::telemetry::meter::ScanMeter;
+
+/// The code of the warning that an action has skipped a view.
+const VIEW_SKIPPED: &str = "view_skipped";
 
 /// The schema of the scan's response, as a flight has it.
 pub(super) async fn schema(sql: &Arc<Sql>, scan: &ScanRequest, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Bytes> {
@@ -56,7 +60,7 @@ pub(super) async fn open(
     messages(sql, format!("scan {}{filter}", scan.url), rows, scan.compression, caller, meter, started_at)
 }
 
-/// Runs the action `flightcache.table` for a view. `None` for all other actions and tables.
+/// Runs an action that names a view. Returns `None` for a table, and for the actions that take no view.
 pub(super) async fn act(
     sql: &Arc<Sql>,
     name: &str,
@@ -64,10 +68,38 @@ pub(super) async fn act(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Option<Result<Vec<ActionResult>>> {
-    let request: TableRequest = (name == action::TABLE).then(|| serde_json::from_slice(body).ok())??;
+    if name != action::TABLE {
+        return skip(sql, name, body, caller, meter);
+    }
+    let request: TableRequest = serde_json::from_slice(body).ok()?;
     let view = sql.scanned_view(&request.url, caller)?;
     let request = TableRequest { url: view.clone(), ..request };
     let table = audited(caller, name, &view, sql.describe_view(request, caller, meter).await);
-    let body = table.and_then(|table| serde_json::to_vec(&table).map_err(|e| Error::internal(e.to_string())));
-    Some(body.map(|body| vec![ActionResult { body: body.into() }]))
+    Some(table.and_then(|table| results(&table)))
+}
+
+/// Responds to an action on a view's files, of which there are none, with an empty result and a warning.
+///
+/// `flightcache.sources` lists views among the tables, and programs run these actions on each name in that list.
+fn skip(sql: &Sql, name: &str, body: &[u8], caller: &Caller, meter: &ScanMeter) -> Option<Result<Vec<ActionResult>>> {
+    let url = || Some(serde_json::from_slice::<UrlRequest>(body).ok()?.url);
+    let (url, verb, empty) = match name {
+        action::WARM => (ScanRequest::parse(body).ok()?.url, "warm", results(&WarmProgress::default())),
+        action::EVICT => (url()?, "evict", results(&Evicted::default())),
+        action::INFO => (url()?, "show", Ok(Vec::new())),
+        _ => return None,
+    };
+    let view = sql.scanned_view(&url, caller)?;
+    if name == action::EVICT
+        && let Err(refusal) = caller.check_manage()
+    {
+        return Some(Err(refusal));
+    }
+    meter.warn(VIEW_SKIPPED, &view, &format!("{view:?} is a view, which has no files to {verb}: name the tables that it reads"));
+    Some(audited(caller, name, &view, empty))
+}
+
+fn results(only: &impl Serialize) -> Result<Vec<ActionResult>> {
+    let body = serde_json::to_vec(only).map_err(|e| Error::internal(e.to_string()))?;
+    Ok(vec![ActionResult { body: body.into() }])
 }
