@@ -78,11 +78,11 @@ def count(lake, table):
     return lake.sql(f"SELECT count(*) FROM {table}")[0][0].as_py()
 
 
-def warnings(lake):
+def warnings(lake, statement="SHOW TABLES"):
     found = []
     with psycopg.connect(lake.server.postgres, password="fct_all", autocommit=True) as connection:
         connection.add_notice_handler(lambda notice: found.append(notice.message_primary))
-        connection.execute("SHOW TABLES")
+        connection.execute(statement)
     return " ".join(found)
 
 
@@ -144,6 +144,18 @@ def test_a_table_is_its_only_run_and_two_runs_fail_without_another_search(tmp_pa
         for key in first:
             del lake.store.objects[key]
         assert [door("t").to_pylist() for door in doors] == [[{"n": 1}]] * 2
+
+
+@pytest.mark.parametrize(("own", "is_read"), [("part-0.parquet", True), ("dt=1/part-0.parquet", True), ("README", False)])
+def test_runs_beside_parts_are_read_with_a_warning(own, is_read):
+    keys = [f"t/{own}", *(f"t/{run}/part-0.parquet" for run in RUNS)]
+    with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
+        assert listed(lake) == {"public.t"}
+        if is_read:
+            assert count(lake, "t") == lake.scan("t").num_rows == 3 and RUNS[1] in warnings(lake, "SELECT * FROM t")
+        else:
+            with pytest.raises(ERRORS, match="several runs"):
+                count(lake, "t")
 
 
 def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):

@@ -71,14 +71,15 @@ impl Directory {
 }
 
 impl Tables {
-    /// The URLs of a directory's subfolders, and whether files lie directly in it. Both are as fresh as its source asks.
-    pub(crate) async fn level(&self, url: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<(Vec<String>, bool)> {
-        let UrlTarget::Many(table) = self.sources.resolve(url, caller)? else { return Ok((Vec::new(), true)) };
+    /// Returns the URLs of a directory's subfolders, and the names of its own files. Both are as fresh as its source asks.
+    pub(crate) async fn level(&self, url: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<[Vec<String>; 2]> {
+        let UrlTarget::Many(table) = self.sources.resolve(url, caller)? else { return Ok(Default::default()) };
         let bound = Bound { arrived_at: footers.arrived_at(), ttl: table.freshness().listing_ttl() };
         let target = Listable { table: table.clone(), part: table.clone(), extent: Extent::Level };
         let level = self.listings.list_part(target, bound, footers.meter()).await?;
         let folders = level.facts.folders.iter().map(|path| table.folder(path).url().to_owned());
-        Ok((folders.collect(), level.listing.object_count() > 0))
+        let files = level.listing.listed().iter().filter_map(|file| file.key().rsplit('/').next()).map(str::to_owned);
+        Ok([folders.collect(), files.collect()])
     }
 }
 

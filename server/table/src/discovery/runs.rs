@@ -1,12 +1,12 @@
 //! A table that lies in the folder of a run: `trips/<uuid>/`, or a Delta or Iceberg table in `trips/2026-05-02/`.
 //!
 //! Each statement looks the run up, as fresh as the source's listings are. A search would be too seldom: it does not follow an
-//! upload, and two runs must never be read as one.
+//! upload, and two runs must not be read as one table unless that table has parts of its own beside them.
 
 use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use super::folder::Subfolder;
+use super::folder::{Evidence, Folder, Subfolder};
 use crate::{FooterReader, Table, TableDefinition, Tables};
 
 pub(super) fn ambiguous(url: &str, runs: &[String]) -> Error {
@@ -19,16 +19,27 @@ pub(super) fn ambiguous(url: &str, runs: &[String]) -> Error {
 
 impl Tables {
     /// Opens the only run in the folder of `whole`. If the folder has files or partitions of its own, the run is a part of it.
+    /// Several runs beside parts or partitions are read too, and the table's layout warns of them.
     pub(crate) async fn open_run(&self, whole: TableDefinition, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
         let mut pending = vec![whole.url().to_owned()];
         let mut run: Option<(String, Result<Table>)> = None;
         let mut has_own_rows = false;
+        let mut has_parts = false;
+        let mut ambiguity = None;
         while let Some(url) = pending.pop() {
-            let (folders, has_files) = self.level(&url, caller, footers).await?;
-            has_own_rows |= has_files;
+            let [folders, files] = self.level(&url, caller, footers).await?;
+            let mut own = Folder::default();
+            for name in &files {
+                own.add_file(&url, name);
+            }
+            has_own_rows |= !files.is_empty();
+            has_parts |= own.evidence() >= Evidence::Parts;
             for folder in folders {
                 let kind = Subfolder::of(folder.rsplit('/').nth(1).unwrap_or_default());
-                if kind == Subfolder::Plain || kind.is_partition() && has_own_rows {
+                if kind == Subfolder::Plain
+                    || kind.is_partition() && has_own_rows
+                    || kind == Subfolder::Run && ambiguity.is_some()
+                {
                     continue;
                 }
                 match self.open_url(whole.clone().at(&folder), caller, footers).await {
@@ -38,14 +49,26 @@ impl Tables {
                         pending.push(folder);
                     }
                     Err(error) if error.kind == ErrorKind::Unavailable => return Err(error),
-                    Ok(table) if kind.is_partition() && !table.is_versioned() => has_own_rows = true,
+                    Ok(table) if kind.is_partition() && !table.is_versioned() => {
+                        has_own_rows = true;
+                        has_parts = true;
+                    }
                     opened => {
-                        if let Some((other, _)) = run.replace((folder.clone(), opened)) {
-                            return Err(ambiguous(whole.url(), &[other, folder]));
+                        let is_plain = |table: &Result<Table>| table.as_ref().is_ok_and(|table| !table.is_versioned());
+                        let may_be_part = is_plain(&opened);
+                        if let Some((other, earlier)) = run.replace((folder.clone(), opened)) {
+                            let error = ambiguous(whole.url(), &[other, folder]);
+                            if !may_be_part || !is_plain(&earlier) {
+                                return Err(error);
+                            }
+                            ambiguity = Some(error);
                         }
                     }
                 }
             }
+        }
+        if let Some(error) = ambiguity.filter(|_| !has_parts) {
+            return Err(error);
         }
         match run {
             Some((_, table)) if !has_own_rows || table.as_ref().is_ok_and(Table::is_versioned) => table,

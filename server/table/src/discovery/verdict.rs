@@ -24,7 +24,8 @@ pub(crate) enum Standing {
 pub(crate) struct Verdict {
     pub(crate) standing: Standing,
     pub(crate) reason: &'static str,
-    /// The table is one of its subfolders, which each statement looks up (`runs.rs`). These are the runs that the search has seen.
+    /// The table is one of its subfolders, which each statement looks up (`runs.rs`). These are the runs that the search has seen,
+    /// unless they are read with the folder's own parts.
     pub(crate) runs: Option<Vec<String>>,
 }
 
@@ -54,7 +55,7 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     let children: Vec<_> = folder.folders.iter().map(below).collect();
     let has = |verdicts: &Verdicts, least| verdicts.values().any(|verdict| verdict.standing >= least);
     let runs = children.iter().filter(|(kind, _, verdicts)| *kind == Subfolder::Run && has(verdicts, Standing::Doubtful));
-    let runs: Vec<String> = runs.map(|(_, name, _)| format!("{url}{name}/")).collect();
+    let mut runs: Vec<String> = runs.map(|(_, name, _)| format!("{url}{name}/")).collect();
     // A run that holds several tables is none itself.
     let is_table = |run: &String| {
         folders[run].files.len() == 1 || children.iter().any(|(.., verdicts)| verdicts.get(run).is_some_and(Verdict::is_listed))
@@ -74,8 +75,13 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     let is_strong = evidence == Evidence::Keyed || !is_root && (has_run || evidence >= Evidence::Parts);
     let is_listed = is_strong || !is_mixed && (has_run || evidence >= Evidence::Numbered);
     let is_of_runs = runs.len() > 1 || folder.partitions.has_versioned || runs.len() == 1 && evidence < Evidence::Numbered;
+    let is_versioned = |run: &String| folders[run].is_versioned;
+    let are_runs_parts = evidence >= Evidence::Parts && !folder.partitions.has_versioned && !runs.iter().any(is_versioned);
+    if are_runs_parts {
+        runs.clear();
+    }
     let (standing, reason) = match evidence {
-        _ if is_listed && is_of_runs => (Standing::Listed, "it holds the folder of a run"),
+        _ if is_listed && is_of_runs && !are_runs_parts => (Standing::Listed, "it holds the folder of a run"),
         Evidence::Dated | Evidence::Keyed if is_listed => (Standing::Listed, "it has Parquet files in partitions"),
         _ if is_listed => (Standing::Listed, "its Parquet files are named as the parts of a table"),
         Evidence::None if !is_of_runs && folder.folders.is_empty() => (Standing::NoTable, "it has no Parquet file"),
