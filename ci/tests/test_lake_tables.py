@@ -1,5 +1,6 @@
 """What a table's URL, declaration and metadata mean, and which requests a scan sends to the store for them."""
 
+import subprocess
 from datetime import date, datetime
 from decimal import Decimal
 
@@ -8,7 +9,7 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 from bucket import bucket, put
-from doors import Doors, check, cluster, rows_of
+from doors import ERRORS, Doors, check, cluster, rows_of
 from lakes.parts import LAST_DAY, MORNING, Ask, at_keys, column, files_of, ids, of, refused, row, sql, values
 from source_states import wait_until_checked
 from writers import by_pandas, by_pyarrow, like_spark
@@ -230,6 +231,44 @@ def test_an_unreadable_object_fails_only_what_needs_its_rows(store, doors, day, 
     check(doors.all, url, asks)
     assert doors.execute(f"DESCRIBE '{url}/'").num_rows == 3
     assert sum(doors.server.act("info", {"url": url})[0]["left_out"].values()) == 1
+
+
+@pytest.mark.parametrize(("days", "function", "bad", "good"), [(3, "max", 1, 3), (3, "min", 3, 1), (2, "max", 1, 2)])
+@pytest.mark.parametrize("fate", ["archived", "damaged"])
+def test_an_extreme_needs_only_one_readable_file_of_its_partition(store, doors, days, function, bad, good, fate):
+    url = put(store, "t", by_day(days)) + "/"
+    declare(doors, "extremes", url, "(id BIGINT)", "day DATE")
+
+    def spoil(key):
+        store.objects[key] = row(0) if fate == "archived" else row(0)[:-9]
+        store.archived.update([key] * (fate == "archived"))
+        doors.server.act("evict", {"url": url})
+
+    spoil(f"t/day=2024-03-0{bad}/0.parquet")
+    for table in (f"'{url}'", "extremes"):
+        extreme = f"SELECT {function}(day) FROM {table}"
+        assert rows_of(doors.execute(extreme)) == [(date(2024, 3, good),)]
+        for columns in ("id", "*"):
+            assert doors.execute(f"SELECT {columns} FROM {table} WHERE day = ({extreme})")["id"].to_pylist() == [good]
+        with pytest.raises(ERRORS, match=f"day=2024-03-0{bad}"):
+            doors.execute(f"SELECT min(day), max(day) FROM {table}")
+    spoil(f"t/day=2024-03-0{good}/1.parquet")
+    for table in (f"'{url}'", "extremes"):
+        assert rows_of(doors.execute(f"SELECT {function}(day) FROM {table}")) == [(date(2024, 3, good),)]
+
+
+def test_a_loop_over_the_listed_tables_skips_views_with_a_warning(store, doors):
+    declare(doors, "looped", put(store, "t", by_day(2)) + "/", "")
+    doors.execute("CREATE VIEW looped_view AS SELECT * FROM looped")
+    listed = doors.server.act("sources")[0]["tables"]
+    for name, is_view in [("looped", False), ("looped_view", True)]:
+        for table in (name, listed[name]):
+            assert doors.server.act("warm", {"url": table})[-1]["row_groups_done"] == (0 if is_view else 2)
+            assert len(doors.server.act("info", {"url": table})) == (0 if is_view else 2)
+            assert (doors.server.act("evict", {"url": table})[0]["chunks"] == 0) == is_view
+        for command in ("warm", "info", "evict"):
+            words = [conftest.BIN / "flightcache", "--server", doors.server.uri, command, name]
+            assert ("is a view" in subprocess.run(words, capture_output=True, text=True, check=True).stderr) == is_view
 
 
 @pytest.mark.parametrize("key", ["open.parquet", "closed.parquet"])

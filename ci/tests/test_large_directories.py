@@ -237,3 +237,55 @@ def test_local_files_are_listed_by_folder_too(tmp_path):
             (folder / f"{file}.parquet").write_bytes(data)
     with cluster(conftest, 1, "--source", f"file://{tmp_path}/", env={}) as (server,):
         assert rows_of(server.scan(f"file://{tmp_path}/", columns=["t", "day"], filter="day = 1")) == [(1, 1)]
+
+
+class Shops(Folder):
+    def key(self, number):
+        return f"{self.prefix}day={date_of(self.day_of(number))}/shop={number % 10}/part-{number:08}.parquet"
+
+
+@pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.slow)])
+def odd(request):
+    """A table of 5,202 files. Day 500 has `shop=web` among numbers, and day 300 has the key `late`."""
+    with mock_store() as store, cluster(conftest, request.param, "--source", "s3://lake/", "--freshness", "1h", env=store.env) as (server, *_):
+        url = Shops(store, "odd", files=10, days=520).url
+        store.put(f"odd/day={date_of(500)}/shop=web/a.parquet", parquet({"t": [-1], "v": [0]}))
+        store.put(f"odd/day={date_of(300)}/late=1/shop=3/a.parquet", parquet({"t": [-2], "v": [0]}))
+        execute = Doors(server, None).execute
+        yield types.SimpleNamespace(store=store, server=server, url=url, table=execute, rows=lambda text: rows_of(execute(text)))
+
+
+@pytest.mark.parametrize(
+    ("columns", "condition", "rows"),
+    [
+        (["t", "shop"], f"{DAY} AND t < 0", [(-1, "web")]),
+        (["t"], f"{DAY} AND shop = 'web'", [(-1,)]),
+        (["t"], f"day = '{date_of(7)}' AND shop IN ('web', '0') AND t < 701", [(700,)]),
+        (["t", "late"], f"day = '{date_of(300)}' AND late = 1", [(-2, 1)]),
+        (["t", "late"], f"day = '{date_of(7)}' AND t = 700", [(700, None)]),
+        # Nothing here contradicts the sample.
+        (["t", "shop"], f"day = '{date_of(7)}' AND t = 700", [(700, 0)]),
+    ],
+)
+def test_the_whole_listing_corrects_the_sample(odd, columns, condition, rows):
+    odd.store.take_counts()
+    for _ in range(3):
+        assert odd.rows(f"SELECT {', '.join(columns)} FROM '{odd.url}' WHERE {condition}") == rows
+        assert rows_of(odd.server.scan(odd.url, columns=columns, filter=condition)) == rows
+    assert odd.store.take_counts()["GET"] < 100
+
+
+def test_a_declared_table_takes_open_types_from_the_whole_listing(odd):
+    odd.rows(f"CREATE EXTERNAL TABLE open_types (t BIGINT) STORED AS PARQUET PARTITIONED BY (day, shop) LOCATION '{odd.url}'")
+    assert odd.rows(f"SELECT t, shop FROM open_types WHERE {DAY} AND t < 0") == [(-1, "web")]
+
+
+@pytest.mark.slow
+def test_all_columns_are_those_of_the_whole_listing(odd):
+    odd.rows(f"CREATE EXTERNAL TABLE whole STORED AS PARQUET LOCATION '{odd.url}' OPTIONS (full_schema true)")
+    condition = f"day = '{date_of(7)}' AND t = 700"
+    stars = [odd.table(f"SELECT * FROM {table} WHERE {condition}") for table in (f"'{odd.url}'", "whole")]
+    for found in (*stars, odd.server.scan(odd.url, filter=condition)):
+        assert found.column_names == ["t", "v", "day", "shop", "late"] and rows_of(found.select(["shop", "late"])) == [("0", None)]
+    assert odd.rows(f"SELECT shop FROM whole WHERE {condition}") == [("0",)]
+    assert odd.rows(f"SELECT count(DISTINCT shop), sum(late) FROM '{odd.url}'") == [(11, 1)]

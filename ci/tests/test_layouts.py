@@ -6,9 +6,11 @@ import types
 import urllib.request
 
 import conftest
+import pyarrow.flight as flight
 import pytest
 from counted import parquet
 from doors import ERRORS, Doors, cluster, rows_of
+from tenants import User
 
 from lab.large_tables import Folder
 from lab.mock_store import mock_store
@@ -33,6 +35,11 @@ class Hours(Folder):
 
     def key(self, number):
         return f"{self.prefix}{START + datetime.timedelta(hours=self.day_of(number)):%Y/%m/%d/%H}/part-{number:08}.parquet"
+
+
+class Days(Folder):
+    def key(self, number):
+        return f"{self.prefix}{START + datetime.timedelta(days=self.day_of(number)):%Y/%m/%d}/part-{number:08}.parquet"
 
 
 @pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.slow)])
@@ -86,7 +93,7 @@ def test_a_url_or_a_setting_has_a_copy_read(lake):
 
 def test_dated_folders_give_a_column_where_the_source_asks(lake):
     lake.put("own/pings", "2026/05/02 2026/05/31 2026/06 late")
-    expected = [(1, datetime.datetime(2026, 5, 2)), (2, datetime.datetime(2026, 5, 31)), (4, None), (8, None)]
+    expected = [(1, datetime.datetime(2026, 5, 2)), (2, datetime.datetime(2026, 5, 31)), (4, datetime.datetime(2026, 6, 1)), (8, None)]
     assert lake.rows("SELECT * FROM 's3://lake/own/pings/' ORDER BY n") == expected == rows_of(lake.server.scan("s3://lake/own/pings/"))
     for url in ("2026/05/31/", "2026/05/31/part-0.parquet", "2026/05/3*"):
         assert lake.rows(f"SELECT * FROM 's3://lake/own/pings/{url}'") == expected[1:2]
@@ -98,7 +105,7 @@ def test_dated_folders_give_a_column_where_the_source_asks(lake):
 @pytest.mark.slow
 def test_upper_levels_of_a_large_table_prune_by_their_whole_period(lake):
     url = Hours(lake.store, "own/taps", files=1, days=3 * 8_760).url
-    lake.put("own/taps", "2026/02 old 2026/02/03/old")
+    lake.put("own/taps", ". old 2026/02/03/old 2026/02")
     hour = (datetime.datetime(2026, 12, 31, 23) - START) // datetime.timedelta(hours=1)
     last = START + datetime.timedelta(hours=3 * 8_760 - 1)
     lake.rows(f"SELECT max(folder_time) FROM '{url}'")
@@ -111,3 +118,45 @@ def test_upper_levels_of_a_large_table_prune_by_their_whole_period(lake):
         assert lake.rows(text) == [expected]
         assert lake.store.take_counts()["requests"] <= 30, text
     assert lake.rows(f"SELECT sum(n) FROM '{url}' WHERE folder_time IS NULL") == [(1,)]
+    assert lake.rows(f"SELECT sum(n) FROM '{url}' WHERE folder_time = '2026-02-01'") == [(8,)]
+
+
+@pytest.mark.parametrize(("name", "files", "days"), [("few", 2, 2), pytest.param("many", 10, 540, marks=pytest.mark.slow)])
+def test_a_new_folder_changes_no_other_time(lake, name, files, days):
+    url = Days(lake.store, name, files=files, days=days).url
+    count = lambda time: lake.rows(f"SELECT count(*) FROM '{url}' WHERE folder_time = '{time}'")  # noqa: E731
+    for folder, time in [
+        ("2027/03/02/00", "2027-03-02"),
+        ("2027/03/02/07", "2027-03-02 07:00"),
+        ("2025/06/02/13", "2025-06-02 13:00"),
+        ("2027/03/02/08", "2027-03-02 08:00"),
+        ("2025/05", "2025-05-01"),
+        ("late/2027/04/01", "2027-04-01"),
+    ]:
+        lake.put(name, folder)
+        assert (count("2025-06-02"), count(time)) == ([(10 * files,)], [(1,)]), folder
+        assert lake.server.scan(url, columns=["folder_time"], filter=f"folder_time = '{time}'").num_rows == 1
+    extremes = (datetime.datetime(2025, 5, 1), datetime.datetime(2027, 4, 1))
+    assert lake.rows(f"SELECT min(folder_time), max(folder_time) FROM '{url}'") == [extremes]
+
+
+def test_a_key_with_leading_zeros_warns_where_it_becomes_text(lake):
+    lake.put("zeros", "year=2026/month=04/day=30 year=2026/month=05/day=02 year=2026/month=10/day=11")
+    url = "s3://lake/zeros/"
+    user = User(lake.server, "anybody")
+    codes = lambda text: [code for code, _ in lake.warnings(text)]  # noqa: E731
+    for condition, is_warned in [
+        ("year || month || day = '20260502'", True),
+        ("month::VARCHAR = '05'", True),
+        ("concat(year, '-', month) = '2026-05'", True),
+        ("month::VARCHAR LIKE '0%'", True),
+        ("month = '05' AND year::VARCHAR = '2026'", False),
+        ("lpad(month::VARCHAR, 2, '0') = '05'", False),
+        ("(100 * year + month)::VARCHAR = '202605'", False),
+    ]:
+        for _ in range(2):
+            assert codes(f"SELECT n FROM '{url}' WHERE {condition}") == ["leading_zeros"] * is_warned, condition
+        user.redeem(flight.Ticket(json.dumps({"url": url, "filter": condition})))
+        assert [json.loads(warning)["code"] for warning in user.trailers.warnings] == ["leading_zeros"] * is_warned, condition
+    assert codes(f"SELECT 'm' || m FROM (SELECT max(month) AS m FROM '{url}')") == ["leading_zeros"]
+    assert lake.table(f"SELECT month FROM '{url}'").schema.types == ["int64"]

@@ -128,6 +128,9 @@ impl Tables {
             let message = format!("{}: it has no versions, as it is neither an Iceberg nor a Delta table", definition.url());
             return Err(Error::invalid(message));
         }
+        if let Some(listed) = directory.listed() {
+            Box::pin(listed.type_declared_keys(&definition, footers)).await?;
+        }
         directory.warn(footers.meter());
         Ok(Table { definition, files: TableFiles::Directory(directory) })
     }

@@ -172,6 +172,9 @@ impl Planner {
                 Statement::Write => return Ok(Asked::Write),
             },
         };
+        if let Query::Parsed(_, text, _) | Query::Shaped(_, text, _) = &query {
+            crate::parse::check_value_count(text, &request.handle)?;
+        }
         // This comes last, as a statement that is refused may hold secrets.
         request.meter.describe("flightcache.sql", &request.handle.sql);
         Ok(Asked::Query(query))
@@ -209,7 +212,7 @@ impl Planner {
             }
         };
         scope.urls().iter().for_each(|url| meter.reads(url));
-        files::warn_of_mixed_types(&analysed.plan, &scope);
+        files::warn_of_types(&analysed, &scope);
         meter.stage("plan statement", started, &[]);
         Ok(PlannedStatement { analysed, scope, now, partition: handle.partition.clone() })
     }

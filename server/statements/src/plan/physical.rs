@@ -79,6 +79,7 @@ impl PlannedStatement {
                 size::check(&plan)?;
             }
         }
+        plan = Box::pin(files::fold_undescribed(plan, &self.scope)).await?;
         if matches!(plan, LogicalPlan::Explain(_)) || !has_subquery(&plan) {
             let may_be_generic = operators == Operators::MayBeGeneric
                 && spilling == Spilling::AsEstimated
@@ -144,7 +145,7 @@ impl PlannedStatement {
         explained: Option<Arc<LogicalPlan>>,
     ) -> PhysicalPlan {
         // Some tables are described only now, for their scans.
-        files::warn_of_mixed_types(&self.analysed.plan, &self.scope);
+        files::warn_of_types(&self.analysed, &self.scope);
         PhysicalPlan { plan, state, explained, is_streamed: true, is_generic: false, report: None }
     }
 }

@@ -5,6 +5,7 @@ use std::hash::{Hash as _, Hasher};
 use std::sync::{Arc, Weak};
 
 use arrow::datatypes::Schema;
+use datafusion::common::ScalarValue;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_engine::plan::{OpenTable, ScanPlan, TableDescription};
 use flightcache_proto::action::TableObject;
@@ -22,6 +23,8 @@ pub(crate) struct TableLookups {
     whole: HashMap<String, Arc<TableDescription>>,
     /// The schema and snapshot of tables that were described without objects, as tickets have them.
     schemas: BTreeMap<String, Vec<u8>>,
+    /// The extremes of partition columns that replace scans: the table, the column, whether it is the greatest value, and the value.
+    extremes: Vec<(String, String, bool, ScalarValue)>,
     /// Every description, of all objects or of those that one scan reads.
     descriptions: Vec<(String, Arc<TableDescription>)>,
     /// Plans without objects, the newest first.
@@ -34,7 +37,7 @@ impl TableLookups {
         Self { open: self.open.clone(), ..Self::default() }
     }
 
-    pub(super) fn open(&self, text: &str) -> Option<Arc<OpenTable>> {
+    pub(crate) fn open(&self, text: &str) -> Option<Arc<OpenTable>> {
         self.open.get(text).cloned()
     }
 
@@ -51,6 +54,11 @@ impl TableLookups {
 
     pub(super) fn add_schema(&mut self, text: &str, schema: &[u8]) {
         self.schemas.insert(text.to_owned(), schema.to_vec());
+    }
+
+    /// Notes a value on which the statement's result depends, although no description of its table shows that value.
+    pub(crate) fn add_extreme(&mut self, text: &str, column: &str, is_greatest: bool, value: ScalarValue) {
+        self.extremes.push((text.to_owned(), column.to_owned(), is_greatest, value));
     }
 
     /// Whether a table was described before, with other columns than these.
@@ -129,7 +137,7 @@ impl TableLookups {
     pub(crate) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Weak<Vec<Arc<str>>>>> {
         // Scans are planned concurrently, in any order.
         let described = self.descriptions.iter().map(|(text, table)| Some((text, table.fingerprint()?)));
-        (&self.schemas, described.collect::<Option<BTreeSet<_>>>()?).hash(key);
+        (&self.schemas, &self.extremes, described.collect::<Option<BTreeSet<_>>>()?).hash(key);
         Some(self.descriptions.iter().map(|(_, table)| Arc::downgrade(table.shared_urls())).collect())
     }
 }

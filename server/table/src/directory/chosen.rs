@@ -1,16 +1,16 @@
 //! What a table's layout makes of one listing: the files and folders that are the table's, and what its readers are told.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::{LEFT_OUT, OFF_SHAPE, ScanMeter};
-use flightcache_object::{HiveColumns, NamePatterns, Pattern};
+use flightcache_object::{HiveColumns, NamePatterns, Pattern, hive_directories};
 use lru::LruCache;
 
-use super::folder_time::TimeLevels;
+use super::folder_time::{TimeLevels, has_date};
 use super::keys::has_parquet_extension;
 use super::layout::{Folder, Shape, copies, runs};
 use super::listed::{Extent, ListedFiles};
@@ -36,9 +36,16 @@ pub(super) struct Chosen {
     pub(super) files: usize,
     /// The partition columns, if the listing has a whole table.
     pub(super) partitions: Vec<Field>,
+    /// If the listing has a part of a large table, these few paths give the same partition columns as those of all its files.
+    pub(super) telling_paths: Vec<String>,
+    /// See [`padded_keys`].
+    pub(super) padded_keys: PaddedKeys,
     /// The folders that are left out, those off the shape, and runs.
     remarks: [Remark; 3],
 }
+
+/// Partition keys in lower case, each with one of its values that is a number with leading zeros.
+pub(super) type PaddedKeys = BTreeMap<String, String>;
 
 /// The first of some folders' URLs, and how many there are.
 #[derive(Clone, Debug, Default)]
@@ -87,8 +94,32 @@ impl Layout {
         let doubts = if self.exclude.is_empty() { Default::default() } else { [shape.strays(&folders), runs(&folders)] };
         let [strays, runs] = doubts.map(Remark::new);
         let files = marked.slice(0, listing.object_count()).count_set_bits();
-        Chosen { marked, files, partitions, remarks: [Remark::new(copies), strays, runs] }
+        let of_part = directories(listing, 0..listing.object_count())
+            .filter(|files| listed.target.extent != Extent::Table && marked.value(files.start));
+        let telling_paths = telling_paths(of_part.map(|files| listing.path_in_source(files.start)));
+        let padded_keys = padded_keys(folders.iter().map(|folder| &folder.url[table.root().len()..]));
+        Chosen { marked, files, partitions, telling_paths, padded_keys, remarks: [Remark::new(copies), strays, runs] }
     }
+}
+
+/// Returns each path that adds a key or rules out a type, and the first path with a date.
+fn telling_paths<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut keys = HiveColumns::default();
+    let mut is_dated = false;
+    let tells_more = |path: &&str| {
+        let before = (keys.clone(), is_dated);
+        keys.add(path);
+        is_dated = is_dated || has_date(path);
+        keys != before.0 || is_dated != before.1
+    };
+    paths.filter(tells_more).map(str::to_owned).collect()
+}
+
+/// Returns the keys that have a value such as `05` in one of the paths.
+pub(super) fn padded_keys<'a>(paths: impl Iterator<Item = &'a str>) -> PaddedKeys {
+    let is_padded = |value: &String| value.len() > 1 && value.starts_with('0') && value.bytes().all(|byte| byte.is_ascii_digit());
+    let pairs = paths.filter(|path| path.contains("=0")).flat_map(hive_directories);
+    pairs.filter_map(|(key, value)| Some((key.to_lowercase(), value.filter(is_padded)?))).collect()
 }
 
 /// The folder at a path in the table's source, or that of the file there.
@@ -133,5 +164,25 @@ impl Remark {
     fn new(urls: BTreeSet<String>) -> Self {
         let count = urls.len();
         Self(urls.into_iter().take(MAX_NAMED).collect(), count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_paths_tell_the_keys_of_all() {
+        let paths =
+            ["d=1/s=10/a", "d=1/s=11/a", "d=2/s=05/a", "d=2/s=7/a", "d=3/late=1/a", "d=4/2026-05-02/a", "d=5/2026-05-03/a"];
+        let telling = telling_paths(paths.into_iter());
+        assert_eq!(telling, ["d=1/s=10/a", "d=2/s=05/a", "d=2/s=7/a", "d=3/late=1/a", "d=4/2026-05-02/a"]);
+        assert_eq!(HiveColumns::infer(telling.iter().map(String::as_str)), HiveColumns::infer(paths));
+    }
+
+    #[test]
+    fn only_numbers_with_leading_zeros_are_padded() {
+        let keys = padded_keys(["year=2026/Month=05/day=10/", "hour=0/code=0x/", "part=01.parquet"].into_iter());
+        assert_eq!(keys, PaddedKeys::from([("month".to_owned(), "05".to_owned())]));
     }
 }

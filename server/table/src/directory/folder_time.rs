@@ -1,4 +1,7 @@
 //! Folders that spell a date or an hour, such as `2026/05/02/13/` or `2026-05-02/`, and the column that they give.
+//!
+//! A file's time follows from its own URL, so `2026/05/02/` keeps its midnight when `2026/05/03/13/` appears. The other files only
+//! decide whether the table has the column.
 
 use std::collections::HashMap;
 
@@ -7,8 +10,10 @@ use chrono::{Months, NaiveDate, NaiveDateTime, TimeDelta};
 
 #[doc(hidden)]
 pub const FOLDER_TIME: &str = "folder_time";
-/// The key of the column's metadata that holds its [`TimeLevels`]. Tickets carry the schema, so any node finds the same values.
+/// The keys of the column's metadata that hold its [`TimeLevels`]. Tickets carry the schema, so any node finds the same values.
+/// Nodes of 0.1.4 read and write only the first key.
 const LEVELS: &str = "flightcache.folder_levels";
+const DEPTHS: &str = "flightcache.folder_depths";
 /// A number outside this range is no year.
 const YEARS: std::ops::Range<u32> = 1900..2100;
 /// A time has so many parts down to its day, …
@@ -17,6 +22,7 @@ const DAY: usize = 3;
 const HOUR: usize = 4;
 /// … and its second.
 const SECOND: usize = 6;
+const HOUR_MICROS: usize = 3_600_000_000;
 
 /// A year, and perhaps its month, day, hour, minute and second.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,9 +33,23 @@ pub(super) struct Period {
 
 /// The folders of a URL that spell a time together: `count` of them, after `start` slashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct TimeLevels {
+struct Series {
     count: usize,
     start: usize,
+}
+
+/// Says where the URLs of a table's files spell their times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TimeLevels {
+    /// The series that most folders have.
+    usual: Series,
+    /// The number of slashes in the source's URL.
+    source: usize,
+    /// The number of slashes in the table's URL.
+    table: usize,
+    /// A year or a month that begins after this many slashes bounds the times of all files below it. A large table needs such a
+    /// bound to skip a folder without listing it. Zero means that there is no bound.
+    anchor: usize,
 }
 
 impl Period {
@@ -73,16 +93,25 @@ impl Period {
         self.parts.len() > HOUR
     }
 
-    /// The starts of its days or hours. They include those of the periods that so many more levels of folders can spell.
-    fn starts(&self, levels: usize) -> Vec<NaiveDateTime> {
+    fn micros(&self) -> i64 {
+        self.start.and_utc().timestamp_micros()
+    }
+
+    /// Returns the start of each hour of the period, in microseconds. A period of an hour or less has only its own start.
+    fn hours(&self) -> impl Iterator<Item = i64> + use<> {
         let end = match self.parts.len() {
-            _ if levels == 0 => return vec![self.start],
             1 => self.start + Months::new(12),
             2 => self.start + Months::new(1),
-            _ => self.start + TimeDelta::days(1),
+            DAY => self.start + TimeDelta::days(1),
+            _ => self.start + TimeDelta::hours(1),
         };
-        let step = if self.parts.len() + levels > DAY { TimeDelta::hours(1) } else { TimeDelta::days(1) };
-        std::iter::successors(Some(self.start), |time| Some(*time + step).filter(|next| *next < end)).collect()
+        (self.micros()..end.and_utc().timestamp_micros()).step_by(HOUR_MICROS)
+    }
+}
+
+impl Series {
+    fn end(self) -> usize {
+        self.start + self.count
     }
 }
 
@@ -104,15 +133,15 @@ pub(super) fn folders(url: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Each series of folders in a URL that spells a time.
-fn periods(url: &str) -> Vec<(TimeLevels, Period)> {
-    let mut found: Vec<(TimeLevels, Period)> = Vec::new();
+fn periods(url: &str) -> Vec<(Series, Period)> {
+    let mut found: Vec<(Series, Period)> = Vec::new();
     for (start, name) in folders(url).enumerate() {
         if let Some((levels, period)) = found.last_mut().filter(|(levels, _)| levels.end() == start)
             && let Some(narrowed) = period.narrowed(name)
         {
             (levels.count, *period) = (levels.count + 1, narrowed);
         } else {
-            found.extend(Period::of(name).map(|period| (TimeLevels { start, count: 1 }, period)));
+            found.extend(Period::of(name).map(|period| (Series { start, count: 1 }, period)));
         }
     }
     found
@@ -123,61 +152,96 @@ pub(super) fn is_dated(url: &str) -> bool {
     periods(url).last().is_some_and(|(levels, _)| levels.end() == folders(url).count())
 }
 
+/// Returns whether the folders of a URL spell a whole date.
+pub(super) fn has_date(url: &str) -> bool {
+    periods(url).iter().any(|(_, period)| period.parts.len() >= DAY)
+}
+
+/// Returns the period of a URL whose source and table have these numbers of slashes.
+///
+/// Within the table, the first date counts, or else the first month, or else the first year. Without any of these, the nearest
+/// period above the table counts.
+fn own_period(url: &str, source: usize, table: usize) -> Option<(Series, Period)> {
+    let periods = periods(url);
+    let within = periods.iter().filter(|(series, _)| series.end() > table);
+    let chosen = within.min_by_key(|(_, period)| DAY.saturating_sub(period.parts.len())).or(periods.last());
+    chosen.filter(|(series, _)| series.end() > source).cloned()
+}
+
 impl TimeLevels {
-    /// The levels that most of these URLs have. A table and its source have so many slashes in their URLs.
-    ///
-    /// Within the table, a URL's first date counts, or else its first year or month. Without any, the nearest above the table does.
+    /// Returns the levels of a table if most of these URLs spell a time. `source` and `table` are numbers of slashes.
     pub(super) fn infer<'a>(urls: impl Iterator<Item = &'a str>, source: usize, table: usize) -> Option<Self> {
-        let mut counts = HashMap::<Option<Self>, usize>::new();
+        let mut counts = HashMap::<Option<Series>, usize>::new();
         let mut has_months = false;
         for url in urls {
-            let periods = periods(url);
-            let within = periods.iter().filter(|(levels, _)| levels.end() > table);
-            let chosen = within.min_by_key(|(_, period)| period.parts.len() < DAY).or(periods.last());
-            has_months |= chosen.is_some_and(|(_, period)| !period.is_year());
-            *counts.entry(chosen.map(|(levels, _)| *levels).filter(|levels| levels.end() > source)).or_default() += 1;
+            let own = own_period(url, source, table);
+            has_months |= own.as_ref().is_some_and(|(_, period)| !period.is_year());
+            *counts.entry(own.map(|(series, _)| series)).or_default() += 1;
         }
         // Among other numbers, `2001/` is no year.
         if !has_months && counts.contains_key(&None) {
             return None;
         }
-        counts.into_iter().max_by_key(|(levels, count)| (*count, *levels))?.0
+        let usual = counts.into_iter().max_by_key(|(series, count)| (*count, *series))?.0?;
+        Some(Self { usual, source, table, anchor: 0 })
+    }
+
+    /// Sets the anchor from the URLs of a large table's sample. It takes the deepest start, so no sampled file gets another time.
+    pub(super) fn anchored<'a>(self, urls: impl Iterator<Item = &'a str>) -> Self {
+        let starts = urls.filter_map(|url| Some(own_period(url, self.source, self.table)?.0.start));
+        Self { anchor: starts.max().unwrap_or_default(), ..self }
     }
 
     /// The levels of the column that [`TimeLevels::field`] made; `None` for any other column.
     pub(crate) fn of(field: &Field) -> Option<Self> {
-        let (start, count) = field.metadata().get(LEVELS).filter(|_| field.name() == FOLDER_TIME)?.split_once('+')?;
-        Some(Self { start: start.parse::<u16>().ok()?.into(), count: count.parse::<u16>().ok()?.into() })
+        let numbers = |key: &str| -> Option<Vec<usize>> {
+            let text = field.metadata().get(key).filter(|_| field.name() == FOLDER_TIME)?;
+            text.split('+').map(|number| number.parse::<u16>().ok().map(usize::from)).collect()
+        };
+        let [start, count] = numbers(LEVELS)?[..] else { return None };
+        let [source, table, anchor] = numbers(DEPTHS).unwrap_or_else(|| vec![start; 3])[..] else { return None };
+        Some(Self { usual: Series { count, start }, source, table, anchor })
     }
 
     pub(super) fn field(self) -> Field {
-        let metadata = [(LEVELS.to_owned(), format!("{}+{}", self.start, self.count))];
+        let Self { usual: Series { count, start }, source, table, anchor } = self;
+        let metadata =
+            [(LEVELS.to_owned(), format!("{start}+{count}")), (DEPTHS.to_owned(), format!("{source}+{table}+{anchor}"))];
         Field::new(FOLDER_TIME, DataType::Timestamp(TimeUnit::Microsecond, None), true).with_metadata(metadata.into())
     }
 
-    fn end(self) -> usize {
-        self.start + self.count
+    /// Returns whether a folder spells a time at the levels where most folders do.
+    pub(super) fn is_usual(self, url: &str) -> bool {
+        periods(url).iter().any(|(series, _)| series.start == self.usual.start && series.count >= self.usual.count)
     }
 
-    /// Whether a folder's URL has some of the levels, and whether it has all.
-    pub(super) fn are_in(self, url: &str) -> (bool, bool) {
-        let depth = folders(url).count();
-        (depth > self.start, depth >= self.end())
+    fn bound(self, url: &str) -> Option<Period> {
+        periods(url).into_iter().find(|(series, _)| series.start == self.anchor).map(|(_, period)| period)
     }
 
-    /// The column's value in the file at a URL, or directly in that folder, in microseconds.
+    /// Returns the column's value in the file at a URL, or directly in that folder, in microseconds.
     pub(crate) fn value(self, url: &str) -> Option<i64> {
-        if self.are_in(url).1 { self.values_below(url).first().copied() } else { None }
+        let (series, own) = own_period(url, self.source, self.table)?;
+        let bound = if series.start > self.anchor { self.bound(url) } else { None };
+        Some(bound.filter(|bound| bound.hours().all(|hour| hour != own.micros())).unwrap_or(own).micros())
     }
 
-    /// The values other than NULL that files at any depth below a folder may have, in ascending order. Its URL has to have some of
-    /// the levels.
-    pub(super) fn values_below(self, url: &str) -> Vec<i64> {
-        let mut names = folders(url).skip(self.start).take(self.count);
-        let period =
-            names.next().and_then(Period::of).and_then(|year| names.try_fold(year, |period, name| period.narrowed(name)));
-        let starts = period.map(|period| period.starts(self.end().saturating_sub(folders(url).count()))).unwrap_or_default();
-        starts.into_iter().map(|start| start.and_utc().timestamp_micros()).collect()
+    /// Returns the values that the column may have in the file at a URL, or at any depth below the folder there. `None` means any
+    /// value.
+    pub(super) fn possible_values(self, url: &str) -> Option<Vec<Option<i64>>> {
+        let value = self.value(url);
+        if !url.ends_with('/') {
+            return Some(vec![value]);
+        }
+        let date = own_period(url, self.source, self.table)
+            .filter(|(series, period)| series.end() > self.table && period.parts.len() >= DAY);
+        let period = match date {
+            // Only a folder that follows the date at once can name an hour.
+            Some((series, _)) if series.end() < folders(url).count() => return Some(vec![value]),
+            Some((_, date)) if value == Some(date.micros()) => date,
+            _ => self.bound(url)?,
+        };
+        Some(period.hours().map(Some).filter(|hour| *hour != value).chain([value]).collect())
     }
 }
 
@@ -216,17 +280,62 @@ mod tests {
         assert_eq!(levels(&["1001/", "1002/", "2001/"]), None);
     }
 
+    const MIXED: [(&str, Option<&str>); 9] = [
+        ("2024/02/28/", Some("2024-02-28 00:00:00")),
+        ("2024/02/29/07/", Some("2024-02-29 07:00:00")),
+        ("2024/02/29/24/", Some("2024-02-29 00:00:00")),
+        ("2024/02/29/retry/07/", Some("2024-02-29 00:00:00")),
+        ("2024/02/", Some("2024-02-01 00:00:00")),
+        ("2024/03/2024-03-05/", Some("2024-03-05 00:00:00")),
+        ("2024-03-06T13:15/", Some("2024-03-06 13:15:00")),
+        ("late/2024/02/27/", Some("2024-02-27 00:00:00")),
+        ("late/", None),
+    ];
+
+    /// Returns the levels of a small and of a large table with these folders.
+    fn small_and_large(paths: &[&str]) -> Vec<TimeLevels> {
+        let urls: Vec<String> = paths.iter().map(|path| format!("{TABLE}{path}")).collect();
+        levels(paths).into_iter().flat_map(|small| [small, small.anchored(urls.iter().map(String::as_str))]).collect()
+    }
+
     #[test]
-    fn a_folder_off_the_levels_is_null_and_an_upper_one_has_its_whole_period() {
-        let hours = levels(&["2024/02/28/23/", "2024/02/29/00/", "2024/02/"]).unwrap();
-        for path in ["", "2024/02/", "late/2024/02/29/00/", "2024/02/30/00/", "2024/02/29/24/"] {
-            assert_eq!(hours.value(&format!("{TABLE}{path}1.parquet")), None, "{path}");
+    fn other_files_never_change_a_time() {
+        for (first, _) in MIXED {
+            for (last, _) in MIXED {
+                for levels in small_and_large(&[first, last]) {
+                    assert_eq!(TimeLevels::of(&levels.field()), Some(levels));
+                    for (path, expected) in MIXED {
+                        let value = levels.value(&format!("{TABLE}{path}1.parquet"));
+                        assert_eq!(value.map(text).as_deref(), expected, "{path} beside {first} and {last}");
+                    }
+                }
+            }
         }
-        for (path, count) in
-            [("2024/", 366 * 24), ("2024/02/", 29 * 24), ("2024/02/29/", 24), ("2024/02/29/05/", 1), ("late/", 0)]
-        {
-            assert_eq!(hours.values_below(&format!("{TABLE}{path}")).len(), count, "{path}");
+        let tenants = small_and_large(&["1001/2026/05/", "3000/2026/05/"])[1];
+        assert_eq!(tenants.value(&format!("{TABLE}2001/2026/05/1.parquet")).map(text).as_deref(), Some("2026-05-01 00:00:00"));
+    }
+
+    #[test]
+    fn each_folder_above_a_file_allows_its_time() {
+        let strays = ["2024/02/old/2019-01-01/05/", "2024/2024-02-03T10:15/", "2001/2024/02/28/", "2001/2024/"];
+        let paths: Vec<&str> = MIXED.iter().map(|(path, _)| *path).chain(strays).collect();
+        for levels in paths.iter().flat_map(|sampled| small_and_large(&[sampled])) {
+            for url in paths.iter().map(|path| format!("{TABLE}{path}1.parquet")) {
+                for (end, _) in url.match_indices('/').filter(|(at, _)| *at >= TABLE.len()) {
+                    let possible = levels.possible_values(&url[..=end]);
+                    assert!(possible.is_none_or(|values| values.contains(&levels.value(&url))), "{url} at {end}, {levels:?}");
+                }
+            }
         }
-        assert_eq!(TimeLevels::of(&hours.field()), Some(hours));
+        let days = small_and_large(&["2024/02/28/"])[1];
+        for (path, count) in [
+            ("2024/", Some(366 * 24)),
+            ("2024/02/", Some(29 * 24)),
+            ("2024/02/29/", Some(24)),
+            ("2024/02/29/05/", Some(1)),
+            ("late/", None),
+        ] {
+            assert_eq!(days.possible_values(&format!("{TABLE}{path}")).map(|values| values.len()), count, "{path}");
+        }
     }
 }

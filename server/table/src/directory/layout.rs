@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use flightcache_object::NamePatterns;
 
-use super::folder_time::{Period, TimeLevels, folders, is_dated, is_numeric};
+use super::folder_time::{Period, TimeLevels, folders, has_date, is_dated, is_numeric};
 
 /// The usual names for copies and unfinished work. docs/reference/tables.md states them.
 pub(super) static USUAL_COPIES: LazyLock<NamePatterns> = LazyLock::new(|| {
@@ -42,6 +42,8 @@ enum Level {
 pub(super) struct Shape {
     levels: Vec<Level>,
     pub(super) time: Option<TimeLevels>,
+    /// Most folders of the shape spell a time.
+    has_usual_time: bool,
 }
 
 /// A folder that a listing has shown.
@@ -105,15 +107,21 @@ impl Shape {
             (partitions > 0, levels.is_empty(), urls.len(), partitions, Reverse(levels.len()))
         });
         let (levels, urls) = most.unwrap_or_default();
-        Self { levels, time: TimeLevels::infer(urls.into_iter(), source.matches('/').count(), table.matches('/').count()) }
+        let source = source.matches('/').count();
+        let table = table.matches('/').count();
+        // Folders with whole dates keep their times, however many others appear.
+        let dated = folders.iter().filter(|folder| folder.has_files && has_date(&folder.url)).map(|folder| folder.url.as_str());
+        let usual = TimeLevels::infer(urls.into_iter(), source, table);
+        Self { levels, time: usual.or_else(|| TimeLevels::infer(dated, source, table)), has_usual_time: usual.is_some() }
     }
 
     /// The outermost folders at which files leave the shape. That is their own folder if they lie too high.
     pub(super) fn strays(&self, folders: &[Folder]) -> BTreeSet<String> {
+        let usual_time = self.time.filter(|_| self.has_usual_time);
         let stray = |folder: &Folder| {
             let levels = folder.levels();
             let fitting = levels.iter().zip(&self.levels).take_while(|(own, usual)| own == usual).count();
-            let fits = levels == self.levels && self.time.is_none_or(|time| time.value(&folder.url).is_some());
+            let fits = levels == self.levels && usual_time.is_none_or(|time| time.is_usual(&folder.url));
             (!fits).then(|| folder.way().nth(fitting).unwrap_or(&folder.url).to_owned())
         };
         folders.iter().filter(|folder| folder.has_files).filter_map(stray).collect()
@@ -122,7 +130,7 @@ impl Shape {
 
 /// The dated folders of a table that is one file.
 pub(super) fn time_of_file(url: &str, source: &str) -> Option<TimeLevels> {
-    TimeLevels::infer([url].into_iter(), source.matches('/').count(), usize::MAX)
+    TimeLevels::infer([url].into_iter(), source.matches('/').count(), url.matches('/').count())
 }
 
 /// The URLs of the folders that are left out. Each has one of the names, and lies beside files or partitions.

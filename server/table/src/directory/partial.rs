@@ -5,14 +5,16 @@
 //! were added.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use flightcache_proto::Result;
 use futures::TryStreamExt as _;
 
+use super::chosen::padded_keys;
 use super::footers::{ReadFile, read_ends, read_file};
-use super::partitions::{directories, text_of, times_of, values_of};
+use super::partitions::{directories, text_of, values_of};
 use super::prefix::ListedDirectory;
 use super::tree::{Branch, Walk};
 use super::{Directory, Ends, FEW_FILES, TimeLevels};
@@ -56,6 +58,36 @@ impl Table {
         let Some(listed) = self.directory().and_then(Directory::listed) else { return Ok(()) };
         listed.list_for(&self.definition, filter, footers).await
     }
+
+    /// Gives a large directory the partition columns of its whole listing, unless its columns are declared. Returns whether they
+    /// differ from those of its sample.
+    #[doc(hidden)]
+    pub async fn list_all_keys(&self, footers: &dyn FooterReader) -> Result<bool> {
+        match self.directory().and_then(Directory::listed).filter(|listed| listed.sample().is_some()) {
+            Some(listed) if !self.definition.declaration()?.is_complete => listed.list_all_keys(footers.meter()).await,
+            _ => Ok(false),
+        }
+    }
+
+    /// Returns the partition keys that have a value with leading zeros, such as `month=05`, each in lower case and with such a value.
+    #[doc(hidden)]
+    pub fn padded_keys(&self) -> BTreeMap<String, String> {
+        match self.directory() {
+            Some(Directory::Object(object)) => padded_keys(std::iter::once(object.path_in_source())),
+            Some(Directory::Listed(listed)) => listed.padded_keys(),
+            None => BTreeMap::new(),
+        }
+    }
+
+    /// Returns what [`PartialDirectory::extreme`] does, also for a directory with declared columns or with `full_schema`.
+    #[doc(hidden)]
+    pub async fn extreme(&self, column: &Field, is_greatest: bool, footers: &dyn FooterReader) -> Result<Option<ScalarValue>> {
+        let TableFiles::Directory(directory @ Directory::Listed(listed)) = &self.files else { return Ok(None) };
+        if !listed.partitions(&self.definition).iter().any(|key| key.name().to_lowercase() == column.name().to_lowercase()) {
+            return Ok(None);
+        }
+        PartialDirectory { table: self, directory, listed }.extreme(column, is_greatest, footers).await
+    }
 }
 
 impl PartialDirectory<'_> {
@@ -74,7 +106,7 @@ impl PartialDirectory<'_> {
 
     /// It differs between two states of the directory, unless that [is large](Self::is_large).
     pub fn listing_id(&self) -> u64 {
-        self.listed.id()
+        self.listed.first_id()
     }
 
     /// Whether it is listed folder by folder. Then its id tells only of its sample.
@@ -98,18 +130,26 @@ impl PartialDirectory<'_> {
     }
 
     /// The greatest or least value that a row has in a partition column. `None` if the directories and a few footers do not prove
-    /// one.
+    /// one. A file that cannot be read is in the way only if its value could be more extreme than that of all readable rows.
     pub async fn extreme(&self, column: &Field, is_greatest: bool, footers: &dyn FooterReader) -> Result<Option<ScalarValue>> {
         let has_column =
-            |read: &ReadFile| read.head.as_ref().ok().is_none_or(|head| position(head.schema.fields(), column.name()).is_some());
+            |read: &ReadFile| read.head.as_ref().is_ok_and(|head| position(head.schema.fields(), column.name()).is_some());
+        let has_full_schema = self.table.definition.full_schema || self.listed.has_full_schema();
+        let checked = if has_full_schema && !self.table.definition.declaration()?.is_complete {
+            Box::pin(self.listed.read(None, &[], (None, 0), footers)).await?
+        } else {
+            read_ends(self.listed, footers).await?
+        };
         // A file's own column wins over its directory.
-        if self.listed.is_repeated(column) || read_ends(self.listed, footers).await?.iter().any(has_column) {
+        if self.listed.is_repeated(column) || checked.iter().any(has_column) {
             return Ok(None);
         }
         let tree = &self.listed.tree;
         let backward = Walk { is_backward: true, files: Some(1), ..Walk::default() };
         let mut parts = vec![Part { bound: None, is_exact: false, branch: tree.root() }];
         let mut tried = 0;
+        // This is the value of a file that may have rows, but cannot be read.
+        let mut unproven = None;
         while let Some(Part { bound, is_exact, branch }) = parts.pop() {
             if !is_exact {
                 let Some(within) = self.parts(branch, column, is_greatest, footers).await? else { return Ok(None) };
@@ -126,12 +166,13 @@ impl PartialDirectory<'_> {
             let mut files = tree.files(branch, backward, footers.meter());
             while let Some(file) = files.try_next().await? {
                 tried += 1;
-                if bound.is_none() || tried > FEW_FILES {
+                if bound.is_none() || tried > FEW_FILES || unproven.is_some() && unproven != bound {
                     return Ok(None);
                 }
                 match read_file(file, true, footers).await? {
                     Some(read) if has_column(&read) => return Ok(None),
                     Some(ReadFile { head: Ok(head), .. }) if head.rows > 0 => return Ok(bound),
+                    Some(ReadFile { head: Err(_), .. }) => unproven.clone_from(&bound),
                     _ => {}
                 }
             }
@@ -151,7 +192,7 @@ impl PartialDirectory<'_> {
         let time = self.partitions().last().filter(|last| last.name() == column.name()).and_then(TimeLevels::of);
         let url = |path: &str| [tree.table.root(), path].concat();
         let tells = |path: &str| match time {
-            Some(time) => !matches!(&from, Branch::Folder(own) if own == path) && time.are_in(&url(path)).0,
+            Some(time) => !matches!(&from, Branch::Folder(own) if own == path) && time.possible_values(&url(path)).is_some(),
             None => text_of(path, column.name()).is_some(),
         };
         let mut branches = Vec::new();
@@ -169,7 +210,7 @@ impl PartialDirectory<'_> {
         }
         if let Some(time) = time {
             let part = |(path, branch): (String, Branch)| {
-                let times = times_of(&url(&path), time).unwrap_or_default();
+                let times = time.possible_values(&url(&path)).unwrap_or_default();
                 let bound = if is_greatest { times.iter().flatten().max() } else { times.iter().flatten().min() };
                 Part { bound: Some(ScalarValue::TimestampMicrosecond(bound.copied(), None)), is_exact: times.len() == 1, branch }
             };

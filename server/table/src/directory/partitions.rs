@@ -51,13 +51,13 @@ fn may_match(listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilt
     let listing = &listed.listing;
     let files = directories(listing, 0..listing.object_count()).map(|files| (listing.path_in_source(files.start), files.len()));
     let (paths, counts): (Vec<_>, Vec<_>) = files.chain(listed.facts.folders.iter().map(|path| (path.as_str(), 1))).unzip();
-    // A folder above the last dated level has a row for each time that its files may have.
+    // A folder has a row for each time that its files may have.
     let time = columns.last().and_then(TimeLevels::of);
     let mut rows = Vec::new();
     let mut times = Vec::new();
     let mut is_time_unknown = Vec::new();
     for (at, path) in paths.iter().enumerate() {
-        let possible = time.map_or(Some(vec![None]), |time| times_of(&[listed.target.table.root(), path].concat(), time));
+        let possible = time.map_or(Some(vec![None]), |time| time.possible_values(&[listed.target.table.root(), path].concat()));
         let is_unknown = possible.is_none();
         times.extend(possible.unwrap_or(vec![None]));
         is_time_unknown.resize(times.len(), is_unknown);
@@ -82,14 +82,6 @@ fn may_match(listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilt
     matches.files.set_indices().for_each(|row| may_match[rows.value(row) as usize] = true);
     let files = counts.iter().zip(may_match).flat_map(|(&count, may_match)| std::iter::repeat_n(may_match, count));
     FileMatches { files: files.collect(), ..matches }
-}
-
-/// The values that `folder_time` may have in the file at a URL, or below the folder there, in ascending order. `None` if any.
-pub(super) fn times_of(url: &str, time: TimeLevels) -> Option<Vec<Option<i64>>> {
-    match time.are_in(url) {
-        (_, has_all) if has_all || !url.ends_with('/') => Some(vec![time.value(url)]),
-        (has_some, _) => has_some.then(|| [None].into_iter().chain(time.values_below(url).into_iter().map(Some)).collect()),
-    }
 }
 
 /// The runs among some files of a listing that lie in one directory, and so have the same partition values.

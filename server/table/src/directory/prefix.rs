@@ -1,7 +1,7 @@
 //! The files of a prefix or a glob, as one request sees them.
 
 use std::hash::{Hash as _, Hasher as _};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::Field;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
 use super::TimeLevels;
-use super::chosen::{Chosen, Layout, warn};
+use super::chosen::{Chosen, Layout, PaddedKeys, warn};
 use super::foreign::ForeignFiles;
 use super::keys::{COPY, NOT_PARQUET, no_files};
 use super::layout::USUAL_COPIES;
@@ -32,6 +32,8 @@ pub(crate) struct ListedDirectory {
     pub(super) tree: Tree,
     /// A large table has a sample, and a tree with its listings.
     large: Option<(Arc<Sample>, Tree)>,
+    /// [`Self::list_all_keys`] sets this. It holds the sample with other partition columns, if the whole listing has those.
+    corrected: OnceLock<Option<Sample>>,
 }
 
 /// The versions that a directory's listings state.
@@ -66,13 +68,19 @@ impl ListedDirectory {
             let levels = Tree::new(listings.clone(), table.clone(), layout.clone(), bound);
             let chosen = layout.choose(&whole);
             if !whole.facts.is_cut_off {
-                return Ok(Self { tree: levels.with_root(Arc::clone(&whole)), whole, chosen, large: None });
+                return Ok(Self {
+                    tree: levels.with_root(Arc::clone(&whole)),
+                    whole,
+                    chosen,
+                    large: None,
+                    corrected: OnceLock::new(),
+                });
             }
             let error = match whole.sample.renew(&levels, meter).await {
                 Ok(Some((sample, is_new))) if is_confirmed || !is_new || sample.sizes[0].files > SMALL_TABLE_FILES => {
                     let mut tree = levels.with_sizes(Arc::clone(&sample.sizes));
                     tree.layout.sampled = Some((sample.id, Arc::clone(&sample.shape)));
-                    return Ok(Self { whole, chosen, tree, large: Some((sample, levels)) });
+                    return Ok(Self { whole, chosen, tree, large: Some((sample, levels)), corrected: OnceLock::new() });
                 }
                 Err(error) if error.kind != ErrorKind::Changed => return Err(error),
                 Err(changed) => changed,
@@ -92,13 +100,46 @@ impl ListedDirectory {
     }
 
     pub(super) fn sample(&self) -> Option<&Sample> {
-        self.large.as_ref().map(|(sample, _)| &**sample)
+        self.corrected.get().and_then(Option::as_ref).or(self.large.as_ref().map(|(sample, _)| &**sample))
+    }
+
+    /// Gives a large table the partition columns of its whole listing, for the rest of the request. Returns whether they differ
+    /// from those of its sample. A table that is too large to list keeps the sample's columns.
+    pub(crate) async fn list_all_keys(&self, meter: &Arc<ScanMeter>) -> Result<bool> {
+        let Some((sample, _)) = &self.large else { return Ok(false) };
+        if self.corrected.get().is_none() {
+            // A table is found to be within the limit only by listing all of it.
+            match Box::pin(self.is_above_limit(meter)).await {
+                Err(error) if error.kind != ErrorKind::ResourceExhausted => return Err(error),
+                Ok(false) => {}
+                _ => return Ok(false),
+            }
+        }
+        let corrected = self.corrected.get_or_init(|| {
+            let listings = self.tree.listings();
+            let mut paths: Vec<_> = listings.iter().flat_map(|it| self.tree.layout.choose(it).telling_paths.clone()).collect();
+            paths.sort_unstable();
+            sample.corrected(&self.tree.table, &paths)
+        });
+        Ok(corrected.is_some())
+    }
+
+    /// Returns the keys that have values with leading zeros in the listings so far.
+    pub(super) fn padded_keys(&self) -> PaddedKeys {
+        let sampled = self.large.iter().map(|(_, levels)| levels);
+        let of_tree = |tree: &Tree| tree.listings().iter().map(|listed| tree.layout.choose(listed)).collect::<Vec<_>>();
+        sampled.chain([&self.tree]).flat_map(of_tree).flat_map(|chosen| chosen.padded_keys.clone()).collect()
+    }
+
+    /// Returns an id like [`Self::id`] that stays the same when the partition columns are corrected.
+    pub(super) fn first_id(&self) -> u64 {
+        let id = self.large.as_ref().map_or(self.whole.id, |(sample, _)| sample.id);
+        xxh3_64_with_seed(&self.tree.layout.exclude.id.to_le_bytes(), id)
     }
 
     /// It differs between two states of a small table, and between two samples of a large one.
     pub(super) fn id(&self) -> u64 {
-        let id = self.sample().map_or(self.whole.id, |sample| sample.id);
-        xxh3_64_with_seed(&self.tree.layout.exclude.id.to_le_bytes(), id)
+        self.first_id() ^ self.corrected.get().and_then(Option::as_ref).map_or(0, |sample| sample.id)
     }
 
     /// The partition columns of the table of this definition.
@@ -179,9 +220,10 @@ impl ListedDirectory {
         listings.iter().all(|listed| listed.has_versions).then_some((id.finish(), asked_at))
     }
 
-    /// Lists all files, so that later requests find the same.
+    /// Lists all files, so that later requests find the same files and the same partition columns.
     pub(crate) async fn list_all(&self, meter: &Arc<ScanMeter>) -> Result<()> {
-        self.runs(None, meter).await.map(drop)
+        self.runs(None, meter).await?;
+        self.list_all_keys(meter).await.map(drop)
     }
 
     /// The bytes of the listings so far.

@@ -2,20 +2,23 @@
 //!
 //! The sample is the first and the last file in the order of keys. Each folder beside the way to these adds its own first file, if
 //! its name would add a column, rule out a type or give the first time. So the sample depends on the store alone: on no filter, and not on the cache.
+//!
+//! Its columns are a first guess. A request that finds them wanting takes those of the whole listing (`prefix.rs`).
 
 use std::collections::BTreeSet;
+use std::hash::Hash as _;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{HiveColumns, hive_directories};
+use flightcache_object::{HiveColumns, Pattern, hive_directories};
 use flightcache_proto::Result;
 use flightcache_tiers::memory::Pinned;
 use futures::TryStreamExt as _;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::chosen::{VARIANTS, folder_of, shape_of};
-use super::folder_time::is_dated;
+use super::folder_time::{TimeLevels, has_date, is_dated};
 use super::layout::Shape;
 use super::listed::ListedFiles;
 use super::tree::{Branch, FolderSize, Tree, Walk};
@@ -23,7 +26,7 @@ use super::tree::{Branch, FolderSize, Tree, Walk};
 /// So many folders beside the way are looked into at most.
 const MAX_OTHER_FOLDERS: usize = 16;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Sample {
     /// A hash of its listings.
     pub(super) id: u64,
@@ -104,15 +107,28 @@ impl Sample {
         let on_the_way = listings.iter().filter(|listed| paths[..2].iter().any(|file| file.starts_with(&path(listed))));
         let folders: Vec<_> = paths.iter().map(|path| folder_of(&tree.table, path, true)).collect();
         let shape = shape_of(&tree.table, &folders);
+        let time = shape.time.map(|time| time.anchored(folders.iter().map(|folder| folder.url.as_str())));
         Ok(Some(Self {
             id: id.digest(),
             folders: listings.iter().map(|listed| (path(listed), listed.id)).collect(),
-            partitions: super::chosen::columns(&columns, shape.time),
+            partitions: super::chosen::columns(&columns, time),
             shape: Arc::new(shape),
             columns,
             repeated_keys: paths.iter().flat_map(|path| repeated_keys(path)).collect(),
             sizes: sizes(&levels(tree, on_the_way), usize::max).into(),
         }))
+    }
+
+    /// Returns the sample with the partition columns of these paths, which stand for all files and are in ascending order. Returns
+    /// `None` if the sample has those columns already.
+    pub(super) fn corrected(&self, table: &Pattern, paths: &[String]) -> Option<Self> {
+        let columns = HiveColumns::infer(paths.iter().map(String::as_str));
+        let dated: Vec<_> = paths.iter().filter(|path| has_date(path)).map(|path| folder_of(table, path, true)).collect();
+        let time = self.partitions.last().and_then(TimeLevels::of).or_else(|| shape_of(table, &dated).time);
+        let partitions = super::chosen::columns(&columns, time);
+        let mut id = Xxh3Default::new();
+        (self.id, &partitions).hash(&mut id);
+        (partitions != self.partitions).then(|| Self { id: id.digest(), columns, partitions, ..self.clone() })
     }
 }
 

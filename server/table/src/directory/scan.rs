@@ -2,6 +2,7 @@
 
 use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::LEFT_OUT;
+use flightcache_datafusion::schema::conflict;
 use flightcache_proto::Result;
 use futures::StreamExt as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -46,12 +47,42 @@ impl ListedDirectory {
         if self.sample().is_some() {
             self.select(filter, &pruning_columns(self.partitions(definition), &definition.declaration()?), footers.meter())
                 .await?;
+            if filter.is_none() {
+                self.list_all_keys(footers.meter()).await?;
+            }
             self.warn(footers.meter());
         }
         Ok(())
     }
 
+    /// Lists a large table whole if its declared columns leave the type of a partition column open. The schema of such a table is
+    /// announced before any scan could correct it.
+    pub(crate) async fn type_declared_keys(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<()> {
+        let is_open = |field: &Field| field.data_type().is_null() && conflict(field).is_none();
+        if self.sample().is_some() && definition.declaration().is_ok_and(|it| it.is_complete && it.fields.iter().any(is_open)) {
+            self.list_all_keys(footers.meter()).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the snapshot of one scan. It starts over if the partition columns of a large table were corrected meanwhile.
     pub(super) async fn snapshot(
+        &self,
+        definition: &TableDefinition,
+        wanted: Wanted<'_>,
+        ends: Ends,
+        footers: &dyn FooterReader,
+    ) -> Result<Snapshot> {
+        loop {
+            let id = self.id();
+            let snapshot = self.try_snapshot(definition, wanted, ends, footers).await;
+            if self.id() == id {
+                return snapshot;
+            }
+        }
+    }
+
+    async fn try_snapshot(
         &self,
         definition: &TableDefinition,
         mut wanted: Wanted<'_>,
@@ -101,13 +132,23 @@ impl ListedDirectory {
             let is_typed = |column: &Field, declared: &Field| {
                 declared.name().to_lowercase() == column.name().to_lowercase() && !declared.data_type().is_null()
             };
+            let is_inferred = |column: &Field| !declaration.fields.iter().any(|declared| is_typed(column, declared));
+            let is_partial = first_filter.is_some() || wanted.rows.is_some();
+            let mut keys = sample.columns.clone();
+            for same in scanned.chunk_by(|a, b| folder_of(a) == folder_of(b)) {
+                keys.add(same[0].file.object.path_in_source());
+            }
+            let has_misfit = keys.fields().iter().any(|key| is_inferred(key) && !sample.partitions.contains(key));
+            if !declaration.is_complete && (has_misfit || !is_partial) {
+                self.list_all_keys(footers.meter()).await?;
+            }
             let mut inferred = assumed.clone();
-            inferred.retain(|column| !declaration.fields.iter().any(|declared| is_typed(column, declared)));
+            inferred.retain(is_inferred);
             for same in scanned.chunk_by(|a, b| folder_of(a) == folder_of(b)) {
                 check_fit(&sample.columns, &inferred, &same[0].file, same[0].head.as_deref().ok())?;
                 id = xxh3_64_with_seed(&same[0].listing_id.to_le_bytes(), id);
             }
-            first_filter.is_some() || wanted.rows.is_some()
+            is_partial
         } else {
             let mut read: Vec<&str> = scanned.iter().chain(&others).map(|read| read.file.object.url()).collect();
             read.sort_unstable();
@@ -127,7 +168,7 @@ impl ListedDirectory {
     }
 
     /// Reads the footers of the files that may match a filter, up to a limit of [`read_files`].
-    async fn read(
+    pub(super) async fn read(
         &self,
         filter: Option<&dyn PartitionFilter>,
         columns: &[Field],

@@ -19,6 +19,7 @@ mod shape;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use arrow::array::{ArrayRef, BooleanArray};
@@ -247,6 +248,17 @@ impl Predicate {
     /// The table columns it refers to, ascending.
     pub(crate) fn columns(&self) -> &[usize] {
         &self.columns
+    }
+
+    /// Returns the names of the columns that a function finds in the conjuncts.
+    pub(super) fn columns_found_by(&self, find: fn(&Expr, &DFSchema, &mut Vec<String>)) -> BTreeSet<String> {
+        let mut names = Vec::new();
+        on_stack(self.is_deep(), || {
+            for conjunct in &self.conjuncts {
+                conjunct.inspect(|expr, schema| find(expr, schema, &mut names));
+            }
+        });
+        names.into_iter().collect()
     }
 
     /// What statistics may be asked about, over the whole table's schema. It is true at least for the rows that match.

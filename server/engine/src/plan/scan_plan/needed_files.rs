@@ -114,8 +114,13 @@ impl OpenTable {
     /// See [`PartialDirectory::extreme`](flightcache_table::PartialDirectory::extreme).
     #[doc(hidden)]
     pub async fn extreme(&self, column: &Field, is_greatest: bool) -> Result<Option<ScalarValue>> {
-        let Some(directory) = self.table.partial_directory() else { return Ok(None) };
-        directory.extreme(column, is_greatest, &self.footers).await
+        self.table.extreme(column, is_greatest, &self.footers).await
+    }
+
+    /// See [`Table::list_all_keys`](flightcache_table::Table::list_all_keys).
+    #[doc(hidden)]
+    pub async fn list_all_keys(&self) -> Result<bool> {
+        Box::pin(self.table.list_all_keys(&self.footers)).await
     }
 }
 

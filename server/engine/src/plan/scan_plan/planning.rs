@@ -156,6 +156,26 @@ impl Catalog {
         ticket: &Ticket,
         kind: PlanKind,
     ) -> Result<Arc<ScanPlan>> {
+        let plan = match self.try_plan_table(open, ticket, kind, false).await {
+            // The sample of a large table may lack a key that the scan names, or give a key a type that its filter does not fit.
+            Err(error)
+                if matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest) && open.list_all_keys().await? =>
+            {
+                Box::pin(self.try_plan_table(open, ticket, kind, true)).await?
+            }
+            plan => plan?,
+        };
+        open.warn_of_filter(&plan);
+        Ok(plan)
+    }
+
+    async fn try_plan_table(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        ticket: &Ticket,
+        kind: PlanKind,
+        has_all_keys: bool,
+    ) -> Result<Arc<ScanPlan>> {
         let OpenTable { table, footers } = open;
         let request = ticket.request();
         let asked_at_us = chrono::Utc::now().timestamp_micros();
@@ -176,8 +196,8 @@ impl Catalog {
         let snapshot = table.snapshot(wanted, footers).await.inspect_err(|error| footers.note_failure(error))?;
         let is_partial = snapshot.is_partial;
         match self.plan_snapshot(snapshot, planning).await {
-            // A file that was not opened may have the column.
-            Err(error) if error.kind == ErrorKind::NotFound && is_partial => {
+            // A file that was not opened may have the column. A key is looked for first, as that opens no file.
+            Err(error) if error.kind == ErrorKind::NotFound && is_partial && (has_all_keys || !open.list_all_keys().await?) => {
                 self.plan_snapshot(
                     table.snapshot(Wanted { names_columns: false, rows: None, ..wanted }, footers).await?,
                     planning,

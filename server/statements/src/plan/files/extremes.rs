@@ -2,23 +2,77 @@
 //!
 //! Such an aggregate has the same value on the files of that one partition, so it needs no others. And a filter that compares
 //! with it, as in `day > (SELECT max(day) FROM t) - 7`, tells its files before anything runs.
+//!
+//! Other tables are described only for each scan: those with declared columns, and those that are needed whole although a file cannot
+//! be read. There the value replaces the aggregate in the plan that runs, since its scan would open all files.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, Result};
+use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, ident, lit};
 use flightcache_datafusion::{CachedTable, to_datafusion};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::needs::NeedCollector;
+use crate::plan::scope::StatementScope;
 use crate::plan::walk::{for_each_node, scanned};
 use crate::resolve::Tables;
 
 /// The plan with constants in the place of such aggregates. `collector` gets the files that they need.
 pub(super) async fn fold(plan: LogicalPlan, tables: &Tables, collector: &mut NeedCollector<'_>) -> Result<LogicalPlan> {
+    let mut known = HashMap::new();
+    for aggregate in candidates(&plan) {
+        if let Some(values) = values_of(&aggregate, tables, collector).await? {
+            known.insert(aggregate, values);
+        }
+    }
+    with_constants(plan, &known)
+}
+
+/// Returns the plan with constants in the place of such aggregates over the tables that are not described yet.
+pub(crate) async fn fold_undescribed(plan: LogicalPlan, scope: &StatementScope) -> Result<LogicalPlan> {
+    let mut all_tables = scope.all_tables();
+    all_tables.retain(|tables| !tables.has_all_objects());
+    if all_tables.is_empty() {
+        return Ok(plan);
+    }
+    let mut known = HashMap::new();
+    for aggregate in candidates(&plan) {
+        if let Some(values) = undescribed_values_of(&aggregate, &all_tables).await? {
+            known.insert(aggregate, values);
+        }
+    }
+    with_constants(plan, &known)
+}
+
+/// Returns the value of each call, if all are known and their table is not described yet.
+async fn undescribed_values_of(aggregate: &Aggregate, all_tables: &[Arc<Tables>]) -> Result<Option<Vec<Expr>>> {
+    let mut values = Vec::new();
+    for (call, result) in aggregate.aggr_expr.iter().zip(aggregate.schema.fields()) {
+        let Some((scan, name, is_greatest)) = extreme_of(call, &aggregate.input) else { return Ok(None) };
+        let provider = source_as_provider(&scan.source)?;
+        let found = all_tables.iter().find_map(|tables| {
+            let table = tables.resolved().into_values().find(|table| Arc::ptr_eq(&table.provider(), &provider))?;
+            let lookups = tables.cache.lookups();
+            let open = lookups.open(&table.text).filter(|_| lookups.whole(&table.text).is_none())?;
+            Some((&tables.cache, table, open))
+        });
+        let column = scan.source.schema().field_with_name(name)?.clone();
+        let Some((cache, table, open)) = found.filter(|_| column.data_type() == result.data_type()) else { return Ok(None) };
+        let Some(value) = cache.at_io(open.extreme(&column, is_greatest)).await.map_err(to_datafusion)? else { return Ok(None) };
+        cache.lookups().add_extreme(&table.text, name, is_greatest, value.clone());
+        values.push(lit(value));
+    }
+    Ok(Some(values))
+}
+
+/// Returns the aggregates that only take extremes of a table's columns, over all its rows.
+fn candidates(plan: &LogicalPlan) -> Vec<Aggregate> {
     let mut candidates = Vec::new();
-    for_each_node(&plan, |node| {
+    for_each_node(plan, |node| {
         if let LogicalPlan::Aggregate(aggregate) = node
             && aggregate.group_expr.is_empty()
             && aggregate.aggr_expr.iter().all(|call| extreme_of(call, &aggregate.input).is_some())
@@ -26,12 +80,11 @@ pub(super) async fn fold(plan: LogicalPlan, tables: &Tables, collector: &mut Nee
             candidates.push(aggregate.clone());
         }
     });
-    let mut known = HashMap::new();
-    for aggregate in candidates {
-        if let Some(values) = values_of(&aggregate, tables, collector).await? {
-            known.insert(aggregate, values);
-        }
-    }
+    candidates
+}
+
+/// Replaces aggregates by their known values, also in the filters that compare with them.
+fn with_constants(plan: LogicalPlan, known: &HashMap<Aggregate, Vec<Expr>>) -> Result<LogicalPlan> {
     if known.is_empty() {
         return Ok(plan);
     }

@@ -1,4 +1,5 @@
-//! Warns a statement of the columns that it uses and whose files disagree on their type.
+//! Warns a statement of the columns that it uses and whose files disagree on their type, and of partition keys that lose
+//! their leading zeros.
 //!
 //! Each request has the descriptions of its tables, so a cached plan and a reused answer warn as the first run does.
 
@@ -7,11 +8,31 @@ use std::collections::BTreeSet;
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 
+use crate::plan::analysed::AnalysedStatement;
 use crate::plan::scope::StatementScope;
 use crate::plan::walk::{for_each_expr, for_each_node, for_each_part};
 
-/// Warns of the tables that `scope` has described so far. `plan` is analysed, and not optimised.
-pub(crate) fn warn_of_mixed_types(plan: &LogicalPlan, scope: &StatementScope) {
+/// Warns of the tables that `scope` has listed and described so far.
+pub(crate) fn warn_of_types(analysed: &AnalysedStatement, scope: &StatementScope) {
+    warn_of_mixed_types(&analysed.plan, scope);
+    warn_of_leading_zeros(analysed, scope);
+}
+
+fn warn_of_leading_zeros(analysed: &AnalysedStatement, scope: &StatementScope) {
+    let printed = &analysed.type_uses.printed;
+    if !printed.is_empty() {
+        for tables in scope.all_tables() {
+            let opened = tables.resolved().into_values().filter_map(|table| tables.cache.lookups().open(&table.text));
+            opened.for_each(|open| flightcache_guard::exempt(|| open.warn_of_leading_zeros(printed)));
+        }
+    }
+    for view in scope.granted() {
+        warn_of_leading_zeros(&view.analysed, &view.scope);
+    }
+}
+
+/// `plan` is analysed, and not optimised.
+fn warn_of_mixed_types(plan: &LogicalPlan, scope: &StatementScope) {
     let tables = scope.tables.cache.lookups().with_mixed_types();
     if !tables.is_empty() {
         let used = used_names(plan);

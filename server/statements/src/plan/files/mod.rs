@@ -10,7 +10,8 @@
 //!    then need the same files.
 //!
 //! A statement that fails on the way, as for a name that these files lack, is analysed with all files. So is one with a name that
-//! finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]).
+//! finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]). Before that,
+//! the steps are repeated once if the whole listing of a large directory has other partition columns than its sample.
 //!
 //! A directory of more files than a statement may open is never needed whole for its columns. Where its plan does not tell the
 //! files, its first and last file give the schema, and each scan describes its own files.
@@ -38,7 +39,8 @@ use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::FOLDER_TIME;
 
-pub(super) use self::mixed_types::warn_of_mixed_types;
+pub(super) use self::extremes::fold_undescribed;
+pub(super) use self::mixed_types::warn_of_types;
 use self::needs::{Directory, NeedCollector};
 pub(super) use self::needs::{aliases, outer_names};
 use self::syntax::{has_telling_word, repeated_words, where_clauses};
@@ -85,7 +87,11 @@ impl FileSearch<'_> {
     /// The analysed statement, and the scope that holds its tables.
     pub(super) async fn run(mut self, has_all_files: bool) -> Result<(Arc<AnalysedStatement>, Arc<StatementScope>)> {
         if !has_all_files {
-            match self.with_needed_files().await {
+            let mut found = self.with_needed_files().await;
+            if found.as_ref().map_or_else(|error| may_depend_on_files(error), Option::is_none) && self.list_all_keys().await? {
+                found = Box::pin(self.with_needed_files()).await;
+            }
+            match found {
                 Ok(Some(analysed)) => return Ok((analysed, self.scope)),
                 Err(error) if !may_depend_on_files(&error) || self.files().has_all_files() => return Err(error),
                 _ => {}
@@ -100,6 +106,15 @@ impl FileSearch<'_> {
         }
         statement.files = FileChoice { needs: self.files().needs(None), ..self.undecided()? };
         Ok((statement.keep(self.request, &self.context, &self.scope), self.scope))
+    }
+
+    /// Gives the large directories the partition columns of their whole listings. Returns whether a sample had others.
+    async fn list_all_keys(&self) -> Result<bool> {
+        let mut is_corrected = false;
+        for OpenDirectory { open, .. } in self.files().directories().into_values() {
+            is_corrected |= self.scope.tables.cache.at_io(open.list_all_keys()).await?;
+        }
+        Ok(is_corrected)
     }
 
     /// A statement on all files has only the sample's columns of a directory that is too large to open. This adds the columns and

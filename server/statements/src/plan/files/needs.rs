@@ -112,7 +112,7 @@ impl<'a> NeedCollector<'a> {
     /// Asks for all files where a wider type could change a value, or where the result has a column that these files leave
     /// untyped.
     pub(super) fn add_type_uses(&mut self, analysed: &LogicalPlan) {
-        let TypeUses { by_values, by_result } = self.types;
+        let TypeUses { by_values, by_result, .. } = self.types;
         let matters = |field: &FieldRef| {
             by_values.contains(field.name()) && !field.data_type().is_string()
                 || by_result.contains(field.name()) && has_leaf(field.data_type(), &DataType::is_null)
@@ -188,7 +188,13 @@ impl<'a> NeedCollector<'a> {
                 LogicalPlan::Limit(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
             );
         });
+        // Each run of `*` without a limit has the columns of all files. The result has a stand-in for each scan that `*` covers.
+        let stand_ins = analysed.schema().fields().iter().filter(|field| field.name().starts_with(STAND_IN));
+        let has_all_columns = stand_ins.count() >= scans.len();
         for directory in scans {
+            if has_all_columns {
+                self.wanted_whole.insert(directory.id.clone());
+            }
             let is_filtered = conditions.iter().any(|condition| on_partitions(condition, directory).is_some());
             let files = if is_filtered || takes_any_rows { NeededFiles::Rows(takes_any_rows.into()) } else { NeededFiles::All };
             self.add(directory, Need::Files(files));
@@ -228,7 +234,8 @@ mod tests {
     fn need(scans: &[(Option<Expr>, Option<usize>)], by_values: &[&str]) -> Need {
         let schema = Schema::new(["day", "amount"].map(|name| Field::new(name, DataType::Int32, true)).to_vec());
         let directories = [Directory { id: (String::new(), 0), names: vec!["t".into()], partitions: ["day".to_owned()].into() }];
-        let types = TypeUses { by_values: by_values.iter().map(ToString::to_string).collect(), by_result: BTreeSet::new() };
+        let by_values = by_values.iter().map(ToString::to_string).collect();
+        let types = TypeUses { by_values, by_result: BTreeSet::new(), printed: BTreeSet::new() };
         let state = SessionStateBuilder::new().build();
         let mut collector = NeedCollector::new(&state, &types, false, &directories);
         for (filter, fetch) in scans {

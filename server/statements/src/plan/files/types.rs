@@ -12,6 +12,7 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_engine::plan::{add_printed_columns, add_returned_columns};
 
 use crate::plan::walk::{descend_while, for_each_part};
 
@@ -24,6 +25,8 @@ pub(crate) struct TypeUses {
     pub(super) by_values: BTreeSet<String>,
     /// With another type of these, its result may have other types.
     pub(super) by_result: BTreeSet<String>,
+    /// The statement turns these integer columns into text.
+    pub(super) printed: BTreeSet<String>,
 }
 
 impl TypeUses {
@@ -35,6 +38,9 @@ impl TypeUses {
         // For each computed column, those that its type follows from.
         let mut origins: HashMap<String, Vec<String>> = HashMap::new();
         let mut operands = Vec::new();
+        // For each computed column, this has the columns whose values it passes on.
+        let mut sources: HashMap<String, Vec<String>> = HashMap::new();
+        let mut printed = Vec::new();
         plan.apply_with_subqueries_dyn(|node| {
             let inputs = node.inputs();
             let schema = if let [input] = inputs[..] { Arc::clone(input.schema()) } else { Arc::new(merge_schema(&inputs)) };
@@ -49,9 +55,15 @@ impl TypeUses {
                 _ => Vec::new(),
             };
             for expr in computed {
-                add_origins(expr, &schema, origins.entry(expr.qualified_name().1).or_default());
+                let name = expr.qualified_name().1;
+                add_returned_columns(expr, sources.entry(name.clone()).or_default());
+                add_origins(expr, &schema, origins.entry(name).or_default());
             }
-            let mut follows = |to: &str, from: &str| origins.entry(to.to_owned()).or_default().push(from.to_owned());
+            let mut follows = |to: &str, from: &str| {
+                for columns in [&mut origins, &mut sources] {
+                    columns.entry(to.to_owned()).or_default().push(from.to_owned());
+                }
+            };
             match node {
                 LogicalPlan::Union(_) | LogicalPlan::RecursiveQuery(_) | LogicalPlan::SubqueryAlias(_) => {
                     let pairs = inputs.iter().flat_map(|input| fields.iter().zip(input.schema().fields()));
@@ -65,10 +77,11 @@ impl TypeUses {
             }
             node.apply_expressions_dyn(|expr| {
                 for_each_part(expr, |part| add_shown(part, &schema, &mut operands));
+                add_printed_columns(expr, &schema, &mut printed);
                 Ok(Continue)
             })
         })?;
-        let with_origins = |mut names: Vec<String>| {
+        let followed = |mut names: Vec<String>, origins: &HashMap<String, Vec<String>>| {
             let mut found = BTreeSet::new();
             while let Some(name) = names.pop() {
                 if found.insert(name.clone()) {
@@ -79,8 +92,9 @@ impl TypeUses {
         };
         let result = plan.schema().fields().iter().filter(|field| !is_widest(field.data_type()));
         Ok(Self {
-            by_values: with_origins(operands),
-            by_result: with_origins(result.map(|field| field.name().clone()).collect()),
+            by_values: followed(operands, &origins),
+            by_result: followed(result.map(|field| field.name().clone()).collect(), &origins),
+            printed: followed(printed, &sources),
         })
     }
 }
