@@ -5,6 +5,7 @@ import decimal
 import random
 import re
 
+import adbc_driver_flightsql.dbapi as adbc
 import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -224,6 +225,20 @@ def test_parameters_keep_their_order(clients):
         assert rows_of(cursor.fetch_arrow_table()) == [(10, 1, 1)]
         cursor.execute("SELECT a FROM t ORDER BY a FETCH FIRST ? ROWS WITH TIES", (2,))
         assert rows_of(cursor.fetch_arrow_table()) == [(1,), (2,), (2,)]
+
+
+@pytest.mark.parametrize("dialect", ["flightcache", "postgres"])
+def test_surplus_values_for_question_marks_are_refused(clients, dialect):
+    options = {"adbc.flight.sql.rpc.with_cookie_middleware": "true"}
+    with adbc.connect(clients.doors.server.uri, db_kwargs=options, autocommit=True) as connection, connection.cursor() as cursor:
+        cursor.execute(f"SET dialect = '{dialect}'")
+        # The valid statement comes first, so that its plan is cached.
+        cursor.execute("SELECT '?' FROM t WHERE a IN (?)", (1,))
+        assert rows_of(cursor.fetch_arrow_table()) == [("?",)]
+        with pytest.raises(adbc.Error, match="has 1 parameter, but 3 values"):
+            cursor.execute("SELECT '?' FROM t WHERE a IN (?)", (1, 2, 3))
+        cursor.execute("SELECT '?' FROM t WHERE a IN ($2)", (0, 1, 2))
+        assert rows_of(cursor.fetch_arrow_table()) == [("?",)]
 
 
 @pytest.mark.parametrize("table", ["kinds", "'{lake}/kinds.parquet'", "SELECT * FROM kinds WHERE whole > 99"])

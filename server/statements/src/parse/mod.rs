@@ -42,7 +42,7 @@ pub use self::session::{Assignment, SessionStatement, shown_setting};
 pub(crate) use self::show::{Listed, Show};
 use self::words::Words;
 pub(crate) use self::write::{Input, WriteStatement};
-use crate::request::from_datafusion;
+use crate::request::{Handle, from_datafusion};
 
 /// The parser reads the inside of such a comment as tokens. Their locations are not those of the text.
 pub(crate) const EXECUTABLE_COMMENT: &str = "/*!";
@@ -131,6 +131,17 @@ impl Statement {
             _ => Err(Error::invalid(format!("{} is no query", first_words(text.sql()))).into()),
         }
     }
+}
+
+/// Refuses surplus values for the `?` parameters of a query.
+pub(crate) fn check_value_count(text: &Text, handle: &Handle) -> Result<(), CausedError> {
+    if text.sql().contains('?')
+        && let Some(values) = handle.values()?
+        && let Ok(tokens) = text.tokens()
+    {
+        flightcache_dialect::parameters::check_value_count(&tokens, &values).map_err(|error| from_datafusion(&error))?;
+    }
+    Ok(())
 }
 
 /// The tokens of a text that is safe to parse.
