@@ -174,7 +174,7 @@ impl Engine {
             return Ok((router.run_at_server(&statement, sql, parameters.is_some()).await?, None));
         };
         let planned = Box::pin(self.plan(state, statement, &text, sql)).await?;
-        Ok((if let Some(parameters) = parameters { parameters.bind(planned)? } else { planned }, warning))
+        Ok((if let Some(parameters) = parameters { parameters.bind(planned, &text)? } else { planned }, warning))
     }
 
     /// Has the server run `REFRESH TABLE`. A `name` that is registered here stands for its table.

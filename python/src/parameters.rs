@@ -7,6 +7,8 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::{ParamValues, Result, ScalarValue};
 use datafusion::logical_expr::type_coercion::binary::type_union_resolution;
 use datafusion::prelude::DataFrame;
+use datafusion::sql::sqlparser::parser::ParserError;
+use flightcache_dialect::Text;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyByteArray, PyBytes, PyFloat, PyInt, PyMapping, PyMemoryView, PyString};
@@ -38,11 +40,12 @@ impl Parameters {
     }
 
     /// Puts the values into a query, as a server does.
-    pub(crate) fn bind(self, query: DataFrame) -> Result<DataFrame> {
+    pub(crate) fn bind(self, query: DataFrame, text: &Text) -> Result<DataFrame> {
         let values: ParamValues = match self.names {
             Some(names) => names.into_iter().zip(self.values).collect::<Vec<_>>().into(),
             None => self.values.into(),
         };
+        flightcache_dialect::parameters::check_value_count(&text.tokens().map_err(ParserError::from)?, &values)?;
         let (state, plan) = query.into_parts();
         let bound = flightcache_dialect::parameters::bind(plan.clone(), Some(&values))?;
         // A server gives `None` the type of its place. Here that would change released result types, so only a list gets its type.
@@ -72,7 +75,10 @@ fn is_a(value: &Bound<'_, PyAny>, module: &str, class: &str) -> PyResult<bool> {
 }
 
 fn scalar(value: &Bound<'_, PyAny>, depth: usize) -> PyResult<ScalarValue> {
-    let is_missing = || PyResult::Ok(matches!(&*value.get_type().name()?.to_cow()?, "NaTType" | "NAType"));
+    if depth > MAX_NESTING {
+        return Err(invalid(format!("its lists are nested more than {MAX_NESTING} deep")));
+    }
+    let is_missing = || PyResult::Ok(matches!(&*value.get_type().name()?.to_cow()?, "NaTType" | "NAType" | "MaskedConstant"));
     // A boolean is an integer, too, and a datetime a date.
     Ok(if value.is_none() || is_missing()? {
         ScalarValue::Null
@@ -104,10 +110,14 @@ fn scalar(value: &Bound<'_, PyAny>, depth: usize) -> PyResult<ScalarValue> {
         ScalarValue::Utf8(Some(value.str()?.extract()?))
     } else if is_a(value, "numpy", "generic")? {
         of_numpy(value)?
+    } else if is_a(value, "numpy", "ndarray")? && part(value, "ndim")? == 0 {
+        // An array without dimensions holds one scalar.
+        scalar(&value.get_item(())?, depth + 1)?
+    } else if let Ok(number) = value.extract::<i64>() {
+        // An object with `__index__` is an integer even if it also has `__len__`, as the tensors of other libraries do.
+        ScalarValue::Int64(Some(number))
     } else if value.hasattr("__len__")? && value.cast::<PyMapping>().is_err() && !value.hasattr("columns")? {
         list(value, depth + 1)?
-    } else if let Ok(number) = value.extract::<i64>() {
-        ScalarValue::Int64(Some(number))
     } else {
         return Err(refused(value));
     })
@@ -131,9 +141,6 @@ fn of_numpy(value: &Bound<'_, PyAny>) -> PyResult<ScalarValue> {
 }
 
 fn list(value: &Bound<'_, PyAny>, depth: usize) -> PyResult<ScalarValue> {
-    if depth > MAX_NESTING {
-        return Err(invalid(format!("its lists are nested more than {MAX_NESTING} deep")));
-    }
     let items = value.try_iter()?.map(|item| scalar(&item?, depth)).collect::<PyResult<Vec<_>>>()?;
     let mut types: Vec<DataType> = items.iter().map(ScalarValue::data_type).filter(|data_type| !data_type.is_null()).collect();
     types.dedup();

@@ -208,6 +208,10 @@ def test_parameters(cache, url):
         cache.sql("SELECT $1", [object()])
     with pytest.raises(flightcache.InvalidRequest):
         cache.sql("SELECT $2 + id FROM '%s'" % url, [1]).to_arrow()
+    assert cache.sql("SELECT $1 AS a", [1, 2]).to_arrow().equals(cache.sql("SELECT $a AS a", {"a": 1, "b": 2}).to_arrow())
+    for run in (cache.sql, cache.query):
+        with pytest.raises(flightcache.InvalidRequest, match="has 1 parameter, but 3 values"):
+            run("SELECT 1 IN (?)", [1, 2, 3])
 
 
 def test_the_servers_names_are_found_in_any_letter_case(s3, url, tmp_path):
