@@ -21,10 +21,12 @@ from released_tests.changes import FOLDERS, SUITES, Files, Tree, changed_tests
 ROOT = Path(__file__).resolve().parents[2]
 LISTS = Path("ci/released_tests")
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-# These tests build the checkout that they are in, or test its scripts. In a release's checkout they would test that release.
+# These tests build the checkout that they are in, or check its scripts or its list of settings. In a release's checkout they say nothing of today.
 OF_THE_CHECKOUT = (
     *(f"ci/tests/test_{name}.py::" for name in ("builds", "delta", "install")),
     *(f"ci/tests/test_{name}.py::" for name in ("harness", "records", "release", "release_accounts", "rust_api", "slices", "structure")),
+    "ci/tests/test_docs.py::test_all_settings_are_in_the_reference",
+    "ci/tests/test_docs.py::test_the_table_of_settings_is_current",
     "python/tests/test_examples.py::test_the_readme",
 )
 # It stands in for cargo, with which a released test could overwrite today's programs.
