@@ -141,7 +141,7 @@ def test_a_portal_that_is_described_after_a_failure_fits_all_days(lake):
     table = Table(lake, {"v": [7]}, day3={"v": [7.5]}, day4={"v": [7], "note": ["a"]})
     client = Client(lake.url)
     sql = f"SELECT * FROM {table.sql} WHERE day = $1 LIMIT 9"
-    for name, day in [("a", 3), ("b", 4)]:
+    for name, day in [("a", 4), ("b", 3)]:
         client(parse(name, sql), bind(name, 2), DESCRIBE_PORTAL, EXECUTE)
         with pytest.raises(Outdated):
             client(bind(name, day), EXECUTE)
@@ -194,6 +194,29 @@ def test_the_messages_of_postgres_js_which_needs_the_error_before_bind_complete(
     # The second preparation succeeds on any connection.
     other = Client(lake.url)
     assert other(parse("s", sql), describe_statement("s"), bind("s", 3), EXECUTE)[-1] == {"v": 2**40}
+
+
+def test_a_widened_description_reaches_no_client_that_does_not_expect_it(lake):
+    table = Table(lake, {"v": [7]}, day3={"v": [7.5]}, day4={"v": [2**53 + 1]})
+    sql = f"SELECT v FROM {table.sql} WHERE day = $1"
+    pooled, other = Client(lake.url), Client(lake.url)
+    pooled.columns = [("v", 20)]
+    assert pooled(parse("s", sql), bind("s", 2), EXECUTE) == [{"v": 7}]
+    with by_asyncpg(lake.url) as driver:
+        assert driver(sql, 3) == [{"v": 7.5}]
+    # Behind a pooler, the client may now have either description.
+    for client, messages in [(pooled, []), (other, [parse("s", sql)])]:
+        with pytest.raises(Outdated):
+            client(*messages, bind("s", 2), EXECUTE)
+    assert other(bind("s", 4), DESCRIBE_PORTAL, EXECUTE) == [{"v": 2**53 + 1}]
+
+
+def test_the_second_preparation_fits_integers_that_no_double_holds(lake):
+    large = [2**53 + 1]
+    table = Table(lake, {"a": [7], "b": [7]}, day2={"a": [1.5], "b": [1.5]}, day3={"a": large, "b": large}, day4={"a": large, "b": [7], "n": [1]})
+    with by_asyncpg(lake.url) as driver:
+        for day in (2, 3, 2, 4):
+            assert without_nulls(driver(f"SELECT * FROM {table.sql} WHERE day = $1 LIMIT 9", day)) == table.rows[day]
 
 
 def test_columns_are_matched_by_name(lake):

@@ -55,6 +55,8 @@ pub(super) struct Connection {
     pub(super) unnamed_views: LruCache<u128, SharedView>,
     /// The portal of the last `Bind`, for as long as all later messages were about that portal.
     last_bound: Option<String>,
+    /// A run on this connection has failed because it did not fit its description.
+    pub(super) has_had_mismatch: bool,
     /// Cursors too. A portal is taken out while it runs, so a cancellation or an error drops it.
     pub(super) portals: HashMap<String, Portal>,
     pub(super) lifetime: Lifetime,
@@ -79,6 +81,7 @@ impl Connection {
             statements: HashMap::new(),
             unnamed_views: LruCache::sparse(MAX_UNNAMED_TEXTS),
             last_bound: None,
+            has_had_mismatch: false,
             portals: HashMap::new(),
             lifetime: Lifetime::new(),
             reported: None,

@@ -109,8 +109,8 @@ impl Description {
 
     /// Returns a description that fits `run`, and as far as possible the runs that this one fits.
     ///
-    /// `too_narrow` is a column that could not hold a value of the run.
-    pub(super) fn widened(&self, run: &Schema, too_narrow: Option<&DescribedColumn>) -> Self {
+    /// A double holds only some large integers and decimals. Such a column of `run` stays a double if `fits_double` accepts its name.
+    pub(super) fn widened(&self, run: &Schema, fits_double: impl Fn(&str) -> bool) -> Self {
         let positions = positions_by_name(run.fields().iter().map(|field| field.name().as_str()), self.names());
         let mut unmatched: Vec<Option<&DescribedColumn>> = self.0.iter().map(Some).collect();
         let mut columns = Vec::new();
@@ -120,7 +120,9 @@ impl Description {
                 columns.push(DescribedColumn { is_optional: true, ..own });
                 continue;
             };
-            let is_too_narrow = too_narrow.is_some_and(|column| column.name == known.name && column.sent_as == known.sent_as);
+            let may_round =
+                known.sent_as.scalar == Scalar::Float8 && matches!(own.sent_as.scalar, Scalar::Int8 | Scalar::Numeric);
+            let is_too_narrow = may_round && !fits_double(&own.name);
             let is_wide_enough = !is_too_narrow && known.accepts(field, false) && width(known.sent_as) >= width(own.sent_as);
             columns.push(if is_wide_enough { known.clone() } else { DescribedColumn { is_optional: known.is_optional, ..own } });
         }
@@ -201,7 +203,7 @@ mod tests {
             schema(&[("a", Float64), ("net", Int64), ("b", Int32)]),
             schema(&[("a", Int32), ("b", Int64), ("tax", Utf8)]),
         ];
-        let widened = Description::of(&runs[0]).widened(&runs[1], None).widened(&runs[2], None);
+        let widened = Description::of(&runs[0]).widened(&runs[1], |_| false).widened(&runs[2], |_| false);
         assert!(widened.has_same_types(&Description::of(&schema(&[
             ("a", Float64),
             ("b", Int64),
@@ -216,7 +218,7 @@ mod tests {
     fn a_double_gives_way_to_integers_that_it_cannot_hold() {
         let doubles = Description::of(&schema(&[("v", Float64)]));
         let run = schema(&[("v", Int64)]);
-        assert_eq!(doubles.widened(&run, None), doubles);
-        assert_eq!(doubles.widened(&run, doubles.columns().first()), Description::of(&run));
+        assert_eq!(doubles.widened(&run, |_| true), doubles);
+        assert_eq!(doubles.widened(&run, |_| false), Description::of(&run));
     }
 }

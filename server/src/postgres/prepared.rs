@@ -10,8 +10,11 @@
 //!
 //! Tests: `ci/tests/test_prepared.py`.
 
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arrow::array::RecordBatch;
+use arrow::datatypes::DataType;
 use flightcache_postgres::Type;
 use lru::LruCache;
 use xxhash_rust::xxh3::xxh3_128;
@@ -22,6 +25,7 @@ use super::description::Description;
 use super::failure::{Failure, Result};
 use super::rows::Rows;
 use crate::flight::RequestBytes;
+use crate::request::cast_exactly;
 
 /// Maximum bytes of all widened descriptions of a node.
 const MAX_WIDENED_BYTES: usize = 16 << 20;
@@ -45,7 +49,9 @@ pub(super) type SharedView = Arc<Mutex<ClientView>>;
 #[derive(Default)]
 pub(super) struct ClientView {
     description: Option<(Description, RequestBytes)>,
-    /// The hash of a statement with its values, whose run turned out not to fit after `BindComplete` had been sent.
+    /// No `Describe` has returned `description` on this connection. The client may have it from another one, through a pooler.
+    is_assumed: bool,
+    /// The hash of the text and values of a run that failed after `BindComplete` was sent. See [`Prepared::check_bind`].
     late_failure: Option<u128>,
 }
 
@@ -70,11 +76,16 @@ impl Prepared {
 /// The statements of a node whose runs need wider columns than planning without values finds. The lock guards map operations only.
 ///
 /// All connections share this cache, because behind a pooler the second preparation may arrive on another connection.
-pub(super) struct WidenedDescriptions(Mutex<(LruCache<u128, Widened>, usize)>);
+pub(super) struct WidenedDescriptions(Mutex<Entries>);
+
+struct Entries {
+    by_key: LruCache<u128, Widened>,
+    weight_bytes: usize,
+}
 
 #[derive(Clone)]
 struct Widened {
-    /// The description that planning found. The entry is outdated once planning finds another one.
+    /// The description that planning found. The entry applies only while planning finds the same.
     planned: Description,
     widened: Description,
 }
@@ -87,24 +98,24 @@ impl Widened {
 
 impl WidenedDescriptions {
     pub(super) fn new() -> Self {
-        Self(Mutex::new((LruCache::unbounded(), 0)))
+        Self(Mutex::new(Entries { by_key: LruCache::unbounded(), weight_bytes: 0 }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, (LruCache<u128, Widened>, usize)> {
+    fn lock(&self) -> MutexGuard<'_, Entries> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_empty(&self) -> bool {
-        self.lock().0.is_empty()
+        self.lock().by_key.is_empty()
     }
 
     fn get(&self, key: u128) -> Option<Widened> {
-        self.lock().0.get(&key).cloned()
+        self.lock().by_key.get(&key).cloned()
     }
 
     /// Replaces the entry of `key` by what `widen` makes of the description so far.
     fn widen(&self, key: u128, planned: Description, widen: impl FnOnce(&Description) -> Description) {
-        let (entries, bytes) = &mut *self.lock();
+        let Entries { by_key: entries, weight_bytes: bytes } = &mut *self.lock();
         let known = entries.pop(&key).inspect(|known| *bytes -= known.weight_bytes());
         let widened = widen(known.as_ref().filter(|known| known.planned == planned).map_or(&planned, |known| &known.widened));
         if widened != planned {
@@ -128,7 +139,7 @@ impl Connection {
             self.unnamed_views.clear();
             bytes.grow(description.weight_bytes())
         })?;
-        *statement.view() = ClientView { description: Some((description.clone(), bytes)), late_failure: None };
+        *statement.view() = ClientView { description: Some((description.clone(), bytes)), ..ClientView::default() };
         Ok(())
     }
 
@@ -150,22 +161,32 @@ impl Connection {
         if is_describing && !statement.is_described {
             return Ok(None);
         }
-        if statement.description().is_none() && !statement.parameters.is_empty() {
-            // A pooler repeats only `Parse` on its other connections, so the client may have a description from one of those.
+        // A pooler repeats only `Parse` on its other connections, so the client may have a description from one of those.
+        if !statement.parameters.is_empty() && (statement.description().is_none() || statement.view().is_assumed) {
+            // Clients have received two different descriptions, and it is unknown which of them this client has.
+            if self.widened_entry(statement)?.is_some() {
+                return Err(Failure::outdated());
+            }
             // Some statements cannot be planned without their values, and no client has a description of these.
-            if let Ok(Some(description)) = self.describe(statement).await {
+            if statement.description().is_none()
+                && let Ok(Some(description)) = self.planned_description(statement).await
+            {
                 self.record_description(statement, &description)?;
+                statement.view().is_assumed = true;
             }
         }
         Ok(statement.description())
     }
 
     /// Widens the columns of a portal that gets a new description, so that this also fits the runs that have failed before.
+    ///
+    /// A client that describes each portal never has such a failure. Its portals keep their own types.
     pub(super) async fn widen_for_later_runs(&mut self, statement: &Prepared, rows: &mut Rows) -> Result<()> {
-        if self.widened_entry(statement)?.is_some()
+        if self.has_had_mismatch
+            && self.widened_entry(statement)?.is_some()
             && let Ok(Some(description)) = self.describe(statement).await
         {
-            rows.send_as(&description.widened(&rows.schema, None), true)?;
+            rows.send_as(&description.widened(&rows.schema, |_| true), true)?;
         }
         Ok(())
     }
@@ -176,13 +197,15 @@ impl Connection {
         if !self.writer.retract() {
             statement.view().late_failure = Some(xxh3_128(sql.as_bytes()));
         }
-        let (schema, too_narrow) = rows.into_mismatch();
+        self.has_had_mismatch = true;
+        let (schema, batch) = rows.into_mismatch();
         // Without parameters, the next description is planned as the run was.
         if !statement.parameters.is_empty()
             && let Ok(Some(planned)) = self.planned_description(statement).await
             && let Ok(key) = self.widened_key(statement)
         {
-            self.registration.port.widened.widen(key, planned, |known| known.widened(&schema, too_narrow.as_ref()));
+            let fitting = batch.as_ref().map(columns_that_fit_a_double).unwrap_or_default();
+            self.registration.port.widened.widen(key, planned, |known| known.widened(&schema, |name| fitting.contains(name)));
         }
     }
 
@@ -208,4 +231,12 @@ impl Connection {
         let key = (caller.name(), roles, caller.plan_context()?, &statement.parameters, xxh3_128(statement.text.as_bytes()));
         Ok(xxh3_128(format!("{key:?}").as_bytes()))
     }
+}
+
+/// Returns the names of the numeric columns whose values in `batch` a double holds exactly.
+fn columns_that_fit_a_double(batch: &RecordBatch) -> HashSet<&str> {
+    let columns = batch.schema_ref().fields().iter().zip(batch.columns());
+    let fitting =
+        columns.filter(|(field, array)| field.data_type().is_numeric() && cast_exactly(array, &DataType::Float64).is_some());
+    fitting.map(|(field, _)| field.name().as_str()).collect()
 }

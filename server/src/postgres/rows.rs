@@ -60,8 +60,8 @@ pub(super) struct Rows {
     pub(super) description: Description,
     /// The position of each described column in `schema`. A column without one is NULL.
     positions: Vec<Option<usize>>,
-    /// The described column that could not hold a value.
-    too_narrow: Option<DescribedColumn>,
+    /// The last batch, if its values did not fit the description.
+    unfit_batch: Option<RecordBatch>,
     zone: Tz,
     interval_style: IntervalStyle,
     source: Source,
@@ -98,7 +98,7 @@ impl Rows {
         Ok(Self {
             description,
             positions: (0..schema.fields().len()).map(Some).collect(),
-            too_narrow: None,
+            unfit_batch: None,
             schema,
             zone,
             interval_style: IntervalStyle::Postgres,
@@ -119,9 +119,9 @@ impl Rows {
         Ok(())
     }
 
-    /// Stops a statement whose rows did not fit. Returns its own columns, and the described column that was too narrow, if any.
-    pub(super) fn into_mismatch(self) -> (SchemaRef, Option<DescribedColumn>) {
-        (self.schema, self.too_narrow)
+    /// Stops a statement whose rows did not fit. Returns its own columns, and the batch that did not fit if it got that far.
+    pub(super) fn into_mismatch(self) -> (SchemaRef, Option<RecordBatch>) {
+        (self.schema, self.unfit_batch)
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -236,7 +236,7 @@ impl Rows {
                 }
             };
             let Some((field, array)) = converted else {
-                self.too_narrow = Some(described.clone());
+                self.unfit_batch = Some(batch.clone());
                 return Err(Failure::outdated());
             };
             let column = Column::new(&field, &array, Some(self.zone))

@@ -64,7 +64,8 @@ impl SpillFile for UnnamedFile {
         Some(self.0.size_bytes.load(Ordering::Relaxed))
     }
 
-    /// Reads on the statement's own thread, where `DataFusion` also writes. The stream sees what is written before it gets there.
+    /// Reads on the statement's own thread, where `DataFusion` also writes. The stream also returns bytes that are
+    /// appended later, unless it has reached the end by then.
     fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
         let chunks = futures::stream::try_unfold((Arc::clone(&self.0), 0), |(open, offset)| async move {
             let mut chunk = vec![0; READ_BYTES];
