@@ -250,8 +250,8 @@ def test_types_come_from_the_same_files_whatever_is_cached(store, doors):
     assert doors.server.scan("s3://lake/full/", columns=["v"], filter=FIFTH).schema.types == [pa.int64()]
     # This client was told the type of the first and the last file.
     assert by_asyncpg(doors, "SELECT v FROM t WHERE day = $1", date(2026, 1, 4)) == [(40,)] * 2
-    with pytest.raises(asyncpg.FeatureNotSupportedError, match="full_schema"):
-        by_asyncpg(doors, "SELECT v FROM t WHERE day = $1", date(2026, 1, 3))
+    # It prepares the statement again by itself, and is then told a type that fits.
+    assert by_asyncpg(doors, "SELECT v FROM t WHERE day = $1", date(2026, 1, 3)) == [(2**40,)] * 2
 
 
 def test_the_latest_partition_is_the_latest_with_rows(store, doors):
