@@ -124,6 +124,32 @@ def test_a_parameter_keeps_its_value(run, value, expected):
     assert only(run("SELECT $1 AS v", [value])) == expected
 
 
+class Tensor:
+    """An integer that has a length too, as the tensors of PyTorch and JAX do."""
+
+    def __index__(self):
+        return 3
+
+    def __len__(self):
+        raise TypeError("len() of a tensor without dimensions")
+
+
+@pytest.mark.parametrize("value", [np.array(3), np.array(3, np.uint8), np.ma.array(3), Tensor(), pa.scalar(3)], ids=lambda value: type(value).__name__)
+def test_an_object_that_python_takes_as_an_index_is_a_bigint(run, value):
+    assert run("SELECT $1 AS v", [value]).to_arrow()["v"].equals(pa.chunked_array([[3]], pa.int64()))
+    assert only(run("SELECT $v AS v", {"v": [value, 4]})) == [3, 4]
+
+
+def test_an_array_without_dimensions_is_its_scalar(run):
+    for array, expected in [(np.array(2.5), 2.5), (np.array("a"), "a"), (np.array(NANOSECOND.to_datetime64()), NANOSECOND), (np.ma.array(3, mask=True), None)]:
+        assert only(run("SELECT $1 AS v", [array])) == expected
+    assert only(run("SELECT $1 AS v", [np.array([3])])) == [3]
+    endless = np.empty((), object)
+    endless[()] = [endless]
+    with pytest.raises(ValueError, match="nested"):
+        run("SELECT $1", [endless])
+
+
 @pytest.mark.parametrize("span", [datetime.timedelta(days=-2, microseconds=7), pd.Timedelta("1 day 5ns"), np.timedelta64(90, "m"), np.timedelta64(5, "ns")])
 def test_a_duration_is_added_exactly(run, span):
     assert only(run("SELECT $1 + $2", [NANOSECOND, span])) == NANOSECOND + span
@@ -143,6 +169,12 @@ def test_lists_and_uuids_select_rows(run, s3):
 
 def test_none_may_stand_for_a_list(run):
     assert only(run("SELECT count(*) FROM (VALUES (1), (2)) t(n) WHERE n = ANY($1)", [None])) == 0
+
+
+def test_none_may_stand_for_a_map_in_the_process(own):
+    own.register("maps", pa.table({"m": pa.array([[("a", 1)]], pa.map_(pa.string(), pa.int64()))}))
+    for value in ("coalesce($1, m)", "CASE WHEN m IS NULL THEN $1 ELSE m END"):
+        assert only(own.sql(f"SELECT {value} FROM maps", [None])) == [("a", 1)]
 
 
 def test_a_parameter_is_not_cut_to_the_other_rows_of_values(run):
