@@ -61,6 +61,7 @@ SELECT d::date FROM generate_series(timestamp '2024-01-01', '2024-01-03', interv
 SELECT generate_series::int FROM generate_series(1, 5, 2)
 SELECT x::int, y FROM generate_series(1, (SELECT 2)) x, unnest(ARRAY['a', 'b']) y ORDER BY 1, 2
 SELECT k FROM types WHERE id = '80000000-0000-0000-0000-000000000001' OR bytes = '\x' OR flag = 'f' ORDER BY 1
+SELECT (SELECT id FROM types WHERE k = 1), (SELECT to_json(ints) FROM types WHERE k = 1), (SELECT to_json(u.ints) FROM types u WHERE u.k = t.k) FROM types t ORDER BY k
 SELECT id::text, bytes::text, id::text::uuid, '{"a": 1}'::json, to_json(ints), json_build_object('k', k), '{"a": "b"}'::json ->> 'a' FROM types ORDER BY k
 -- Errors
 SELECT nothing FROM events

@@ -4,6 +4,7 @@ import contextlib
 import types
 
 import conftest
+import psycopg
 import pyarrow as pa
 import pyarrow.flight as flight
 import pytest
@@ -247,7 +248,8 @@ class Shops(Folder):
 @pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.slow)])
 def odd(request):
     """A table of 5,202 files. Day 500 has `shop=web` among numbers, and day 300 has the key `late`."""
-    with mock_store() as store, cluster(conftest, request.param, "--source", "s3://lake/", "--freshness", "1h", env=store.env) as (server, *_):
+    flags = ("--source", "s3://lake/", "--freshness", "1h", "--postgres", "127.0.0.1:0")
+    with mock_store() as store, cluster(conftest, request.param, *flags, env=store.env) as (server, *_):
         url = Shops(store, "odd", files=10, days=520).url
         store.put(f"odd/day={date_of(500)}/shop=web/a.parquet", parquet({"t": [-1], "v": [0]}))
         store.put(f"odd/day={date_of(300)}/late=1/shop=3/a.parquet", parquet({"t": [-2], "v": [0]}))
@@ -273,6 +275,13 @@ def test_the_whole_listing_corrects_the_sample(odd, columns, condition, rows):
         assert odd.rows(f"SELECT {', '.join(columns)} FROM '{odd.url}' WHERE {condition}") == rows
         assert rows_of(odd.server.scan(odd.url, columns=columns, filter=condition)) == rows
     assert odd.store.take_counts()["GET"] < 100
+
+
+def test_a_parameter_without_a_type_corrects_the_sample(odd):
+    with psycopg.connect(odd.server.postgres, autocommit=True) as connection:
+        assert connection.execute(f"SELECT t FROM '{odd.url}' WHERE {DAY} AND shop = %s", ["web"]).fetchall() == [(-1,)]
+        with pytest.raises(psycopg.errors.InvalidTextRepresentation):
+            connection.execute(f"SELECT t FROM '{odd.url}' WHERE {DAY} AND t = %s", ["web"])
 
 
 def test_a_declared_table_takes_open_types_from_the_whole_listing(odd):

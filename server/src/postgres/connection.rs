@@ -271,6 +271,7 @@ impl Connection {
         let types = script::parameter_types(text, stated.collect::<Result<_>>()?);
         let bytes = RequestBytes::new(&self.budget);
         bytes.grow(ENTRY_BYTES + name.len() + text.len() + size_of_val(&types[..]))?;
+        let is_inferred = types.iter().map(Option::is_none).collect();
         let types = self.analyse(text, types).await?;
         if self.statements.get(&name).is_some_and(|known| !known.has_failed) {
             return Err(Failure::new("42P05", format!("prepared statement \"{name:.100}\" already exists")));
@@ -280,7 +281,7 @@ impl Connection {
         } else {
             SharedView::default()
         };
-        let prepared = Prepared { text: text.into(), parameters: types.into(), view, is_described: false };
+        let prepared = Prepared { text: text.into(), parameters: types.into(), is_inferred, view, is_described: false };
         self.statements.insert(name, Statement { prepared, has_failed: false, _bytes: bytes });
         self.writer.send(&ParseComplete::new())
     }
@@ -380,7 +381,11 @@ impl Connection {
             let text = text
                 .map(|text| String::from_utf8(text).ok().filter(|text| !text.contains('\0')).ok_or_else(not_utf8))
                 .transpose()?;
-            constants.push(constants::constant(text.as_deref(), of_type));
+            // The sample of a large table may have given this type to a partition key that also has other values. As a constant
+            // without a type, the value corrects that guess. Beside a real `bigint`, it fails as it would here.
+            let is_no_integer = || text.as_deref().is_some_and(|text| text.trim().parse::<i128>().is_err());
+            let is_guess = statement.is_inferred[at] && of_type == Scalar::Int8.into() && is_no_integer();
+            constants.push(constants::constant(text.as_deref(), if is_guess { Scalar::Text.into() } else { of_type }));
             bytes.grow(constants[at].len())?;
         }
         let sql = script::with_constants(text, MAX_SQL_BYTES, |index| constants[index].clone()).ok_or_else(too_long)?;

@@ -37,6 +37,8 @@ const WIDENED_ENTRY_BYTES: usize = 128;
 pub(super) struct Prepared {
     pub(super) text: Arc<str>,
     pub(super) parameters: Arc<[Type]>,
+    /// For each parameter, whether the client has left its type to the server.
+    pub(super) is_inferred: Arc<[bool]>,
     pub(super) view: SharedView,
     /// The statement itself was described. Its portals then keep to that description, even if they are described too.
     pub(super) is_described: bool,

@@ -48,7 +48,7 @@ pub fn use_dialect(state: &mut SessionState, scope: Scope, interval_style: Inter
     options.sql_parser.parse_float_as_decimal = true;
     let zone = options.execution.time_zone.as_deref().unwrap_or("UTC").into();
     set_scope(state.config_mut(), scope);
-    state.config_mut().set_extension(Arc::new(PlanRewrite(planner::compare_json_by_value)));
+    state.config_mut().set_extension(Arc::new(PlanRewrite(planner::rewrite_plan)));
     state.register_expr_planner(Arc::new(planner::Planner { zone, interval_style }))
 }
 

@@ -184,8 +184,8 @@ impl Place<'_> {
             Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
             Expr::ScalarFunction(call) => {
                 self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?;
-                // The engine would round text to the places of a decimal constant beside it.
-                if call.args.iter().any(|value| value.as_literal().is_some() && self.data_type(value).is_decimal()) {
+                // The engine would round text to the places of a decimal beside it.
+                if call.args.iter().any(|value| self.data_type(value).is_decimal()) {
                     for text in call.args.iter_mut().filter(|value| self.data_type(value).is_string()) {
                         *text = self.cast(std::mem::take(text), Scalar::Numeric.into())?;
                     }

@@ -9,6 +9,7 @@ mod json;
 mod json_order;
 mod operators;
 mod periods;
+mod subqueries;
 mod uuids;
 
 use std::sync::Arc;
@@ -17,11 +18,10 @@ use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 pub(crate) use self::calls::{CHOICES, HOOKED, PASSING};
-pub(crate) use self::json_order::compare_json_by_value;
 pub(crate) use self::periods::overlaps;
 use crate::kernels::SCALE;
 use crate::types::Type;
@@ -72,6 +72,11 @@ impl ExprPlanner for Planner {
             _ => return Ok(PlannerResult::Original(expr)),
         }))
     }
+}
+
+/// Makes the changes for which the planner has no hook.
+pub(crate) fn rewrite_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
+    subqueries::keep_types_of_subqueries(json_order::compare_json_by_value(plan)?)
 }
 
 impl Place<'_> {

@@ -58,6 +58,11 @@ impl Place<'_> {
                 if op == Op::Divide && types.contains(&DataType::UInt64) && are_exact && Marker::of(&left).is_none() {
                     Marker::Dividend.put(&mut left);
                 }
+                // A product of two quotients has 24 places, which would leave only 14 of 38 digits before the point.
+                if let (Op::Multiply, [DataType::Decimal128(_, 12), DataType::Decimal128(_, 12)]) = (&op, &types) {
+                    left = cast(left, DataType::Decimal256(38, 12));
+                    right = cast(right, DataType::Decimal256(38, 12));
+                }
             }
             Op::Plus | Op::Minus => {
                 let types = [&left, &right].map(|operand| self.data_type(operand));

@@ -1,0 +1,47 @@
+//! Keeps the type `uuid`, `json` or `jsonb` of a scalar subquery in a select list.
+//!
+//! Those types are metadata of a field. The analyser replaces such a subquery by aggregates and `CASE`, whose fields have none.
+//!
+//! Tests: `sql/pipeline/cases/postgres/uuids.slt`.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::expr::Cast;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_functions::json::Mark;
+
+use super::json::marked;
+use crate::types::{Scalar, Type};
+
+/// Casts each selected scalar subquery of those types to its own type.
+pub(crate) fn keep_types_of_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
+        if !matches!(node, LogicalPlan::Projection(_)) {
+            return Ok(Transformed::no(node));
+        }
+        let names = NamePreserver::new(&node);
+        node.map_expressions_dyn(|expr| {
+            let value = if let Expr::Alias(alias) = &expr { &*alias.expr } else { &expr };
+            Ok(match with_own_type(value)? {
+                Some(typed) => Transformed::yes(names.save(&expr).restore(typed)),
+                None => Transformed::no(expr),
+            })
+        })
+    });
+    Ok(rewritten?.data)
+}
+
+/// Returns `None` unless the expression is a scalar subquery of those types.
+fn with_own_type(expr: &Expr) -> Result<Option<Expr>> {
+    let Expr::ScalarSubquery(query) = expr else { return Ok(None) };
+    let Some(field) = query.subquery.schema().fields().first() else { return Ok(None) };
+    let uuid = Type::from(Scalar::Uuid);
+    if Type::of_field(field) == uuid {
+        return Ok(Some(Expr::Cast(Cast::new_from_field(Box::new(expr.clone()), Arc::new(uuid.field(&Arc::from("UTC")))))));
+    }
+    Mark::of(field).filter(|_| field.data_type().is_string()).map(|mark| marked(expr.clone(), mark)).transpose()
+}
