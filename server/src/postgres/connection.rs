@@ -50,9 +50,9 @@ pub(super) struct Connection {
     pub(super) writer: Writer,
     pub(super) budget: Arc<RequestBudget>,
     pub(super) statements: HashMap<String, Statement>,
-    /// What the client knows of its last unnamed statements, by the hash of their text. asyncpg describes such a statement once,
-    /// and then parses it again for each run.
-    pub(super) unnamed_views: LruCache<u128, SharedView>,
+    /// What the client knows of its last unnamed statements, by the hashes of their text and of their parameters' types.
+    /// asyncpg describes such a statement once, and then parses it again for each run.
+    pub(super) unnamed_views: LruCache<(u128, u128), SharedView>,
     /// The portal of the last `Bind`, for as long as all later messages were about that portal.
     last_bound: Option<String>,
     /// A run on this connection has failed because it did not fit its description.
@@ -277,7 +277,8 @@ impl Connection {
             return Err(Failure::new("42P05", format!("prepared statement \"{name:.100}\" already exists")));
         }
         let view = if name.is_empty() {
-            Arc::clone(self.unnamed_views.get_or_insert(xxh3_128(text.as_bytes()), SharedView::default))
+            let key = (xxh3_128(text.as_bytes()), xxh3_128(format!("{types:?}").as_bytes()));
+            Arc::clone(self.unnamed_views.get_or_insert(key, SharedView::default))
         } else {
             SharedView::default()
         };

@@ -47,7 +47,7 @@ pub(super) struct Prepared {
 /// Only the connection's task takes this lock, and never across an await.
 pub(super) type SharedView = Arc<Mutex<ClientView>>;
 
-/// What a client knows of a statement's rows. Unnamed statements with the same text share it.
+/// What a client knows of a statement's rows. Unnamed statements with the same text and parameter types share it.
 #[derive(Default)]
 pub(super) struct ClientView {
     description: Option<(Description, RequestBytes)>,
