@@ -73,7 +73,7 @@ impl SlowStore {
     }
 
     /// Returns this store with logging enabled: it records every request, and also delays and counts each page of a listing.
-    /// That matters for table formats, which find their commits by listing.
+    /// The delay of each page matters for table formats, which find their commits by listing.
     #[must_use]
     pub fn logged(self) -> Self {
         Self { counts: Arc::new(Counts { log: Some(std::sync::Mutex::default()), ..Counts::default() }), ..self }

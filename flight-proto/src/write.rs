@@ -68,7 +68,7 @@ impl FromStr for PutMode {
 pub struct PutRequest {
     /// An object or a prefix in a store, or `scratch://NAME`.
     pub url: String,
-    /// What to do if the destination exists.
+    /// The behaviour of the write if its destination exists.
     #[serde(default)]
     pub mode: PutMode,
     /// How long a scratch dataset lives. In JSON, text such as `"90m"`, or a number of seconds.

@@ -47,7 +47,7 @@ const PARTS_PATIENCE: Duration = Duration::from_secs(5);
 /// with underscores.
 const PUT_ID: &str = "flightcacheput";
 
-/// What a commit does if an object already exists at the key.
+/// The behaviour of a commit if an object already exists at its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfExists {
     Overwrite,

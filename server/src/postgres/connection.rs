@@ -50,7 +50,7 @@ pub(super) struct Connection {
     pub(super) writer: Writer,
     pub(super) budget: Arc<RequestBudget>,
     pub(super) statements: HashMap<String, Statement>,
-    /// What the client knows of its last unnamed statements, by the hashes of their text and of their parameters' types.
+    /// The descriptions of recent unnamed statements, keyed by the hashes of their text and of their parameter types.
     /// asyncpg describes such a statement once, and then parses it again for each run.
     pub(super) unnamed_views: LruCache<(u128, u128), SharedView>,
     /// The portal of the last `Bind`, for as long as all later messages were about that portal.

@@ -47,7 +47,9 @@ pub(super) struct Prepared {
 /// Only the connection's task takes this lock, and never across an await.
 pub(super) type SharedView = Arc<Mutex<ClientView>>;
 
-/// What a client knows of a statement's rows. Unnamed statements with the same text and parameter types share it.
+/// The last description that a client received for a statement.
+///
+/// Unnamed statements with the same text and parameter types share one view.
 #[derive(Default)]
 pub(super) struct ClientView {
     description: Option<(Description, RequestBytes)>,
@@ -75,7 +77,7 @@ impl Prepared {
     }
 }
 
-/// The statements of a node whose runs need wider columns than planning without values finds. The lock guards map operations only.
+/// A node's cache of descriptions that were widened after a run did not fit. The lock guards map operations only.
 ///
 /// All connections share this cache, because behind a pooler the second preparation may arrive on another connection.
 pub(super) struct WidenedDescriptions(Mutex<Entries>);

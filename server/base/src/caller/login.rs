@@ -1,4 +1,4 @@
-//! What a caller's login holds besides its rights: its claims, and the server's roles. Roles own views and define schemas.
+//! A caller's claims, and the server's roles at the time of its login. Roles own views and define schemas.
 
 use std::sync::Arc;
 

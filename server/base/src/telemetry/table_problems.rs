@@ -19,7 +19,7 @@ const KEPT_FOR: Duration = Duration::from_hours(1);
 #[derive(Clone, Debug)]
 pub struct TableProblem {
     pub code: &'static str,
-    /// What the problem is about. It distinguishes a table's problems that have the same code.
+    /// The subject of the problem, which distinguishes a table's problems that have the same code.
     pub subject: String,
     pub message: String,
     /// When a request last encountered the problem.

@@ -30,7 +30,7 @@ const ALPHABETS: [&[u8]; 5] = [
 const LEADING_DIGITS: usize = 12;
 const CHANGING_DIGITS: usize = 4;
 
-/// What is known about the keys that a range has yet to list. It is used to choose split points.
+/// Information about the keys that a range has yet to list, from which its split points are chosen.
 #[derive(Clone, Default)]
 pub(super) struct Outlook {
     /// Length in bytes of the prefix that all keys of the listing share.

@@ -24,7 +24,7 @@ const LOG_TARGET: &str = "flightcache_scratch::change";
 const RETIRED_MS: u64 = 5_000;
 const EXPIRIES_AT_A_TIME: usize = 16;
 
-/// What to do with a manifest change that cannot be written to disk. The caller gets the error, except with `Ignore`.
+/// The handling of a manifest change that cannot be written to disk. The caller gets the error, except with `Ignore`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum IfUnstored {
     Discard,

@@ -1,7 +1,7 @@
 //! Folders that spell a date or an hour, such as `2026/05/02/13/` or `2026-05-02/`, and the column that they give.
 //!
-//! A file's time follows from its own URL, so `2026/05/02/` keeps its midnight when `2026/05/03/13/` appears. The other files only
-//! decide whether the table has the column.
+//! A file's time follows from its own URL, so `2026/05/02/` keeps its midnight when `2026/05/03/13/` appears.
+//! The other files only decide whether the table has the column.
 
 use std::collections::HashMap;
 

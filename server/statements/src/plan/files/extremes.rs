@@ -3,8 +3,8 @@
 //! Such an aggregate has the same value on the files of that one partition, so it needs no others. And a filter that compares
 //! with it, as in `day > (SELECT max(day) FROM t) - 7`, tells its files before anything runs.
 //!
-//! Other tables are described only for each scan: those with declared columns, and those that are needed whole although a file cannot
-//! be read. There the value replaces the aggregate in the plan that runs, since its scan would open all files.
+//! Some tables are described separately for each scan: tables with declared columns, and tables that are needed whole although
+//! a file cannot be read. A scan of such a table would open all files, so the value replaces the aggregate in the running plan.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
