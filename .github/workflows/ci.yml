@@ -152,14 +152,21 @@ jobs:
           path: dist
           if-no-files-found: error
 
-  # Only this job may write, and it runs none of the repository's code.
-  publish:
+  # Only the two jobs below may write, and they run none of the repository's code. Both can be run again after a failure.
+  pypi:
     needs: [test, upgrade, released-tests, build, wheels]
+    strategy:
+      # The server comes first, as the client's extra `server` requires it.
+      max-parallel: 1
+      matrix:
+        # PyPI accepts only one pending publisher for a workflow and an environment, so each project has its own environment.
+        include:
+          - {wheel: flightcache_server, environment: pypi-server}
+          - {wheel: flightcache, environment: pypi-client}
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    environment: release
+    environment: ${{ matrix.environment }}
     permissions:
-      contents: write
       # PyPI trusts this job, so there is no token to keep.
       id-token: write
     steps:
@@ -168,11 +175,36 @@ jobs:
           pattern: dist*
           merge-multiple: true
       - env:
-          GH_TOKEN: ${{ github.token }}
-        run: |
-          sha256sum -- flightcache* >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --notes-file NOTES.md SHA256SUMS ./flightcache*
-          mkdir wheels && cp ./*.whl wheels
+          WHEEL: ${{ matrix.wheel }}
+        run: mkdir wheels && cp "$WHEEL"-*.whl wheels
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
           packages-dir: wheels
+          skip-existing: true
+
+  publish:
+    needs: pypi
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: dist*
+          merge-multiple: true
+      # The release is a draft until it has all files. A published release is never changed.
+      - env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          sha256sum -- flightcache* >SHA256SUMS
+          if ! is_draft=$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft); then
+            gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file NOTES.md
+            is_draft=true
+          fi
+          if [[ $is_draft == true ]]; then
+            gh release upload "$GITHUB_REF_NAME" --clobber SHA256SUMS ./flightcache*
+            gh release edit "$GITHUB_REF_NAME" --draft=false
+          fi
