@@ -21,33 +21,38 @@ use crate::tokens::{IN_LIST, NOT_IN_LIST, keyword, standard_expressions};
 const SIGN: u8 = 115;
 const PRODUCT: u8 = 90;
 const SUM: u8 = 80;
-/// Outside `PostgreSQL`'s dialect, `'#' || doc ->> 'id'` extracts first. Both references would fail on it.
+/// The precedence of `->` and `->>` outside `PostgreSQL`'s dialect. They bind tighter than `||`, so `'#' || doc ->> 'id'`
+/// extracts first. `PostgreSQL` and `DuckDB` would both fail on that expression.
 const ARROW: u8 = 72;
 const OTHER: u8 = 70;
-/// `s ~ '^' || prefix` concatenates first, as in `DuckDB`.
+/// The precedence of pattern-matching operators. They bind less tightly than `||`, so `s ~ '^' || prefix` concatenates first, as
+/// in `DuckDB`.
 const MATCH: u8 = 65;
-/// The parser ends a subscript at any operator that is no tighter than the colon of a slice.
+/// The precedence of the colon in a slice, as in `list[1:2]`. The parser ends a subscript at any operator that does not bind
+/// tighter than the colon.
 const COLON: u8 = 62;
 
-/// [`GenericDialect`] or [`PostgreSqlDialect`] with the right precedences. It parses the tokens of [`tokenize`].
+/// A parser dialect that wraps [`GenericDialect`] or [`PostgreSqlDialect`] and corrects its operator precedence. It parses the
+/// tokens that [`tokenize`] returns.
 #[derive(Debug)]
 pub struct Grammar {
     base: &'static dyn Dialect,
-    /// The precedence at which the next whole expression ends. It is 0, except right after `IS DISTINCT FROM`.
+    /// The parser ends the next expression at any operator with this precedence or a lower one. The value is 0, except right
+    /// after `IS DISTINCT FROM`.
     next_floor: Cell<u8>,
     /// The tokenizer is reading a `--` comment.
     is_in_comment: Cell<bool>,
-    /// The tokenizer reads the inside of a `/*! … */` comment as tokens, if the base does.
+    /// Whether the content of a `/*! … */` hint comment is tokenized as SQL, provided that the base dialect supports hints.
     has_hints: bool,
 }
 
 impl Grammar {
-    /// The grammar of our own dialect.
+    /// Returns the grammar of our own dialect.
     pub fn own() -> Self {
         Self { base: &GenericDialect, next_floor: Cell::new(0), is_in_comment: Cell::new(false), has_hints: true }
     }
 
-    /// The grammar of the `PostgreSQL` port.
+    /// Returns the grammar of the `PostgreSQL` port.
     pub fn postgres() -> Self {
         Self { base: &PostgreSqlDialect {}, ..Self::own() }
     }
@@ -56,7 +61,8 @@ impl Grammar {
         Self { has_hints: false, ..Self::own() }
     }
 
-    /// Calls `on_token` before it adds each token. The tokens before an error stay.
+    /// Tokenizes `sql` into `tokens`, and calls `on_token` before it adds each token. On an error, `tokens` keeps the tokens that
+    /// were read so far.
     pub(crate) fn tokenize_into(
         &self,
         sql: &str,
@@ -93,12 +99,13 @@ macro_rules! as_in_base {
 }
 
 impl Dialect for Grammar {
-    /// The tokenizer ends a comment at a carriage return only in `PostgreSQL`'s dialect, which lacks our `//` and `r'…'`.
+    /// Identifies this dialect as `PostgreSQL`'s while a `--` comment is being read, because only then does the tokenizer end the
+    /// comment at a carriage return. Elsewhere it identifies the base dialect, since `PostgreSQL`'s lacks our `//` and `r'…'`.
     fn dialect(&self) -> TypeId {
         if self.is_in_comment.get() { TypeId::of::<PostgreSqlDialect>() } else { self.base.dialect() }
     }
 
-    /// The tokenizer asks this at the start of each `--` comment.
+    /// Records that a comment has begun. The tokenizer calls this method at the start of each `--` comment.
     fn requires_single_line_comment_whitespace(&self) -> bool {
         self.is_in_comment.set(true);
         false
@@ -142,8 +149,8 @@ impl Dialect for Grammar {
 
     fn prec_value(&self, precedence: Precedence) -> u8 {
         match precedence {
-            // The binary operators have their numbers above, so the parser asks for these two only for prefixes such as `-` and
-            // `~`.
+            // `get_next_precedence` handles the binary operators, so the parser requests these two precedences only for prefix
+            // operators such as `-` and `~`.
             Precedence::MulDivModOp => SIGN,
             Precedence::PlusMinus => OTHER,
             Precedence::Colon => COLON,
@@ -151,8 +158,10 @@ impl Dialect for Grammar {
         }
     }
 
-    /// The parser reads a whole expression after `IS DISTINCT FROM`, with any `AND` that follows. Parsing the operator here
-    /// instead would have to clone its left operand, whose depth is not checked yet.
+    /// Makes the right operand of `IS DISTINCT FROM` end at that operator's precedence. By default, the parser would include a
+    /// following `AND` in the operand.
+    ///
+    /// The parser still parses the operator itself. Doing that here would clone the left operand, whose depth is not checked yet.
     fn parse_infix(&self, parser: &mut Parser, _: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
         let word = |at| keyword(&parser.peek_nth_token_ref(at).token);
         if word(0) == K::IS && word(1 + usize::from(word(1) == K::NOT)) == K::DISTINCT {
@@ -165,7 +174,7 @@ impl Dialect for Grammar {
         self.next_floor.take()
     }
 
-    // These are all the flags that either base sets. Compare them with the parser's source when it is upgraded.
+    // These are all the flags that either base dialect sets. Compare them with the parser's source when it is upgraded.
     as_in_base! {
         allow_extract_custom allow_extract_single_quotes support_map_literal_syntax supports_alter_column_type_using
         supports_array_join_syntax supports_array_typedef_with_brackets supports_asc_desc_in_column_definition

@@ -1,5 +1,5 @@
-//! The order of a subquery's rows, for the functions above it that depend on it and have no `ORDER BY` of their own:
-//! `SELECT string_agg(s, ',') FROM (SELECT s FROM t ORDER BY a)`, or `row_number() OVER ()`.
+//! Preserves a subquery's row order for order-sensitive functions in the outer query that have no `ORDER BY` of their own.
+//! Examples are `SELECT string_agg(s, ',') FROM (SELECT s FROM t ORDER BY a)` and `row_number() OVER ()`.
 //!
 //! `DuckDB` and `PostgreSQL` keep that order. `DataFusion` removes a sort that no operator asks for. So the sort's keys are passed up as further
 //! columns, and become the functions' own `ORDER BY`.
@@ -16,10 +16,11 @@ use datafusion::logical_expr::{
 use crate::walk::PlanWalks as _;
 
 const ORDERED_AGGREGATES: [&str; 5] = ["array_agg", "string_agg", "first_value", "last_value", "nth_value"];
-/// For these, rows that `ORDER BY` does not tell apart are peers. Another order would change which are.
+/// Ranking functions, which give the same result to rows that tie in `ORDER BY`. Adding sort keys would change which rows tie.
 const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 
-/// Gives the order of a sorted subquery to the aggregates and window functions that read it, if they depend on an order and name none.
+/// Copies the `ORDER BY` of a subquery to the order-sensitive aggregates and window functions that read it, unless they have
+/// their own.
 pub fn keep_inner_order(plan: LogicalPlan) -> Result<LogicalPlan> {
     let found = plan.apply_with_subqueries_dyn(|node| {
         Ok(if needs_order(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
@@ -57,7 +58,7 @@ fn without_aliases(mut expr: &Expr) -> &Expr {
     expr
 }
 
-/// Whether a call's result depends on the order of rows, and it names none.
+/// Returns whether a call's result depends on the order of its input rows. An aggregate with its own `ORDER BY` does not.
 fn depends_on_order(call: &Expr) -> bool {
     match without_aliases(call) {
         Expr::AggregateFunction(call) => {
@@ -74,7 +75,7 @@ fn depends_on_order(call: &Expr) -> bool {
 }
 
 fn needs_order(node: &LogicalPlan) -> bool {
-    // The calls of one node share their order, so all must be able to take it.
+    // The window functions of one node share a sort order, so the order can be added only if all of them accept it.
     let takes_order = |call: &Expr| {
         matches!(without_aliases(call), Expr::WindowFunction(call)
             if call.params.order_by.is_empty() && call.params.window_frame.units == WindowFrameUnits::Rows && !RANKS.contains(&call.fun.name()))
@@ -96,7 +97,8 @@ fn is_sorted(mut plan: &LogicalPlan) -> bool {
     matches!(plan, P::Sort(_))
 }
 
-/// A [sorted](is_sorted) plan with the keys of its sort as further columns, and the order in terms of those. `id` makes their names unique.
+/// Adds the sort keys of a [sorted](is_sorted) plan to its output as extra columns. Returns the new plan, and the sort order in
+/// terms of those columns. `id` makes the columns' names unique.
 fn with_keys(plan: &LogicalPlan, id: usize) -> Result<(Arc<LogicalPlan>, Vec<SortExpr>)> {
     let mut above = Vec::new();
     let mut node = plan;
@@ -131,7 +133,7 @@ fn with_keys(plan: &LogicalPlan, id: usize) -> Result<(Arc<LogicalPlan>, Vec<Sor
     Ok((input, sort.expr.iter().zip(keys).map(|(key, column)| key.with_expr(Expr::Column(column))).collect()))
 }
 
-/// A call with this order, under the name that it had.
+/// Sets the `ORDER BY` of a window function or an order-sensitive aggregate to `keys`, and keeps the call's output name.
 fn with_order(call: Expr, keys: &[SortExpr]) -> Expr {
     let name = call.schema_name().to_string();
     let mut ordered = without_aliases(&call).clone();

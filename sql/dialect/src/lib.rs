@@ -43,20 +43,21 @@ pub use self::syntax::{
 pub use self::text::{Text, TokenStream, for_each_token, token_bytes};
 pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, json_operators, standard_tokens};
 
-/// Begins the context that labels an error with its cause. `flightcache_frontend::error` reads it.
+/// The prefix of an error context that names the error's cause. `flightcache_frontend::error` parses such contexts.
 pub const CAUSE_LABEL: &str = "cause: ";
 
 /// How the columns of a `SELECT` are named in its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColumnNames {
-    /// As `DataFusion` names them. Planning may fail because of a repeated name.
+    /// Columns keep the names that `DataFusion` gives them. Planning may fail if two columns have the same name.
     AsWritten,
-    /// A column that repeats a name gets a suffix, which [`repeated_name`] removes. This takes longer, so use it after that failure.
+    /// A duplicate column name gets a suffix, which [`repeated_name`] removes. This is slower, so use it only after planning with
+    /// `AsWritten` has failed.
     Unique,
 }
 
-/// Rewrites a statement that was parsed from [`standard_tokens`] by a [`Grammar`]. Returns the session that plans it, if `state`
-/// itself cannot.
+/// Rewrites a statement into forms that `DataFusion` can plan. A [`Grammar`] must have parsed it from [`standard_tokens`].
+/// Returns a modified session if the rewritten statement needs one, or `None` if `state` can plan it.
 ///
 /// Give the statement to that session's planner, and its plan to [`keep_inner_order`].
 pub fn rewrite(
@@ -85,7 +86,7 @@ fn refuse<T>(clause: impl Display) -> Result<T> {
     not_impl_err!("{clause} is not supported")
 }
 
-/// Refuses the first of the clauses that is there.
+/// Returns a "not supported" error for the first clause that is present. Each pair holds a presence flag and the clause's name.
 fn refuse_any<const N: usize>(clauses: [(bool, &str); N]) -> Result<()> {
     clauses.into_iter().find(|(is_there, _)| *is_there).map_or(Ok(()), |(_, clause)| refuse(clause))
 }

@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use crate::walk::{SyntaxNode, visit_mut};
 
-/// `SELECT * FROM table`
+/// Builds `SELECT * FROM table`.
 pub(crate) fn select_all(table: TableFactor) -> Select {
     Select {
         select_token: AttachedToken::empty(),
@@ -43,7 +43,7 @@ pub(crate) fn select_all(table: TableFactor) -> Select {
     }
 }
 
-/// A query without clauses of its own.
+/// Wraps `body` in a query that has no other clauses, such as `WITH` or `ORDER BY`.
 pub(crate) fn query(body: SetExpr) -> Query {
     Query {
         with: None,
@@ -59,7 +59,7 @@ pub(crate) fn query(body: SetExpr) -> Query {
     }
 }
 
-/// Takes a query's body, and leaves one that must be replaced.
+/// Moves a query's body out, and leaves an invalid placeholder that the caller must replace.
 pub(crate) fn take_body(body: &mut SetExpr) -> SetExpr {
     let empty = Values { explicit_row: false, value_keyword: false, rows: Vec::new() };
     std::mem::replace(body, SetExpr::Values(empty))
@@ -70,7 +70,7 @@ pub fn take_expr(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, Expr::value(Value::Null))
 }
 
-/// `(query)` in place of a table.
+/// Wraps a query as a derived table, as in `FROM (query)`.
 pub(crate) fn derived(query: Query) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: None, sample: None }
 }
@@ -79,7 +79,7 @@ pub(crate) fn number(value: usize) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }
 
-/// The value of a whole number that is written out, such as the position in `ORDER BY 2`.
+/// Returns the value of an unsigned integer literal, such as the position in `ORDER BY 2`.
 pub(crate) fn as_number(expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Value(value) => {
@@ -93,7 +93,7 @@ pub(crate) fn as_number(expr: &Expr) -> Option<usize> {
     }
 }
 
-/// `1, 2, …, columns`, each with these options.
+/// Builds the sort keys of `ORDER BY 1, 2, …, columns`, each with `options`.
 pub(crate) fn by_positions(columns: usize, options: OrderByOptions) -> Vec<OrderByExpr> {
     (1..=columns).map(|position| OrderByExpr { expr: number(position), options, with_fill: None }).collect()
 }
@@ -120,7 +120,7 @@ pub fn call_of(name: &str, arguments: Vec<Expr>) -> Expr {
     })
 }
 
-/// The arguments of a call that are expressions without names.
+/// Returns the positional arguments of a call. Named arguments and wildcards are skipped.
 pub fn arguments(call: &mut Function) -> Vec<&mut Expr> {
     let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
     list.args
@@ -133,7 +133,7 @@ pub fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
 
-/// A name as the planner reads it.
+/// Normalizes an identifier as the planner does: it is converted to lower case unless it is quoted.
 pub fn normalized(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
@@ -146,21 +146,22 @@ pub fn is_named(name: &ObjectName, word: &str) -> bool {
     matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
 }
 
-/// The name of the function that an expression calls.
+/// Returns the name of the function that an expression calls.
 pub(crate) fn function_name(expr: &Expr) -> Option<String> {
     if let Expr::Function(call) = expr { call.name.0.last()?.as_ident().map(normalized) } else { None }
 }
 
-/// The keys of an `ORDER BY`.
+/// Returns the keys of an `ORDER BY`.
 pub(crate) fn sort_keys(order_by: &mut Option<OrderBy>) -> &mut [OrderByExpr] {
     if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by { keys } else { &mut [] }
 }
 
-/// A node's text without what the planner does not tell apart: letter case, parentheses, and perhaps the names of tables.
+/// Returns a node's SQL in a normalized form for comparisons: in lower case, and without grouping parentheses, identifier quotes
+/// or table qualifiers. Unless `with_casts` is set, casts are removed too, and subqueries become `0`.
 pub(crate) fn plain_text<N: SyntaxNode + Clone + Display>(node: &N, with_casts: bool) -> String {
     let mut node = node.clone();
     for_own_expressions(&mut node, |expr| match expr {
-        // An operator of a planner's own may stand for a cast.
+        // A custom operator may represent a cast, as it does in `PostgreSQL`'s dialect.
         Expr::Cast { expr: inner, .. } | Expr::BinaryOp { left: inner, op: BinaryOperator::Custom(_), .. } if !with_casts => {
             *expr = take_expr(inner);
         }
@@ -208,7 +209,8 @@ pub fn for_own_expressions(node: &mut impl SyntaxNode, mut visit: impl FnMut(&mu
     let _ = visit_mut(node, &mut OwnExpressions { depth: 0, visit: &mut visit });
 }
 
-/// Whether two calls may differ for one row. The functions of a row's file are declared volatile, but do not.
+/// Returns whether two calls of a function may give different values for the same row, as with `random()`. `input_file_name` and
+/// `file_row_index` are declared volatile, but are constant for a row.
 pub(crate) fn is_draw(function: &ScalarUDF) -> bool {
     function.signature().volatility == Volatility::Volatile && !matches!(function.name(), "input_file_name" | "file_row_index")
 }

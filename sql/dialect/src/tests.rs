@@ -1,4 +1,4 @@
-//! Each form on small tables in memory. `ci/tests/test_dialect.py` compares them with `DuckDB` through a server.
+//! Tests each syntax form on small in-memory tables. `ci/tests/test_dialect.py` compares them with `DuckDB` through a server.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ async fn plan(session: &SessionContext, sql: &str) -> Result<LogicalPlan> {
     }
 }
 
-/// The rows as `1,2 3,`. NULL is empty.
+/// Runs `sql` and formats the result with commas between values and spaces between rows, as in `1,2 3,`. NULL is an empty string.
 async fn rows(session: &SessionContext, sql: &str) -> Result<String> {
     let mut rows = Vec::new();
     for batch in session.execute_logical_plan(plan(session, sql).await?).await?.collect().await? {
@@ -303,7 +303,7 @@ async fn other_clauses_are_refused_by_name() {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-/// A scan's filter is parsed without a statement around it.
+/// Checks the precedence of standalone expressions, because a scan's filter is parsed without a statement around it.
 #[test]
 fn a_lone_expression_has_the_precedence_of_statements() {
     use datafusion::sql::sqlparser::ast::Expr;

@@ -1,5 +1,5 @@
-//! The types of a function's open arguments. They are found by offering types to its signature, so no list of functions is needed, except
-//! of those whose signature takes anything.
+//! Infers the types of a function's untyped arguments by trying candidate types against its signature. Only functions whose
+//! signatures accept any type need to be listed here.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use datafusion::logical_expr::type_coercion::functions::{UDFCoercionExt, fields_
 
 use super::parameter::{INTERVAL, TIMESTAMP, item_type};
 
-/// Arguments are tried one by one only up to this many: each try looks at all of them.
+/// Maximum number of arguments for which types are tried on each argument separately. Every attempt checks all arguments, so the
+/// cost is quadratic.
 const MAX_TRIED_ALONE: usize = 16;
 
 /// Functions that return one of their arguments' values.
@@ -30,19 +31,19 @@ const CHOOSE_A_VALUE: &[&str] = &[
     "nth_value",
 ];
 
-/// The part that an argument has in a function whose signature does not tell.
+/// The purpose of an argument, for functions whose signatures do not constrain their argument types.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It may become the result, so all such arguments have one type.
+    /// The function may return this argument, so all arguments with this role have the same type.
     Value,
-    /// It becomes an item of the resulting list.
+    /// The argument becomes an item of the resulting list.
     Item,
     Count,
     Condition,
     Unrelated,
 }
 
-/// `None` if the function's signature tells the type of its arguments.
+/// Returns the role of the argument at index `argument`, or `None` if the function's signature determines its argument types.
 pub(super) fn role(function: &str, argument: usize) -> Option<Role> {
     Some(match (function, argument) {
         ("lag" | "lead" | "nth_value", 1) | ("ntile", _) => Role::Count,
@@ -54,10 +55,10 @@ pub(super) fn role(function: &str, argument: usize) -> Option<Role> {
     })
 }
 
-/// Replaces the Null types among `arguments` by types that the function takes, as far as there are any.
+/// Replaces each `Null` type in `arguments` with a type that the function accepts there, if one is found.
 pub(super) fn complete(function: &impl UDFCoercionExt, arguments: &mut [DataType]) {
     let open: Vec<usize> = (0..arguments.len()).filter(|&at| arguments[at].is_null()).collect();
-    // Such a function says itself what it would have in the place of NULL.
+    // A function with user-defined coercion chooses its own type for a NULL argument.
     if function.signature().type_signature == TypeSignature::UserDefined {
         offer(function, arguments, &open, &DataType::Null);
     }
@@ -70,7 +71,8 @@ pub(super) fn complete(function: &impl UDFCoercionExt, arguments: &mut [DataType
     }
 }
 
-/// Offers a type at those of the places that are still open. If the function takes it, they get the types that it coerces them to.
+/// Tries `candidate` as the type of the still untyped arguments at the indexes `places`. If the function accepts it, those
+/// arguments get the types that the function coerces them to.
 fn offer(function: &impl UDFCoercionExt, arguments: &mut [DataType], places: &[usize], candidate: &DataType) {
     let places: Vec<usize> = places.iter().copied().filter(|&at| arguments[at].is_null()).collect();
     if places.is_empty() {
@@ -89,7 +91,8 @@ fn offer(function: &impl UDFCoercionExt, arguments: &mut [DataType], places: &[u
     }
 }
 
-/// The types to offer, in order. A double comes before an integer, for which a driver would drop the fraction.
+/// Returns the types to try for an untyped argument, in order. Double comes before integer, because a driver would drop the
+/// fraction of a value that it binds to an integer parameter.
 fn candidates(arguments: &[DataType]) -> Vec<DataType> {
     use DataType::{Binary, Boolean, Date32, Float64, Int64, Utf8};
     let list = arguments.iter().find(|argument| item_type(argument).is_some());

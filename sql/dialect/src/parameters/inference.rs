@@ -1,4 +1,5 @@
-//! Finds the types of a plan's parameters, by passing down what each place takes: from a node to its inputs, and from an expression to its operands.
+//! Infers the types of a plan's parameters by passing expected types down: from a node to its inputs, and from an expression to
+//! its operands.
 //!
 //! In `WITH p AS (SELECT ? AS low) SELECT * FROM t, p WHERE fare > coalesce(low, 0)`:
 //!
@@ -22,14 +23,14 @@ use super::operands::{KnownOperand, wider};
 use super::parameter::{Parameter, item_type};
 use crate::walk::{ExprWalks as _, PlanWalks as _};
 
-/// Expressions nest as deep as statements may. The stack grows by a segment when less than this is left.
+/// The stack grows by a segment when fewer than this many bytes are left. The recursion is as deep as the statement's nesting.
 const STACK_MARGIN_BYTES: usize = 256 << 10;
 const STACK_SEGMENT_BYTES: usize = 4 << 20;
 
-/// What a place takes, if anything is known of it.
+/// The type that the context expects of an expression, if it is known.
 type Wanted<'a> = Option<&'a Parameter>;
 
-/// The parameters whose places tell a type, by name.
+/// Returns the inferred type of each parameter, keyed by name. A parameter is omitted if its context implies no type.
 pub(super) fn infer(plan: &LogicalPlan) -> Result<HashMap<String, Parameter>> {
     let mut inference = Inference::default();
     inference.plan(plan)?;
@@ -45,13 +46,14 @@ pub(super) fn infer(plan: &LogicalPlan) -> Result<HashMap<String, Parameter>> {
 #[derive(Default)]
 struct Inference {
     parameters: HashMap<String, Parameter>,
-    /// What is wanted of columns that have no type, as they come from parameters.
+    /// The expected types of columns that are still untyped because their values come from parameters.
     columns: HashMap<Column, Parameter>,
-    /// The parameters that were met, in order, except in tests for NULL.
+    /// The names of the parameters visited so far, in order, except for operands of `IS [NOT] NULL`.
     used: Vec<String>,
-    /// The parameters in tests for NULL that have no twin yet, each with the length of `used` at that place.
+    /// Parameters under `IS [NOT] NULL` that are not yet paired in `twins`, each with the length of `used` when it was visited.
     tested: Vec<(String, usize)>,
-    /// In `? IS NULL OR a = ?` both get the same value, so a tested parameter has the type of the nearest used one.
+    /// Pairs of a parameter that is tested for NULL and the nearest other parameter, whose type it takes. In
+    /// `? IS NULL OR a = ?`, clients bind the same value to both.
     twins: Vec<(String, String)>,
     is_in_having: bool,
 }
@@ -158,7 +160,7 @@ impl Inference {
                 self.children(expr, Some(&DataType::Boolean.into()), schema)?;
             }
             Expr::Like(_) | Expr::SimilarTo(_) => self.children(expr, Some(&DataType::Utf8.into()), schema)?,
-            // What follows computes types, which is dear.
+            // The remaining cases compute types, which is expensive, so skip expressions that cannot involve a parameter.
             _ if !has_open_place(expr, schema)? => {}
             Expr::BinaryExpr(binary) => self.binary(binary, wanted, schema)?,
             Expr::Between(Between { expr, low, high, .. }) => self.alike(&[expr, low, high], None, schema)?,
@@ -193,7 +195,8 @@ impl Inference {
         Ok(())
     }
 
-    /// A parameter in several places has the type of the first, or of one that also takes fractions.
+    /// Records one use of a parameter and the type expected there. The first use determines the type, but a later use can widen
+    /// it, for example from an integer to a double.
     fn parameter(&mut self, name: &str, wanted: Wanted<'_>) {
         self.used.push(name.to_owned());
         let Some(wanted) = wanted.filter(|wanted| !wanted.data_type.is_null()) else { return };
@@ -206,7 +209,7 @@ impl Inference {
         Ok(())
     }
 
-    /// What follows the arguments of an aggregate or a window function: `FILTER`, `PARTITION BY` and `ORDER BY`.
+    /// Infers parameter types in the `FILTER`, `PARTITION BY` and `ORDER BY` clauses of an aggregate or a window function.
     fn clauses(&mut self, call: &Expr, arguments: usize, filter: Option<&Expr>, schema: &DFSchema) -> Result<()> {
         let mut at = 0;
         call.apply_children_dyn(|child| {
@@ -220,7 +223,7 @@ impl Inference {
         Ok(())
     }
 
-    /// Expressions that are compared with each other, or are alternatives for one result.
+    /// Infers one common type for expressions that are compared with each other, or that are alternatives for one result.
     fn alike(&mut self, exprs: &[&Expr], wanted: Wanted<'_>, schema: &DFSchema) -> Result<()> {
         let types = exprs.iter().filter_map(|expr| self.type_of(expr, schema));
         let common = match types.reduce(|common, next| wider(&common, Some(&next)).clone()) {
@@ -270,7 +273,7 @@ impl Inference {
     }
 
     fn call(&mut self, function: &impl UDFCoercionExt, args: &[Expr], wanted: Wanted<'_>, schema: &DFSchema) -> Result<()> {
-        // A row, as in `(day, id) > (?, ?)`.
+        // `struct` is the row constructor in a comparison such as `(day, id) > (?, ?)`.
         if let ("struct", Some(DataType::Struct(fields))) = (function.name(), wanted.map(|wanted| &wanted.data_type)) {
             let field = |at: usize| fields.get(at).map(|field| Parameter::from(field.data_type().clone()));
             return args.iter().enumerate().try_for_each(|(at, arg)| self.expr(arg, field(at).as_ref(), schema));
@@ -296,7 +299,8 @@ impl Inference {
         self.alike(&values, wanted, schema)
     }
 
-    /// An expression's type; `None` if it depends on parameters alone. The types that `DataFusion` guesses for those do not count.
+    /// Returns an expression's type, or `None` if the type depends only on untyped parameters. `DataFusion`'s guesses for such
+    /// parameters are ignored.
     fn type_of(&self, expr: &Expr, schema: &DFSchema) -> Option<DataType> {
         let is_open = |expr: &Expr| matches!(expr, Expr::Placeholder(_));
         match expr {
@@ -315,7 +319,7 @@ fn any_number() -> Parameter {
 }
 
 fn column_type(plan: &LogicalPlan, at: usize) -> Option<DataType> {
-    // Until it is coerced, a union claims the types of its first input.
+    // Before type coercion, a union reports the types of its first input, so the other inputs must be searched too.
     let mut plans = vec![plan];
     while let Some(plan) = plans.pop() {
         if let Some(data_type) = settled(plan.schema().fields().get(at)?.data_type().clone()) {
@@ -328,7 +332,7 @@ fn column_type(plan: &LogicalPlan, at: usize) -> Option<DataType> {
     None
 }
 
-/// The type of the values, unless it is Null, or a list or row that holds Null.
+/// Returns the type without dictionary encoding, or `None` if it is not fully known: `Null`, or a list or struct of `Null`.
 fn settled(data_type: DataType) -> Option<DataType> {
     match data_type {
         DataType::Dictionary(_, values) => settled(*values),
@@ -337,7 +341,7 @@ fn settled(data_type: DataType) -> Option<DataType> {
     }
 }
 
-/// Whether a parameter may stand in an expression: itself, in a subquery, or behind a column.
+/// Returns whether an expression may involve a parameter: directly, in a subquery, or through an untyped column.
 fn has_open_place(expr: &Expr, schema: &DFSchema) -> Result<bool> {
     expr.exists_dyn(|expr| {
         Ok(match expr {

@@ -24,17 +24,20 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 pub use self::operands::OperandPlanner;
 pub use self::parameter::CONVERTED;
 
-/// A plan without parameters, and the parameters that it had.
+/// A plan whose parameters have been replaced by values, with the types of those parameters.
 #[derive(Debug)]
 pub struct Bound {
     pub plan: LogicalPlan,
-    /// As announced to clients: by position, then the named ones by name. No type is Null.
+    /// The parameter types that are announced to clients. Positional parameters come first, then named ones, sorted by name. No
+    /// type is `Null`.
     pub parameters: SchemaRef,
-    /// The same, with the types that their places have.
+    /// The parameter types as inferred from the statement, before they are adapted for drivers. The order is that of
+    /// `parameters`.
     pub inferred: SchemaRef,
 }
 
-/// Puts values in the places of a plan's parameters. Without `values` it puts typed NULLs there: that plan only tells the schema of the answer.
+/// Replaces a plan's parameters with `values`. Without `values`, it substitutes typed NULLs, and the plan is only useful for
+/// finding the result's schema.
 pub fn bind(plan: LogicalPlan, values: Option<&ParamValues>) -> Result<Bound> {
     let mut names: Vec<String> = plan.get_parameter_names()?.into_iter().collect();
     if names.is_empty() {
@@ -57,12 +60,13 @@ pub fn bind(plan: LogicalPlan, values: Option<&ParamValues>) -> Result<Bound> {
     }
     values::check(&plan, &constants)?;
     let bound = plan.clone().replace_params_with_values(&ParamValues::Map(constants));
-    // A function may refuse NULL where it takes a value.
+    // A function may reject the substituted NULL although it accepts a real value. The unbound plan then provides the schema.
     let plan = if values.is_some() { bound? } else { bound.unwrap_or(plan) };
     Ok(Bound { plan, parameters: Arc::new(Schema::new(fields)), inferred: Arc::new(Schema::new(exact)) })
 }
 
-/// Refuses more values than a statement with `?` has parameters. `tokens` are those of the text, before each `?` is numbered.
+/// Fails if a statement that uses `?` is given more values than it has parameters. `tokens` must be the statement's original
+/// tokens, in which `?` is not numbered yet.
 ///
 /// A statement that numbers or names all its parameters may leave values unused.
 pub fn check_value_count(tokens: &[TokenWithSpan], values: &ParamValues) -> Result<()> {
@@ -77,7 +81,7 @@ pub fn check_value_count(tokens: &[TokenWithSpan], values: &ParamValues) -> Resu
     Ok(())
 }
 
-/// The number in `$1`.
+/// Returns the number of a positional parameter, such as 1 for `$1`.
 fn position(name: &str) -> Option<usize> {
     name.get(1..)?.parse().ok()
 }

@@ -1,4 +1,5 @@
-//! The type of an operator's open operand. `DataFusion` assumes that of the other operand, which is wrong for `ts + ?` and `id || ?`.
+//! Infers the type of a binary operator's untyped operand. `DataFusion` assumes the type of the other operand, which is wrong for
+//! `ts + ?` and `id || ?`.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::parameter::{INTERVAL, Parameter, TIMESTAMP, item_type};
 
-/// The operand whose type is known.
+/// The operand of a binary operator whose type is known. The other operand's type is inferred from it.
 pub(super) struct KnownOperand<'a> {
     pub(super) expr: &'a Expr,
     pub(super) data_type: &'a DataType,
@@ -18,12 +19,13 @@ pub(super) struct KnownOperand<'a> {
 }
 
 impl KnownOperand<'_> {
-    /// What the other operand of `op` takes. `result` is the type that the result should have.
+    /// Infers the type of the other operand of `op`. `result` is the expected type of the whole operation, if it is known.
     pub(super) fn opposite(&self, op: Operator, result: Option<&DataType>) -> Parameter {
         use DataType::{Date32, Date64, Duration, Int64, Interval, Time32, Time64, Timestamp, Utf8};
         let is_point = |data_type: &&DataType| matches!(data_type, Timestamp(..) | Date32 | Date64 | Time32(_) | Time64(_));
         let point = result.filter(is_point);
-        // `now() - ?` goes back in time; `ts - ?` is a difference, unless it is used as a point in time.
+        // In `now() - ?` the parameter is an interval. In `ts - ?` it is a timestamp, unless the result is used as a point in
+        // time.
         let is_moved = match op {
             Operator::Plus => true,
             Operator::Minus => self.is_left && (point.is_some() || (result.is_none() && !self.expr.any_column_refs())),
@@ -45,7 +47,8 @@ impl KnownOperand<'_> {
     }
 }
 
-/// The type of a neighbour, unless that is a mere way to write the type that is `wanted`, as in `fare > coalesce(?, 0)`.
+/// Chooses between the type of a neighbouring operand and the type that the context expects. Returns `neighbour`, unless it is an
+/// integer where a float or decimal is `wanted`, as in `fare > coalesce(?, 0)`, or a string where a temporal type is.
 pub(super) fn wider<'a>(neighbour: &'a DataType, wanted: Option<&'a DataType>) -> &'a DataType {
     match wanted {
         Some(wanted) if neighbour.is_integer() && (wanted.is_floating() || wanted.is_decimal()) => wanted,
@@ -54,7 +57,7 @@ pub(super) fn wider<'a>(neighbour: &'a DataType, wanted: Option<&'a DataType>) -
     }
 }
 
-/// Gives operands a type with which the statement can be planned, before their values are known.
+/// Assigns types to parameters in temporal arithmetic and in `||`, so that a statement can be planned before values are bound.
 #[derive(Debug)]
 pub struct OperandPlanner;
 

@@ -1,4 +1,4 @@
-//! One parameter: the type that is announced for it, and the constant that a value becomes.
+//! Chooses the type that is announced to clients for a parameter, and converts a bound value to a constant.
 //!
 //! ADBC sends values in their own types. The JDBC driver converts them to the announced type, and does not report what that loses:
 //!
@@ -16,27 +16,29 @@ use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType,
 use datafusion::common::metadata::ScalarAndMetadata;
 use datafusion::common::{Result, ScalarValue, plan_datafusion_err, plan_err};
 
-/// The key of field metadata on a double that is announced in place of an integer or a decimal. A driver that converts values to the announced
-/// schema sends the key back, and only then is a value converted to the type that it stands for.
+/// The field metadata key that marks an integer or decimal parameter that is announced as a double. A driver that converts values
+/// to the announced schema sends the key back. Only then is the double converted back to an integer or a decimal.
 pub const CONVERTED: &str = "flightcache.converted";
 
-/// Decimal digits that always survive the way through a double.
+/// Number of decimal digits that always survive a round trip through a double.
 const DOUBLE_DIGITS: u8 = 15;
-/// A decimal with a longer fraction would leave a double too few digits before the point.
+/// Maximum scale at which a high-precision decimal parameter may be announced as a double. A larger scale would leave the double
+/// too few digits before the decimal point.
 const MAX_LOOSE_SCALE: i8 = 6;
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 pub(super) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Millisecond, None);
 
-/// What a place in a statement takes.
+/// The type that a statement expects for a parameter.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Parameter {
     pub(super) data_type: DataType,
-    /// Whether users write any number here, whatever the type beside it: a factor, or the threshold of a sum.
+    /// Whether users may bind any number, whatever the other operand's type. Examples are a multiplier, and a threshold for a sum
+    /// in `HAVING`.
     pub(super) takes_any_number: bool,
 }
 
-/// A parameter whose place says nothing is text, as in `PostgreSQL`.
+/// A parameter whose type cannot be inferred is text, as in `PostgreSQL`.
 impl Default for Parameter {
     fn default() -> Self {
         DataType::Utf8.into()
@@ -58,17 +60,17 @@ impl Parameter {
         Field::new(name, bindable(&self.data_type), true)
     }
 
-    /// NULL in the type that a value in the announced type gets.
+    /// Returns a typed NULL for this parameter. It has the type that a bound value of the announced type would end up with.
     pub(super) fn null(&self) -> Result<ScalarValue> {
         ScalarValue::try_new_null(&match &self.data_type {
             DataType::Interval(_) | DataType::Duration(_) => INTERVAL,
-            // A map is announced as text, but a NULL of text could not stand in its place.
+            // A map is announced as text, but a text NULL would not be valid where a map is expected.
             map @ DataType::Map(..) => map.clone(),
             other => bindable(other),
         })
     }
 
-    /// The constant that takes the place of the parameter `name`.
+    /// Converts the value that a client sent into the constant that replaces the parameter `name`.
     pub(super) fn constant(&self, name: &str, sent: ScalarAndMetadata) -> Result<ScalarValue> {
         let (value, metadata) = sent.into_inner();
         let is_converted = metadata.is_some_and(|metadata| metadata.inner().contains_key(CONVERTED));
@@ -90,19 +92,19 @@ impl Parameter {
         }
     }
 
-    /// The integer or decimal that a driver has made a double of. One that the double may have rounded is refused.
+    /// Recovers the integer or decimal that a driver converted to a double. Fails if that conversion may have rounded the value.
     fn exact(&self, name: &str, number: f64) -> Result<ScalarValue> {
         let double = ScalarValue::Float64(Some(number));
         let (precision, scale) = decimal(&self.data_type).unwrap_or((u8::MAX, 0));
         if !number.is_finite() {
             return Ok(double);
         }
-        // Beyond a short decimal's range, no digit changes a comparison.
+        // A low-precision decimal needs no check: such a large value is outside its range, so rounding changes no comparison.
         if precision > DOUBLE_DIGITS && number.abs() >= 10_f64.powi(i32::from(DOUBLE_DIGITS) - i32::from(scale)) {
             let exact = if self.data_type.is_integer() { "BIGINT".to_owned() } else { format!("DECIMAL(38, {scale})") };
             return plan_err!("parameter {name} was sent as a double, which may have rounded it: write CAST(? AS {exact})");
         }
-        // The shortest digits that give this double, without an exponent.
+        // `to_string` prints the fewest digits that identify the double, and never uses an exponent.
         let text = number.to_string();
         let fraction = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
         if self.data_type.is_integer() {
@@ -118,7 +120,7 @@ impl Parameter {
     }
 }
 
-/// The nearest type that drivers bind.
+/// Returns the type closest to `data_type` for which drivers can bind values.
 fn bindable(data_type: &DataType) -> DataType {
     use DataType as T;
     if let Some((precision, scale)) = decimal(data_type) {
@@ -142,7 +144,7 @@ fn bindable(data_type: &DataType) -> DataType {
     }
 }
 
-/// The type of a list's items.
+/// Returns the type of a list's items.
 pub(super) fn item_type(data_type: &DataType) -> Option<&DataType> {
     use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
     match data_type {
@@ -151,7 +153,7 @@ pub(super) fn item_type(data_type: &DataType) -> Option<&DataType> {
     }
 }
 
-/// A decimal's precision and scale.
+/// Returns a decimal's precision and scale.
 fn decimal(data_type: &DataType) -> Option<(u8, i8)> {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
     match *data_type {

@@ -128,7 +128,8 @@ async fn the_schema_is_known_before_the_values() {
     );
 }
 
-/// The plan of `SELECT expr FROM t`, with one value that a driver has converted to the announced type, or has not.
+/// Returns the plan of `SELECT expr FROM t` as text, with `value` bound. `is_converted` marks the value as converted to the
+/// announced type by a driver.
 async fn with_value(expr: &str, value: ScalarValue, is_converted: bool) -> Result<String> {
     let metadata = is_converted.then(|| FieldMetadata::new(BTreeMap::from([(CONVERTED.to_owned(), String::new())])));
     let values = ParamValues::List(vec![ScalarAndMetadata::new(value, metadata)]);

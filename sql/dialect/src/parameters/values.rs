@@ -11,13 +11,14 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use crate::walk::PlanWalks as _;
 
-/// Refuses a value that such a cast would change. `constants` are by name, without the `$`.
+/// Fails if the implicit cast of a parameter in `VALUES` would change its value. `constants` is keyed by parameter name, without
+/// the `$`.
 pub(super) fn check(plan: &LogicalPlan, constants: &HashMap<String, ScalarAndMetadata>) -> Result<()> {
     plan.apply_with_subqueries_dyn(|node| {
         let LogicalPlan::Values(values) = node else { return Ok(TreeNodeRecursion::Continue) };
         for at in 0..values.schema.fields().len() {
             let casts: Vec<_> = values.values.iter().filter_map(|row| cast_parameter(row.get(at)?)).collect();
-            // No other row has set the type, so the statement has these casts itself.
+            // If every row casts a parameter, no other row has determined the type, so the user wrote these casts.
             if casts.len() == values.values.len() {
                 continue;
             }
@@ -39,7 +40,7 @@ pub(super) fn check(plan: &LogicalPlan, constants: &HashMap<String, ScalarAndMet
     Ok(())
 }
 
-/// The name and the type in `CAST(? AS type)`.
+/// Returns the parameter's name and the target type if `expr` is `CAST(? AS type)`.
 fn cast_parameter(expr: &Expr) -> Option<(&str, &DataType)> {
     let Expr::Cast(cast) = expr else { return None };
     let Expr::Placeholder(placeholder) = &*cast.expr else { return None };

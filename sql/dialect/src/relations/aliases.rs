@@ -1,4 +1,4 @@
-//! The aliases of a select list, where other expressions of the same `SELECT` name them.
+//! Resolves references to the aliases of a select list from other expressions of the same `SELECT`.
 //!
 //! | a name that is both a column and an alias, in | means |
 //! |---|---|
@@ -6,8 +6,9 @@
 //! | `HAVING`, `QUALIFY`, window functions, and an expression in `DISTINCT ON` | the column, unless grouping has removed it |
 //! | an expression in `ORDER BY` | the alias. `PostgreSQL`'s dialect and `DISTINCT ON` take it as `HAVING` does |
 //!
-//! The planner confuses the two, so such an alias has a hidden name while the `SELECT` is planned. Where the planner knows no
-//! aliases, it gets a copy of their expressions: `SELECT a + 1 AS b, b * 2` becomes `SELECT a + 1 AS b, (a + 1) * 2`.
+//! The planner confuses an alias with a column of the same name, so such an alias gets an internal name while the `SELECT` is
+//! planned. In clauses where the planner does not resolve aliases, they are inlined: `SELECT a + 1 AS b, b * 2` becomes
+//! `SELECT a + 1 AS b, (a + 1) * 2`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -23,14 +24,14 @@ use super::{DeferredPlanner, Planning};
 use crate::nodes::{for_own_expressions, function_name, is_draw, normalized, quoted};
 use crate::refuse;
 
-/// Aliases that use each other could grow exponentially.
-/// These bound one copy, with the levels around it, and a statement's copies.
+/// Maximum number of expression nodes in one inlined alias, plus the depth at which it is inlined. `MAX_COPIED_TERMS` limits the
+/// total for a statement. Without limits, aliases that refer to each other could grow exponentially.
 const MAX_COPY_TERMS: usize = 2_048;
 const MAX_COPIED_TERMS: usize = 200_000;
-/// These words mean the caller unless a column has their name.
+/// Keywords that evaluate to the current user's name, unless a column has the same name.
 const CALLER_KEYWORDS: [&str; 2] = ["current_user", "session_user"];
 
-/// Whether a `SELECT` names one of its aliases, other than as a whole sort key or in `GROUP BY`.
+/// Returns whether a `SELECT` refers to one of its own aliases, other than as a whole sort key or in `GROUP BY`.
 pub(crate) fn names_an_alias(select: &mut Select, sort_keys: &mut [OrderByExpr]) -> bool {
     let mut aliases = HashSet::new();
     let mut is_named = false;
@@ -66,9 +67,9 @@ enum Clause {
     Where,
     /// `HAVING` or `QUALIFY`.
     Condition,
-    /// A sort key in which aliases come first.
+    /// A sort key in which an alias takes precedence over a column of the same name.
     AliasFirst,
-    /// A sort key in which columns come first.
+    /// A sort key in which a column takes precedence over an alias of the same name.
     ColumnFirst,
     /// An expression in `DISTINCT ON`, or in its `ORDER BY`. It is computed before the select list.
     DistinctOn,
@@ -77,7 +78,7 @@ enum Clause {
 struct Alias {
     name: String,
     expr: Expr,
-    /// The name by which the planner finds it. `None` if it is a column under its own name.
+    /// The name by which the planner resolves the alias. `None` if the alias only repeats its column's name, as in `a AS a`.
     planned_name: Option<String>,
     /// An enclosing query has a column of this name.
     is_outer_column: bool,
@@ -87,12 +88,13 @@ struct Binder<'a> {
     planner: &'a DeferredPlanner,
     columns: &'a VisibleColumns<'a>,
     grouping: Grouping<'a>,
-    /// The keys are in lower case. The last alias of a name wins.
+    /// The aliases, keyed by their names in lower case. If several have the same name, the last one wins.
     aliases: HashMap<String, Alias>,
 }
 
 impl Planning<'_> {
-    /// Makes each name that may be an alias unmistakable. Returns the items that need a hidden name, by position.
+    /// Rewrites each name that may refer to an alias, so that the planner cannot confuse it with a column. Returns the index and
+    /// a temporary internal name for each item whose alias collides with a column.
     pub(super) fn bind_aliases(
         &mut self,
         select: &mut Select,
@@ -120,7 +122,7 @@ impl Planning<'_> {
             }
             let Some(name) = name.filter(|_| is_alias) else { continue };
             if let SelectItem::UnnamedExpr(expr) = &mut item.item {
-                // A bare alias keeps its name as a column of the result.
+                // An item that only refers to an earlier alias keeps that alias as its column name after inlining.
                 if !matches!(expr, Expr::Nested(_)) {
                     continue;
                 }
@@ -171,7 +173,7 @@ impl Binder<'_> {
         })
     }
 
-    /// The expression that replaces a name which matches an alias. `None` leaves the name to the planner.
+    /// Returns the expression that replaces `name`, which matches `alias`. Returns `None` if the planner should resolve the name.
     fn meaning(&self, name: &Ident, alias: &Alias, clause: Clause, place: &Place) -> Result<Option<Expr>> {
         let reads_rows = clause == Clause::Where || place.in_aggregate;
         let is_in_call = place.in_aggregate || place.in_window;
@@ -189,7 +191,7 @@ impl Binder<'_> {
         }
         let by_name = alias.planned_name.as_deref().map(|name| Expr::Identifier(quoted(name)));
         match clause {
-            // The planner makes the copy here.
+            // In `HAVING` and `QUALIFY`, the planner inlines the alias itself.
             Clause::Condition if by_name.is_some() => self.check_repeatable(alias, place, reads_rows).map(|_| by_name),
             Clause::AliasFirst | Clause::ColumnFirst if by_name.is_some() && !is_in_call => Ok(by_name),
             _ => self.copy(alias, place, reads_rows).map(Some),
@@ -208,9 +210,9 @@ impl Binder<'_> {
         Ok(Expr::Nested(Box::new(alias.expr.clone())))
     }
 
-    /// Refuses an alias whose copy would have another value at `target`. Returns the number of its terms.
+    /// Fails if inlining the alias at `target` could change its value. Otherwise returns the number of nodes in its expression.
     ///
-    /// Equal aggregates, window functions and grouping keys are computed once, so they may be random.
+    /// Equal aggregates, window functions and grouping keys are computed only once, so they may contain volatile calls.
     fn check_repeatable(&self, alias: &Alias, target: &Place, reads_rows: bool) -> Result<usize> {
         let mut terms = 0;
         self.grouping.walk(&mut alias.expr.clone(), &mut |part, place| {

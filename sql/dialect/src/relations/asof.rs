@@ -1,4 +1,4 @@
-//! `ASOF JOIN`, which gives each left row the nearest right row. It is one sort, and no join.
+//! `ASOF JOIN`, which matches each left row with the nearest right row. It is planned as one sort, without a join operator.
 //!
 //! For `trades ASOF JOIN quotes ON trades.s = quotes.s AND trades.t >= quotes.t`:
 //!
@@ -22,11 +22,12 @@ use super::{column, columns_of};
 use crate::refuse;
 use crate::walk::ExprWalks as _;
 
-/// Columns of the union. The second is true in the rows of the right side, and NULL in those of the left.
+/// Names of helper columns in the union of both join inputs. `TIME` holds the operand of the inequality. `IS_RIGHT` is true in
+/// rows of the right input, and NULL in rows of the left.
 const TIME: &str = "asof_time";
 const IS_RIGHT: &str = "asof_is_right";
 
-/// Replaces a join that was planned as an ordinary one.
+/// Rewrites an `ASOF JOIN`, which `DataFusion` has planned as an ordinary join, into a window over the union of its inputs.
 pub(super) fn asof(join: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::Join(join) = join else { return internal_err!("ASOF JOIN was not planned as a join") };
     if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
@@ -36,7 +37,7 @@ pub(super) fn asof(join: LogicalPlan) -> Result<LogicalPlan> {
     let Ok([time]) = <[Comparison; 1]>::try_from(inequality) else {
         return plan_err!("ASOF JOIN takes USING, or ON with exactly one >=, >, <= or < between its two sides");
     };
-    // Without these rows, a left row with such a NULL has no right row before it.
+    // Right rows with a NULL key or time are removed, so that a left row with such a NULL finds no match.
     let compared = keys.iter().chain([&time]).filter(|compared| compared.op != Operator::IsNotDistinctFrom);
     of_right.extend(compared.map(|compared| compared.right.clone().is_not_null()));
     let left_time = match conjunction(of_left) {
@@ -68,7 +69,7 @@ pub(super) fn asof(join: LogicalPlan) -> Result<LogicalPlan> {
     let is_matched = last(IS_RIGHT);
     for (at, value) in columns_of(&join.left).into_iter().enumerate() {
         let data_type = value.get_type(&join.schema)?;
-        // A filter on a key passes through the window, and so reaches both sides.
+        // Output the partition key itself, so that a filter on it can be pushed through the window to both inputs.
         let is_key = |key: &Comparison| key.left == value && key.right.get_type(&join.schema).is_ok_and(|of| of == data_type);
         output.push(match keys.iter().position(is_key) {
             Some(key) => partition_by[key].clone(),
@@ -104,7 +105,7 @@ fn null(data_type: &DataType) -> Result<Expr> {
     ScalarValue::try_from(data_type).map(lit)
 }
 
-/// The select lists of the union.
+/// The projections of the left and right join inputs, which give both the same columns for a union.
 #[derive(Default)]
 struct Sides {
     left: Vec<Expr>,
@@ -112,7 +113,7 @@ struct Sides {
 }
 
 impl Sides {
-    /// Adds a column, and returns it.
+    /// Adds a column that is computed as `left` in the left input and as `right` in the right input. Returns a reference to it.
     fn add(&mut self, name: &str, left: Expr, right: Expr) -> Expr {
         self.left.push(left.alias(name));
         self.right.push(right.alias(name));
@@ -135,7 +136,7 @@ impl Comparison {
             return plan_err!("ASOF JOIN cannot compare {left} of type {left_type} with {right} of type {right_type}");
         };
         let comparable = |expr: &Expr, data_type: &DataType| match data_type {
-            // A sort tells -0.0 from 0.0, and the sum is 0.0 for both.
+            // A sort distinguishes -0.0 from 0.0. Adding zero turns both into 0.0.
             _ if common.is_floating() => cast(expr.clone(), common.clone()) + lit(0.0_f32),
             // The union widens all other types as a comparison does, but would turn a number into text.
             text if text.is_string() && !common.is_string() => cast(expr.clone(), common.clone()),
@@ -145,12 +146,12 @@ impl Comparison {
     }
 }
 
-/// The operands of `AND` in a join's condition.
+/// The conjuncts of an `ASOF JOIN` condition, grouped by kind.
 #[derive(Default)]
 struct Condition {
     keys: Vec<Comparison>,
     inequality: Vec<Comparison>,
-    /// Those that read only one side.
+    /// The conjuncts that read only the left input. Those in `of_right` read only the right input.
     of_left: Vec<Expr>,
     of_right: Vec<Expr>,
 }

@@ -19,10 +19,10 @@ use super::{Planning, is_deferred};
 use crate::nodes::{self, binary, call, derived, is_named, select_all};
 use crate::refuse;
 
-/// Joined tables.
+/// The plan of one or more joined tables, with the columns that a `SELECT` can refer to.
 pub(super) struct Joined {
     pub(super) plan: LogicalPlan,
-    /// What `*` stands for.
+    /// The columns that names resolve to, in the order in which `*` expands them.
     pub(super) visible: Vec<VisibleColumn>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn has_using(join: &mut Join) -> bool {
     matches!(constraint(&mut join.join_operator), Some(JoinConstraint::Using(_) | JoinConstraint::Natural))
 }
 
-/// Whether `FROM` has a join that is `ASOF`, or that merges columns.
+/// Returns whether `FROM` has an `ASOF`, `USING` or `NATURAL` join, which this crate plans itself.
 pub(crate) fn has_own_joins(from: &mut [TableWithJoins]) -> bool {
     let is_within = |table: &mut TableFactor| {
         !is_deferred(table)
@@ -139,7 +139,7 @@ impl Planning<'_> {
         }
     }
 
-    /// `(a JOIN b …) AS alias`, which has only the visible columns.
+    /// Plans `(a JOIN b …) AS alias`. The result has only the columns that `*` would select from the join.
     fn aliased(&mut self, joined: Joined, alias: TableAlias) -> Result<Joined> {
         let mut select = select_all(self.as_table(joined.plan, None));
         select.projection = joined.visible.into_iter().filter(|column| !column.is_hidden).map(VisibleColumn::into_item).collect();
@@ -234,11 +234,11 @@ impl Planning<'_> {
     }
 }
 
-/// The key of a field's metadata that names its extension type, and that name for a UUID.
+/// The field metadata key that holds the name of an Arrow extension type.
 const EXTENSION_NAME: &str = "ARROW:extension:name";
 const UUID: &str = "arrow.uuid";
 
-/// The positions of the columns that `USING` or `NATURAL` merges, on the left and on the right.
+/// Returns the left and right index of each pair of columns that `USING` or `NATURAL` merges.
 fn merged_pairs(constraint: &JoinConstraint, left: &[VisibleColumn], right: &[VisibleColumn]) -> Result<Vec<(usize, usize)>> {
     let sides = [(VisibleColumns::new(left), "left"), (VisibleColumns::new(right), "right")];
     let names: Vec<Ident> = match constraint {
@@ -266,8 +266,8 @@ fn merged_pairs(constraint: &JoinConstraint, left: &[VisibleColumn], right: &[Vi
 }
 
 impl Planning<'_> {
-    /// Puts each merged column in the place of its left one, and removes its right one.
-    /// `PostgreSQL` moves merged columns to the front. For a full join, `full_join` is the schema of its right side.
+    /// Merges each pair of `USING` columns: the merged column replaces the left column, and the right column is removed.
+    /// `PostgreSQL`'s dialect moves merged columns to the front. For a full join, `full_join` is the schema of the right side.
     fn merge(
         &self,
         left: &mut Vec<VisibleColumn>,
@@ -290,7 +290,7 @@ impl Planning<'_> {
                         let merged = call("coalesce", [first.clone(), next]);
                         *first = call("with_metadata", [merged, text(EXTENSION_NAME), text(uuid)]);
                     }
-                    // The optimizer doubles each `coalesce` that is within another.
+                    // Extend the existing call, because the optimizer duplicates a `coalesce` that is nested in another.
                     Expr::Function(Function { args: FunctionArguments::List(list), name, .. }) if is_named(name, "coalesce") => {
                         list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(next)));
                     }

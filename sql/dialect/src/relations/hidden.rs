@@ -1,4 +1,4 @@
-//! A column that its name finds, and that `*` and `NATURAL` do not.
+//! Hidden columns, which a query can select by name, but which `*` and `NATURAL` joins ignore.
 
 use std::sync::Arc;
 
@@ -9,12 +9,13 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 
 use super::Planning;
 
-/// An extension of a session's configuration: some tables have a hidden column where a `SELECT` names them in its `FROM`.
+/// A session extension that adds a hidden column to certain tables. A `SELECT` that reads such a table directly can refer to the
+/// column by name, but `*` omits it.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct HiddenColumn {
     pub name: &'static str,
-    /// Each table without the column, and a scan of its rows with the column.
+    /// Pairs of a table, whose schema lacks the hidden column, and a scan of the same rows that includes the column.
     pub scans: Vec<(Arc<dyn TableProvider>, LogicalPlan)>,
 }
 

@@ -45,27 +45,27 @@ use crate::nodes::{self, as_number, by_positions, derived, number, quoted, selec
 
 #[derive(Debug)]
 pub(crate) enum Operation {
-    /// A query whose body is a `SELECT`. With `renames`, columns that repeat a name get another.
+    /// A query whose body is a `SELECT`. If `renames` is set, duplicate column names are made unique.
     Select {
         order_all: Option<OrderByOptions>,
         renames: bool,
         is_answer: bool,
     },
-    /// A query with another body.
+    /// `ORDER BY ALL` on a query whose body is not a plain `SELECT`, such as a union.
     OrderByAll(OrderByOptions),
     IntersectAll,
     ExceptAll,
     Sample(SampleSize),
     Summarize,
     Pivot(Pivot),
-    /// A query with `ORDER BY`. The expressions are the count of `FETCH`, and the offset.
+    /// `FETCH … WITH TIES` on a query with `ORDER BY`. The expressions are the row count and the offset.
     WithTies(Box<[SqlExpr; 2]>),
     ReadParquet {
         name_column: Option<String>,
     },
 }
 
-/// The deferred operations of one statement, by number.
+/// The operations of one statement that are deferred until their inputs are planned. The syntax tree refers to them by index.
 #[derive(Debug, Default)]
 pub(crate) struct Operations(Vec<Operation>);
 
@@ -74,7 +74,7 @@ impl Operations {
         self.0.is_empty()
     }
 
-    /// The table that stands for an operation's result.
+    /// Records an operation to be planned later, and returns the placeholder table that represents its result in the syntax tree.
     pub(crate) fn defer(
         &mut self,
         operation: Operation,
@@ -89,22 +89,24 @@ impl Operations {
     }
 }
 
-/// Whether [`Operations::defer`] made a table.
+/// Returns whether `table` is a placeholder that [`Operations::defer`] created.
 pub(crate) fn is_deferred(table: &TableFactor) -> bool {
     matches!(table, TableFactor::NestedJoin { table_with_joins, .. } if matches!(table_with_joins.relation, TableFactor::TableFunction { expr: SqlExpr::Value(_), .. }))
 }
 
-/// Plans the operations of one statement.
+/// A `DataFusion` relation planner for the operations of one statement that were deferred until their input columns are known.
 #[derive(Debug)]
 pub(crate) struct DeferredPlanner {
     operations: Operations,
     with_file_names: WithFileNames,
     hidden: Option<Arc<HiddenColumn>>,
-    /// Plans on their way back to `DataFusion`. One thread plans a statement, and the lock guards a push or a take.
+    /// Finished subplans, each kept until `DataFusion` reaches the placeholder table that refers to it. One thread plans a
+    /// statement, and the lock is held only to add or take a plan.
     finished: Mutex<Vec<Option<LogicalPlan>>>,
-    /// The merged columns of the `SELECT`s around the one that is being planned. The planner cannot find them by name.
+    /// The columns that `USING` has merged in the `SELECT`s that enclose the current one. `DataFusion` cannot resolve them by
+    /// name.
     enclosing: Mutex<Vec<VisibleColumn>>,
-    /// The terms of all copies of aliases' expressions.
+    /// Total number of expression nodes that inlining aliases has added to the statement.
     copied_terms: AtomicUsize,
 }
 
@@ -153,11 +155,12 @@ impl RelationPlanner for DeferredPlanner {
     }
 }
 
-/// `DataFusion`'s planner at the place of an operation, with the common table expressions and outer columns that are visible there.
+/// The context for planning one deferred operation. It gives access to `DataFusion`'s planner, with the common table expressions
+/// and outer columns that are in scope.
 struct Planning<'a> {
     planner: &'a DeferredPlanner,
     context: &'a mut dyn RelationPlannerContext,
-    /// The hidden columns of the operation's `FROM`.
+    /// The columns in the operation's `FROM` that can be selected by name, but that `*` omits.
     hidden: Vec<Column>,
 }
 
@@ -214,7 +217,8 @@ impl Planning<'_> {
         crate::is_postgres(self.context.context_provider().options())
     }
 
-    /// The merged columns of a `SELECT` that has the columns `own`, and those of enclosing ones that it does not hide.
+    /// Returns the columns merged by `USING` that are in scope in a `SELECT` with the input columns `own`. This includes the
+    /// merged columns of enclosing queries, unless `own` shadows them.
     fn merged_in_scope(&self, own: &[VisibleColumn]) -> Vec<VisibleColumn> {
         let mut merged = self.planner.enclosing().clone();
         if !merged.is_empty() || own.iter().any(|column| column.is_merged) {
@@ -225,7 +229,7 @@ impl Planning<'_> {
         merged
     }
 
-    /// Runs `plan`, whose subqueries see the columns `merged`.
+    /// Calls `plan` with the `merged` columns in scope as outer columns for its subqueries, and then restores the previous scope.
     fn seeing<T>(&mut self, merged: Vec<VisibleColumn>, plan: impl FnOnce(&mut Self) -> T) -> T {
         let before = std::mem::replace(&mut *self.planner.enclosing(), merged);
         let planned = plan(self);
@@ -233,14 +237,15 @@ impl Planning<'_> {
         planned
     }
 
-    /// The table that stands for a finished plan. It can be planned once.
+    /// Stores a finished plan, and returns a placeholder table that refers to it. The placeholder can be planned only once.
     fn as_table(&self, plan: LogicalPlan, alias: Option<TableAlias>) -> TableFactor {
         let mut finished = self.planner.finished();
         finished.push(Some(plan));
         TableFactor::TableFunction { expr: SqlExpr::Nested(Box::new(number(finished.len() - 1))), alias }
     }
 
-    /// Calls the session's function, which may have replaced `DataFusion`'s. Other nodes find functions by name.
+    /// Builds a call of the scalar function that the session has registered as `name`. That function may override `DataFusion`'s,
+    /// and other nodes also look it up by name.
     fn scalar(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
         let function = self.context.context_provider().get_function_meta(name);
         Ok(function.ok_or_else(|| plan_datafusion_err!("the statement needs the function {name}"))?.call(args))
@@ -256,12 +261,12 @@ fn query_of(operand: TableFactor) -> Result<Query> {
     if let TableFactor::Derived { subquery, .. } = operand { Ok(*subquery) } else { internal_err!("an operand is no query") }
 }
 
-/// All columns of a plan.
+/// Returns a column expression for each output column of `plan`.
 fn columns_of(plan: &LogicalPlan) -> Vec<Expr> {
     plan.schema().columns().into_iter().map(Expr::Column).collect()
 }
 
-/// An unqualified column, whatever characters its name has.
+/// Returns a reference to the unqualified column `name`. The name is not parsed, so it may contain any characters.
 fn column(name: &str) -> Expr {
     Expr::Column(Column::new_unqualified(name))
 }

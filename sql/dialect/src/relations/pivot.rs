@@ -1,5 +1,5 @@
-//! `PIVOT` as aggregates with `FILTER`, and `UNPIVOT` as lists that are unnested side by side. Both read their input once, and
-//! name their columns as `DuckDB` does. `tokens/pivot.rs` describes the sections that they arrive in.
+//! Plans `PIVOT` as aggregates with `FILTER`, and `UNPIVOT` as lists that are unnested side by side. Both read their input once,
+//! and name their columns as `DuckDB` does. `tokens/pivot.rs` describes how their clauses are encoded in the syntax tree.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -20,14 +20,14 @@ use crate::refuse;
 use crate::tokens::{PIVOT_MARKER, UNPIVOT_MARKER};
 use crate::walk::visit_expressions;
 
-/// Planning takes time that is quadratic in the aggregates.
+/// Maximum number of columns that a `PIVOT` may generate. Each is an aggregate, and planning time is quadratic in their number.
 const MAX_COLUMNS: usize = 1_000;
-/// The aggregates are copied for each value. This bounds the expressions in all copies.
+/// Maximum total number of expression nodes in a `PIVOT`, after its aggregates are copied for each pivot value.
 const MAX_TERMS: usize = 100_000;
 
 type Section = Vec<ExprWithAlias>;
 
-/// A `PIVOT` or an `UNPIVOT`, without its table.
+/// The clauses of a `PIVOT` or an `UNPIVOT`, without the input table.
 #[derive(Debug)]
 pub(crate) struct Pivot {
     is_unpivot: bool,
@@ -59,7 +59,7 @@ impl Pivot {
     }
 }
 
-/// The fields of a row, or an expression by itself.
+/// Returns the fields of a tuple such as `(a, b)`. Any other expression is returned as a single field.
 fn fields(expr: &Expr) -> &[Expr] {
     match expr {
         Expr::Tuple(fields) => fields,
@@ -83,7 +83,7 @@ impl Planning<'_> {
         }
     }
 
-    /// Plans an expression, and notes the columns that it reads.
+    /// Plans an expression, and adds the columns that it reads to `used`.
     fn using(&mut self, expr: &Expr, schema: &DFSchema, used: &mut HashSet<Column>) -> Result<PlanExpr> {
         let planned = self.context.sql_to_expr(expr.clone(), schema)?;
         used.extend(planned.column_refs().into_iter().cloned());
@@ -104,7 +104,8 @@ impl Planning<'_> {
             self.using(&aggregate.expr, input.schema(), &mut used)?;
             for_own_expressions(&mut aggregate.expr.clone(), |_| terms += 1);
         }
-        // Each key is computed once, below the aggregates. A cell is a name and a condition for one value of each key.
+        // Each key is computed once, below the aggregates. A cell is one combination of key values: it holds the parts of the
+        // column name, and the conditions that select its rows.
         let mut computed = super::columns_of(&input);
         let mut cells: Vec<(Vec<String>, Vec<Expr>)> = vec![Default::default()];
         for (key, values) in keys.iter().filter_map(|section| section.split_first()) {
@@ -148,7 +149,7 @@ impl Planning<'_> {
         self.context.plan(derived(nodes::query(SetExpr::Select(Box::new(Select { projection, group_by, ..select_all(table) })))))
     }
 
-    /// The parts of the name for one value of a key, and the conditions on the key's fields.
+    /// Returns the parts of the column name for the pivot value `item`, and the conditions under which `key` equals that value.
     fn cell(&mut self, key: &[Expr], item: &ExprWithAlias) -> Result<(Vec<String>, Vec<Expr>)> {
         if fields(&item.expr).len() != key.len() {
             return plan_err!("the value {} of PIVOT must have {} fields, like its key", item.expr, key.len());
@@ -156,7 +157,7 @@ impl Planning<'_> {
         let mut names = Vec::from_iter(item.alias.as_ref().map(normalized));
         let mut conditions = Vec::new();
         for (key, value) in key.iter().zip(fields(&item.expr)) {
-            // A bare word is text.
+            // An identifier in the list of values is treated as a string literal.
             let value = as_name(value).map_or_else(|| value.clone(), |word| Expr::value(Value::SingleQuotedString(word.value)));
             let schema = DFSchema::empty();
             let simplifier = ExprSimplifier::new(SimplifyContext::default());
@@ -222,7 +223,7 @@ impl Planning<'_> {
         if stacked.is_empty() || stacked.iter().any(|item| fields(&item.expr).len() + 1 != names.len()) {
             return plan_err!("UNPIVOT takes one item or more, each with as many columns as it has names for values");
         }
-        // The first list has the labels, and each other one the values of one new column.
+        // The first list holds the labels of the unpivoted columns. Each further list holds the values of one output column.
         let mut lists = vec![Vec::new(); names.len()];
         let mut used = HashSet::new();
         for item in &stacked {
@@ -266,7 +267,7 @@ impl Planning<'_> {
     }
 }
 
-/// A bare word or a string, either of which may be a name here.
+/// Returns an identifier or a string literal as a name. `PIVOT` and `UNPIVOT` accept both spellings.
 fn as_name(expr: &Expr) -> Option<Ident> {
     match expr {
         Expr::Identifier(name) => Some(name.clone()),

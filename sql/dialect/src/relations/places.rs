@@ -1,4 +1,4 @@
-//! Where a part of an expression stands: within an aggregate, a window function, a grouping key, a lambda or a subquery.
+//! Tracks whether a subexpression is within an aggregate, a window function, a grouping key, a lambda or a subquery.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -12,7 +12,8 @@ use super::wildcards::VisibleColumns;
 use crate::nodes::{as_number, for_own_expressions, function_name, normalized, plain_text, quoted};
 use crate::walk::visit_mut;
 
-/// The surroundings of an expression, which include the expression itself.
+/// The constructs that enclose a subexpression. The subexpression itself counts: `in_aggregate` is also set for an aggregate
+/// call.
 #[derive(Clone, Default)]
 #[allow(clippy::struct_excessive_bools)] // They are independent of each other.
 pub(super) struct Place {
@@ -20,7 +21,7 @@ pub(super) struct Place {
     pub(super) in_window: bool,
     pub(super) in_key: bool,
     pub(super) in_subquery: bool,
-    /// The parameters of the lambdas around it.
+    /// The parameter names of the enclosing lambdas.
     pub(super) parameters: Vec<String>,
     pub(super) depth: usize,
 }
@@ -29,7 +30,7 @@ pub(super) struct Place {
 pub(super) struct Grouping<'a> {
     pub(super) functions: &'a dyn ContextProvider,
     pub(super) is_grouped: bool,
-    /// The [`plain_text`] of each key.
+    /// The text of each grouping key, normalized by [`plain_text`].
     keys: HashSet<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `read_parquet(url or list, option = value, …)`.
+//! Plans the table function `read_parquet(url or list, option = value, …)`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use crate::refuse;
 /// Returns a table with one more column, of the given name, that holds the URL of each row's file. `None` if the table has no files.
 pub type WithFileNames = fn(&Arc<dyn TableProvider>, &str) -> Option<Arc<dyn TableProvider>>;
 
-/// Each URL is opened and scanned by itself. A glob or a directory is one table, however many files it has.
+/// Maximum number of URLs in one `read_parquet` call, since each is opened and scanned separately. A glob or a directory counts
+/// as one URL, however many files it has.
 const MAX_URLS: usize = 1_000;
 
-/// The options of `DuckDB` that always have one value here.
+/// Options of `DuckDB`'s `read_parquet` that cannot be changed here, each with the only value that is accepted.
 const FIXED_OPTIONS: [(&str, bool); 5] = [
     ("union_by_name", true),
     ("hive_partitioning", true),
@@ -30,7 +31,7 @@ const FIXED_OPTIONS: [(&str, bool); 5] = [
     ("file_row_number", false),
 ];
 
-/// The arguments of a call.
+/// The parsed arguments of a `read_parquet` call.
 pub(crate) struct ParquetFiles {
     pub(crate) urls: Vec<String>,
     pub(crate) name_column: Option<String>,
@@ -101,7 +102,7 @@ fn name_and_value(option: &FunctionArg) -> Result<(String, &Value)> {
         .map_or_else(|| refuse(format_args!("the option {option} of read_parquet")), |value| Ok((normalized(name), value)))
 }
 
-/// `'url'` in place of a table.
+/// Builds the table reference in `FROM 'url'`.
 pub(crate) fn table_named(url: &str, alias: Option<TableAlias>) -> TableFactor {
     TableFactor::Table {
         name: ObjectName::from(vec![Ident::with_quote('\'', url)]),
@@ -118,7 +119,8 @@ pub(crate) fn table_named(url: &str, alias: Option<TableAlias>) -> TableFactor {
 }
 
 impl Planning<'_> {
-    /// The rows of all tables, with the columns of all. As within one table, names match in any letter case.
+    /// Plans the union of `tables`, matching their columns by name. Letter case is ignored, as it is among the files of one
+    /// table.
     pub(super) fn read_parquet(
         &mut self,
         tables: impl Iterator<Item = TableFactor>,
@@ -137,7 +139,7 @@ impl Planning<'_> {
             return Ok(Arc::unwrap_or_clone(inputs.remove(0)));
         }
         let union = LogicalPlan::Union(Union::try_new_by_name(inputs)?);
-        // The files' names come last, also after the columns that the first table lacks.
+        // The file name column comes last, even after the columns that the first table lacks.
         let mut columns = union.schema().columns();
         columns.sort_by_key(|column| Some(column.name()) == name_column);
         LogicalPlanBuilder::from(union).project(columns.into_iter().map(PlanExpr::Column))?.build()
@@ -155,7 +157,8 @@ impl Planning<'_> {
     }
 }
 
-/// Renames the columns that an earlier table spells in another letter case, and notes the spellings of the others.
+/// Renames each column whose name an earlier table spells in a different letter case. Adds new names to `spellings`, which maps a
+/// name in lower case to its first spelling.
 fn spelled_as_before(input: LogicalPlan, spellings: &mut HashMap<String, String>) -> Result<LogicalPlan> {
     let columns = input.schema().columns();
     let own: HashSet<&str> = columns.iter().map(Column::name).collect();

@@ -1,4 +1,4 @@
-//! `TABLESAMPLE` and `USING SAMPLE`. Each row draws a random number, so an answer with a sample is never reused.
+//! `TABLESAMPLE` and `USING SAMPLE`. Sampling calls `random()` for each row, so a sampled result is never reused from the cache.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, lit};
@@ -17,14 +17,14 @@ const DRAW: &str = "flightcache.draw";
 pub(crate) enum SampleSize {
     /// Each row is taken with this probability.
     Fraction(f64),
-    /// Exactly so many rows, if there are as many.
+    /// Exactly this many rows are taken, or all rows if the input has fewer.
     Rows(u32),
 }
 
 impl SampleSize {
     pub(crate) fn new(sample: &TableSampleKind) -> Result<Self> {
         let (TableSampleKind::BeforeTableAlias(sample) | TableSampleKind::AfterTableAlias(sample)) = sample;
-        // Every method samples single rows, which is what the others approximate.
+        // The sampling method is ignored. We always sample individual rows, which block-based methods only approximate.
         let TableSample { modifier, name: _, quantity, seed, bucket, offset } = &**sample;
         refuse_any([
             (seed.is_some(), "a sample with a seed (REPEATABLE)"),
@@ -32,7 +32,7 @@ impl SampleSize {
             (offset.is_some(), "OFFSET right after a sample"),
             (*modifier == TableSampleModifier::Sample, "SAMPLE (write TABLESAMPLE or USING SAMPLE)"),
         ])?;
-        // `tokens/` has given each number its unit.
+        // The rewrite in `tokens/` has added `ROWS` or `PERCENT` to each sample size.
         let Some(TableSampleQuantity { parenthesized: _, value: Expr::Value(value), unit: Some(unit) }) = quantity else {
             return refuse("a sample whose size is not a number of rows or a percentage");
         };
@@ -45,7 +45,7 @@ impl SampleSize {
     }
 }
 
-/// The sample of `USING SAMPLE`, which `tokens/` has made the last item of `FROM`.
+/// Returns a query's `USING SAMPLE` clause, which the rewrite in `tokens/` has encoded as the last item of `FROM`.
 pub(crate) fn sample_of_from(from: &[TableWithJoins]) -> Option<&TableSampleKind> {
     from.iter().find_map(|item| match &item.relation {
         TableFactor::Derived { alias: Some(alias), sample, .. } if alias.name.value == SAMPLE_ALIAS => sample.as_ref(),
@@ -56,7 +56,7 @@ pub(crate) fn sample_of_from(from: &[TableWithJoins]) -> Option<&TableSampleKind
 impl Planning<'_> {
     pub(super) fn sample(&self, input: LogicalPlan, size: SampleSize) -> Result<LogicalPlan> {
         let columns = columns_of(&input);
-        // The number is a column, since a condition without columns would be moved below aggregates and joins.
+        // The random number is projected as a column, since a filter without columns would be pushed below aggregates and joins.
         let draw = self.scalar("random", Vec::new())?.alias(DRAW);
         let drawn = LogicalPlanBuilder::from(input).project(columns.iter().cloned().chain([draw]))?;
         let sampled = match size {

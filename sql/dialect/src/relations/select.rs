@@ -1,5 +1,5 @@
-//! A `SELECT` that depends on the columns of its `FROM`. That is planned first, then the other clauses are written out in terms of its columns,
-//! and `DataFusion` plans them.
+//! Plans a `SELECT` that can only be rewritten once the columns of its `FROM` are known. `FROM` is planned first. The other
+//! clauses are then rewritten in terms of its columns, and `DataFusion` plans them.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -23,11 +23,12 @@ use crate::nodes::{
 };
 use crate::walk::visit_expressions;
 
-/// A plan cannot have two columns of one name. In that of an answer, the second `a` is `a:again:1`.
+/// The separator in the internal name of a duplicate result column. Column names in a plan must be unique, so the second `a` is
+/// named `a:again:1`.
 pub const AGAIN: &str = ":again:";
 const HIDDEN_KEY: &str = "__order_key_";
 
-/// The name that was asked for, if a plan's column repeats the name of another.
+/// Returns the original name of a column that was renamed as a duplicate, such as `a` for `a:again:1`.
 pub fn repeated_name(name: &str) -> Option<&str> {
     name.rsplit_once(AGAIN).filter(|(_, count)| count.parse::<usize>().is_ok()).map(|(name, _)| name)
 }
@@ -35,12 +36,12 @@ pub fn repeated_name(name: &str) -> Option<&str> {
 /// An item of the select list, after wildcards are expanded.
 pub(super) struct Item {
     pub(super) item: SelectItem,
-    /// The statement gave it an alias.
+    /// Whether the user wrote an alias for the item.
     pub(super) is_aliased: bool,
 }
 
 impl Item {
-    /// Its name, if it is a column or has an alias.
+    /// Returns the item's output name, if the item is a column or has an alias.
     pub(super) fn name(&self) -> Option<String> {
         match &self.item {
             SelectItem::ExprWithAlias { alias: name, .. } | SelectItem::UnnamedExpr(Expr::Identifier(name)) => {
@@ -51,7 +52,8 @@ impl Item {
         }
     }
 
-    /// Whether it is a column of `FROM` under its own name. The planner keeps the table of such an item.
+    /// Returns whether the item selects a column of `FROM` without renaming it. The planner keeps the table qualifier of such an
+    /// item.
     pub(super) fn is_own_column(&self, columns: &VisibleColumns) -> bool {
         let (SelectItem::ExprWithAlias { expr, .. } | SelectItem::UnnamedExpr(expr)) = &self.item else { return false };
         let (table, name) = match expr {
@@ -97,7 +99,7 @@ impl Planning<'_> {
         keys.iter_mut().try_for_each(|key| resolve_order(&mut key.expr, &mut items, &by_name))?;
         let hidden_names = self.bind_aliases(select, &mut items, keys, &columns)?;
         VisibleColumns::new(&merged).write_out_merged(&mut select.selection);
-        // In the clauses that see the select list, its names come before those of enclosing queries.
+        // In the clauses that can refer to the select list, its names shadow the columns of enclosing queries.
         let seen = merged.clone();
         merged.retain(|column| !by_name.contains_key(&column.name) || columns.only(&quoted(&column.name)).is_some());
         let merged = VisibleColumns::new(&merged);
@@ -139,7 +141,8 @@ impl Planning<'_> {
         Projection::try_new(shown.collect(), Arc::new(plan)).map(LogicalPlan::Projection)
     }
 
-    /// Replaces a sort key of `SELECT DISTINCT` that repeats an item by its position. The planner would miss the key's columns.
+    /// Replaces a sort key of `SELECT DISTINCT` with the position of the select item that equals it. Otherwise the planner would
+    /// fail because the key's columns are not selected.
     fn resolve_distinct_key(&mut self, key: &mut Expr, items: &mut [Item], schema: &DFSchema) {
         if as_number(key).is_some() || has_subquery(key) {
             return;
@@ -156,7 +159,8 @@ impl Planning<'_> {
         }
     }
 
-    /// Takes the select list, with a column in place of each wildcard, and with the `merged` columns written out.
+    /// Moves the select list out of `select` and expands its wildcards. References to the `merged` columns of `USING` joins are
+    /// replaced by their expressions.
     fn expanded(
         &self,
         select: &mut Select,
@@ -195,12 +199,12 @@ impl Planning<'_> {
         Ok(items)
     }
 
-    /// Gives each item that repeats a name the name, the separator and a number. Columns and aliases keep their names before expressions do,
-    /// since outer queries may use them.
+    /// Makes duplicate item names unique by appending `separator` and a number. Unnamed expressions are renamed in preference to
+    /// columns and aliases, which outer queries may refer to.
     fn rename_repeated(&mut self, items: &mut [Item], schema: &DFSchema, separator: &str) -> Result<()> {
         let mut named = Vec::new();
         for item in items {
-            // A cast has the name of its operand with the table, which collides with that column.
+            // The planner names a cast after its qualified operand, so `CAST(t.a AS TEXT)` collides with the column `t.a`.
             let (name, with_table, is_expression) = match &item.item {
                 SelectItem::ExprWithAlias { expr: Expr::CompoundIdentifier(parts), alias }
                     if parts.last().is_some_and(|last| normalized(last) == normalized(alias)) =>
@@ -245,8 +249,10 @@ fn has_subquery(expr: &Expr) -> bool {
     visit_expressions(expr, |part| if is_subquery(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }).is_break()
 }
 
-/// Moves the keys of `ORDER BY` that the planner fails on to the end of the select list. It cannot have the position of an
-/// unnamed item with a subquery, nor `t.a` beside `unnest` or beside a subquery that is named `a`.
+/// Appends the `ORDER BY` keys that the planner cannot handle to the select list, as hidden columns. There are two such cases:
+///
+/// - a position that refers to an unaliased item with a subquery;
+/// - a qualified column such as `t.a`, if the select list has `unnest` or a subquery whose column may be named `a`.
 fn select_hidden_keys(keys: &mut [OrderByExpr], items: &mut Vec<Item>, renames: bool) {
     let has_subquery = |item: &Item| renames && matches!(&item.item, SelectItem::UnnamedExpr(expr) if has_subquery(expr));
     let is_unnest = |expr: &mut Expr| {
@@ -254,7 +260,7 @@ fn select_hidden_keys(keys: &mut [OrderByExpr], items: &mut Vec<Item>, renames: 
         for_own_expressions(expr, |part| is_found |= function_name(part).is_some_and(|name| name == "unnest"));
         is_found
     };
-    // A subquery has the name of its column.
+    // A scalar subquery is named after its output column, so it may shadow a column of the table.
     let may_hide_any = items.iter().any(has_subquery) || items.iter_mut().filter_map(Item::expr).any(is_unnest);
     for key in keys {
         let named =
@@ -269,7 +275,8 @@ fn select_hidden_keys(keys: &mut [OrderByExpr], items: &mut Vec<Item>, renames: 
     }
 }
 
-/// Replaces a key of `ORDER BY` that names an item by its position, as names are about to change. An alias comes before a column.
+/// Replaces an `ORDER BY` key that names a select item with the item's position, because items may be renamed later. An alias
+/// takes precedence over a column.
 fn resolve_order(key: &mut Expr, items: &mut [Item], by_name: &HashMap<String, Vec<usize>>) -> Result<()> {
     let Expr::Identifier(name) = key else { return Ok(()) };
     let Some(positions) = by_name.get(&normalized(name)) else { return Ok(()) };

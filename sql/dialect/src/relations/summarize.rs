@@ -17,7 +17,7 @@ const DESCRIPTIONS: [&str; 2] = ["column_name", "column_type"];
 const STATISTICS: [&str; 10] = ["min", "max", "approx_unique", "avg", "std", "q25", "q50", "q75", "count", "null_percentage"];
 const MICROSECONDS_A_DAY: f64 = 86_400e6;
 
-/// Collects the calls of the one aggregate.
+/// Collects the aggregate calls of a `SUMMARIZE`, so that a single plan node computes them all.
 struct Summary<'a, 'b> {
     planning: &'a Planning<'b>,
     calls: Vec<Expr>,
@@ -59,7 +59,7 @@ impl Planning<'_> {
             .build()
     }
 
-    /// A session without `typeof` has Arrow's names.
+    /// Returns an expression for the SQL name of a type. Falls back to Arrow's name if the session has no `typeof` function.
     fn type_name(&self, data_type: &DataType) -> Result<Expr> {
         let name = self.scalar("typeof", vec![lit(ScalarValue::try_new_null(data_type)?)]);
         Ok(cast(name.unwrap_or_else(|_| lit(data_type.to_string())), DataType::Utf8))
@@ -67,14 +67,14 @@ impl Planning<'_> {
 }
 
 impl Summary<'_, '_> {
-    /// The column that holds an aggregate's result.
+    /// Adds an aggregate call, and returns the column that will hold its result.
     fn call(&mut self, function: &str, args: Vec<Expr>) -> Result<Expr> {
         let name = format!("statistic{}", self.calls.len());
         self.calls.push(self.planning.aggregate(function, args)?.alias(&name));
         Ok(column(&name))
     }
 
-    /// In the order of [`STATISTICS`]. Those that a type does not have are NULL.
+    /// Returns the statistics of the column `of`, in the order of [`STATISTICS`]. Those that do not apply to its type are NULL.
     fn statistics(&mut self, of: Column, data_type: &DataType, rows: &Expr) -> Result<[Expr; 10]> {
         let (value, data_type) = match data_type {
             DataType::Dictionary(_, values) => (cast(Expr::Column(of), (**values).clone()), &**values),
@@ -109,9 +109,9 @@ impl Summary<'_, '_> {
         Ok(cast(self.call("approx_distinct", vec![counted])?, DataType::Int64))
     }
 
-    /// The mean, the standard deviation and the quartiles.
+    /// Returns expressions for the mean, the standard deviation and the three quartiles of `value`.
     fn distribution(&mut self, value: &Expr, data_type: &DataType) -> Result<[Expr; 5]> {
-        // The integers that a date or a time is stored as.
+        // `ticks` is the integer type in which a date or a time is stored.
         let ticks = match data_type {
             DataType::Date32 | DataType::Time32(_) => Some(DataType::Int32),
             DataType::Date64 | DataType::Time64(_) | DataType::Timestamp(..) => Some(DataType::Int64),
@@ -141,7 +141,8 @@ impl Summary<'_, '_> {
         Ok([mean, deviation, quantile(0.25)?, quantile(0.5)?, quantile(0.75)?])
     }
 
-    /// The text of the value of a type that is nearest to a double.
+    /// Rounds the double `number` to the nearest value of `data_type`, and formats that value as text. For a temporal type,
+    /// `ticks` is the underlying integer type.
     fn in_type(&self, mut number: Expr, ticks: Option<&DataType>, data_type: &DataType) -> Result<Expr> {
         if ticks.is_some() || data_type.is_integer() {
             number = self.planning.scalar("round", vec![number])?;

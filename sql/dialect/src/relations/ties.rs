@@ -1,4 +1,4 @@
-//! `FETCH FIRST n ROWS WITH TIES`, as the rows whose `rank()` is at most `n` plus the offset.
+//! Plans `FETCH FIRST n ROWS WITH TIES` as a filter for the rows whose `rank()` is at most `n` plus the offset.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::walk::PlanWalks as _;
 const RANK: &str = "flightcache.rank";
 
 impl Planning<'_> {
-    /// Filters the input of the sort that orders a plan. The query around it skips the offset.
+    /// Keeps the rows of a sorted plan whose rank is at most `count + offset`, by filtering the sort's input. The enclosing query
+    /// then skips the first `offset` rows.
     pub(super) fn with_ties(&mut self, sorted: LogicalPlan, count: &SqlExpr, offset: &SqlExpr) -> Result<LogicalPlan> {
         let count = cast(self.context.sql_to_expr(count.clone(), &DFSchema::empty())?, DataType::Int64);
         let offset = cast(self.context.sql_to_expr(offset.clone(), &DFSchema::empty())?, DataType::Int64);

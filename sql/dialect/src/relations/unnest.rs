@@ -1,4 +1,5 @@
-//! `UNNEST` of the columns of the tables to its left. `DataFusion` plans that as a correlated subquery, which it cannot run.
+//! Plans an `UNNEST` that refers to columns of earlier tables in `FROM`. `DataFusion` would plan it as a correlated subquery,
+//! which it cannot run.
 //!
 //! Here the lists become further columns of the left side, and are unnested in place. No join remains.
 
@@ -13,7 +14,8 @@ use super::{Planning, column, columns_of};
 use crate::JSON_ROWS;
 use crate::nodes::{for_own_expressions, is_named, normalized};
 
-/// Whether a table is an `UNNEST` that only this module can plan. The first table of `FROM` has nothing to its left.
+/// Returns whether `table` is an `UNNEST` that `DataFusion` cannot plan, such as one that refers to earlier tables in `FROM`.
+/// `is_first` is set if there are no earlier tables.
 pub(crate) fn is_unnest_of_columns(table: &mut TableFactor, is_first: bool) -> bool {
     let TableFactor::UNNEST { array_exprs, with_ordinality, .. } = table else { return false };
     let mut has_column = false;
@@ -32,7 +34,8 @@ pub(crate) fn is_of_json(lists: &[SqlExpr]) -> bool {
 }
 
 impl Planning<'_> {
-    /// Each row of `left`, once for each position in its lists. With `keeps_rows`, a row without any stays, as in a left join.
+    /// Unnests the lists in `arguments` side by side, repeating each row of `left` once for each list position. If `keeps_rows`
+    /// is set, a row whose lists are empty or NULL is kept, as in a left join.
     pub(super) fn unnest(
         &mut self,
         left: LogicalPlan,
@@ -70,7 +73,8 @@ impl Planning<'_> {
         let unnested = names.into_iter().map(Column::new_unqualified).collect();
         let plan = plan.unnest_columns_with_options(unnested, UnnestOptions::new().with_null_handling(null_handling))?;
 
-        // `DataFusion` drops the items' extension type. The other dialect's result types were released without it.
+        // `DataFusion` drops the items' extension type. It is restored only in `PostgreSQL`'s dialect, because the result types
+        // of our own dialect must stay as they were released.
         for (output, list_type) in outputs.iter_mut().zip(list_types).filter(|_| self.is_postgres()) {
             if let DataType::List(item) | DataType::LargeList(item) = list_type
                 && item.extension_type_name().is_some()
@@ -104,7 +108,7 @@ impl Planning<'_> {
         plan.project(kept.into_iter().chain(outputs))?.build()
     }
 
-    /// `[1, 2, …]`, as long as the longest of the lists.
+    /// Returns an expression for the list `[1, 2, …, n]`, where `n` is the length of the longest of `lists`.
     fn positions(&self, lists: &[Expr]) -> Result<Expr> {
         let lengths = lists.iter().map(|list| Ok(cast(self.scalar("array_length", vec![list.clone()])?, DataType::Int64)));
         let longest = self.scalar("greatest", lengths.collect::<Result<_>>()?)?;

@@ -1,4 +1,4 @@
-//! The columns that a `SELECT` sees, and the items that its wildcards stand for.
+//! Looks up the columns that are in scope in a `SELECT`, and expands its wildcards.
 
 use std::collections::HashMap;
 
@@ -16,9 +16,9 @@ use crate::walk::SyntaxNode;
 pub(super) struct VisibleColumn {
     pub(super) name: String,
     pub(super) expr: Expr,
-    /// `USING` made it of two columns, so the planner cannot find it by its name.
+    /// Whether a `USING` join merged two columns into this one. The planner cannot resolve such a column by name.
     pub(super) is_merged: bool,
-    /// Only its name finds it.
+    /// Whether `*` and `NATURAL` joins ignore the column, so that it can only be selected by name.
     pub(super) is_hidden: bool,
 }
 
@@ -32,7 +32,8 @@ impl VisibleColumn {
         Self { name, expr, is_merged: false, is_hidden: false }
     }
 
-    /// The planner omits an alias that repeats the column's name, so the item keeps its table.
+    /// Converts the column to a select item that is aliased with its name. The planner drops a redundant alias, so the item keeps
+    /// its table qualifier.
     pub(super) fn into_item(self) -> SelectItem {
         SelectItem::ExprWithAlias { expr: self.expr, alias: quoted(&self.name) }
     }
@@ -57,7 +58,7 @@ impl<'a> VisibleColumns<'a> {
         Self { columns, by_lower_case }
     }
 
-    /// The positions of the columns of a name. An unquoted name finds any letter case, unless a column is spelled as it is.
+    /// Returns the indexes of the columns called `name`. If there is no exact match, an unquoted name matches in any letter case.
     pub(super) fn find(&self, name: &Ident) -> Vec<usize> {
         let alike = self.by_lower_case.get(&name.value.to_lowercase()).cloned().unwrap_or_default();
         let exact: Vec<usize> = alike.iter().copied().filter(|&at| self.columns[at].name == name.value).collect();
@@ -70,23 +71,23 @@ impl<'a> VisibleColumns<'a> {
         DataFusionError::SchemaError(Box::new(SchemaError::FieldNotFound { field, valid_fields }), Box::new(None))
     }
 
-    /// Whether there is a column of a name, in `table` if that is given.
+    /// Returns whether a column is called `name`. If `table` is given, the column must belong to it.
     pub(super) fn has(&self, table: Option<&Ident>, name: &Ident) -> bool {
         self.find(name).iter().any(|&at| table.is_none_or(|table| self.columns[at].is_of(table)))
     }
 
-    /// The column of a name, unless there are several.
+    /// Returns the column called `name`, if there is exactly one.
     pub(super) fn only(&self, name: &Ident) -> Option<&'a VisibleColumn> {
         if let [only] = self.find(name)[..] { Some(&self.columns[only]) } else { None }
     }
 
-    /// The merged column that an expression is the name of.
+    /// Returns the column that `expr` names, if a `USING` join merged that column.
     pub(super) fn merged(&self, expr: &Expr) -> Option<&'a VisibleColumn> {
         let Expr::Identifier(name) = expr else { return None };
         self.only(name).filter(|column| column.is_merged)
     }
 
-    /// Replaces the names of merged columns by what they stand for.
+    /// Replaces each reference to a column that `USING` merged with the expression that computes the column.
     pub(super) fn write_out_merged(&self, node: &mut impl SyntaxNode) {
         if self.columns.iter().any(|column| column.is_merged) {
             for_own_expressions(node, |expr| {
@@ -97,7 +98,7 @@ impl<'a> VisibleColumns<'a> {
         }
     }
 
-    /// The items of a wildcard over these columns.
+    /// Expands `*` into select items, applying options such as `EXCLUDE`, `REPLACE` and `RENAME`.
     pub(super) fn expand(&self, options: WildcardAdditionalOptions) -> Result<Vec<SelectItem>> {
         let WildcardAdditionalOptions {
             wildcard_token: _,

@@ -10,10 +10,10 @@ use super::SelectScope;
 use crate::nodes::{self, as_number, is_named, normalized};
 use crate::{refuse, refuse_any};
 
-/// The aggregates whose names begin so accept `DISTINCT`, and count duplicates all the same.
+/// Name prefixes of the aggregates for which `DataFusion` accepts `DISTINCT` but ignores it.
 const WITHOUT_DISTINCT: [&str; 6] = ["corr", "covar", "regr_", "approx_median", "approx_percentile", "nth_value"];
 
-/// `age(t)` is `age(current_date, t)`. Written so, the plan shows that it depends on the time.
+/// Rewrites `age(t)` as `age(current_date, t)`, so that the plan shows its dependence on the current time.
 pub(super) fn age_today(call: &mut Function) {
     if let FunctionArguments::List(list) = &mut call.args
         && list.args.len() == 1
@@ -41,7 +41,7 @@ pub(super) fn check(call: &Function, state: &SessionState, scope: Option<&Select
         match clause {
             FunctionArgumentClause::IgnoreOrRespectNulls(_) => has_null_treatment = true,
             FunctionArgumentClause::OrderBy(keys) => order = keys,
-            // The planner refuses these by name.
+            // The planner rejects these clauses itself, with an error that names them.
             FunctionArgumentClause::Limit(_)
             | FunctionArgumentClause::OnOverflow(_)
             | FunctionArgumentClause::Having(_)
@@ -63,7 +63,7 @@ pub(super) fn check(call: &Function, state: &SessionState, scope: Option<&Select
                 return refuse("DISTINCT * in a call");
             }
             FunctionArgExpr::Expr(_) | FunctionArgExpr::Wildcard => {}
-            // The planner would count the rows without a match, too.
+            // In `count(t.*)`, the planner would also count the rows of an outer join that have no match in `t`.
             FunctionArgExpr::QualifiedWildcard(_) => {
                 refuse_any([(scope.is_some_and(|scope| scope.has_outer_join), "table.* in a call over an outer join")])?;
             }
@@ -76,7 +76,7 @@ pub(super) fn check(call: &Function, state: &SessionState, scope: Option<&Select
     let is_scalar = state.scalar_functions().contains_key(&name)
         || state.higher_order_functions().contains_key(&name)
         || matches!(name.as_str(), "unnest" | "unnest_outer" | "make_map");
-    // With `OVER`, a window function comes before the aggregate of its name.
+    // With `OVER`, a window function takes precedence over an aggregate of the same name.
     let is_window = over.is_some() && state.window_functions().contains_key(&name);
     let aggregate = state.aggregate_functions().get(&name).filter(|_| !is_window);
     let misplaced = match aggregate {

@@ -11,7 +11,7 @@ use crate::{refuse, refuse_any};
 pub(super) fn check(expr: &Expr) -> Result<()> {
     match expr {
         Expr::SimilarTo { negated: _, expr: _, pattern, escape_char } => {
-            // PostgreSQL reads it as a wildcard, and DuckDB as itself.
+            // PostgreSQL treats `%` in this pattern as a wildcard, but DuckDB treats it as a literal character.
             let has_percent = matches!(&**pattern, Expr::Value(value) if matches!(&value.value, Value::SingleQuotedString(text) if text.contains('%')));
             refuse_any([(escape_char.is_some(), "SIMILAR TO with ESCAPE"), (has_percent, "% in SIMILAR TO (write .* or LIKE)")])
         }
@@ -28,7 +28,7 @@ pub(super) fn check(expr: &Expr) -> Result<()> {
         Expr::OuterJoin(_) => refuse("the outer join operator (+)"),
         Expr::Prior(_) => refuse("PRIOR"),
         Expr::MemberOf(_) => refuse("MEMBER OF"),
-        // The planner reads each field of these that has a meaning, or refuses it by name.
+        // For these expressions, the planner either honours each meaningful field or reports it as unsupported.
         Expr::Cast { kind: _, expr: _, data_type: _, array: _, format: _ }
         | Expr::Like { negated: _, any: _, expr: _, pattern: _, escape_char: _ }
         | Expr::ILike { negated: _, any: _, expr: _, pattern: _, escape_char: _ }
@@ -101,7 +101,7 @@ pub(super) fn keep_instant(expr: &mut Expr) {
     }
 }
 
-/// Whether an expression's text shows that its type is `TIMESTAMPTZ`.
+/// Returns whether an expression's text shows that its type is `TIMESTAMPTZ`.
 fn is_instant(mut expr: &Expr) -> bool {
     loop {
         expr = match expr {

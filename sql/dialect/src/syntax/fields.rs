@@ -1,5 +1,5 @@
-//! Fields after a dot, where the planner takes them only in brackets: `l[1].x`, `f(s).x`, `e -> e.x`, and `outer_table.s.x` in a
-//! subquery. It also takes `r.s.v` for the column `v` of any table `s`, whatever `r` is.
+//! Rewrites dotted field access where the planner supports only brackets: `l[1].x`, `f(s).x`, `e -> e.x`, and `outer_table.s.x`
+//! in a subquery. This also keeps the planner from reading `r.s.v` as the column `v` of any table `s`, whatever `r` is.
 
 use datafusion::common::config::CatalogOptions;
 use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Ident, TableFactor, TableWithJoins, Value};
@@ -7,7 +7,7 @@ use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Ident, TableFactor, Tabl
 use super::SelectScope;
 use crate::nodes::{normalized, take_expr};
 
-/// The names by which a `FROM` makes its tables known, each as its catalog, its schema and its own name.
+/// Returns the name or alias of each table in `FROM`, fully qualified as catalog, schema and table.
 pub(super) fn table_names(from: &[TableWithJoins], defaults: &CatalogOptions) -> Vec<Vec<String>> {
     let in_full = |written: Vec<String>| {
         let before =
@@ -36,7 +36,8 @@ pub(super) fn table_names(from: &[TableWithJoins], defaults: &CatalogOptions) ->
     names
 }
 
-/// Makes strings of the names that can only be fields. `parameters` are those of the lambdas around the expression.
+/// Turns the parts of a dotted name that can only be struct fields into string literals, which the planner reads as field names.
+/// `parameters` are the parameter names of the enclosing lambdas.
 pub(super) fn quote(expr: &mut Expr, parameters: &[String], scopes: &[SelectScope]) {
     let has_table = |scope: &SelectScope, name: &[&Ident]| {
         let name: Vec<String> = name.iter().copied().map(normalized).collect();
@@ -45,7 +46,8 @@ pub(super) fn quote(expr: &mut Expr, parameters: &[String], scopes: &[SelectScop
     let is_table = |name: &[&Ident]| scopes.iter().any(|scope| has_table(scope, name));
     let is_misread =
         |names: &[&Ident]| (1..names.len().min(4) - 1).any(|at| is_table(&names[at..=at]) && !is_table(&names[..=at]));
-    // How many of the first names say which column or parameter it is. `None` if the planner finds that out.
+    // Returns how many leading parts of a dotted name identify the column or lambda parameter, or `None` if the planner resolves
+    // the name correctly by itself.
     let root_length = |names: &[&Ident]| match names {
         [first, _, ..] if parameters.contains(&normalized(first)) && !is_table(&[first]) => Some(1),
         [_, _, _, ..] if is_misread(names) => {

@@ -6,7 +6,7 @@
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 
-/// The planner's own limit, where it multiplies sets.
+/// Maximum number of grouping sets. The planner applies the same limit to a cross product of sets.
 const MAX_SETS: usize = 4_096;
 
 type Sets = Vec<Vec<Expr>>;
@@ -14,7 +14,7 @@ type Sets = Vec<Vec<Expr>>;
 pub(super) fn write_out(keys: &mut Vec<Expr>) -> Result<()> {
     let has_sets = keys.iter().any(|key| matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_)));
     let is_too_large = matches!(&keys[..], [Expr::Cube(units)] if units.len() > MAX_SETS.ilog2() as usize);
-    // The planner takes a larger `CUBE` if it stands alone.
+    // The planner accepts a `CUBE` beyond the limit if it is the only key, so such a `CUBE` is left unchanged.
     if is_too_large || !(has_sets || keys.iter().any(|key| matches!(key, Expr::Tuple(_)))) {
         return Ok(());
     }
@@ -25,7 +25,7 @@ pub(super) fn write_out(keys: &mut Vec<Expr>) -> Result<()> {
     Ok(())
 }
 
-/// Each union of one set of each key.
+/// Returns the cross product of the keys' grouping sets. Each resulting set combines one set from every key.
 fn product(keys: &[Expr]) -> Result<Sets> {
     keys.iter().try_fold(vec![Vec::new()], |sets, key| times(&sets, &sets_of(key)?))
 }
@@ -50,7 +50,7 @@ fn sets_of(key: &Expr) -> Result<Sets> {
             }
         }
         Expr::Rollup(units) => {
-            // The planner has a bit for each key.
+            // The planner identifies a grouping set by a 64-bit mask, with one bit for each key.
             if units.len() > u64::BITS as usize {
                 return plan_err!("ROLLUP has more than {} keys", u64::BITS);
             }
@@ -72,7 +72,7 @@ fn sets_of(key: &Expr) -> Result<Sets> {
     Ok(sets)
 }
 
-/// A `ROLLUP` or `CUBE` within `GROUPING SETS`, which the parser takes for a call.
+/// Recovers a `ROLLUP` or `CUBE` within `GROUPING SETS`, which the parser reads as a function call.
 fn nested(key: &Expr) -> Option<Expr> {
     let Expr::Function(call) = key else { return None };
     let FunctionArguments::List(list) = &call.args else { return None };

@@ -1,4 +1,4 @@
-//! `json_each` and its relatives in the place of a table. Each becomes the `UNNEST` of a list of structs.
+//! Rewrites JSON table functions such as `json_each` into an `UNNEST` of a list of structs.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::ast::{
@@ -7,17 +7,18 @@ use datafusion::sql::sqlparser::ast::{
 
 use crate::nodes::{call, call_of, normalized, take_expr};
 
-/// The function that makes the list. The fields of its structs are the table's columns.
+/// The name of the internal function that returns the rows of a JSON table function as a list of structs, with a field for each
+/// column.
 pub const JSON_ROWS: &str = "_json_rows";
 
-/// The name of a function that returns JSON's parts as rows, in either dialect.
+/// Returns the normalized name if `name` is a JSON table function of either dialect, such as `json_each`.
 pub fn json_table_function(name: &ObjectName) -> Option<String> {
     let name = normalized(name.0.last()?.as_ident()?);
     let stem = name.strip_prefix("json_").or(name.strip_prefix("jsonb_"))?;
     ["each", "each_text", "array_elements", "array_elements_text", "object_keys"].contains(&stem).then_some(name)
 }
 
-/// Replaces such a function by the `UNNEST` of the list that `rows` makes of its name and arguments.
+/// Replaces a JSON table function with the `UNNEST` of a list. `rows` builds that list from the function's name and arguments.
 pub fn unnest_json(table: &mut TableFactor, rows: impl FnOnce(&str, Vec<Expr>) -> Result<Expr>) -> Result<()> {
     let has_clause = matches!(table, TableFactor::Table { sample, with_hints, .. } if sample.is_some() || !with_hints.is_empty());
     let (TableFactor::Table { name, args: Some(TableFunctionArgs { args, .. }), alias, with_ordinality, .. }
@@ -38,7 +39,7 @@ pub fn unnest_json(table: &mut TableFactor, rows: impl FnOnce(&str, Vec<Expr>) -
     Ok(())
 }
 
-/// `json_each(json[, path])`, as `DuckDB` has it.
+/// Builds the list of rows for `json_each(json[, path])`, with `DuckDB`'s semantics.
 pub(super) fn each(name: &str, mut values: Vec<Expr>) -> Result<Expr> {
     if name != "json_each" || !(1..=2).contains(&values.len()) {
         return plan_err!("{name} cannot be called so in place of a table: write json_each(json[, path])");

@@ -46,30 +46,30 @@ pub(crate) struct Rewritten {
     pub(crate) has_inner_order: bool,
 }
 
-/// The `SELECT` around a node.
+/// Information about a `SELECT` that encloses the node being visited.
 #[derive(Default)]
 struct SelectScope {
     windows: NamedWindows,
     has_outer_join: bool,
-    /// See [`fields::table_names`].
+    /// The fully qualified names of the tables in `FROM`, as [`fields::table_names`] returns them.
     tables: Vec<Vec<String>>,
-    /// Its joins may merge columns, as `USING` does.
+    /// Whether the joins of the `SELECT` may merge columns, as `USING` does.
     may_merge: bool,
 }
 
 struct Rewriter<'a> {
     state: &'a SessionState,
     names: ColumnNames,
-    /// The address of the `SELECT` that names the answer's columns. It is only compared.
+    /// The address of the `SELECT` that names the result's columns. The pointer is only compared, and never dereferenced.
     answer: Option<*const Select>,
     scopes: Vec<SelectScope>,
-    /// The parameters of the lambdas around the node.
+    /// The parameter names of the lambdas that enclose the current node.
     parameters: Vec<String>,
-    /// How many queries are around the node.
+    /// Number of queries that enclose the current node.
     depth: usize,
-    /// How many `SELECT`s around the node may merge columns that the node sees as outer ones.
+    /// Number of enclosing `SELECT`s that may have merged `USING` columns to which the current subquery can refer.
     merging_selects: usize,
-    /// How many expressions the comparisons of rows have been written out as.
+    /// Number of expression nodes that expanding row comparisons has generated so far.
     written_out: usize,
     rewritten: Rewritten,
 }
@@ -100,7 +100,7 @@ pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: Co
     visit_mut(sql, &mut rewriter).break_value().map_or(Ok(rewriter.rewritten), Err)
 }
 
-/// The `SELECT` that names the columns of a query's body.
+/// Returns the leftmost `SELECT` of a query's body, which determines the column names.
 fn first_select(mut body: &SetExpr) -> Option<&Select> {
     loop {
         body = match body {
@@ -112,7 +112,7 @@ fn first_select(mut body: &SetExpr) -> Option<&Select> {
     }
 }
 
-/// `DESCRIBE` takes no options. Those of `EXPLAIN` are parsed and checked by `DataFusion`.
+/// Rejects any options on `DESCRIBE`. `DataFusion` parses and checks the options of `EXPLAIN`.
 fn check_description(sql: &Sql) -> Result<()> {
     match sql {
         Sql::ExplainTable { describe_alias: _, hive_format, has_table_keyword: _, table_name: _ } => {
@@ -145,7 +145,8 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// The amount by which a node changes `merging_selects` for the nodes within it.
+    /// Returns the amount to add to `merging_selects` on entering a node: 1 if the node can refer to outer columns and the
+    /// current `SELECT` may merge columns with `USING`, and otherwise 0.
     fn merging(&self, sees_outer_columns: bool) -> usize {
         usize::from(sees_outer_columns && self.scopes.last().is_some_and(|scope| scope.may_merge))
     }
@@ -154,7 +155,7 @@ impl Rewriter<'_> {
 impl VisitorMut for Rewriter<'_> {
     type Break = DataFusionError;
 
-    /// A query's `ORDER BY` sees the windows of its `SELECT`.
+    /// Enters the scope of the query's `SELECT` early, because the query's `ORDER BY` can refer to its named windows.
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
         self.rewritten.has_inner_order |= self.depth > 0 && (query.order_by.is_some() || !query.pipe_operators.is_empty());
         self.depth += 1;
@@ -194,7 +195,7 @@ impl VisitorMut for Rewriter<'_> {
         flow(tables::rewrite(table, &mut self.rewritten.operations, self.state))
     }
 
-    /// A named window is written out first, so that its expressions are rewritten like all others.
+    /// Inlines a named window before the children are visited, so that the window's expressions are rewritten like all others.
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
         if let Expr::Lambda(lambda) = expr {
             self.parameters.extend(lambda.params.iter().map(|parameter| normalized(&parameter.name)));

@@ -19,11 +19,13 @@ use crate::tokens::MATERIALIZED_ALIAS;
 use crate::walk::{visit, visit_expressions, visit_relations};
 use crate::{ColumnNames, HiddenColumn, is_postgres, refuse, refuse_any};
 
-/// A chain of set operations nests as deep as it is long. The stack grows by the second size when less than the first is left.
+/// The stack grows by `STACK_BYTES` when fewer than this many bytes are left. Each set operation in a chain adds a level of
+/// recursion.
 const RED_ZONE_BYTES: usize = 256 << 10;
 const STACK_BYTES: usize = 4 << 20;
 
-/// Ends the alias of a common table expression that is computed once only if it calls a function such as `random()`.
+/// An alias suffix that marks a common table expression to be materialized only if it calls a volatile function such as
+/// `random()`.
 pub const IF_VOLATILE: &str = "_if_volatile";
 
 impl Rewriter<'_> {
@@ -58,7 +60,8 @@ impl Rewriter<'_> {
     }
 
     fn rewrite_clauses(&mut self, query: &mut Query) -> Result<()> {
-        // A marked expression has a new name in each plan, so its statement shares no plan with another.
+        // Mark common table expressions only where needed. A mark has a new name in each plan, which prevents statements from
+        // sharing a plan.
         let may_share = query.with.is_some() && is_postgres(self.state.config_options()) && may_read_twice(query);
         let Query { with, body, order_by, limit_clause, fetch, locks, for_clause, settings, format_clause, pipe_operators } =
             query;
@@ -131,7 +134,7 @@ impl Rewriter<'_> {
                 };
                 operation.map(|operation| self.select_from(operation, [left, right].map(|side| nodes::query(take_body(side)))))
             }
-            // The planner refuses those that write, and `TABLE` in the places where `tokens/` leaves it.
+            // The planner itself rejects the bodies that modify data, and any `TABLE` that `tokens/` has not rewritten.
             SetExpr::Query(_)
             | SetExpr::Values(Values { explicit_row: _, value_keyword: _, rows: _ })
             | SetExpr::Insert(_)
@@ -146,7 +149,7 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// `None` if the planner handles the `SELECT` as it is.
+    /// Returns the deferred operation that plans `select`, or `None` if `DataFusion` can plan it directly.
     fn select_operation(
         &self,
         select: &mut Select,
@@ -178,9 +181,9 @@ impl Rewriter<'_> {
     }
 }
 
-/// Whether a query has a recursion, or names one of its common table expressions twice.
+/// Returns whether a query contains `WITH RECURSIVE`, or refers to one of its common table expressions more than once.
 fn may_read_twice(query: &Query) -> bool {
-    /// Each expression's name comes with whether it has been read.
+    /// Maps the name of each common table expression to whether a reference to it has been seen.
     struct Reads(HashMap<String, bool>);
 
     impl Visitor for Reads {
@@ -204,14 +207,15 @@ fn may_read_twice(query: &Query) -> bool {
     visit(query, &mut Reads(names.collect())).is_break()
 }
 
-/// Gives a query an alias that all its copies in a plan have, and no other query: a statement's views are planned apart from it.
+/// Marks a common table expression as materialized by wrapping its query in an alias, which identifies all its copies in a plan.
+/// The alias is unique in the process, because a statement's views are planned separately from the statement.
 fn mark_materialized(table: &mut Cte, is_recursive: bool, suffix: &str) {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let name = quoted(&format!("{MATERIALIZED_ALIAS}.{}{suffix}", COUNT.fetch_add(1, Ordering::Relaxed)));
     let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
     let all_of = |table| nodes::query(SetExpr::Select(Box::new(select_all(table))));
     let mut subquery = table.query.clone();
-    // The planner needs the union of a recursive query on top, so that gets a `WITH` of its own.
+    // The planner requires a recursive query's union at the top level, so the query gets its own `WITH` inside the wrapper.
     if is_recursive && matches!(*subquery.body, SetExpr::SetOperation { .. }) {
         let with = With { with_token: AttachedToken::empty(), recursive: true, cte_tables: vec![table.clone()] };
         *subquery = Query { with: Some(with), ..all_of(table_named(&normalized(&table.alias.name), None)) };
@@ -260,7 +264,8 @@ fn take_order_by_all(clause: &mut Option<OrderBy>) -> Result<Option<OrderByOptio
     Ok(Some(options))
 }
 
-/// The planner takes pipe operators one by one, so nothing in them can be deferred.
+/// Rejects the forms of a pipe operator (`|>`) that need our own planning. `DataFusion` plans pipe operators one by one, so no
+/// part of them can be deferred to `relations/`.
 fn check_pipe(operator: &mut PipeOperator) -> Result<()> {
     match operator {
         PipeOperator::Select { exprs } | PipeOperator::Extend { exprs } => {
@@ -278,7 +283,7 @@ fn check_pipe(operator: &mut PipeOperator) -> Result<()> {
             tables::rewrite_join(join)?;
             refuse_any([(tables::is_outer(join) && has_using(join), "an outer join with USING after |>")])
         }
-        // The planner reads all of the first five, and refuses the others by name.
+        // The planner fully supports the first five operators, and reports the others as unsupported.
         PipeOperator::Limit { expr: _, offset: _ }
         | PipeOperator::Where { expr: _ }
         | PipeOperator::OrderBy { exprs: _ }
@@ -294,9 +299,10 @@ fn check_pipe(operator: &mut PipeOperator) -> Result<()> {
     }
 }
 
-/// Under `WITH RECURSIVE`, the planner reads only the operands of a `UNION`, and drops the clauses around it.
+/// Keeps the planner from silently dropping the clauses around a `UNION` under `WITH RECURSIVE`, such as `ORDER BY` and `LIMIT`.
 ///
-/// A union that does not name itself is put into parentheses, which makes it an ordinary query. One that does cannot have such clauses.
+/// A union that does not refer to itself is put into parentheses, which makes it an ordinary query. A recursive union with such
+/// clauses is rejected.
 pub(super) fn separate_recursion(with: Option<&mut With>) -> Result<()> {
     for Cte { alias, query, .. } in with.into_iter().filter(|with| with.recursive).flat_map(|with| &mut with.cte_tables) {
         let SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, .. } = *query.body else { continue };

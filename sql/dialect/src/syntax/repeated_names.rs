@@ -1,4 +1,5 @@
-//! Names that collide below a select list, in a statement that has failed for [a repeated name](crate::ColumnNames::Unique).
+//! Resolves name collisions among the subqueries and aggregates that a select list reads. This runs only after planning has
+//! failed because of [a repeated name](crate::ColumnNames::Unique).
 
 use std::collections::HashMap;
 
@@ -8,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, Ident, Ord
 use super::tables;
 use crate::nodes::{self, for_own_expressions, is_subquery, normalized, plain_text, take_expr};
 
-/// Gives the joined subqueries that have no alias one, so that their columns differ by table.
+/// Adds an alias to each joined subquery that lacks one, so that columns of the same name have different table qualifiers.
 pub(super) fn name_subqueries(select: &mut Select) {
     let tables = tables::factors(&mut select.from);
     if tables.len() < 2 {
@@ -26,10 +27,11 @@ pub(super) fn name_subqueries(select: &mut Select) {
     }
 }
 
-/// Tells apart aggregates and window functions that differ only in casts or subqueries, such as `count(DISTINCT ts)` and `count(DISTINCT ts::DATE)`.
+/// Gives distinct names to aggregates and window functions that differ only in casts or subqueries, such as `count(DISTINCT ts)`
+/// and `count(DISTINCT ts::DATE)`.
 ///
-/// The planner names both `count(DISTINCT ts)`. So those parts of the n-th such call are put into n calls of `coalesce`, which the optimizer
-/// removes again.
+/// The planner names both `count(DISTINCT ts)`. So the casts and subqueries of the n-th such call are wrapped in n calls of
+/// `coalesce`, which the optimizer removes again.
 pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>, state: &SessionState) {
     let is_named_by_planner = |call: &Function| {
         let name = call.name.0.last().and_then(|name| name.as_ident());
@@ -43,7 +45,7 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
         for_own_expressions(select, &mut visit);
         for_own_expressions(order_by, &mut visit);
     };
-    // By name, the different calls that have it. One without casts comes first, and stays as it is.
+    // Maps each generated name to the distinct calls that share it. A call without casts comes first, and is left unchanged.
     let mut variants: HashMap<String, Vec<String>> = HashMap::new();
     for_calls(&mut |call| {
         let name = plain_text(call, false);

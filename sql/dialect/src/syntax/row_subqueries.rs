@@ -1,4 +1,4 @@
-//! `(a, b) IN (SELECT x, y …)`, and the same with `ANY` and `ALL`.
+//! Rewrites comparisons of a row with a subquery: `(a, b) IN (SELECT x, y …)`, and the same with `ANY` and `ALL`.
 //!
 //! The planner takes only subqueries of one column, so both sides are packed into structs. The unnesting of subqueries unpacks them.
 
@@ -6,7 +6,7 @@ use datafusion::sql::sqlparser::ast::{Expr, SelectItem, SetExpr, TableAlias, Tab
 
 use crate::nodes::{query, quoted, select_all};
 
-/// The name of the column that holds a subquery's packed row.
+/// The name of the struct column into which a subquery's columns are packed, for comparisons such as `(a, b) IN (SELECT …)`.
 pub const ROW_COLUMN: &str = "flightcache.row";
 
 pub(super) fn pack(expr: &mut Expr) {

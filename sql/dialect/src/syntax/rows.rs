@@ -15,12 +15,14 @@ use crate::nodes::{binary, is_draw, is_named, take_expr};
 use crate::walk::visit_expressions;
 use crate::{is_postgres, refuse};
 
-/// Fields are repeated, so nested comparisons would grow exponentially. This bounds the expressions that one statement gains.
+/// Maximum number of expression nodes that expanding row comparisons may add to a statement. The expansion repeats fields, so
+/// nested comparisons would grow exponentially.
 const MAX_WRITTEN_OUT: usize = 200_000;
-/// A longer list in `WHERE` is looked up in a hash table, and prunes nothing.
+/// Maximum length of an `IN` list of rows in `WHERE` that is expanded into comparisons. A longer list is evaluated with a hash
+/// table, and cannot be used for pruning.
 const MAX_SHORT_LIST: usize = 32;
 
-/// The fields of `(a, b)` or `ROW(a, b)`.
+/// Returns the fields of `(a, b)` or `ROW(a, b)`.
 fn fields(expr: &Expr) -> Option<Vec<&Expr>> {
     match expr {
         Expr::Nested(inner) => fields(inner),
@@ -38,7 +40,7 @@ fn fields(expr: &Expr) -> Option<Vec<&Expr>> {
     .filter(|fields| !fields.is_empty())
 }
 
-/// Joins terms as a balanced tree, whose depth is no danger to the stack.
+/// Combines `terms` with `op` into a balanced tree, which is too shallow to overflow the stack.
 fn joined(mut terms: Vec<Expr>, op: &Op) -> Expr {
     if terms.len() == 1 {
         return terms.remove(0);
@@ -47,7 +49,8 @@ fn joined(mut terms: Vec<Expr>, op: &Op) -> Expr {
     Expr::Nested(Box::new(binary(joined(terms, op), op.clone(), joined(second, op))))
 }
 
-/// The planner makes a struct of a tuple in `IN`, but only of one that begins with a name or a literal: not of `(-1, 2)`.
+/// Converts the tuples of an `IN` list to structs. The planner does so only for a tuple that begins with a name or a literal,
+/// which excludes `(-1, 2)`.
 fn tuples_as_structs(expr: &mut Expr) {
     let Expr::InList { expr, list, .. } = expr else { return };
     for item in list.iter_mut().chain([&mut **expr]) {
@@ -95,7 +98,8 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// Keeps the long lists of a `WHERE` as lists of structs. Unknown is as good as false there, so only a NULL in the row needs a test.
+    /// Converts long `IN` lists of rows in a `WHERE` condition to lists of structs, so that they are not expanded field by field.
+    /// `WHERE` treats unknown as false, so it suffices to add `IS NOT NULL` tests for the fields of the left row.
     pub(super) fn keep_long_lists(&mut self, condition: &mut Expr) -> Result<()> {
         let mut terms = vec![condition];
         while let Some(term) = terms.pop() {
@@ -119,7 +123,7 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// Compares the first halves of two rows, and then the second.
+    /// Expands a comparison of two rows into comparisons of their fields, by recursively splitting the rows in half.
     fn compared(&mut self, left: &[&Expr], op: &Op, right: &[&Expr]) -> Result<Expr> {
         if left.len() != right.len() {
             return plan_err!("a row of {} values cannot be compared with a row of {}", left.len(), right.len());
@@ -159,7 +163,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// Breaks with the function's name at a call such as `random()`.
+/// Returns `Break` with the function's name if `expr` is a call of a volatile function such as `random()`.
 pub(super) fn break_if_volatile<'a>(state: &'a SessionState, expr: &Expr) -> ControlFlow<&'a str> {
     let Expr::Function(call) = expr else { return ControlFlow::Continue(()) };
     match state.scalar_functions().get(&call.name.to_string().to_lowercase()) {

@@ -19,7 +19,7 @@ const UNNEST: &str = "unnest";
 pub(super) fn rewrite(select: &mut Select) -> Result<()> {
     let Select {
         select_token: _,
-        // These are comments, which change no result.
+        // Optimizer hints are comments, so ignoring them changes no result.
         optimizer_hints: _,
         distinct,
         select_modifiers,
@@ -27,7 +27,7 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
         top_before_distinct: _,
         projection,
         exclude,
-        // See `queries.rs`.
+        // `queries.rs` handles `INTO`.
         into: _,
         from,
         lateral_views,
@@ -43,7 +43,7 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
         qualify: _,
         window_before_qualify: _,
         value_table_mode,
-        // `tokens/` has moved a leading `FROM`.
+        // `tokens/` has already rewritten a query that begins with `FROM`.
         flavor,
     } = select;
     refuse_any([
@@ -73,7 +73,7 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
     Ok(())
 }
 
-/// Whether a `SELECT` has something that only [`crate::relations`] can plan, as it needs the columns of `FROM`.
+/// Returns whether a `SELECT` has something that only [`crate::relations`] can plan, as it needs the columns of `FROM`.
 pub(super) fn needs_columns(select: &mut Select) -> bool {
     select.projection.iter().any(has_dropped_options)
         || sample_of_from(&select.from).is_some()
@@ -81,7 +81,7 @@ pub(super) fn needs_columns(select: &mut Select) -> bool {
         || tables::factors(&mut select.from).into_iter().enumerate().any(|(at, table)| is_unnest_of_columns(table, at == 0))
 }
 
-/// Whether a wildcard has options that the planner drops, or whose names it does not check.
+/// Returns whether a wildcard has options that the planner drops, or whose names it does not check.
 pub(super) fn has_dropped_options(item: &SelectItem) -> bool {
     wildcard_options(item).is_some_and(|options| {
         let WildcardAdditionalOptions {
@@ -130,7 +130,7 @@ fn rewrite_group_by(group_by: &mut GroupByExpr, projection: &[SelectItem]) -> Re
     Ok(())
 }
 
-/// Replaces a position by that item of the select list, in a clause where the planner would take it for a constant.
+/// Replaces a position such as `2` with that item of the select list, in a clause where the planner would treat it as a constant.
 fn resolve_position(key: &mut Expr, projection: &[SelectItem], clause: &str) -> Result<()> {
     let Some(position) = as_number(key) else { return Ok(()) };
     if projection.iter().take(position).any(is_wildcard) {
@@ -145,7 +145,7 @@ fn resolve_position(key: &mut Expr, projection: &[SelectItem], clause: &str) -> 
 
 /// Names the column of `UNNEST(list) AS x` as `x`, and that of `UNNEST(list)` as `unnest`.
 ///
-/// The column of a constant list keeps the planner's name, unless the statement uses the other one.
+/// The column of a constant list keeps the name that the planner generates, unless the statement refers to it by the new name.
 fn name_unnested_columns(select: &mut Select) {
     if !tables::factors(&mut select.from).iter().any(|table| matches!(table, TableFactor::UNNEST { .. })) {
         return;

@@ -1,4 +1,5 @@
-//! `generate_series` and `range` in `FROM`. `DataFusion`'s take only literals, and stop at a skipped local time.
+//! Rewrites `generate_series` and `range` in `FROM`. `DataFusion`'s versions accept only literals, and stop at a local time that
+//! a clock change skips.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::execution::SessionState;
@@ -9,12 +10,13 @@ use datafusion::sql::sqlparser::ast::{
 
 use crate::nodes::{self, call_of, for_own_expressions, is_named, quoted, select_all, take_expr};
 
-/// The name of the series that a table function is, if it is one. Its arguments are not computed while planning.
+/// Returns the function's name if it is `generate_series` or `range`. The arguments of these table functions are not evaluated
+/// during planning.
 pub fn series_function(name: &ObjectName) -> Option<&'static str> {
     ["generate_series", "range"].into_iter().find(|function| is_named(name, function))
 }
 
-/// Makes a series the `UNNEST` of a list, unless it has only integer literals.
+/// Rewrites `generate_series` or `range` as the `UNNEST` of a list, unless all its arguments are numeric literals.
 pub(super) fn rewrite(table: &mut TableFactor, state: &SessionState) -> Result<()> {
     let (TableFactor::Table { name, args: Some(TableFunctionArgs { args, .. }), alias, .. }
     | TableFactor::Function { name, args, alias, .. }) = table
@@ -49,7 +51,7 @@ pub(super) fn rewrite(table: &mut TableFactor, state: &SessionState) -> Result<(
         with_offset_alias: None,
         with_ordinality: false,
     };
-    // `UNNEST` is lateral, which rules out `USING` and right joins. A subquery around it is not.
+    // `UNNEST` is lateral, which rules out `USING` and right joins. Wrapping it in a subquery avoids that restriction.
     *table = if has_column {
         unnest(Some(alias))
     } else {

@@ -14,7 +14,8 @@ use crate::relations::{Operation, Operations, ParquetFiles, Pivot, SampleSize, i
 use crate::tokens::{ASOF_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS};
 use crate::{refuse, refuse_any};
 
-/// Whether the dialect itself plans a table function. Those are `read_parquet`, whose lists and options it checks, and JSON's.
+/// Returns whether this crate plans the table function itself. It does so for `read_parquet`, whose lists and options it checks,
+/// and for the JSON table functions.
 pub fn is_own_table_function(name: &ObjectName) -> bool {
     is_named(name, "read_parquet") || is_named(name, "parquet_scan") || json::json_table_function(name).is_some()
 }
@@ -83,11 +84,11 @@ pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations, stat
             alias.iter().try_for_each(check_alias)?;
             rewrite_joins(table_with_joins)?;
         }
-        // Deferred operations are written so, and a statement must not forge one.
+        // `TABLE(…)` is the internal placeholder for a deferred operation, so users must not be able to write it.
         TableFactor::TableFunction { .. } => return refuse("TABLE(…)"),
         TableFactor::JsonTable { .. } => return refuse("JSON_TABLE"),
         TableFactor::OpenJsonTable { .. } => return refuse("OPENJSON"),
-        // `tokens/pivot.rs` has put all of each form into the list of values.
+        // `tokens/pivot.rs` has encoded all clauses of a `PIVOT` or `UNPIVOT` in the list of values.
         TableFactor::Pivot {
             table: input, value_source: PivotValueSource::List(items), default_on_null: None, alias, ..
         } => {
@@ -106,12 +107,13 @@ pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations, stat
     Ok(())
 }
 
-/// Takes a table, and leaves one that must be replaced.
+/// Moves a table out, and leaves an invalid placeholder that the caller must replace.
 fn take(table: &mut TableFactor) -> TableFactor {
     std::mem::replace(table, table_named("", None))
 }
 
-/// URLs become names of tables, as in `FROM 'url'`. So they are opened in the same way, with the same rights.
+/// Rewrites a `read_parquet` call so that each URL is a table name, as in `FROM 'url'`. The URLs are therefore opened in the same
+/// way, with the same access checks.
 fn read_parquet(args: &[FunctionArg], alias: Option<TableAlias>, operations: &mut Operations) -> Result<TableFactor> {
     let ParquetFiles { urls, name_column } = ParquetFiles::new(args)?;
     if let ([url], None) = (&urls[..], &name_column) {
@@ -121,7 +123,7 @@ fn read_parquet(args: &[FunctionArg], alias: Option<TableAlias>, operations: &mu
     Ok(operations.defer(Operation::ReadParquet { name_column }, urls.iter().map(|url| table_named(url, None)), Some(alias)))
 }
 
-/// `UNNEST(list) AS u(x)` for `LATERAL (SELECT unnest(list) AS x) AS u`.
+/// Converts `LATERAL (SELECT unnest(list) AS x) AS u` to `UNNEST(list) AS u(x)`. Returns `None` for any other table.
 fn as_unnest(table: &TableFactor) -> Option<TableFactor> {
     let TableFactor::Derived { lateral: true, subquery, alias, sample: None } = table else { return None };
     let (call, name) = match only_item(subquery)? {
@@ -147,7 +149,7 @@ fn as_unnest(table: &TableFactor) -> Option<TableFactor> {
     })
 }
 
-/// The item of a query that is `SELECT item` and nothing else.
+/// Returns the select item if the query is just `SELECT item`, with no other clause.
 fn only_item(query: &Query) -> Option<&SelectItem> {
     let SetExpr::Select(select) = &*query.body else { return None };
     let ([item], []) = (&select.projection[..], &select.from[..]) else { return None };
@@ -228,7 +230,7 @@ pub(super) fn has_outer_join(item: &TableWithJoins) -> bool {
     is_within(&item.relation) || item.joins.iter().any(|join| is_outer(join) || is_within(&join.relation))
 }
 
-/// The tables of `FROM` from left to right, with those within parentheses.
+/// Returns the tables of `FROM` from left to right, including those of parenthesized joins.
 pub(super) fn factors(from: &mut [TableWithJoins]) -> Vec<&mut TableFactor> {
     let mut all = Vec::new();
     for TableWithJoins { relation, joins } in from {

@@ -12,16 +12,16 @@ use datafusion::sql::sqlparser::ast::{
 use crate::nodes::normalized;
 use crate::walk::visit_expressions;
 
-/// The windows of one `SELECT`. None of them names another.
+/// The named windows of one `SELECT`, with all references between them already resolved.
 #[derive(Default)]
 pub(super) struct NamedWindows(HashMap<String, WindowSpec>);
 
 impl NamedWindows {
-    /// A definition may name those before it.
+    /// Resolves the definitions of a `WINDOW` clause. Each definition may refer to earlier ones.
     pub(super) fn new(definitions: &[NamedWindowDefinition]) -> Result<Self> {
         let mut windows = Self::default();
         for NamedWindowDefinition(name, definition) in definitions {
-            // A window that names itself within such a call would be written out without end.
+            // A window function in a definition could refer to the window being defined, and inlining would then never end.
             let is_window_call = |expr: &Expr| matches!(expr, Expr::Function(call) if call.over.is_some());
             if visit_expressions(definition, |expr| {
                 if is_window_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -75,7 +75,7 @@ impl NamedWindows {
     }
 }
 
-/// In a frame, the planner takes `INTERVAL '8' HOUR` only with its quotes.
+/// Rewrites `INTERVAL 8 HOUR` as `INTERVAL '8' HOUR` in a window frame bound, where the planner requires the quotes.
 fn quote_interval(bound: &mut WindowFrameBound) {
     if let WindowFrameBound::Preceding(Some(width)) | WindowFrameBound::Following(Some(width)) = bound
         && let Expr::Interval(interval) = &mut **width

@@ -10,7 +10,8 @@ use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, TokenizerError};
 pub use self::stream::{TokenStream, for_each_token, token_bytes};
 use crate::tokenize;
 
-/// Tokens take up to 88 times the bytes of their text, and the parser consumes a copy. So a longer text keeps none.
+/// Maximum length of a text whose tokens are cached. Tokens take up to 88 times the bytes of their text, and the parser consumes
+/// a copy of them.
 const MAX_KEPT_BYTES: usize = 64 << 10;
 
 /// A statement's text. It is tokenised when its tokens are first asked for, and its clones share them.
@@ -21,22 +22,22 @@ pub struct Text {
 }
 
 impl Text {
-    /// Tokenises nothing yet.
+    /// Wraps `sql` without tokenising it yet.
     pub fn new(sql: &str) -> Self {
         Self { sql: sql.into(), tokens: Arc::default() }
     }
 
-    /// The text as it was written.
+    /// Returns the text as it was written.
     pub fn sql(&self) -> &str {
         &self.sql
     }
 
-    /// Whether it has more than 64 KiB. Each call of [`tokens`](Self::tokens) then tokenises it again.
+    /// Returns whether the text exceeds 64 KiB. If so, each call of [`tokens`](Self::tokens) tokenises it again.
     pub fn is_long(&self) -> bool {
         self.sql.len() > MAX_KEPT_BYTES
     }
 
-    /// The result of [`tokenize`].
+    /// Returns the tokens that [`tokenize`] produces for the text. They are cached unless the text is long.
     pub fn tokens(&self) -> Result<Cow<'_, [TokenWithSpan]>, TokenizerError> {
         if let Some(tokens) = self.tokens.get() {
             return Ok(Cow::Borrowed(tokens));

@@ -1,6 +1,6 @@
-//! The tokens of a text of any length, a batch at a time. Memory is bounded by one batch and the bytes of the text.
+//! Tokenizes a text of any length, one batch at a time. Memory use is bounded by one batch and the bytes of the text.
 //!
-//! They are those of [`tokenize`](crate::tokenize), with three exceptions:
+//! The tokens are the same as those of [`tokenize`](crate::tokenize), with three exceptions:
 //!
 //! - A `/*! … */` comment is one token. The tokens that the parser reads within it have no place in the text.
 //! - A period before an underscore is a period, even where no word precedes it. So no token depends on the one before it.
@@ -16,29 +16,30 @@ use crate::Grammar;
 
 const BATCH_TOKENS: usize = 1_024;
 
-/// A position among the tokens of a text. It is cheap to clone, to look ahead. It needs a program in which panics unwind.
+/// A cursor over the tokens of a text. Cloning it is a cheap way to look ahead. It stops the tokenizer by unwinding, so it does
+/// not work with `panic = "abort"`.
 #[derive(Clone, Debug)]
 pub struct TokenStream<'a> {
     text: &'a str,
-    /// Tokens, each with the offset of its end.
+    /// The current batch of tokens, each with the byte offset at which it ends in the text.
     batch: Arc<Vec<(Token, usize)>>,
-    /// The next token's index in the batch, and its offset in the text.
+    /// The index of the next token in `batch`. `offset` is that token's byte offset in the text.
     index: usize,
     offset: usize,
 }
 
 impl<'a> TokenStream<'a> {
-    /// The position before the first token.
+    /// Creates a cursor that is positioned before the first token.
     pub fn new(text: &'a str) -> Self {
         Self { text, batch: Arc::default(), index: 0, offset: 0 }
     }
 
-    /// The text that is not taken yet.
+    /// Returns the text that has not been consumed yet.
     pub fn rest(&self) -> &'a str {
         &self.text[self.offset..]
     }
 
-    /// Takes the next token, and returns it with its bytes.
+    /// Consumes the next token, and returns it with its byte range in the text.
     pub fn advance(&mut self) -> Option<(&Token, Range<usize>)> {
         if self.index == self.batch.len() && !self.rest().is_empty() {
             self.batch = Arc::new(read_batch(self.text, self.offset));
@@ -50,7 +51,7 @@ impl<'a> TokenStream<'a> {
     }
 }
 
-/// Calls `visit` with each token of a [`TokenStream`] and its bytes, until that breaks.
+/// Calls `visit` with each token of a [`TokenStream`] over `text` and the token's byte range, until `visit` returns `Break`.
 pub fn for_each_token<B>(text: &str, mut visit: impl FnMut(&Token, Range<usize>) -> ControlFlow<B>) -> ControlFlow<B> {
     let mut tokens = TokenStream::new(text);
     while let Some((token, bytes)) = tokens.advance() {
@@ -59,7 +60,7 @@ pub fn for_each_token<B>(text: &str, mut visit: impl FnMut(&Token, Range<usize>)
     ControlFlow::Continue(())
 }
 
-/// The bytes that each of some tokens has in the text that they come from. They are wrong within a `/*! … */` comment.
+/// Returns the byte range of each token in `text`. The ranges are wrong for tokens within a `/*! … */` comment.
 pub fn token_bytes(text: &str, tokens: &[TokenWithSpan]) -> impl Iterator<Item = Range<usize>> {
     let mut characters = text.chars();
     // Lines and columns count from 1, and columns count characters.
@@ -75,10 +76,10 @@ pub fn token_bytes(text: &str, tokens: &[TokenWithSpan]) -> impl Iterator<Item =
     tokens.iter().map(move |token| offset_of(token.span.start)..offset_of(token.span.end))
 }
 
-/// The first tokens from an offset, each with the offset of its end.
+/// Reads one batch of tokens from the byte offset `start`. Returns each token with the offset at which it ends.
 ///
-/// The tokenizer always reads to the end of its text, and only unwinding stops it. A cut text would not do: it would have to grow
-/// until it holds the longest token, and might then hold millions of short ones too.
+/// The tokenizer always reads to the end of its text, and only unwinding stops it. Passing it a prefix would not bound memory:
+/// the prefix would have to grow until it holds the longest token, and might then hold millions of short tokens too.
 fn read_batch(text: &str, start: usize) -> Vec<(Token, usize)> {
     struct BatchIsFull;
 
@@ -121,7 +122,7 @@ mod tests {
     fn batches_change_no_token() {
         let item = "1.5e+3,'a,''b,ü' \"a,b\"\r\nx -- a, 'b\n-- a, 'b\r/* a, /* b */ */$t$a, ')$t$a._b U&'a'::E'\\''";
         let count = crate::tokenize(item).unwrap().len();
-        // A batch ends after each of the item's tokens in turn.
+        // Vary the padding so that the batch boundary falls after each of the item's tokens in turn.
         for padding in BATCH_TOKENS - count..=BATCH_TOKENS {
             let text = "(".repeat(padding) + item;
             let (tokens, parts): (Vec<_>, Vec<_>) = streamed(&text).into_iter().unzip();

@@ -1,4 +1,4 @@
-//! Forms that the parser lacks or misreads, spelled as tokens that it knows.
+//! Rewrites syntax that the parser lacks or misreads into token sequences that it understands.
 //!
 //! | written | parsed |
 //! |---|---|
@@ -30,30 +30,33 @@ use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 pub use self::operators::{IN_LIST, NOT_IN_LIST};
 pub(crate) use self::pivot::{PIVOT_MARKER, UNPIVOT_MARKER};
 
-/// The parser refuses far less. The bound keeps the moving of tokens linear.
+/// Maximum depth of parentheses to which tokens are rewritten, which keeps the cost of moving tokens linear. The parser's own
+/// nesting limit is far lower.
 const MAX_LEVELS: usize = 256;
 
 /// The alias of the subquery that `SUMMARIZE` describes.
 pub(crate) const SUMMARIZE_ALIAS: &str = "flightcache.summarize";
-/// The alias of the last item of `FROM`, if its sample is meant for all items before it.
+/// The alias of a dummy table that is appended to `FROM` to carry a `USING SAMPLE` clause. The sample applies to all items before
+/// it.
 pub(crate) const SAMPLE_ALIAS: &str = "flightcache.sample";
-/// The alias of a table that is joined before each `ASOF` join.
+/// The alias of a dummy table that marks the following join as an `ASOF` join.
 pub(crate) const ASOF_ALIAS: &str = "flightcache.asof";
-/// The name of a common table expression that follows each `MATERIALIZED` one. In a plan, it begins the alias of such an expression's copies.
+/// The name of a dummy common table expression that marks the preceding one as `MATERIALIZED`. In a plan, it is the prefix of the
+/// alias on each copy of a materialized expression.
 pub const MATERIALIZED_ALIAS: &str = "flightcache.materialized";
-/// The name of a common table expression that only shows where a subquery begins.
+/// The name of a dummy common table expression that is inserted so that the parser recognizes the start of a subquery.
 pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
-/// The count of a `FETCH` whose expression stands in `LIMIT`.
+/// A placeholder for a computed `FETCH` count. The parser accepts only a literal there, so the real count is moved to `LIMIT`.
 pub(crate) const COUNT_MARKER: &str = "flightcache.count";
 
-/// The tokens of statements, with the dialect's own forms spelled as standard SQL. Call it before parsing.
+/// Rewrites the dialect's syntax extensions in `tokens` as standard SQL. Call it before parsing.
 pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     join_digit_groups(&mut tokens);
     pivot::standard_pivots(&mut tokens)?;
     queries::standard_queries(standard_expressions(tokens))
 }
 
-/// The part of [`standard_tokens`] that a lone expression needs too.
+/// Applies the rewrites of [`standard_tokens`] that a standalone expression also needs.
 pub(crate) fn standard_expressions(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     operators::standard_operators(with_signed_counts(tokens))
 }
@@ -137,7 +140,7 @@ fn join_digit_groups(tokens: &mut Vec<TokenWithSpan>) {
                 }
                 digits.push_str(&word.value.replace('_', ""));
             }
-            // The fraction of `1_000.5`.
+            // This token is the `.5` of `1_000.5`.
             Token::Number(fraction, _) if fraction.starts_with('.') && !digits.contains('.') => digits.push_str(fraction),
             _ => return false,
         }
@@ -153,12 +156,12 @@ pub(crate) fn keyword(token: &Token) -> Keyword {
     }
 }
 
-/// Whether a token is this unquoted word, which need not be a keyword of the parser.
+/// Returns whether `token` is the unquoted word `text`, in any letter case. The word need not be a keyword of the parser.
 fn is_word(token: &Token, text: &str) -> bool {
     matches!(token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text))
 }
 
-/// Whether an expression or a table may end with this token. If not, a word after it is a name and no keyword.
+/// Returns whether an expression or a table may end with this token. If not, the next word is a name rather than a keyword.
 fn ends_operand(token: &Token) -> bool {
     use Keyword as K;
     match token {
@@ -192,7 +195,7 @@ fn ends_operand(token: &Token) -> bool {
     }
 }
 
-/// Whether a token begins a clause that follows the select list and `FROM`, or another operand of a set operation.
+/// Returns whether a token begins a clause that follows the select list and `FROM`, or another operand of a set operation.
 pub(crate) fn begins_clause(previous: &Token, token: &Token) -> bool {
     use Keyword as K;
     // `ALL` ends `GROUP BY ALL`. After `*`, `EXCEPT` belongs to the wildcard.
@@ -214,14 +217,15 @@ pub(crate) fn begins_clause(previous: &Token, token: &Token) -> bool {
     }
 }
 
-/// Whether the tokens are those of a query, which may be in parentheses.
+/// Returns whether the tokens begin a query, possibly after opening parentheses.
 fn begins_query<'a>(tokens: impl Iterator<Item = &'a Token>) -> bool {
     use Keyword as K;
     let first = tokens.take(MAX_LEVELS).find(|token| **token != Token::LParen);
     first.is_some_and(|first| matches!(keyword(first), K::SELECT | K::FROM | K::WITH | K::VALUES | K::TABLE))
 }
 
-/// The tokens of a short text: keywords, digits, punctuation and quoted names, apart from each other.
+/// Converts a space-separated SQL fragment into tokens located at `span`. The fragment may contain keywords, quoted names,
+/// parentheses, commas, `*` and `1`.
 fn spelled(text: &str, span: Span) -> impl Iterator<Item = TokenWithSpan> {
     text.split(' ').map(move |word| {
         let token = match word {
@@ -237,7 +241,7 @@ fn spelled(text: &str, span: Span) -> impl Iterator<Item = TokenWithSpan> {
     })
 }
 
-/// The tokens that are still to be read, without whitespace and comments.
+/// Iterates over the tokens of `rest`, skipping whitespace and comments.
 fn ahead(rest: &[TokenWithSpan]) -> impl Iterator<Item = &Token> {
     rest.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_)))
 }

@@ -1,4 +1,4 @@
-//! `x IN list` and `FILTER (condition)`, where the parser expects a parenthesis and `WHERE`.
+//! Rewrites `x IN list` and `FILTER (condition)`. The parser requires a parenthesis after `IN`, and `WHERE` within `FILTER`.
 
 use datafusion::sql::sqlparser::keywords::Keyword as K;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -10,16 +10,16 @@ pub const IN_LIST: &str = "IN";
 /// The custom binary operator that `x NOT IN list` is parsed as.
 pub const NOT_IN_LIST: &str = "NOT IN";
 
-/// After the parentheses that follow these words, `filter (a)` is the alias of a table.
+/// Words that introduce a table. In `unnest(…) filter (a)`, for example, `filter (a)` is a table alias and not a `FILTER` clause.
 const BEFORE_TABLES: [&str; 6] = ["lateral", "unnest", "range", "generate_series", "read_parquet", "parquet_scan"];
 
 pub(super) fn standard_operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    // The `IN` of `SHOW COLUMNS IN t` is no operator.
+    // The `IN` of `SHOW COLUMNS IN t` is not an operator.
     if ahead(&tokens).next().is_some_and(|first| keyword(first) == K::SHOW) {
         return tokens;
     }
     let mut copy: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
-    // The token before each open parenthesis, and the one before the pair that was closed last.
+    // `openers` holds the token before each open parenthesis. `closed` is the token before the pair that was closed last.
     let mut openers = Vec::new();
     let mut closed = Token::EOF;
     let mut rest = tokens.into_iter();

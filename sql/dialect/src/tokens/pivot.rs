@@ -16,16 +16,16 @@ use super::{ahead, begins_clause, begins_query, is_word, keyword, spelled};
 
 pub(crate) const PIVOT_MARKER: &str = "flightcache.pivot";
 pub(crate) const UNPIVOT_MARKER: &str = "flightcache.unpivot";
-/// Each one moves the tokens after it.
+/// Maximum number of `PIVOT` and `UNPIVOT` clauses in a statement. Rewriting each one moves all the tokens after it.
 const MAX_PIVOTS: usize = 100;
-/// The text of an aggregate, which names its columns, is cut after so many characters.
+/// Maximum number of characters of an aggregate's SQL text that are used in the names of pivoted columns.
 const MAX_TEXT_CHARS: usize = 200;
 
 type Tokens<'a> = &'a [TokenWithSpan];
 
 pub(super) fn standard_pivots(tokens: &mut Vec<TokenWithSpan>) -> Result<()> {
     let mut count = 0;
-    // Going backwards rewrites inner ones first, and never meets the output.
+    // Iterating backwards rewrites inner pivots first, and never revisits rewritten tokens.
     for at in (0..tokens.len()).rev() {
         if !is_pivot(&tokens[at].token) {
             continue;
@@ -50,7 +50,8 @@ fn is_pivot(token: &Token) -> bool {
     matches!(keyword(token), K::PIVOT | K::UNPIVOT)
 }
 
-/// The position of the first token outside brackets that `is_end` accepts after the one before it, or of the closing bracket.
+/// Returns the index of the first token outside brackets for which `is_end(previous, token)` is true. The search also stops at an
+/// unmatched closing bracket, a semicolon or the end of `tokens`.
 fn find(tokens: Tokens<'_>, is_end: impl Fn(&Token, &Token) -> bool) -> usize {
     let mut depth = 0;
     let mut previous = &Token::EOF;
@@ -68,7 +69,7 @@ fn find(tokens: Tokens<'_>, is_end: impl Fn(&Token, &Token) -> bool) -> usize {
     tokens.len()
 }
 
-/// The tokens before and after one of some words. Without any, all tokens are before it.
+/// Splits `tokens` at the first of `words` outside brackets, and drops that word. If there is none, the second part is empty.
 fn cut<'a>(tokens: Tokens<'a>, words: &[&str]) -> (Tokens<'a>, Tokens<'a>) {
     let at = find(tokens, |previous, token| {
         keyword(previous) != K::WITHIN
@@ -77,7 +78,7 @@ fn cut<'a>(tokens: Tokens<'a>, words: &[&str]) -> (Tokens<'a>, Tokens<'a>) {
     (&tokens[..at], tokens.get(at + 1..).unwrap_or_default())
 }
 
-/// The tokens after a first one that must be there.
+/// Returns the tokens after the first non-whitespace token, or `None` if that token does not satisfy `is_first`.
 fn after(tokens: Tokens<'_>, is_first: impl Fn(&Token) -> bool) -> Option<Tokens<'_>> {
     let at = tokens.iter().position(|token| !matches!(token.token, Token::Whitespace(_)))?;
     is_first(&tokens[at].token).then(|| &tokens[at + 1..])
@@ -87,7 +88,7 @@ fn after_word<'a>(tokens: Tokens<'a>, word: &str) -> Option<Tokens<'a>> {
     after(tokens, |first| is_word(first, word))
 }
 
-/// The tokens within a leading pair of parentheses, and those after it.
+/// Returns the tokens within a leading pair of parentheses, and those after it.
 fn parenthesized(tokens: Tokens<'_>) -> Option<(Tokens<'_>, Tokens<'_>)> {
     let rest = after(tokens, |first| *first == Token::LParen)?;
     let (within, rest) = rest.split_at(find(rest, |_, _| false));
@@ -105,7 +106,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Reads `[INCLUDE NULLS] (… FOR …)`, and returns its length. `None` if the tokens are something else.
+    /// Rewrites the form of `PIVOT` or `UNPIVOT` that follows a table: `[INCLUDE NULLS] (… FOR …)`. Returns the number of tokens
+    /// consumed, or `None` if they do not have this form.
     fn after_table(&mut self, tokens: Tokens<'_>) -> Option<Result<usize>> {
         let nulls = |word| after_word(after_word(tokens, word)?, "nulls");
         let (body, rest) = parenthesized(nulls("include").or_else(|| nulls("exclude")).unwrap_or(tokens))?;
@@ -121,14 +123,15 @@ impl Writer {
         Some(written.map(|()| tokens.len() - rest.len()))
     }
 
-    /// Reads `table ON … [USING … | INTO …] [GROUP BY …]`, and returns its length. `None` if the tokens are something else.
+    /// Rewrites the statement form of `PIVOT` or `UNPIVOT`: `table ON … [USING … | INTO …] [GROUP BY …]`. Returns the number of
+    /// tokens consumed, or `None` if they do not have this form.
     fn statement(&mut self, tokens: Tokens<'_>) -> Option<Result<usize>> {
         let on = find(tokens, |_, token| {
             *token == Token::Comma || is_pivot(token) || matches!(keyword(token), K::ON | K::JOIN | K::FROM | K::SELECT)
         });
         let (table, rest) = tokens.split_at(on);
         let body = after_word(rest, "on").filter(|_| !is_empty(table))?;
-        // In `JOIN t AS pivot (a, b) ON`, the word is an alias.
+        // In `JOIN t AS pivot (a, b) ON`, `pivot` is an alias.
         if parenthesized(table).is_some_and(|(within, _)| !begins_query(ahead(within))) {
             return None;
         }

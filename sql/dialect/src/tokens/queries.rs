@@ -1,4 +1,4 @@
-//! Queries that do not begin with `SELECT`, and clauses in other places than the parser expects.
+//! Rewrites queries that do not begin with `SELECT`, and moves clauses to where the parser expects them.
 //!
 //! Tokens are copied one by one. Each open parenthesis has a [`Level`], which notes where the clauses of its query begin in the copy. When a
 //! clause ends, its tokens are moved into place.
@@ -27,24 +27,26 @@ enum Position {
     Other,
 }
 
-/// A statement, or what is within a pair of parentheses. Numbers are positions in the copy.
+/// The rewriter's state for one nesting level: a statement, or the content of a pair of parentheses. Indexes refer to the output
+/// tokens.
 #[derive(Default)]
 struct Level {
     position: Position,
-    /// Only a table or a query can be here, and no expression.
+    /// Whether this level can hold only a table or a query, and not an expression.
     holds_table: bool,
-    /// Of a query that begins with `FROM`: that word, and its `SELECT`.
+    /// The index of `FROM`, if the query begins with it. `late_select` is the index of the `SELECT` that follows in such a query.
     leading_from: Option<usize>,
     late_select: Option<usize>,
-    /// Where `FROM` ends.
+    /// The index in the output tokens at which the `FROM` clause ends.
     from_end: Option<usize>,
-    /// The word `SUMMARIZE`, if the level began with it.
+    /// The location of the `SUMMARIZE` keyword, if this nesting level began with it.
     summarize: Option<Span>,
-    /// The parentheses that come next, or are open within this level, follow `AS MATERIALIZED`.
+    /// Whether `AS MATERIALIZED` has been read, and the parenthesized query after it has not ended yet.
     is_materialized: bool,
-    /// Where the level begins, if it does so with a parenthesis. The parser takes that for an expression.
+    /// The index of this level's first token, if it is a parenthesis. The parser would read it as the start of an expression,
+    /// even if it starts a query.
     leading_parenthesis: Option<usize>,
-    /// The count of `FETCH` is being read, and is no literal.
+    /// Whether the current tokens belong to a `FETCH` count that is not a literal.
     is_in_count: bool,
 }
 
@@ -87,7 +89,7 @@ impl Copier {
         match &token.token {
             Token::LParen => {
                 let opener = keyword(&self.previous);
-                // `trim(FROM s)` is no query.
+                // The `FROM` in `trim(FROM s)` does not begin a query.
                 let position = if opener == K::TRIM { Position::Other } else { Position::Start };
                 let holds_table = matches!(opener, K::FROM | K::JOIN | K::AS);
                 if self.level.position == Position::Start {
@@ -245,25 +247,26 @@ impl Copier {
         Ok(())
     }
 
-    /// Whether a clause belongs to the call whose arguments begin at `start`, as in `list((SELECT 1) ORDER BY a)`.
+    /// Returns whether a clause belongs to the call whose arguments begin at `start`, as in `list((SELECT 1) ORDER BY a)`.
     fn is_argument(&self, start: usize, clause: K) -> bool {
         let before = self.copy[..start].iter().rev().filter(|token| !matches!(token.token, Token::Whitespace(_))).nth(1);
         !matches!(clause, K::UNION | K::INTERSECT | K::EXCEPT)
             && before.is_some_and(|before| ends_operand(&before.token) && !matches!(keyword(&before.token), K::ANY | K::SOME))
     }
 
-    /// Shows the parser that a query begins at this position of the copy.
+    /// Inserts a dummy `WITH` clause at index `at` of the output, so that the parser recognizes a query there.
     fn mark_query(&mut self, at: usize) {
         let span = self.copy.last().map_or(Span::empty(), |token| token.span);
         self.copy.splice(at..at, spelled(&format!("WITH \"{QUERY_ALIAS}\" AS ( SELECT 1 )"), span));
     }
 
-    /// Takes so many tokens other than whitespace from those to be read.
+    /// Consumes and returns the next `length` input tokens, not counting whitespace.
     fn skip(&mut self, length: usize) -> Vec<TokenWithSpan> {
         self.rest.by_ref().filter(|token| !matches!(token.token, Token::Whitespace(_))).take(length).collect()
     }
 
-    /// Notes that the select list and `FROM` have ended, and puts them in that order. Returns where `FROM` ends.
+    /// Ends the `FROM` clause, and returns the output index of its end. If the query began with `FROM`, the select list is moved
+    /// in front of it, or `SELECT *` is inserted.
     fn end_from(&mut self) -> usize {
         match (self.level.leading_from.take(), self.level.late_select.take()) {
             (Some(from), Some(select)) => self.copy[from..].rotate_left(select - from),
@@ -284,21 +287,23 @@ impl Copier {
     }
 }
 
-/// Whether the count after `FETCH` is in parentheses or a cast. The `PostgreSQL` port writes its parameters so.
+/// Returns whether the count after `FETCH` is parenthesized or is a cast. The `PostgreSQL` port writes parameters in these forms.
 fn has_computed_count(rest: &[TokenWithSpan]) -> bool {
     let [first, count, next] = ahead(rest).take(3).collect::<Vec<_>>()[..] else { return false };
     matches!(keyword(first), K::FIRST | K::NEXT)
         && (*count == Token::LParen || keyword(count) == K::CAST || *next == Token::DoubleColon)
 }
 
-/// How many words such as `ALL` and `BY NAME` follow a set operator. `None` if no query follows them: the word is no set operator.
+/// Counts the words such as `ALL` and `BY NAME` after a set operator. Returns `None` if no query follows them, in which case the
+/// preceding word was not a set operator.
 fn quantifier_length(rest: &[TokenWithSpan]) -> Option<usize> {
     let is_quantifier = |token: &&Token| matches!(keyword(token), K::ALL | K::DISTINCT | K::BY | K::NAME);
     let length = ahead(rest).take(3).take_while(is_quantifier).count();
     begins_query(ahead(rest).skip(length)).then_some(length)
 }
 
-/// How many words of `[NOT] MATERIALIZED` follow `AS`. `None` if no query follows them: `materialized` is an alias.
+/// Counts the words of `[NOT] MATERIALIZED` after `AS`. Returns `None` if they are absent, or if no query follows, in which case
+/// `materialized` is an alias.
 fn materialized_length(rest: &[TokenWithSpan]) -> Option<usize> {
     let length = 1 + usize::from(keyword(ahead(rest).next()?) == K::NOT);
     let mut tokens = ahead(rest).skip(length - 1);

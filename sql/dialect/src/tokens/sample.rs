@@ -1,4 +1,4 @@
-//! `DuckDB`'s ways to say how much is sampled: `10%`, `10 ROWS`, `reservoir(10)`, `10 PERCENT (bernoulli)`.
+//! Parses `DuckDB`'s notations for a sample size: `10%`, `10 ROWS`, `reservoir(10)`, `10 PERCENT (bernoulli)`.
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
@@ -6,8 +6,8 @@ use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 use super::{ahead, is_word, spelled};
 use crate::refuse;
 
-/// Reads what follows `TABLESAMPLE` or `USING SAMPLE`. Returns it as `TABLESAMPLE (n PERCENT|ROWS)`, and how many tokens other than whitespace
-/// it had. `None` for other forms, which are left to the parser.
+/// Parses the sample size after `TABLESAMPLE` or `USING SAMPLE`. Returns the tokens of `TABLESAMPLE (n PERCENT|ROWS)` and the
+/// number of non-whitespace tokens that they replace. Returns `None` for other forms, which are left to the parser.
 pub(super) fn standard_sample(rest: &[TokenWithSpan], span: Span) -> Result<Option<(Vec<TokenWithSpan>, usize)>> {
     let is_method = |token: &Token| ["reservoir", "bernoulli", "system"].iter().any(|method| is_word(token, method));
     let tokens: Vec<&Token> = ahead(rest).take(12).collect();

@@ -7,10 +7,10 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 type Visited = Result<TreeNodeRecursion>;
 type Rewritten<T> = Result<Transformed<T>>;
 
-/// Calls a method of `DataFusion` through a function that is not generic.
+/// Calls a generic traversal method of `DataFusion` through a non-generic function, so that the method is compiled only once.
 macro_rules! compile_once {
     ($method:ident $(<$life:lifetime>)? ($this:ident: $node:ty, $f:ident: $item:ty => $step:ty) -> $result:ty) => {{
-        // Inlined into another crate, the function would compile the walk again there.
+        // If the function were inlined into another crate, the traversal would be compiled again there.
         #[inline(never)]
         fn walk$(<$life>)?(node: $node, f: &mut dyn FnMut($item) -> $step) -> $result {
             node.$method(f)
@@ -19,7 +19,7 @@ macro_rules! compile_once {
     }};
 }
 
-/// The walks of an [`Expr`]. Each does what `DataFusion`'s method without the suffix `_dyn` does.
+/// Traversals of an [`Expr`] that are compiled only once. Each behaves like `DataFusion`'s method without the suffix `_dyn`.
 pub trait ExprWalks: Sized {
     fn apply_dyn<'n>(&'n self, f: impl FnMut(&'n Expr) -> Visited) -> Visited;
     fn apply_children_dyn<'n>(&'n self, f: impl FnMut(&'n Expr) -> Visited) -> Visited;
@@ -45,7 +45,8 @@ impl ExprWalks for Expr {
     }
 }
 
-/// The walks of a [`LogicalPlan`]. Each does what `DataFusion`'s method without the suffix `_dyn` does.
+/// Traversals of a [`LogicalPlan`] that are compiled only once. Each behaves like `DataFusion`'s method without the suffix
+/// `_dyn`.
 pub trait PlanWalks: Sized {
     fn apply_dyn<'n>(&'n self, f: impl FnMut(&'n LogicalPlan) -> Visited) -> Visited;
     fn apply_expressions_dyn(&self, f: impl FnMut(&Expr) -> Visited) -> Visited;

@@ -7,18 +7,18 @@ use datafusion::sql::sqlparser::ast::{
     Statement, TableFactor, ValueWithSpan, Visit, VisitMut, Visitor, VisitorMut,
 };
 
-/// A node at which a walk can start. To start at another type, add it to the list in this file.
+/// A syntax tree node at which a traversal can start. To support another type, add it to `syntax_nodes!` in this file.
 pub trait SyntaxNode {
-    /// [`visit`] for a visitor that stops without a value.
+    /// Traverses the node like [`visit`], with a visitor whose `Break` carries no value.
     fn walk(&self, visitor: &mut dyn Visitor<Break = ()>) -> ControlFlow<()>;
 
-    /// [`visit_mut`] for a visitor that stops without a value.
+    /// Traverses the node like [`visit_mut`], with a visitor whose `Break` carries no value.
     fn walk_mut(&mut self, visitor: &mut dyn VisitorMut<Break = ()>) -> ControlFlow<()>;
 }
 
 macro_rules! syntax_nodes {
     ($($node:ty),*) => {$(
-        // Inlined into another crate, a method would compile the walk again there.
+        // If these methods were inlined into another crate, the traversal would be compiled again there.
         impl SyntaxNode for $node {
             #[inline(never)]
             fn walk(&self, visitor: &mut dyn Visitor<Break = ()>) -> ControlFlow<()> {
@@ -79,14 +79,14 @@ impl<T: SyntaxNode> SyntaxNode for Vec<T> {
     }
 }
 
-/// Replaces [`Visit::visit`].
+/// Traverses `node` like [`Visit::visit`], without compiling the traversal again for each visitor type.
 pub fn visit<V: Visitor>(node: &impl SyntaxNode, visitor: &mut V) -> ControlFlow<V::Break> {
     let mut adapter = Adapter { visitor, stopped_with: None };
     let _ = node.walk(&mut adapter);
     adapter.stopped_with.map_or(ControlFlow::Continue(()), ControlFlow::Break)
 }
 
-/// Replaces [`VisitMut::visit`].
+/// Traverses `node` like [`VisitMut::visit`], without compiling the traversal again for each visitor type.
 pub fn visit_mut<V: VisitorMut>(node: &mut impl SyntaxNode, visitor: &mut V) -> ControlFlow<V::Break> {
     let mut adapter = Adapter { visitor, stopped_with: None };
     let _ = node.walk_mut(&mut adapter);
@@ -138,9 +138,10 @@ pub fn visit_relations<B>(node: &impl SyntaxNode, mut f: impl FnMut(&ObjectName)
     visit(node, &mut Relations(&mut f))
 }
 
-/// Forwards to a visitor, and keeps the value that it stops with.
+/// Forwards calls to a visitor, and stores the `Break` value with which the visitor stops.
 ///
-/// A walk has two of these. One gives any visitor the `Break` of the trait object. The other makes the trait object a sized visitor.
+/// Each traversal uses two adapters. The first converts the visitor's `Break` type to `()`, as the trait object requires. The
+/// second wraps the trait object, because `sqlparser` needs a sized visitor.
 struct Adapter<'a, V: ?Sized, B> {
     visitor: &'a mut V,
     stopped_with: Option<B>,
@@ -148,7 +149,7 @@ struct Adapter<'a, V: ?Sized, B> {
 
 macro_rules! forward_visits {
     ($($pre:ident, $post:ident: $node:ty;)*) => {
-        // A method that a new parser adds must be forwarded too.
+        // The lint fails if a new version of `sqlparser` adds a method that is not forwarded.
         #[deny(clippy::missing_trait_methods)]
         impl<V: Visitor + ?Sized> Visitor for Adapter<'_, V, V::Break> {
             type Break = ();
