@@ -9,7 +9,8 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use crate::{schema, to_datafusion};
 
-/// Checks a plan that is not optimised yet. A subquery may pass such a column on, as `SELECT *` does, if nothing reads it from there.
+/// Fails if an unoptimised plan uses a column whose files have no common type. A subquery may pass such a column through, as
+/// `SELECT *` does, as long as the outer query does not read it.
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
     let mut has_conflict = false;
     plan.apply_with_subqueries_dyn(|node| {

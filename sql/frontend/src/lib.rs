@@ -1,4 +1,4 @@
-//! From a statement's tokens to its first plan. This crate knows no table of the cache.
+//! Turns a statement's tokens into its initial logical plan. This crate does not depend on the cache's tables.
 //!
 //! ```text
 //!  tokens --time_travel/, with flightcache_dialect--> syntax tree --identifiers/: planned until its names are found--> plan

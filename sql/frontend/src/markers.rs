@@ -1,4 +1,4 @@
-//! Functions that return a value equal to their argument. The corrections of `DataFusion` put them around expressions.
+//! Marker functions, which return a value equal to their argument. Our fixes for `DataFusion` wrap expressions in them.
 //!
 //! A marked expression has the name of its operand. Predicates and aggregations carry no markers, so servers of any version read them.
 
@@ -18,33 +18,36 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_piece::{canonical_float, children};
 
-/// Places of a quotient, at least. With more, the product of two quotients would have little room for whole digits.
+/// Minimum scale of a decimal quotient. With a larger scale, the product of two quotients would have little room for integer
+/// digits.
 pub const QUOTIENT_PLACES: i8 = 12;
-/// Arrow's quotient has so many more places than its dividend.
+/// Number of decimal places that Arrow's division adds to the scale of the dividend.
 #[doc(hidden)]
 pub const ADDED_PLACES: i8 = 4;
 
-/// The function behind which a physical plan hides a column's order and constancy. It returns its first argument.
+/// The name of a function that returns its first argument. A physical plan wraps a column in it, so that the optimizer does not
+/// treat the column as sorted or constant.
 pub const HIDDEN_COLUMN: &str = "_opaque";
 
-/// The column behind [`HIDDEN_COLUMN`], or else the expression itself. For rules that run after all sorts are planned.
+/// Unwraps a call of [`HIDDEN_COLUMN`], and returns any other expression unchanged. Use it only in rules that run after all sorts
+/// are planned.
 #[doc(hidden)]
 pub fn unhidden(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
     let call = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == HIDDEN_COLUMN);
     call.and_then(|call| call.args().first().cloned()).unwrap_or(expr)
 }
 
-/// What a marked expression is kept from, or turned into.
+/// An internal function that wraps an expression, either to hide it from an optimization or to normalize its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Marker {
-    /// Statistics, sort orders and the simplifier do not see through it.
+    /// Hides the operand from statistics, sort order analysis and the simplifier.
     Opaque,
-    /// A float with one zero and one NaN. That NaN is positive, so Arrow sorts it after all numbers.
-    /// Floats within a list or a struct are changed likewise.
-    /// Or an interval whose hours make no day, and whose days make no month of 30.
+    /// Normalizes a value for comparison. For floats, also within lists and structs, -0.0 becomes 0.0, and every NaN becomes the
+    /// same positive NaN, which Arrow sorts after all numbers. For intervals, 24 hours carry into a day, and 30 days into a
+    /// month.
     Canonical,
-    /// An integer or a decimal with so many places that Arrow gives its quotient 12.
+    /// Increases the scale of an integer or decimal dividend, so that Arrow gives the quotient 12 decimal places.
     Dividend,
     /// Hides an expression, and whether it can be NULL, for one run of the simplifier.
     Shield,
@@ -53,10 +56,10 @@ pub enum Marker {
 }
 
 impl Marker {
-    /// In the order of their declaration.
+    /// All markers, in the order of their declaration.
     const ALL: [Self; 5] = [Self::Opaque, Self::Canonical, Self::Dividend, Self::Shield, Self::ConstantShield];
 
-    /// Lists of functions leave out names that begin with an underscore.
+    /// Returns the name of the marker's function. The leading underscore hides it from function listings.
     fn name(self) -> &'static str {
         match self {
             Self::Opaque => "_unordered",
@@ -67,12 +70,12 @@ impl Marker {
         }
     }
 
-    /// Whether a name is that of a marker's function.
+    /// Returns whether a name is that of a marker's function.
     pub fn is_function(name: &str) -> bool {
         Self::ALL.iter().any(|marker| marker.name() == name)
     }
 
-    /// Its function, which a session needs in order to read a plan from another node.
+    /// Returns the marker's scalar function. A session must register it to decode plans from other nodes.
     pub fn function(self) -> Arc<ScalarUDF> {
         static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
             Marker::ALL.map(|marker| {
@@ -83,12 +86,12 @@ impl Marker {
         Arc::clone(&FUNCTIONS[self as usize])
     }
 
-    /// Puts it around an expression.
+    /// Wraps `expr` in this marker.
     pub fn put(self, expr: &mut Expr) {
         *expr = Expr::ScalarFunction(ScalarFunction::new_udf(self.function(), vec![std::mem::take(expr)]));
     }
 
-    /// Removes it from an expression that has it outermost. Returns whether it did.
+    /// Unwraps `expr` if its outermost node is this marker. Returns whether it did.
     pub fn remove(self, expr: &mut Expr) -> bool {
         let is_marked = Self::of(expr).is_some_and(|(marker, _)| marker == self);
         if is_marked && let Expr::ScalarFunction(call) = expr {
@@ -97,13 +100,13 @@ impl Marker {
         is_marked
     }
 
-    /// The outermost marker of an expression, and its operand.
+    /// Returns the marker and its operand, if the outermost node of `expr` is a marker.
     pub fn of(expr: &Expr) -> Option<(Self, &Expr)> {
         let Expr::ScalarFunction(call) = expr else { return None };
         Self::of_function(&call.func).zip(call.args.first())
     }
 
-    /// Like [`Marker::of`], for a physical expression.
+    /// Returns the outermost marker of a physical expression and its operand, like [`Marker::of`].
     pub fn of_physical(expr: &Arc<dyn PhysicalExpr>) -> Option<(Self, &Arc<dyn PhysicalExpr>)> {
         let call = expr.downcast_ref::<ScalarFunctionExpr>()?;
         Self::of_function(call.fun()).zip(call.args().first())
@@ -184,21 +187,22 @@ fn canonical(array: ArrayRef) -> ArrayRef {
                 if has_floats(own.data_type()) { canonical(make_array(own.clone())).to_data() } else { own.clone() }
             };
             let children = data.child_data().iter().map(child).collect();
-            // The children keep their types and lengths.
+            // Building cannot fail, because the child arrays keep their types and lengths.
             data.into_builder().child_data(children).build().map_or(array, make_array)
         }
         _ => array,
     }
 }
 
-/// Whether [`Marker::Canonical`] changes floats in values of a type, at any depth.
+/// Returns whether [`Marker::Canonical`] changes floats in values of a type, at any depth.
 #[doc(hidden)]
 pub fn has_floats(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Float32 | DataType::Float64)
         || children(data_type).iter().any(|child| has_floats(child.data_type()))
 }
 
-/// All parts get the sign of the whole, so that Arrow's order by months, days and nanoseconds is the order by length.
+/// Normalizes an interval, with 24-hour days and 30-day months, so that all its parts have the same sign. Arrow's ordering by
+/// months, days and nanoseconds then equals the ordering by length.
 fn justified(interval: IntervalMonthDayNano) -> IntervalMonthDayNano {
     const DAY_NS: i128 = 86_400_000_000_000;
     let length_ns = (i128::from(interval.months) * 30 + i128::from(interval.days)) * DAY_NS + i128::from(interval.nanoseconds);
@@ -207,7 +211,7 @@ fn justified(interval: IntervalMonthDayNano) -> IntervalMonthDayNano {
     IntervalMonthDayNano::new(months as i32, (days - months * 30) as i32, (length_ns % DAY_NS) as i64)
 }
 
-/// Copies the array only if the bits of a value change.
+/// Applies `map` to each value. The array is copied only if the bits of some value change.
 fn mapped<T: ArrowPrimitiveType>(array: ArrayRef, map: impl Fn(T::Native) -> T::Native) -> ArrayRef {
     let floats = array.as_primitive::<T>();
     // Without an early exit, the loop is vectorised.

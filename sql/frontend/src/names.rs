@@ -1,4 +1,4 @@
-//! Names of an answer's columns as people write them: `avg(fare)`, where `DataFusion` says `avg(s3://lake/trips/.fare)`.
+//! Shortens the names of result columns to what users write: `avg(fare)` instead of `DataFusion`'s `avg(s3://lake/trips/.fare)`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -10,19 +10,20 @@ use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
 use flightcache_dialect::repeated_name;
 use flightcache_dialect::walk::PlanWalks as _;
 
-/// The schema of a plan's answer, whose names leave out tables where that is clear: names that were given stay, and those that would no
-/// longer differ. Columns that were asked for under one name have it again.
+/// Returns a plan's result schema, with table qualifiers removed from generated column names. Aliases are kept, and nothing is
+/// shortened if two names would become equal. Columns that were renamed as duplicates get their original name back.
 pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
     let schema = plan.schema().as_arrow();
     let tables = tables(plan);
-    // `DataFusion` gives names as well, to `mean(fare)` for one. Nobody else puts a URL into them.
+    // `DataFusion` also generates aliases, for example for `mean(fare)`. Only generated aliases contain URLs, so URLs are removed
+    // from aliases too.
     let urls: Vec<String> = tables.iter().filter(|table| table.contains("://")).cloned().collect();
     let positions: HashMap<&str, usize> = schema.fields().iter().map(|field| field.name().as_str()).zip(0..).collect();
     let short = |(at, field): (usize, &Arc<Field>)| {
         if !field.name().contains('.') {
             return field.name().clone();
         }
-        // A repeated name always has an alias. Whether it was given shows at the column that kept the name.
+        // A renamed duplicate always has an alias. The column that kept the name shows whether the user chose that name.
         let original = repeated_name(field.name()).map_or(Some(at), |name| positions.get(name).copied());
         without_tables(field.name(), if original.is_some_and(|at| is_given(plan, at)) { &urls } else { &tables })
     };
@@ -38,7 +39,7 @@ pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), schema.metadata().clone()))
 }
 
-/// What tables are called in a plan, the longest first.
+/// Returns the qualifiers of a plan's tables and subqueries, such as `t.`, longest first.
 fn tables(plan: &LogicalPlan) -> Vec<String> {
     let mut tables = Vec::new();
     let seen = plan.apply_with_subqueries_dyn(|node| {
@@ -49,14 +50,14 @@ fn tables(plan: &LogicalPlan) -> Vec<String> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    // Nothing above fails.
+    // The closure above never returns an error.
     drop(seen);
     tables.sort_by_key(|table| std::cmp::Reverse(table.len()));
     tables.dedup();
     tables
 }
 
-/// Whether a column was named in the statement.
+/// Returns whether the output column at index `column` has an explicit name, rather than one generated from an expression.
 fn is_given(plan: &LogicalPlan, column: usize) -> bool {
     match plan {
         LogicalPlan::Projection(projection) => match before_narrowing(&projection.expr[column], projection.input.schema()) {
@@ -73,7 +74,7 @@ fn is_given(plan: &LogicalPlan, column: usize) -> bool {
         | LogicalPlan::SubqueryAlias(_)
         | LogicalPlan::Union(_)
         | LogicalPlan::Distinct(Distinct::All(_)) => is_given(plan.inputs()[0], column),
-        // The join that a subquery has become.
+        // Look through a join that replaced a subquery.
         LogicalPlan::Join(join) if column < join.left.schema().fields().len() && is_subquery(&join.right) => {
             is_given(&join.left, column)
         }
@@ -82,7 +83,7 @@ fn is_given(plan: &LogicalPlan, column: usize) -> bool {
     }
 }
 
-/// Looks through the cast with which `literals/operands/` returns a column of 256 bits as a double, under the same name.
+/// Strips the cast from `Decimal256` to a double that `literals/operands/` adds to a result column without changing its name.
 fn before_narrowing<'a>(expr: &'a Expr, input: &DFSchema) -> &'a Expr {
     let value = if let Expr::Alias(alias) = expr { &alias.expr } else { expr };
     let Expr::Cast(cast) = value else { return expr };
@@ -151,7 +152,7 @@ mod tests {
             ("WITH a AS (SELECT max(fare) FROM 's3://lake/a.parquet') SELECT * FROM a", vec!["max(fare)"]),
             ("SELECT mean(fare) FROM 's3://lake/a.parquet'", vec!["mean(fare)"]),
             ("SELECT (SELECT avg(fare) FROM 's3://lake/a.parquet')", vec!["avg(fare)"]),
-            // They would be the same.
+            // The qualifiers stay, because the names would be equal without them.
             ("SELECT min(t.fare), min(a.fare) FROM t, 's3://lake/a.parquet' a", vec!["min(t.fare)", "min(a.fare)"]),
         ] {
             let plan = session.state().create_logical_plan(&statement.replace('\'', "\"")).await.unwrap();

@@ -1,5 +1,5 @@
-//! `unnest` of a struct that may be NULL, as accesses to its fields. `DataFusion` returns what a NULL struct happens to hold,
-//! which may be the values of another row.
+//! Rewrites `unnest` of a nullable struct as accesses to its fields. For a NULL struct, `DataFusion` returns whatever the child
+//! arrays hold, which may be the values of another row.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, ScalarUDF, Union, Unnest, lit};
 use flightcache_dialect::walk::PlanWalks as _;
 
-/// Rewrites a statement's plan before its schema is told to anyone, as required fields become nullable columns.
+/// Replaces `unnest` of nullable structs with field accesses. Call it before the plan's schema is reported, because non-nullable
+/// fields become nullable columns.
 pub(crate) fn unnest_by_access(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let is_affected = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::Unnest(node)

@@ -1,4 +1,4 @@
-//! Schemas as Arrow IPC messages' metadata, and what tables say in their metadata.
+//! Serializes schemas as Arrow IPC messages, and defines the metadata that tables store in their schemas.
 
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteOptions};
@@ -16,26 +16,29 @@ pub const VARIANT: &str = "arrow.parquet.variant";
 
 /// The key of a schema's metadata that holds its [`SnapshotHeader`], as JSON.
 const SNAPSHOT: &str = "flightcache.snapshot";
-/// The key of a field's metadata that says why the column has no type.
+/// The field metadata key that holds the error message for a column whose files have no common type.
 const CONFLICT: &str = "flightcache.conflict";
-/// The key of a field's metadata that marks its conflict as one of a type that is not supported.
+/// The field metadata key that marks a column as unreadable because its type is unsupported, rather than because its files
+/// disagree.
 const UNSUPPORTED: &str = "flightcache.unsupported";
-/// Wider values are refused: each row of a batch takes as much, even if it is NULL.
+/// Maximum size of a fixed-width value. Larger types are rejected, because every row takes that much memory, even if it is NULL.
 const MAX_FIXED_BYTES: u64 = 2 << 20;
 
-/// The state of a table that a schema is of.
+/// Identifies the table snapshot that a schema belongs to.
 ///
-/// It travels in the schema's metadata. Clients copy a table's schema into their tickets as it is, so those of any release carry it.
+/// The header is stored in the schema's metadata. Clients copy a table's schema into their tickets unchanged, so clients of any
+/// release pass it on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotHeader {
-    /// Differs between two states of a table.
+    /// The snapshot's identifier, which differs between any two states of a table.
     pub id: u64,
     /// The names of the partition columns.
     pub partitions: Vec<String>,
-    /// A user declared the types.
+    /// Whether the column types were declared, by a user or by the table's metadata, rather than inferred from the files.
     pub is_declared: bool,
-    /// Of an Iceberg or Delta table: the text by which any node opens this very state, with its deleted rows and column mappings.
+    /// For an Iceberg or Delta table, a reference with which any node can open exactly this snapshot, including its deletes and
+    /// column mappings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pinned: Option<String>,
 }
@@ -46,15 +49,15 @@ pub fn write(schema: &Schema) -> Vec<u8> {
     IpcDataGenerator::default().schema_to_bytes_with_dictionary_tracker(schema, &mut tracker, &options).ipc_message
 }
 
-/// The schema of a message from anywhere.
+/// Decodes a schema from an untrusted Arrow IPC message.
 pub fn read(message: &[u8]) -> Result<Schema, String> {
     let message = arrow::ipc::root_as_message(message).map_err(|e| format!("it cannot be read: {e}"))?;
     let schema = message.header_as_schema().ok_or("it is none")?;
-    // The converter trusts its input to name types it knows.
+    // Arrow's converter panics on a type that it does not know.
     std::panic::catch_unwind(|| arrow::ipc::convert::fb_to_schema(schema)).map_err(|_| "it has unknown types".to_owned())
 }
 
-/// Writes a table's schema with the state that it is of.
+/// Encodes a table's schema as an Arrow IPC message, with `header` in its metadata.
 pub fn write_with_header(header: &SnapshotHeader, schema: &Schema) -> Vec<u8> {
     let mut schema = schema.clone();
     schema.metadata.extend(serde_json::to_string(header).map(|header| (SNAPSHOT.to_owned(), header)));
@@ -68,13 +71,13 @@ pub fn read_with_header(message: &[u8]) -> Result<(SnapshotHeader, Schema), Stri
     Ok((header.map_err(|e| format!("its snapshot cannot be read: {e}"))?.unwrap_or_default(), schema))
 }
 
-/// The field of a column whose files have no common type. Its type is `Null`, which any expression takes, so that a statement that uses the
-/// column gets as far as this message.
+/// Builds the field for a column whose files have no common type. Its type is `Null`, which any expression accepts, so a
+/// statement that uses the column fails with `message` rather than with a type error.
 pub fn conflicting_field(name: &str, message: String) -> Field {
     Field::new(name, DataType::Null, true).with_metadata([(CONFLICT.to_owned(), message)].into())
 }
 
-/// The field of a column that is of a type that is not supported, or has one within it. It acts as a [`conflicting_field`].
+/// Builds the field for a column that has or contains an unsupported type. It behaves like a [`conflicting_field`].
 #[doc(hidden)]
 pub fn unsupported_field(name: &str, type_name: &str) -> Field {
     let message = format!("column {name:?} has values of the type {type_name}, which is not supported: leave the column out");
@@ -83,14 +86,15 @@ pub fn unsupported_field(name: &str, type_name: &str) -> Field {
     field
 }
 
-/// The error of reading a column whose files have no common type, or whose type is not supported; `None` for all other columns.
+/// Returns the error for reading a column whose files have no common type, or whose type is unsupported. Returns `None` for all
+/// other columns.
 pub fn conflict(field: &Field) -> Option<Error> {
     let message = field.metadata().get(CONFLICT).filter(|_| field.data_type().is_null())?;
     let kind = if field.metadata().contains_key(UNSUPPORTED) { ErrorKind::Unsupported } else { ErrorKind::InvalidRequest };
     Some(Error::new(kind, message.clone()))
 }
 
-/// Refuses types whose values are too wide to be sent, even if they are NULL.
+/// Fails if a column's fixed-width values are too large to send. Even a NULL takes the full width.
 pub fn check_widths(schema: &Schema) -> Result<(), Error> {
     match schema.fields().iter().find(|field| fixed_bytes(field.data_type()) > MAX_FIXED_BYTES) {
         None => Ok(()),
@@ -105,7 +109,8 @@ pub fn check_widths(schema: &Schema) -> Result<(), Error> {
     }
 }
 
-/// The least bytes that a value takes, which a NULL takes as well. For lists, those of an element.
+/// Returns the minimum number of bytes that a value of this type takes, even if it is NULL. A variable-length list counts as one
+/// element.
 pub fn fixed_bytes(data_type: &DataType) -> u64 {
     match data_type {
         DataType::FixedSizeBinary(width) => u64::from(width.unsigned_abs()),

@@ -1,6 +1,7 @@
-//! A corrected expression under the name of the one that was written.
+//! Lets a rewritten expression keep the column name of the original expression.
 //!
-//! The analyzer would keep the name with an alias. But an answer's columns lose the prefix of their table only where there is no alias.
+//! The analyzer would keep the name with an alias. But table qualifiers are removed only from the names of result columns that
+//! have no alias.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-/// `corrected`, named like `written`. The optimizer unwraps it.
+/// Wraps `corrected` in an identity function that has the column name of `written`. The optimizer removes the wrapper.
 pub fn stand_in(written: &Expr, corrected: Expr) -> Expr {
     let function = StandIn { name: written.schema_name().to_string(), signature: Signature::any(1, Volatility::Immutable) };
     ScalarUDF::new_from_impl(function).call(vec![corrected])

@@ -1,12 +1,13 @@
-//! `arrow_cast` and `arrow_try_cast` parse a type from a string, by a recursion that has no limit.
+//! Limits the type argument of `arrow_cast` and `arrow_try_cast`, which parse that string with unbounded recursion.
 
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 use flightcache_proto::{Error, Result};
 
-/// Each may be one level of the type.
+/// Maximum number of opening parentheses in a type string. Each may add a level of recursion.
 const MAX_PARENTHESES: usize = 200;
 
-/// Refuses an expression that is itself a call of one of them, unless its type is safe to parse.
+/// Fails if `expr` calls `arrow_cast` or `arrow_try_cast` with a type that is not a string literal, or that may nest too deeply
+/// to parse. Subexpressions are not checked.
 pub fn check_type_argument(expr: &Expr) -> Result<()> {
     let Expr::Function(call) = expr else { return Ok(()) };
     let name = call.name.0.last().and_then(|name| name.as_ident()).map_or("", |name| name.value.as_str());

@@ -18,7 +18,8 @@ const MAX_NAME_BYTES: usize = 1 << 10;
 const SWAP_COST: usize = 3;
 const EDIT_COST: usize = 4;
 
-/// Drops "Did you mean …?" from an error's text, unless the name is a near miss. `DataFusion` names one however far it is.
+/// Removes "Did you mean …?" from an unknown-function error, unless the typed name is a likely typo of the suggestion.
+/// `DataFusion` always suggests a function, however different its name is.
 pub(crate) fn without_far_hint(message: String) -> String {
     let shortened = || {
         let (before, rest) = message.split_once(UNKNOWN)?;
@@ -30,8 +31,8 @@ pub(crate) fn without_far_hint(message: String) -> String {
     shortened().unwrap_or(message)
 }
 
-/// Names the nearest function of any kind in the error for an unknown one. The planner compares only scalar functions, unless the
-/// call has a window.
+/// Suggests the most similar function of any kind in an unknown-function error. The planner considers only scalar functions,
+/// unless the call has a window.
 pub(crate) fn for_function(error: DataFusionError, state: &SessionState) -> DataFusionError {
     let DataFusionError::Plan(message) = error.find_root() else { return error };
     let mut known: Vec<&str> = vec!["unnest"];
@@ -47,7 +48,7 @@ pub(crate) fn for_function(error: DataFusionError, state: &SessionState) -> Data
     };
     // The PostgreSQL dialect turns a table function into a scalar one.
     known.extend(state.table_functions().keys().map(String::as_str).chain(["read_parquet"]));
-    // These are the planner's own.
+    // Internal functions, which only the planner calls, are never suggested.
     known.retain(|name| !name.starts_with('_') && !name.starts_with("checked_"));
     let nearest = known.into_iter().filter_map(|name| Some((slip(typed, name).filter(|cost| *cost > 0)?, name))).min();
     nearest.map_or(error, |(_, name)| DataFusionError::Plan(format!("{start}.\nDid you mean '{name}'?")))
@@ -62,12 +63,12 @@ pub fn for_table(error: DataFusionError, suggest: impl FnOnce(&str, &str) -> Vec
     if suggestions.is_empty() {
         return error;
     }
-    // It stays an error of the planner, by which the Python package chooses its exception.
+    // The error must remain a `Plan` error, because the Python package chooses its exception by the variant.
     let Error { kind, message, .. } = suggesting(Error::new(ErrorKind::NotFound, message), suggestions);
     DataFusionError::Plan(message).context(format!("{KIND_LABEL}{}", kind.as_str())).because(Cause::UnknownTable)
 }
 
-/// The tables that are nearest to a name, as SQL spells them. `known` has the schema and the name of each.
+/// Returns the names of the tables that are most similar to `typed`, quoted for SQL. `known` yields each table's schema and name.
 pub fn near_tables<'a>(schema: &str, typed: &str, known: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
     let near = known.filter_map(|(of, table)| {
         let cost = slip(typed, table).into_iter().chain(slip(typed.trim_end_matches('/'), &format!("{of}.{table}"))).min()?;
@@ -79,7 +80,7 @@ pub fn near_tables<'a>(schema: &str, typed: &str, known: impl Iterator<Item = (&
     near.into_iter().filter(|(cost, _)| Some(*cost) == least).map(|(_, name)| name).collect()
 }
 
-/// Appends the first suggestions to an error's message.
+/// Appends "Did you mean …?" to an error's message, with the first few `suggestions`.
 pub fn suggesting(mut error: Error, mut suggestions: Vec<String>) -> Error {
     suggestions.dedup();
     suggestions.truncate(MAX_SUGGESTIONS);
@@ -89,7 +90,7 @@ pub fn suggesting(mut error: Error, mut suggestions: Vec<String>) -> Error {
     error
 }
 
-/// Adds to a syntax error the quoted form of the statement's first URL or path that lacks its quotes.
+/// Adds a hint to a syntax error if the statement has an unquoted URL or path. The hint shows the first such URL in quotes.
 pub fn for_syntax(error: CausedError, sql: &str) -> CausedError {
     if error.cause != Some(Cause::Syntax) {
         return error;
@@ -107,10 +108,10 @@ pub fn for_syntax(error: CausedError, sql: &str) -> CausedError {
     suggesting(error.error, quoted.into_iter().collect()).because(Cause::Syntax)
 }
 
-/// The cost of the typo that turns one name into another, if there is one: a wrong, missing, extra or swapped letter, or two of
-/// those in a long name. A swap costs a little less than the others, and letter case costs nothing.
+/// Returns the edit distance between two names, if `typed` is a likely typo of `known`. That allows one wrong, missing, extra or
+/// swapped letter, or two in a long name. A swap costs a little less than other edits, and letter case is ignored.
 fn slip(typed: &str, known: &str) -> Option<usize> {
-    // Another number makes another name: `sha384` is no misspelling.
+    // Names with different digits are not typos of each other: `sha384` is not a misspelling of `sha256`.
     let digits = |name: &str| name.chars().filter(char::is_ascii_digit).collect::<String>();
     if typed.len().abs_diff(known.len()) > 8 || typed.len() > MAX_NAME_BYTES || digits(typed) != digits(known) {
         return None;
@@ -124,7 +125,8 @@ fn slip(typed: &str, known: &str) -> Option<usize> {
     cost_within(&typed, &known, allowed)
 }
 
-/// Tries each edit at the first difference. `allowed` bounds the recursion.
+/// Returns the edit distance between `a` and `b` if it is at most `allowed`. Tries each kind of edit at the first difference and
+/// recurses, so `allowed` also bounds the recursion.
 fn cost_within(a: &[char], b: &[char], allowed: usize) -> Option<usize> {
     let same = a.iter().zip(b).take_while(|(a, b)| a == b).count();
     let [a, b] = [&a[same..], &b[same..]];

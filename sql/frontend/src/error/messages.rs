@@ -1,4 +1,5 @@
-//! The libraries' errors in words that name the cause. Some of their own print a Rust value, or call a user's mistake an internal error.
+//! Rewrites the error messages of `DataFusion` and Arrow so that they name the cause. Some of the originals print a Rust debug
+//! value, or report a user's mistake as an internal error.
 
 use datafusion::common::DataFusionError;
 use flightcache_proto::cause::Cause;
@@ -9,9 +10,9 @@ use super::wordings::text;
 const NOT_PLANNED: &str = "Physical plan does not support logical expression ";
 const NO_MATCH: &str = "No function matches the given name and argument types";
 
-/// Returns the text that a user sees of an error with this cause.
+/// Returns the user-facing message for the root error `root`, whose cause is `cause`.
 pub(super) fn plain(root: &DataFusionError, cause: Option<Cause>) -> String {
-    // The part of a variant is a struct only to the libraries.
+    // The libraries print the struct type that stores a variant, but users know that type as `VARIANT`.
     let text = text(root).replace(&flightcache_variant::unshredded_type().to_string(), "VARIANT");
     match (root, cause) {
         (_, Some(Cause::Syntax)) => format!("syntax error: {text}"),
@@ -31,7 +32,8 @@ pub(super) fn plain(root: &DataFusionError, cause: Option<Cause>) -> String {
     }
 }
 
-/// Explains an expression that the optimizer should have replaced, and could not.
+/// Returns an explanation if `message` says that the physical planner met an expression that the optimizer could not replace,
+/// such as a misplaced window function.
 fn of_unplanned(message: &str) -> Option<String> {
     let kind = message.strip_prefix(NOT_PLANNED)?.split(|letter: char| !letter.is_ascii_alphabetic()).next()?;
     let cause = match kind {
@@ -45,7 +47,8 @@ fn of_unplanned(message: &str) -> Option<String> {
     Some(cause.to_owned())
 }
 
-/// Shortens the error of a call whose types fit no signature. The planner nests the reason for each signature in it, as an error's text.
+/// Shortens the error message for a call whose argument types match no signature. The planner's message embeds a separate error
+/// for each signature.
 fn of_wrong_types(message: &str) -> String {
     let (reason, call) = message.split_at(message.rfind(NO_MATCH).unwrap_or(message.len()));
     let function = reason.strip_prefix("Function '").and_then(|rest| rest.split_once("' failed to match any signature"));
@@ -54,7 +57,7 @@ fn of_wrong_types(message: &str) -> String {
         _ if function.is_some() || reason.contains("Internal error: ") && !call.is_empty() => call.to_owned(),
         _ => {
             let reason = reason.split_once("' user-defined coercion failed with: ").map_or(reason, |(_, own)| own);
-            // What follows these words is about the planner's attempts, and not about the call.
+            // The text after ", errors: " lists the planner's coercion attempts, which do not help the user.
             let reason = without_variants(reason.split(", errors: ").next().unwrap_or_default());
             let gap = if call.is_empty() || reason.ends_with(' ') { "" } else { ". " };
             format!("{}{gap}{call}", reason.replace(": Invalid argument error: ", ": "))
@@ -62,13 +65,13 @@ fn of_wrong_types(message: &str) -> String {
     }
 }
 
-/// Removes the names of variants from the start of a message. The libraries nest some errors as text.
+/// Removes prefixes such as "Execution error: " from a message. They appear because the libraries nest some errors as text.
 fn without_variants(message: &str) -> &str {
     let variants = ["Error during planning: ", "Execution error: ", "This feature is not implemented: "];
     variants.iter().find_map(|variant| message.strip_prefix(variant)).map_or(message, without_variants)
 }
 
-/// Replaces each Rust struct that a message prints by the first name of its dump: `Tuple([Ident { value: "a" }])` becomes `Tuple`.
+/// Shortens each `Debug` dump of a Rust struct in a message to its first name: `Tuple([Ident { value: "a" }])` becomes `Tuple`.
 fn without_dumps(message: &str) -> String {
     let mut shown = String::new();
     let mut rest = message;
@@ -82,7 +85,8 @@ fn without_dumps(message: &str) -> String {
     shown + rest
 }
 
-/// Whether a brace stands between the name of a type and that of a field, and not within a user's quoted text.
+/// Returns whether the brace between the texts `before` and `after` opens a `Debug` dump of a struct. It must follow a type name,
+/// precede a field name, and be outside quotes.
 fn is_struct(before: &str, after: &str) -> bool {
     let name = before.rsplit(|letter: char| !letter.is_ascii_alphanumeric()).next().unwrap_or_default();
     let after_field = after.trim_start_matches(|letter: char| letter.is_ascii_lowercase() || letter == '_');
@@ -90,7 +94,7 @@ fn is_struct(before: &str, after: &str) -> bool {
     !is_quoted && name.starts_with(char::is_uppercase) && after_field.len() < after.len() && after_field.starts_with(": ")
 }
 
-/// Returns the position after the bracket that closes the first one. Brackets in strings do not count.
+/// Returns the byte offset just after the bracket that matches the first opening bracket. Brackets in strings are ignored.
 fn end_of_dump(dump: &str) -> usize {
     let mut depth = 0;
     let mut is_in_string = false;

@@ -1,7 +1,8 @@
-//! Our errors as `DataFusion`'s, and the reverse.
+//! Converts between our errors and `DataFusion`'s.
 //!
-//! A kind or a cause is a *label*: a context of its own around the error. Of all that an error can carry, only contexts arrive at another
-//! node as they left. A label is compared whole, and no context is a user's text alone, so data cannot pass for one.
+//! An error's kind and cause are each attached as a *label*: a separate context around the error. Contexts are the only part of
+//! an error that reaches another node unchanged. A label must match a whole context, and no context consists only of user text,
+//! so data cannot forge a label.
 //!
 //! `wordings.rs` finds the cause of a library's error, and `messages.rs` makes its text fit for users.
 
@@ -25,12 +26,12 @@ pub(crate) use self::wordings::is_about_repeated_name;
 
 const KIND_LABEL: &str = "kind: ";
 
-/// An error of the cache as one of `DataFusion`, which keeps its kind: it is the source.
+/// Wraps one of our errors in a `DataFusion` error. The original becomes the source, so its kind is preserved.
 pub fn to_datafusion(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// Like [`to_datafusion`], but the kind and the cause also reach another node.
+/// Converts an error like [`to_datafusion`], and adds labels that preserve its kind and cause when it is sent to another node.
 pub fn labelled(CausedError { error, cause }: CausedError) -> DataFusionError {
     let kind = format!("{KIND_LABEL}{}", error.kind.as_str());
     cause.into_iter().fold(to_datafusion(error).context(kind), Because::because)
@@ -67,7 +68,7 @@ pub fn from_datafusion(error: &DataFusionError) -> CausedError {
     let root = error.find_root();
     match (sources(error).find_map(<dyn StdError>::downcast_ref::<Error>), kind) {
         (Some(ours), _) => ours.clone().because(cause),
-        // The error was ours on another node.
+        // One of our errors was sent here from another node, so only its labels and message remain.
         (None, Some(kind)) => Error::new(kind, root.message()).because(cause),
         (None, None) => {
             let (kind, found) = wordings::classify(root);

@@ -9,7 +9,8 @@ use datafusion::prelude::SessionContext;
 use super::wordings::{WORDINGS, text};
 use super::*;
 
-/// Statements over `t(n, s)`. `$` stands for a text that users choose. `PostgreSQL`'s SQLSTATE for each tells its cause.
+/// Failing statements over the table `t(n, s)`, each with its expected cause, which follows `PostgreSQL`'s SQLSTATE. `$` is a
+/// placeholder for user-supplied text.
 const CASES: &[(&str, Option<Cause>)] = &[
     ("SELEC '$'", Some(Cause::Syntax)),
     ("SELECT '$", Some(Cause::Syntax)),
@@ -68,7 +69,8 @@ const TOO_LARGE: &[&str] = &[
     "array_resize([n], 9000000000000000000)",
 ];
 
-/// To provoke these takes gigabytes, or a node that waits for a plan in vain.
+/// Prefixes of the error messages that the tests do not trigger. They would need gigabytes of data, or a node that times out
+/// waiting for a plan.
 const NOT_PROVOKED: [&str; 4] = ["byte array offset overflow", "Offset overflow when", "offset overflow", "Worker::execute_task"];
 
 async fn error_of(sql: &str) -> DataFusionError {

@@ -1,4 +1,5 @@
-//! The kinds and causes of the libraries' errors. This is the one place that decides by their wording, where their types tell too little.
+//! Classifies the errors of `DataFusion` and Arrow by kind and cause. This is the only place that classifies them by their
+//! messages, which is needed where their types are not specific enough.
 //!
 //! A wording is the library's fixed text at the start and at the end of a message. Users' values and names stand only between the two, so
 //! they cannot match. `tests.rs` provokes each wording, and fails when a library changes it.
@@ -11,17 +12,18 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use flightcache_proto::ErrorKind::{self, Internal, InvalidRequest, NotFound, ResourceExhausted, Unavailable, Unsupported};
 use flightcache_proto::cause::Cause;
 
-/// What an error means.
+/// The classification of an error: its kind, and its cause if that is known.
 pub(super) type Meaning = (ErrorKind, Option<Cause>);
 
 const fn invalid(cause: Cause) -> Meaning {
     (InvalidRequest, Some(cause))
 }
 
-/// The result would be too large to exist. The libraries report that as they do a wrong argument.
+/// The classification for a result that would be too large to build. The libraries report this as they do an invalid argument.
 const TOO_LARGE: Meaning = (ResourceExhausted, None);
 
-/// Each row has the start of a message, its end, and its meaning. The first row that matches counts.
+/// Known error messages of the libraries. Each row has a message's prefix, its suffix, and its classification. The first match
+/// wins.
 pub(super) const WORDINGS: &[(&str, &str, Meaning)] = &[
     ("table '", "' not found", (NotFound, Some(Cause::UnknownTable))),
     ("table function '", "", invalid(Cause::UnknownFunction)),
@@ -73,10 +75,10 @@ pub(super) const WORDINGS: &[(&str, &str, Meaning)] = &[
     ("Worker::execute_task timed-out while waiting for the plan", "", (Unavailable, None)),
 ];
 
-/// The planner ends its error about the types of a call with this, and then with the function's signatures.
+/// The text that precedes the list of a function's signatures in the planner's error for mismatched argument types.
 const CANDIDATES: &str = "'. You might need to add explicit type casts.\n\tCandidate functions:\n";
 
-/// Returns the meaning of an error that has no other error of `DataFusion` within it.
+/// Returns the kind and cause of a root error, that is, one that wraps no other `DataFusion` error.
 pub(super) fn classify(root: &DataFusionError) -> Meaning {
     let text = text(root);
     let worded = WORDINGS.iter().find(|(start, end, _)| text.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)));
@@ -104,7 +106,7 @@ pub(super) fn classify(root: &DataFusionError) -> Meaning {
     }
 }
 
-/// Returns an error's own message, without the name of its variant.
+/// Returns an error's message without the prefix for its enum variant, such as "Execution error: ".
 pub(super) fn text(root: &DataFusionError) -> Cow<'_, str> {
     use ArrowError as A;
     match root {
@@ -132,14 +134,16 @@ fn lists_signatures(text: &str) -> bool {
     signatures.is_some_and(|signatures| signatures.lines().all(|line| line.starts_with('\t') && line.ends_with(')')))
 }
 
-/// These messages start with a number, or with the type of an array.
+/// Returns whether `text` reports an overflow of a decimal or of `abs`. These messages have no fixed prefix: they start with a
+/// number or an array type.
 fn is_overflow(text: &str) -> bool {
     let rest = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.');
     let starts = [" is too large to store in a Decimal", " is too small to store in a Decimal", " overflow on abs("];
     starts.iter().any(|start| rest.starts_with(start))
 }
 
-/// Whether planning may have failed because two columns have one name, or because `ORDER BY` did not find one by its name.
+/// Returns whether planning may have failed because two columns have one name, or because `ORDER BY` did not find one by its
+/// name.
 pub(crate) fn is_about_repeated_name(error: &DataFusionError) -> bool {
     const STARTS: [&str; 4] = [
         "Projections require unique expression names",

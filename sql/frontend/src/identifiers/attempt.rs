@@ -16,21 +16,21 @@ use crate::literals::{WrittenNumbers, make_printable};
 use crate::null_structs::unnest_by_access;
 use crate::wide_selects;
 
-/// An extension of a session's configuration: rewrites of the syntax tree that [`plan_text`](super::plan_text) applies, in order.
-/// A change to the statement that it is given would be lost when it parses the text again.
+/// A session extension with the syntax tree rewrites that [`plan_text`](super::plan_text) applies, in order. Callers cannot
+/// rewrite the statement beforehand, because `plan_text` may parse the text again.
 #[derive(Debug)]
 pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);
 
-/// An extension of a session's configuration: the rewrite of another dialect. It comes before all others.
+/// A session extension that rewrites a statement from another SQL dialect. It runs before the general rewrites.
 #[allow(clippy::type_complexity)] // It has no other use.
 pub struct DialectRewrite(pub Box<dyn Fn(&mut Statement, &SessionState) -> Result<()> + Send + Sync>);
 
-/// An extension of a session's configuration: another dialect's rewrite of the planner's result.
+/// A session extension with which another SQL dialect rewrites each statement's initial logical plan.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct PlanRewrite(pub fn(LogicalPlan) -> Result<LogicalPlan>);
 
-/// An extension of a session's configuration: how its tables give `read_parquet` the names of their files.
+/// A session extension that adds a file name column to a table, for the `filename` option of `read_parquet`.
 #[derive(Debug)]
 pub struct FileNames(pub WithFileNames);
 
@@ -43,7 +43,8 @@ fn rewrite_dialect(state: &SessionState, statement: &mut Statement) -> Result<()
     state.config().get_extension::<DialectRewrite>().map_or(Ok(()), |rewrite| rewrite.0(statement, state))
 }
 
-/// Plans a statement. If two columns have one name, it plans what `parse_again` returns, with other names for them.
+/// Plans a statement. If that fails because of a duplicate column name, gets a fresh copy of the statement from `parse_again`,
+/// and plans it with unique names.
 pub(super) async fn plan(
     state: &SessionState,
     statement: Statement,
@@ -58,7 +59,7 @@ pub(super) async fn plan(
     }
 }
 
-/// The tables that planning opens, those of `read_parquet` included.
+/// Returns the tables that planning the statement will open, including those of `read_parquet`.
 #[doc(hidden)]
 pub fn tables(state: &SessionState, mut statement: Statement) -> Result<Vec<TableReference>> {
     rewrite_dialect(state, &mut statement)?;
@@ -88,7 +89,8 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
     Ok(plan)
 }
 
-/// Replaces `DESCRIBE query` by its query, and returns whether it did. The planner would describe types that are not settled.
+/// Replaces `DESCRIBE query` with its query, and returns whether it did. The planner would otherwise report the column types from
+/// before our rewrites of the plan.
 fn take_described(statement: &mut Statement) -> bool {
     let Statement::Statement(sql) = statement else { return false };
     let Sql::Explain { describe_alias: DescribeAlias::Describe | DescribeAlias::Desc, statement: query, .. } = &**sql else {
@@ -97,12 +99,14 @@ fn take_described(statement: &mut Statement) -> bool {
     matches!(**query, Sql::Query(_)).then(|| query.clone()).map(|query| *sql = query).is_some()
 }
 
-/// The planner does not check a key such as `t.fare`. It would fail when the plan runs, too late for another spelling.
+/// Fails if a sort key refers to an unknown column. The planner does not check qualified keys such as `t.fare`, so they would
+/// fail during execution, too late to retry with another letter case.
 fn check_sort_keys(plan: &LogicalPlan) -> Result<()> {
     let checked = plan.apply_with_subqueries_dyn(|node| {
         if let LogicalPlan::Sort(sort) = node {
             for column in sort.expr.iter().flat_map(|key| key.expr.column_refs()) {
-                // Beside an unknown key, the planner does not add the known ones to the sort's input either.
+                // If one key is unknown, the planner does not add the valid keys to the sort's input either. Search the whole
+                // subtree, so that the error names the right key.
                 if !sort.input.exists_dyn(|below| Ok(below.schema().has_column(column)))? {
                     sort.input.schema().index_of_column(column)?;
                 }

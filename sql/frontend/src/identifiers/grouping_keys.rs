@@ -1,4 +1,4 @@
-//! In `GROUP BY`, a column comes before an alias of the same name, whatever its letter case.
+//! In `GROUP BY`, a column takes precedence over an alias of the same name, whatever the column's letter case.
 //!
 //! In `SELECT lower(Status) AS Status … GROUP BY Status`, the planner folds both names to `status`. It finds the alias, so no
 //! error tells that the key has to be spelled as the column.
@@ -46,7 +46,8 @@ pub(super) fn hidden_columns(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     Ok(columns)
 }
 
-/// Spells each unquoted word of a `GROUP BY` as the column that it matches. Returns the new plan, if any word has changed.
+/// Quotes each unquoted word in `GROUP BY` that matches `column`, in the column's letter case. Returns the new plan if any word
+/// changed.
 ///
 /// A word keeps meaning the alias if the statement cannot be planned with the column.
 pub(super) async fn respell(
@@ -56,7 +57,8 @@ pub(super) async fn respell(
     column: &str,
 ) -> Result<Option<LogicalPlan>> {
     let name = column.to_lowercase();
-    // `PostgreSQL` itself takes the alias, in a statement whose other words find their columns as they are written.
+    // `PostgreSQL` itself would choose the alias. Keep that meaning, unless the statement already relies on case-insensitive
+    // matching for this name.
     if state.config_options().sql_parser.dialect == Dialect::PostgreSQL {
         let written = tokens_of(state, text)?;
         if !(0..tokens.len()).any(|at| is_name(&written, at, &name) && !is_name(tokens, at, &name)) {

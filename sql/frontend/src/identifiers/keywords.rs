@@ -1,6 +1,6 @@
-//! `current_user` and `session_user` name a column where one is in scope, and the caller elsewhere.
+//! Resolves `current_user` and `session_user` to a column of that name if one is in scope, and otherwise to the user's name.
 //!
-//! The parser reads them as calls. So all of these words are quoted on trial, and each one that then finds no column is restored.
+//! The parser reads them as function calls. So each occurrence is tentatively quoted, and restored if it then matches no column.
 
 use datafusion::common::DataFusionError;
 use datafusion::common::config::Dialect;
@@ -15,11 +15,13 @@ use super::{follows_as, is_name, missing_columns, plan_tokens, qualifier, quoted
 
 const KEYWORDS: [&str; 2] = ["current_user", "session_user"];
 
-/// An extension of a session's configuration, with which these keywords never name a column. They never do in `PostgreSQL`'s dialect.
+/// A session extension that makes `current_user` and `session_user` always function calls, and never column names. `PostgreSQL`'s
+/// dialect behaves that way regardless.
 #[derive(Debug)]
 pub struct KeywordsAreCalls;
 
-/// Whether a keyword of a statement may name a column. `plan` is the statement with calls, if that could be planned.
+/// Returns whether `current_user` or `session_user` in `sql` may refer to a column. `plan` is the plan that treats them as
+/// function calls, if that planning succeeded.
 pub(super) fn may_name_column(state: &SessionState, sql: &str, plan: Option<&LogicalPlan>) -> bool {
     let has_column = |plan: &LogicalPlan, keyword: &str| {
         let end = plan.apply_with_subqueries_dyn(|node| {
@@ -38,12 +40,14 @@ pub(super) fn may_name_column(state: &SessionState, sql: &str, plan: Option<&Log
         && KEYWORDS.iter().any(may_be_column)
 }
 
-/// The keywords that are quoted on trial. Each has its position, and what to try there next, last first. The last try is the keyword itself.
+/// Occurrences of `current_user` and `session_user` that are tentatively quoted as column names. Each has its token index and a
+/// stack of the spellings left to try. The final spelling is the unquoted keyword.
 #[derive(Default)]
 pub(super) struct Trials(Vec<(usize, Vec<Token>)>);
 
 impl Trials {
-    /// Quotes all keywords. `columns` are those of the statement's tables, which may be spelled in another case.
+    /// Quotes each unqualified `current_user` and `session_user` in `tokens`. `columns` holds the column names of the statement's
+    /// tables, which provide other letter cases to try.
     pub(super) fn begin(tokens: &mut [TokenWithSpan], columns: &[String]) -> Self {
         let mut trials = Vec::new();
         for at in 0..tokens.len() {
@@ -56,9 +60,11 @@ impl Trials {
         Self(trials)
     }
 
-    /// Takes the next try at the words that an error misses. Returns whether there were any.
+    /// Switches to the next spelling for the quoted keywords that `error` reports as unknown columns. Returns whether any
+    /// changed.
     ///
-    /// The error says no place. But a name that no table has, in the place of such a word, is missed among the same columns.
+    /// The error has no location. To find the occurrence that failed, each candidate is replaced with a nonexistent name and
+    /// planned. The right one gives an error that lists the same visible columns.
     pub(super) async fn advance(&mut self, state: &SessionState, tokens: &mut [TokenWithSpan], error: &DataFusionError) -> bool {
         let Some((missing, visible)) = missing_columns(error).next() else { return false };
         let is_suspect = |(at, left): &&mut (usize, Vec<Token>)| !left.is_empty() && tokens[*at].token == quoted(&missing.name);

@@ -1,7 +1,7 @@
 //! Unquoted names find a column of any letter case, if exactly one matches: `VendorID`, `vendorid` and `VENDORID` all find `VendorID`.
 //!
-//! `DataFusion` folds unquoted names to lower case, and within one scope that comes first. A subquery's own columns come before those of an
-//! outer query.
+//! `DataFusion` folds unquoted names to lower case, so within one scope a lower-case column takes precedence. A subquery's own
+//! columns take precedence over those of an outer query.
 
 mod attempt;
 mod grouping_keys;
@@ -44,7 +44,8 @@ use crate::error::hint;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
-/// Spells the unquoted names of an expression over one table as its columns are spelled. Of several that match, the one as written is taken.
+/// Rewrites the unquoted names in an expression to the letter case of the matching `columns`. If several columns match, a
+/// lower-case column wins, and then the column that is spelled exactly as written.
 pub fn spell_as_in(expr: &mut Expr, columns: &Fields) {
     paths::rewrite_filter(expr, columns);
     let _ = visit_expressions_mut(expr, |expr| {
@@ -64,7 +65,7 @@ pub fn spell_as_in(expr: &mut Expr, columns: &Fields) {
     });
 }
 
-/// Spells a name as the field that it finds.
+/// Returns the field that `name` refers to, and rewrites an unquoted `name` to that field's letter case if necessary.
 fn spell<'a>(name: &mut Ident, fields: &'a Fields) -> Option<&'a FieldRef> {
     let folded = if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() };
     let exact = fields.find(&folded).map(|(_, field)| field);
@@ -77,7 +78,7 @@ fn spell<'a>(name: &mut Ident, fields: &'a Fields) -> Option<&'a FieldRef> {
     Some(found)
 }
 
-/// The one among the names of tables that equals `name` in any letter case. Look for the exact name first: this fails if several match.
+/// Returns the table name in `names` that equals `name` ignoring case. Fails if several match, so look for an exact match first.
 pub fn table_spelling<'a>(
     names: impl IntoIterator<Item = &'a String>,
     name: &str,
@@ -93,17 +94,18 @@ pub fn table_spelling<'a>(
     Err(flightcache_proto::Error::invalid(message))
 }
 
-/// Like [`plan_text`], for a caller that has kept no tokens.
+/// Plans a statement like [`plan_text`], for a caller that has the SQL as a plain string.
 pub async fn plan_statement(state: &SessionState, statement: Statement, sql: &str) -> Result<LogicalPlan> {
     plan_text(state, statement, &Text::new(sql)).await
 }
 
 /// Plans a statement that was parsed from `text` by [`time_travel::parse_statements`], in the [dialect](flightcache_dialect).
 ///
-/// Where the planner finds no column for an unquoted name, that word is spelled as the one column that matches, and the statement is planned
-/// again. The planner's own errors say which name and which columns, so scopes are those of SQL. Each round quotes at least one word.
+/// If the planner finds no column for an unquoted name, the name is quoted in the letter case of the only matching column, and
+/// the statement is planned again. The name and the candidates come from the planner's error, so SQL's scoping rules apply. Each
+/// round quotes at least one word, so the loop ends.
 ///
-/// A statement that uses a column without a common type fails with that conflict. Long numbers
+/// Planning fails if the statement uses a column whose files have no common type. Long numbers
 /// [keep their digits](crate::literals::keep_digits).
 pub async fn plan_text(state: &SessionState, mut statement: Statement, text: &Text) -> Result<LogicalPlan> {
     if has_doubles(state) && may_have_long_number(text.sql()) {
@@ -147,7 +149,8 @@ pub async fn plan_text(state: &SessionState, mut statement: Statement, text: &Te
     Ok(plan)
 }
 
-/// Plans a statement that gave `first` as it was written. Returns the tokens of the spelling that works, too.
+/// Plans a statement repeatedly, adjusting the letter case of names until they all resolve. `first` is the result of planning it
+/// as written. Returns the plan and the adjusted tokens.
 async fn plan_respelled(
     state: &SessionState,
     text: &Text,
@@ -178,7 +181,7 @@ async fn plan_respelled(
         return Err(to_datafusion(conflict));
     }
     let has_keywords = keywords::may_name_column(&state, text.sql(), None);
-    // It is the statement's error until a word is respelled.
+    // The original error is the one to report, unless a word gets respelled.
     let mut first = match first {
         Err(error) if !has_keywords && !is_about_a_name(&error) => return Err(error),
         first => first.err().filter(|_| !has_keywords),
@@ -194,7 +197,7 @@ async fn plan_respelled(
         }
         let mut is_changed = false;
         for (column, valid) in missing_columns(&error).collect::<Vec<_>>() {
-            // If the error says no place, such a word may as well be an alias, a keyword or another table's column.
+            // If the error has no location, a word with this name could also be an alias, a keyword or another table's column.
             let is_doubtful = column.spans().first().is_none()
                 && column.relation.is_none()
                 && (has_alias(&tokens, &column.name)
@@ -213,7 +216,7 @@ async fn plan_respelled(
     }
 }
 
-/// The names of the fields within columns, at any depth.
+/// Returns the names of the nested fields of `columns`, at any depth.
 fn nested_names(columns: &[FieldRef]) -> Vec<String> {
     let within = |column: &FieldRef| {
         let fields = children(column.data_type());
@@ -226,7 +229,7 @@ fn dialect(state: &SessionState) -> Box<dyn Dialect> {
     dialect_from_str(state.config_options().sql_parser.dialect).unwrap_or_else(|| Box::new(GenericDialect))
 }
 
-/// The tokens of a statement in a session's dialect, with numbered placeholders.
+/// Tokenizes a statement in the session's dialect, and numbers its `?` placeholders.
 #[doc(hidden)]
 pub fn tokens_of(state: &SessionState, text: &Text) -> Result<Vec<TokenWithSpan>> {
     let dialect = dialect(state);
@@ -254,7 +257,7 @@ fn parse_exactly(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<Sta
     Ok(statement)
 }
 
-/// Whether a number with a fraction is read as a double.
+/// Returns whether a number with a fraction is read as a double.
 fn has_doubles(state: &SessionState) -> bool {
     !state.config_options().sql_parser.parse_float_as_decimal
 }
@@ -269,7 +272,7 @@ fn is_about_a_name(error: &DataFusionError) -> bool {
         || matches!(error.find_root(), DataFusionError::Plan(_) | DataFusionError::NotImplemented(_))
 }
 
-/// The columns that were not found, each with those that there are.
+/// Returns each unknown column that `error` reports, together with the columns that were in scope.
 fn missing_columns(error: &DataFusionError) -> impl Iterator<Item = (&Column, &[Column])> {
     error.iter().filter_map(|error| match error.find_root() {
         DataFusionError::SchemaError(error, _) => match &**error {
@@ -280,13 +283,14 @@ fn missing_columns(error: &DataFusionError) -> impl Iterator<Item = (&Column, &[
     })
 }
 
-/// The one spelling among `names` of a folded name; `Err` with their number if there is none, or several.
+/// Returns the only name in `names` whose lower-case form is `folded`. Otherwise returns the number of distinct matches as `Err`.
 fn spelling<'a>(names: impl Iterator<Item = &'a String>, folded: &str) -> Result<&'a String, usize> {
     let alike: BTreeSet<&String> = names.filter(|name| name.to_lowercase() == folded).collect();
     alike.first().copied().filter(|_| alike.len() == 1).ok_or(alike.len())
 }
 
-/// Quotes the word that names a missing column. Returns whether there was one.
+/// Quotes the word that refers to the `missing` column, in the letter case of the column that it matches. Returns whether a word
+/// changed.
 fn respell(tokens: &mut [TokenWithSpan], missing: &Column, valid: &[Column], all_columns: &[String]) -> bool {
     // In `Address.city`, the qualifier may be the column.
     let names = std::iter::once(missing.name()).chain(missing.relation.as_ref().map(TableReference::table));
@@ -296,7 +300,7 @@ fn respell(tokens: &mut [TokenWithSpan], missing: &Column, valid: &[Column], all
                 || missing.relation.is_none()
                 || column.relation.as_ref().map(TableReference::table) == missing.relation.as_ref().map(TableReference::table)
         };
-        // Columns of an outer query are not among the valid ones.
+        // `valid` lacks the columns of outer queries, so fall back to the columns of all tables.
         let spelled = match spelling(valid.iter().filter(is_visible).map(|column| &column.name), name) {
             Err(0) => spelling(all_columns.iter().filter(|column| *column != name), name),
             found => found,
@@ -318,8 +322,8 @@ fn respell(tokens: &mut [TokenWithSpan], missing: &Column, valid: &[Column], all
     false
 }
 
-/// For an error that arose as a word found an alias in place of a column, as in `sum(fee) AS fee … HAVING max(fee) > 1`: quotes the first
-/// word that ends the error.
+/// Fixes an error that arose because a word resolved to an alias instead of a column with another letter case, as in
+/// `sum(fee) AS fee … HAVING max(fee) > 1`. Respells the first word that makes the error go away, and returns whether one did.
 async fn respell_beside_alias(
     state: &SessionState,
     tokens: &mut [TokenWithSpan],
@@ -363,7 +367,8 @@ fn follows_as(tokens: &[TokenWithSpan], at: usize) -> bool {
     before.is_some_and(|before| matches!(&before.token, Token::Word(word) if word.keyword == Keyword::AS))
 }
 
-/// For an error that says no place, as of a struct's field or an exclusion: quotes all words that it names and only one column matches.
+/// Fixes an error without a location, such as one about a struct field or `EXCLUDE`. Respells every occurrence of a name that the
+/// message mentions and that matches exactly one column. Returns whether a word changed.
 fn respell_unique(tokens: &mut [TokenWithSpan], error: &DataFusionError, all_columns: &[String]) -> bool {
     let message = error.strip_backtrace().to_lowercase();
     let named = all_columns
@@ -375,7 +380,8 @@ fn respell_unique(tokens: &mut [TokenWithSpan], error: &DataFusionError, all_col
     })
 }
 
-/// Spells the unquoted words that fold to `name` and are no function's name. Returns whether there were any.
+/// Replaces each unquoted occurrence of `name` that `is_there` accepts with the quoted identifier `spelled`. Function names are
+/// skipped. Returns whether a token changed.
 fn quote(tokens: &mut [TokenWithSpan], name: &str, spelled: &str, is_there: impl Fn(&[TokenWithSpan], usize) -> bool) -> bool {
     let mut is_changed = false;
     for at in 0..tokens.len() {
@@ -387,14 +393,15 @@ fn quote(tokens: &mut [TokenWithSpan], name: &str, spelled: &str, is_there: impl
     is_changed
 }
 
-/// Whether a token is an unquoted word that folds to `name`, and is no function's name or part of a time travel clause.
+/// Returns whether the token at index `at` is an unquoted word whose lower-case form is `name`. Function names and the words of
+/// time travel clauses do not count.
 fn is_name(tokens: &[TokenWithSpan], at: usize, name: &str) -> bool {
     matches!(&tokens[at].token, Token::Word(word) if word.quote_style.is_none() && word.value.to_lowercase() == name)
         && tokens.get(at + 1).is_none_or(|next| next.token != Token::LParen)
         && !time_travel::is_in_clause(tokens, at)
 }
 
-/// The name before the dot before a token, in lower case.
+/// Returns the qualifier of the token at index `at` in lower case, such as `t` for the `a` in `T.a`.
 fn qualifier(tokens: &[TokenWithSpan], at: usize) -> Option<String> {
     let mut before = tokens[..at].iter().rev().map(|before| &before.token).filter(|token| !matches!(token, Token::Whitespace(_)));
     match (before.next()?, before.next()?) {

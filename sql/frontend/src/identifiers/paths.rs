@@ -1,4 +1,4 @@
-//! The names after dots, as in `v.user.tags[1].Name`, in the forms that `DataFusion`'s planner takes.
+//! Rewrites dotted paths such as `v.user.tags[1].Name` into forms that `DataFusion`'s planner accepts.
 //!
 //! The parser reads `user` as a function, and the planner takes no name after a subscript. It also folds names to lower case,
 //! while the keys of a variant are spelled exactly. Only a plan shows which names are variants, so a statement with variants is
@@ -22,12 +22,12 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, visit_expression
 use flightcache_piece::children;
 use flightcache_variant::{EXTRACT_FUNCTION, is_variant};
 
-/// The names of the columns and fields that are variants, in lower case. It is an extension of a session's configuration.
+/// A session extension that holds the lower-case names of the `VARIANT` columns and fields.
 #[derive(Debug, Default)]
 pub(super) struct VariantNames(HashSet<String>);
 
 impl VariantNames {
-    /// `None` if the plan takes no part of a variant.
+    /// Collects the names of the variants from which `plan` extracts values. Returns `None` if it has no such extraction.
     pub(super) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
         let mut names: Option<Self> = None;
         let mut note = |expr: &Planned| {
@@ -49,7 +49,7 @@ impl VariantNames {
         Ok(names)
     }
 
-    /// A copy of a session that knows the names.
+    /// Returns a copy of the session with these names set as an extension.
     pub(super) fn within(self, state: &SessionState) -> Box<SessionState> {
         let mut state = Box::new(state.clone());
         state.config_mut().set_extension(Arc::new(self));
@@ -66,8 +66,8 @@ impl VariantNames {
         }
     }
 
-    /// Quotes the names that follow that of a variant. In `v.v.k`, the first `v` may be a table, so its column is spelled as
-    /// written.
+    /// Quotes the parts of a path that follow a variant's name, because variant keys are case-sensitive. In `v.v.k`, the first
+    /// `v` may be a table, in which case the column name is also quoted as written.
     fn quote_keys<'a>(&self, names: impl Iterator<Item = &'a mut Ident>) {
         for key in names.skip_while(|name| !self.0.contains(&name.value.to_lowercase())).skip(1) {
             key.quote_style.get_or_insert('"');
@@ -94,7 +94,7 @@ pub(super) fn rewrite_filter(filter: &mut Expr, columns: &Fields) {
 
 fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> {
     if let Expr::CompoundFieldAccess { root, access_chain } = expr {
-        // The names with which the path begins become one identifier, and later ones strings.
+        // The path's leading names become one compound identifier. Names after a subscript become string literals.
         if let Expr::Identifier(first) = &**root {
             let names: Vec<Ident> = std::iter::once(first.clone()).chain(access_chain.iter().map_while(name_of)).collect();
             if names.len() > 1 {
@@ -114,7 +114,8 @@ fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> 
     }
     match (variants, &mut *expr) {
         (Some(variants), Expr::CompoundIdentifier(names)) => variants.quote_keys(names.iter_mut()),
-        // A variant compares otherwise with `2.5`, a decimal, than with `2.5e0`. The planner makes a double of both.
+        // A variant compares differently with the decimal `2.5` than with the double `2.5e0`. The planner reads both as doubles,
+        // so a cast marks the second.
         (Some(_), Expr::Value(value)) if matches!(&value.value, Value::Number(digits, _) if digits.contains(['e', 'E'])) => {
             let data_type = DataType::Double(ExactNumberInfo::None);
             *expr = Expr::Cast { kind: CastKind::Cast, expr: Box::new(take_expr(expr)), data_type, array: false, format: None };
@@ -124,7 +125,7 @@ fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> 
     ControlFlow::Continue(())
 }
 
-/// The name that follows a dot, whatever the parser has taken it for.
+/// Returns the name after a dot, even if the parser has read it as a function, a boolean or NULL.
 fn name_of(step: &AccessExpr) -> Option<Ident> {
     match step {
         AccessExpr::Dot(Expr::Identifier(name)) => Some(name.clone()),

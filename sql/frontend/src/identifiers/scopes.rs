@@ -1,4 +1,4 @@
-//! Which columns a word of a statement can see.
+//! Finds the columns that are in scope at a given word of a statement.
 //!
 //! The planner keeps no scopes, but it lists the visible columns when a name is missing. So the word is replaced by a name that no table has.
 
@@ -16,7 +16,8 @@ use crate::error::{Because as _, Cause};
 
 pub(super) const NO_COLUMN: &str = "\0";
 
-/// The names that subqueries take from an outer query, while a column is spelled in another case. That one may be nearer.
+/// Returns the names that resolved to an outer query's column, although the plan also has that name in another letter case. The
+/// other column may be in a closer scope.
 pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     let (mut outer, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
     plan.apply_with_subqueries_dyn(|node| {
@@ -41,7 +42,8 @@ pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String
     Ok(doubtful)
 }
 
-/// Spells each unquoted, unqualified word that folds to `name` as the nearest column that it matches. Returns whether any has changed.
+/// Rewrites each unquoted, unqualified occurrence of `name` to the letter case of the matching column in the closest scope.
+/// Returns whether a word changed.
 pub(super) async fn respell_by_scope(state: &SessionState, tokens: &mut [TokenWithSpan], name: &str) -> Result<bool> {
     let mut is_changed = false;
     for at in 0..tokens.len() {
@@ -60,7 +62,8 @@ pub(super) async fn respell_by_scope(state: &SessionState, tokens: &mut [TokenWi
     Ok(is_changed)
 }
 
-/// The spelling of the nearest column that matches, unless that is `name` itself. Inner scopes come first in `visible`.
+/// Returns the spelling of the closest column that matches `name` ignoring case, or `None` if no change is needed. `visible`
+/// lists inner scopes first.
 fn nearest<'a>(visible: &'a [Column], name: &str) -> Result<Option<&'a str>> {
     let exact = visible.iter().find(|column| column.name == name);
     let nearer = visible.iter().take_while(|column| exact.is_none_or(|exact| exact.relation != column.relation));

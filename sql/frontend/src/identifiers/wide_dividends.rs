@@ -1,9 +1,9 @@
-//! A quotient of decimals has 12 places, which leave it 26 whole digits. The quotient of a *wide* value, one with more whole digits, keeps
-//! those instead, and has only Arrow's four more places.
+//! A decimal quotient normally has 12 decimal places, which leaves 26 integer digits. A *wide* value has more integer digits than
+//! that. Its quotient keeps them, and gets only Arrow's default scale: the dividend's scale plus four.
 //!
-//! A dividend's type says too little, since sums and products of a few prices have 38 digits too. So a statement is planned with 12 places
-//! first. That plan shows which columns come from a wide column of a table, a wide cast or a wide constant. If a dividend uses one, the
-//! statement is planned again.
+//! The dividend's type does not show whether it is wide, since sums and products of small decimals have 38 digits too. So a
+//! statement is first planned with 12 places. That plan shows which columns derive from a wide table column, cast or constant. If
+//! a dividend uses such a column, the statement is planned again.
 
 use std::collections::HashSet;
 
@@ -18,12 +18,14 @@ use crate::markers::Marker;
 use crate::markers::QUOTIENT_PLACES;
 use crate::stand_in::is_stand_in;
 
-/// Takes [`Marker::Dividend`] off wide dividends. It has the names of the columns that come from wide values.
+/// Removes [`Marker::Dividend`] from decimal dividends that have too many integer digits for a quotient with 12 decimal places.
+/// Holds the names of the columns that derive from such wide decimals.
 #[derive(Debug, Default)]
 pub(super) struct WideDividends(HashSet<String>);
 
 impl WideDividends {
-    /// Returns `None` if no dividend of the plan comes from a wide value.
+    /// Collects the columns that derive from decimals with more than 26 integer digits. Returns `None` if no dividend in the plan
+    /// derives from such a decimal.
     pub(super) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
         let mut dividends = Vec::new();
         plan.apply_with_subqueries_dyn(|node| {
@@ -43,7 +45,7 @@ impl WideDividends {
         Ok(dividends.iter().any(|dividend| wide.is_source_of(dividend)).then_some(wide))
     }
 
-    /// Adds the names of a plan's columns that come from wide values, from the bottom up.
+    /// Walks `plan` bottom-up, and records the names of the columns that derive from decimals with more than 26 integer digits.
     fn add_columns(&mut self, plan: &LogicalPlan) -> Result<()> {
         let mut nodes = Vec::new();
         plan.apply_with_subqueries_dyn(|node| {
@@ -59,7 +61,7 @@ impl WideDividends {
                     LogicalPlan::Projection(projection) => self.is_source_of(&projection.expr[at]),
                     LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => node.expressions().iter().any(computes),
                     _ if inputs.is_empty() => is_wide(field.data_type()),
-                    // The inputs of a union may have other names.
+                    // Match by position, because the inputs of a union may name their columns differently.
                     _ => inputs
                         .iter()
                         .map(|input| input.schema().fields())
@@ -82,14 +84,14 @@ impl WideDividends {
             }
             _ => false,
         };
-        // The walk visits a stand-in right before its operand, which is a cast that nobody wrote.
+        // Skip the operand of a `stand_in` call, which is visited right after the call. It is a generated cast, not the user's.
         let mut follows_stand_in = false;
         let found = expr.exists_dyn(|part| Ok(!std::mem::replace(&mut follows_stand_in, is_stand_in(part)) && is_source(part)));
         found.unwrap_or(false)
     }
 }
 
-/// It runs after the planner that puts the marker.
+/// This planner must run after `WidenDividends`, which adds the marker that this planner removes.
 impl ExprPlanner for WideDividends {
     fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         if let Some((Marker::Dividend, dividend)) = Marker::of(&expr.left)

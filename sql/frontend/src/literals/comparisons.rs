@@ -1,7 +1,8 @@
-//! Constants that are compared with timestamps, dates, times and UUIDs mean what they say, and a UUID casts to its text.
+//! Makes comparisons of constants with timestamps, dates, times and UUIDs exact, and casts UUIDs to their standard text form.
 //!
-//! `DataFusion` takes timestamp literals for nanoseconds, which end in 2262, and then cuts them to the column's unit. Here a constant is
-//! computed exactly, and the comparison is rewritten to the column's own type. With a column `t` of milliseconds:
+//! `DataFusion` reads timestamp literals as nanoseconds, whose range ends in 2262, and then truncates them to the column's unit.
+//! Here a constant is computed exactly, and the comparison is rewritten to the column's own type. With a column `t` of
+//! milliseconds:
 //!
 //! | written | becomes |
 //! |---|---|
@@ -20,16 +21,18 @@ use super::units::{Need, need_of_value};
 use super::{Rewriter, is_constant, is_utc};
 use crate::schema::{EXTENSION_NAME, UUID};
 
-/// A constant among the values of a column's type.
+/// Where a constant lies relative to the values that a column's type can represent.
 enum Place {
-    /// It is one of them.
+    /// The type represents the constant exactly, as this value.
     At(ScalarValue),
-    /// It lies between two of them. One is missing beyond either end of the type.
+    /// The constant lies between these two adjacent values of the type. One is `None` if the constant is outside the type's
+    /// range.
     Between(Option<ScalarValue>, Option<ScalarValue>),
 }
 
 impl Rewriter<'_> {
-    /// A comparison with a constant on either side, in the other side's type; `None` if there is nothing to rewrite.
+    /// Rewrites a comparison with a constant on either side so that it uses the other operand's type. Returns `None` if there is
+    /// nothing to rewrite.
     pub(super) fn comparison(&self, left: &Expr, op: Operator, right: &Expr) -> Result<Option<Expr>> {
         match (self.with_constant(left, op, right)?, op.swap()) {
             (None, Some(swapped)) => self.with_constant(right, swapped, left),
@@ -37,7 +40,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// `column op constant`, in the column's type.
+    /// Rewrites `column op constant` as an equivalent comparison in the column's type.
     fn with_constant(&self, column: &Expr, op: Operator, constant: &Expr) -> Result<Option<Expr>> {
         use Operator::{Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
         let column = self.without_finer_unit(column);
@@ -75,7 +78,7 @@ impl Rewriter<'_> {
         for item in &list.list {
             match self.place(column, &data_type, item)? {
                 Some(Place::At(value)) => placed.push(lit(value)),
-                // No value of the column equals it.
+                // The column's type cannot represent this item, so it never matches.
                 Some(Place::Between(..)) => {}
                 None => others.push(item.clone()),
             }
@@ -83,7 +86,7 @@ impl Rewriter<'_> {
         if others.len() == list.list.len() {
             return Ok(None);
         }
-        // In one list, the others would decide the type of all.
+        // Use two lists. In a single list, the unconverted items would determine the type of all items.
         let lists = [placed, others].into_iter().filter(|items| !items.is_empty()).map(|items| {
             let mut part = column.clone().in_list(items, list.negated);
             self.unify_operands(&mut part);
@@ -95,7 +98,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// `array_has(list, column)`, as which `= ANY` is planned, with UUIDs for the texts of a constant list.
+    /// Converts the strings of a constant list to UUIDs in `array_has(list, column)`, which is how `column = ANY (list)` is
+    /// planned.
     pub(super) fn among_uuids(&self, call: &ScalarFunction) -> Result<Option<Expr>> {
         const BYTES: DataType = DataType::FixedSizeBinary(16);
         let ("array_has", [list, column]) = (call.name(), &call.args[..]) else { return Ok(None) };
@@ -115,7 +119,8 @@ impl Rewriter<'_> {
         Ok(Some(call.func.call(vec![lit(uuids), column.clone()])))
     }
 
-    /// A timestamp without its cast to a finer unit. The optimiser would remove that cast too, but by cutting the constant.
+    /// Strips a cast of a timestamp to a finer unit. The optimiser would also remove that cast, but it would truncate the
+    /// compared constant.
     fn without_finer_unit<'a>(&self, column: &'a Expr) -> &'a Expr {
         if let Expr::Cast(Cast { expr, field }) = column
             && let DataType::Timestamp(to, to_zone) = field.data_type()
@@ -128,7 +133,8 @@ impl Rewriter<'_> {
         column
     }
 
-    /// The type of an expression, if constants that are compared with it take that type. A literal beyond 2262 counts as a column.
+    /// Returns the type of `column` if compared constants should be converted to it: a timestamp, date, time or UUID. A literal
+    /// beyond the year 2262 is treated like a column.
     fn column_type(&self, column: &Expr) -> Option<DataType> {
         use DataType::{Date32, FixedSizeBinary, Time32, Time64, Timestamp};
         let data_type = column.get_type(self.schema).ok()?;
@@ -144,7 +150,7 @@ impl Rewriter<'_> {
         })
     }
 
-    /// A cast of a UUID to text, as functions that every server has.
+    /// Rewrites a cast of a UUID to text, using only functions that every server has. Returns `None` for any other cast.
     pub(super) fn uuid_text(&self, uuid: &Expr, to: &DataType) -> Option<Expr> {
         (to.is_string() && self.is_uuid(uuid)).then(|| {
             let digits = encode(cast(uuid.clone(), DataType::Binary), lit("hex"));
@@ -152,7 +158,8 @@ impl Rewriter<'_> {
         })
     }
 
-    /// Where a constant lies among the values of a column; `None` if that is left to `DataFusion`.
+    /// Locates `constant` among the values that the column's type can represent. Returns `None` to leave the comparison to
+    /// `DataFusion`.
     fn place(&self, column: &Expr, data_type: &DataType, constant: &Expr) -> Result<Option<Place>> {
         let Ok(of_constant) = constant.get_type(self.schema) else { return Ok(None) };
         let is_rewritten = match (data_type, &of_constant) {
@@ -161,7 +168,7 @@ impl Rewriter<'_> {
             (DataType::Time32(_) | DataType::Time64(_), other) => {
                 other.is_string() || matches!(other, DataType::Time32(_) | DataType::Time64(_))
             }
-            // A column without a zone would be shifted to the constant's.
+            // A column without a time zone would be shifted to the constant's zone, so only UTC is safe to rewrite.
             (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(zone))) => is_utc(zone),
             (_, DataType::Timestamp(..)) => true,
             (DataType::Timestamp(..), other) => other.is_string() || matches!(other, DataType::Date32 | DataType::Date64),
@@ -191,7 +198,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// The bytes of a UUID's text: 32 hexadecimal digits, with or without hyphens.
+/// Parses a UUID from 32 hexadecimal digits, with or without hyphens.
 fn uuid(text: &str) -> Option<[u8; 16]> {
     let digits = text.replace('-', "");
     (digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))

@@ -1,4 +1,4 @@
-//! Timestamps, dates and times as counts of their unit.
+//! Converts timestamps, dates and times to and from integer counts of their unit.
 
 use arrow::array::{Array as _, AsArray as _, make_array};
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
@@ -6,7 +6,8 @@ use datafusion::common::ScalarValue;
 
 const NANOS_A_DAY: i64 = 86_400_000_000_000;
 
-/// A constant as nanoseconds since 1970, or since midnight for a time. Without a zone of its own, it is in the column's.
+/// Converts a constant to nanoseconds since 1970, or since midnight if `column` is a time type. A constant without a time zone is
+/// read in the column's zone.
 pub(super) fn nanos(value: &ScalarValue, column: &DataType) -> Option<i128> {
     if let DataType::Time32(_) | DataType::Time64(_) = column {
         let ScalarValue::Time64Nanosecond(nanos) = value.cast_to(&DataType::Time64(TimeUnit::Nanosecond)).ok()? else {
@@ -36,12 +37,12 @@ pub fn nanos_of_unit(data_type: &DataType) -> i128 {
     }
 }
 
-/// The first and the last count of a type's unit.
+/// Returns the minimum and maximum of the integer type in which a temporal type is stored.
 pub(super) fn range(data_type: &DataType) -> (i64, i64) {
     if data_type.primitive_width() == Some(4) { (i32::MIN.into(), i32::MAX.into()) } else { (i64::MIN, i64::MAX) }
 }
 
-/// So many of a type's unit; `None` beyond its range.
+/// Builds a temporal value from a `count` of the type's units. Returns `None` if the count is out of range.
 pub(super) fn of_type(data_type: &DataType, count: i128) -> Option<ScalarValue> {
     let count = match data_type.primitive_width()? {
         4 => ScalarValue::Int32(Some(count.try_into().ok()?)),

@@ -16,10 +16,10 @@ use flightcache_dialect::walk::visit_expressions_mut;
 
 use super::{Rewriter, is_comparison, is_constant};
 
-/// A double holds any number of so many digits.
+/// Number of significant decimal digits that a double always preserves.
 const DOUBLE_DIGITS: usize = f64::DIGITS as usize;
 
-/// Whether a statement's text can have any number that [`keep_digits`] changes.
+/// Returns whether a statement's text can have any number that [`keep_digits`] changes.
 pub(crate) fn may_have_long_number(sql: &str) -> bool {
     sql.as_bytes().split(|byte| !matches!(byte, b'0'..=b'9' | b'.' | b'_')).any(|number| number.len() > DOUBLE_DIGITS)
 }
@@ -32,12 +32,14 @@ pub(crate) fn keep_digits_of_statement(statement: &mut Statement) {
     }
 }
 
-/// Keeps the digits of numbers that no double holds, where they are compared or cast to a decimal. Call it on parsed SQL, before planning.
+/// Preserves the digits of numeric literals that a double would round, where they are compared or cast to a decimal. Call it on
+/// parsed SQL, before planning.
 pub fn keep_digits(sql: &mut impl VisitMut) {
     let _ = ast::visit_expressions_mut(sql, keep_digits_of_operands);
 }
 
-/// [`keep_digits`] for an expression. It compiles no walk into the caller's crate.
+/// Applies [`keep_digits`] to an expression. This version is not generic, so the caller's crate compiles no syntax tree
+/// traversal.
 pub fn keep_digits_of_expr(expr: &mut ast::Expr) {
     let _ = visit_expressions_mut(expr, keep_digits_of_operands);
 }
@@ -69,7 +71,8 @@ fn keep_digits_of_operands(expr: &mut ast::Expr) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
-/// The text of a number that would be read as a double which prints otherwise. A number with an exponent asks for a double.
+/// Returns the text of a numeric literal that would lose digits when read as a double. A literal with an exponent is meant to be
+/// a double, and gives `None`.
 fn long_number(expr: &ast::Expr) -> Option<String> {
     let (sign, unsigned) = match expr {
         ast::Expr::Nested(inner) | ast::Expr::UnaryOp { op: UnaryOperator::Plus, expr: inner } => return long_number(inner),
@@ -85,7 +88,7 @@ fn long_number(expr: &ast::Expr) -> Option<String> {
     (!is_integer && Some(decimal(&text)?) != decimal(&text.parse::<f64>().ok()?.to_string())).then_some(text)
 }
 
-/// The unscaled value, precision and scale of a number without an exponent, if a decimal can hold it.
+/// Returns the unscaled value, precision and scale of a number without an exponent, if a decimal can hold it.
 pub(super) fn decimal(text: &str) -> Option<(i256, u8, u8)> {
     let (sign, unsigned) = text.strip_prefix('-').map_or(("", text), |unsigned| ("-", unsigned));
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
@@ -118,7 +121,7 @@ impl Rewriter<'_> {
         let Ok(types) = others.iter().map(|other| other.get_type(self.schema)).collect::<Result<Vec<_>, _>>() else {
             return false;
         };
-        // An integer and a number of few digits compare well as doubles.
+        // An integer can safely be compared with a short literal as a double, so integers count only beside a long literal.
         let has_long_number = numbers.iter().any(|number| matches!(number, Expr::TryCast(_)));
         let widths = types.iter().filter_map(|data_type| match data_type {
             DataType::Decimal32(precision, scale)
@@ -146,10 +149,11 @@ impl Rewriter<'_> {
         true
     }
 
-    /// Prepares the operands for a constant float that is no literal, such as `CAST('19.989999999999998' AS DOUBLE)`.
+    /// Prepares a comparison of decimals with a computed float constant, such as `CAST('19.989999999999998' AS DOUBLE)`.
     ///
-    /// Decimals of 15 digits compare with a double as they do with its shortest digits, so it becomes a literal and their column
-    /// needs no cast. Longer decimals become doubles. Returns whether they did.
+    /// For decimals of up to 15 digits, comparing with a double is the same as comparing with its shortest decimal form. The
+    /// constant then becomes a literal, and the column needs no cast. Otherwise the decimals are cast to doubles. Returns whether
+    /// they were cast.
     fn compare_as_doubles(&self, operands: &mut [&mut Expr]) -> bool {
         let is_computed = |operand: &Expr| {
             !matches!(operand, Expr::Literal(..) | Expr::Column(_))
@@ -182,7 +186,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// The digits of a literal that is a double.
+/// Returns the text of a double literal, including a long literal whose digits `keep_digits` has preserved.
 fn double_text(expr: &Expr) -> Option<String> {
     match expr {
         Expr::Literal(ScalarValue::Float64(Some(value)), _) => Some(value.to_string()),

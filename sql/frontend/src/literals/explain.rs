@@ -1,4 +1,4 @@
-//! Keeps `EXPLAIN` from the constants and the text on which `DataFusion` panics while it prints a plan.
+//! Protects `EXPLAIN` from the constants and the text that make `DataFusion` panic while it prints a plan.
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
@@ -27,7 +27,7 @@ pub(crate) fn make_printable(plan: &mut LogicalPlan, config: &ConfigOptions) -> 
             }
         })
     })?;
-    // The tree's boxes cut text at positions that are counted in characters, and taken for bytes.
+    // The tree format uses character counts as byte offsets when it wraps text, so non-ASCII text can make it panic.
     if let LogicalPlan::Explain(explain) = plan
         && explain.explain_format == ExplainFormat::Tree
         && !explain.plan.display_indent_schema().to_string().is_ascii()

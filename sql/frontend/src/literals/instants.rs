@@ -1,6 +1,8 @@
-//! `now()` and a literal with an offset stay the instants that they are beside a column with a time zone.
+//! Preserves the instant that `now()` or a literal with a UTC offset denotes, when it is combined with a column that has a time
+//! zone.
 //!
-//! To `DataFusion` they are times in UTC without a zone, and it takes such a time for a local time of the column's zone.
+//! `DataFusion` represents these values as UTC times without a zone, and would reinterpret them as local times in the column's
+//! zone.
 
 use arrow::array::timezone::Tz;
 use arrow::compute::kernels::cast_utils::string_to_datetime;
@@ -16,7 +18,8 @@ pub fn is_utc(zone: &str) -> bool {
 }
 
 impl Rewriter<'_> {
-    /// Gives the instants among an expression's operands the zone of the others. Returns whether there were any.
+    /// Converts the operands that denote absolute instants, such as `now()`, to the time zone of the other operands. Returns
+    /// whether any changed.
     pub(super) fn keep_instants(&self, expr: &mut Expr) -> bool {
         let operands: Vec<&mut Expr> = match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) || *op == Operator::Minus => vec![left, right],
@@ -49,7 +52,8 @@ impl Rewriter<'_> {
     }
 }
 
-/// Whether an expression is the clock or a text with an offset, or is derived from one by intervals and truncation.
+/// Returns whether an expression is `now()` or a timestamp literal with a UTC offset, or derives from either by interval
+/// arithmetic and truncation.
 fn is_instant(mut expr: &Expr) -> bool {
     loop {
         expr = match expr {
@@ -74,7 +78,7 @@ fn is_instant(mut expr: &Expr) -> bool {
     }
 }
 
-/// Whether a text means the same instant in any zone.
+/// Returns whether a timestamp string specifies its own offset, and so denotes the same instant in any time zone.
 fn has_offset(text: &str) -> bool {
     let read_in = |zone: &str| string_to_datetime(&zone.parse::<Tz>().ok()?, text).ok();
     read_in("+00:00").is_some_and(|instant| Some(instant) == read_in("+01:00"))

@@ -1,4 +1,4 @@
-//! Constants mean what they say, and timestamps are not forced into nanoseconds.
+//! Keeps constants exact during type coercion, and keeps timestamps from being forced into nanoseconds.
 //!
 //! All of this happens before `DataFusion` coerces types:
 //!
@@ -55,7 +55,7 @@ pub fn exact_literals(expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> 
 struct Rewriter<'a> {
     schema: &'a DFSchema,
     config: &'a ConfigOptions,
-    /// No value may get another unit than `DataFusion` gives it, as the statement depends on that.
+    /// Whether timestamps must keep the units that `DataFusion` gives them, because the statement depends on the units.
     keeps_units: bool,
 }
 
@@ -80,7 +80,7 @@ impl Rewriter<'_> {
         Ok(Transformed::new_transformed(expr, has_decimals || has_instants || is_rewritten || is_unified))
     }
 
-    /// The value of a constant that does not depend on when it is computed.
+    /// Evaluates a constant expression. Returns `None` if it is not constant, fails, or depends on the current time.
     fn evaluated(&self, constant: &Expr) -> Option<ScalarValue> {
         if let Expr::Literal(value, _) = constant {
             return Some(value.clone());
@@ -102,7 +102,8 @@ fn is_comparison(op: Operator) -> bool {
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
-/// Whether the statement's text and its time settle an expression's value. A subquery or an open parameter is no constant.
+/// Returns whether an expression depends only on the statement's text and start time. Subqueries and unbound parameters are not
+/// constant.
 fn is_constant(expr: &Expr) -> bool {
     !contains(expr, |expr| match expr {
         Expr::ScalarFunction(call) => call.func.signature().volatility == Volatility::Volatile,
@@ -121,6 +122,6 @@ fn is_constant(expr: &Expr) -> bool {
 }
 
 fn contains(expr: &Expr, mut is_it: impl FnMut(&Expr) -> bool) -> bool {
-    // The walk fails only where the question does.
+    // The traversal fails only if the closure does, which never happens.
     expr.exists_dyn(|expr| Ok(is_it(expr))).unwrap_or(true)
 }

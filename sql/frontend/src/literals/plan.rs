@@ -1,4 +1,4 @@
-//! Applies the rewrites to a statement, from its tables upwards, so that each sees the types that those below have made.
+//! Applies the rewrites of constants to a plan bottom-up, so that each node sees the rewritten types of its inputs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ impl AnalyzerRule for ExactLiterals {
     }
 }
 
-/// Whether values must keep their units: a number counts them, or a recursive query has fixed its types.
+/// Returns whether timestamps must keep their units, because the unit can affect a result, as in a cast to a number, or because a
+/// recursive query has fixed the types.
 fn depends_on_units(plan: &LogicalPlan) -> Result<bool> {
     let stop_if = |is_found| Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
     let end = plan.apply_with_subqueries_dyn(|node| match node {
@@ -47,7 +48,7 @@ fn depends_on_units(plan: &LogicalPlan) -> Result<bool> {
     Ok(end == TreeNodeRecursion::Stop)
 }
 
-/// The columns that a node's expressions refer to.
+/// Returns the schema against which a node's expressions are resolved.
 pub(super) fn visible_columns(node: &LogicalPlan) -> Arc<DFSchema> {
     match node.inputs()[..] {
         [] => Arc::clone(node.schema()),
@@ -59,9 +60,10 @@ pub(super) fn visible_columns(node: &LogicalPlan) -> Arc<DFSchema> {
 struct Pass<'a> {
     config: &'a ConfigOptions,
     keeps_units: bool,
-    /// The schemas of the nodes above may be out of date.
+    /// Whether a rewrite may have changed a column's type, so that the schemas of parent nodes must be recomputed.
     has_new_types: bool,
-    /// The new fields of columns, by name and former type. Subqueries have copies of the outer query's fields.
+    /// The new field of each column whose type changed, keyed by column and old type. It is used to update outer references in
+    /// subqueries, which hold copies of the fields.
     retyped: HashMap<(Column, DataType), FieldRef>,
 }
 
@@ -118,7 +120,8 @@ impl Pass<'_> {
         Ok(node)
     }
 
-    /// Casts the timestamps of a union's inputs to their common type. Until it is coerced, a union claims the types of its first input.
+    /// Casts the timestamps of a union's inputs to their common type. Before type coercion, a union reports the types of its
+    /// first input.
     fn union(&mut self, mut union: Union) -> Result<Transformed<LogicalPlan>> {
         let mut is_changed = false;
         for at in 0..union.schema.fields().len() {

@@ -1,6 +1,8 @@
-//! Operands meet in microseconds where `DataFusion` would cast a date or a coarser timestamp to nanoseconds, which end in 2262.
+//! Coerces operands to microseconds where `DataFusion` would cast a date or a coarser timestamp to nanoseconds, which overflow in
+//! the year 2262.
 //!
-//! That happens only if no operand loses a digit, other than the clock's: beside a column of nanoseconds, the cast stays.
+//! This happens only if no operand other than the current time loses precision. If an operand is a nanosecond column, the cast to
+//! nanoseconds stays.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -17,21 +19,21 @@ use super::{Rewriter, contains, is_comparison, is_constant};
 /// Functions whose arguments are cast to one type.
 pub(super) const UNIFYING_FUNCTIONS: [&str; 5] = ["coalesce", "nvl", "nullif", "least", "greatest"];
 
-/// Functions of times whose result has the same type for any unit.
+/// Date and time functions whose result type does not depend on the time unit of their arguments.
 const UNIT_FREE_FUNCTIONS: [&str; 8] = ["date_diff", "date_sub", "date_part", "strftime", "year", "quarter", "month", "day"];
 
-/// What an operand asks of the unit that it is cast to. Of several, the greatest decides.
+/// What an operand requires of the timestamp unit that it is cast to. Among several operands, the greatest requirement wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     Nothing,
-    /// It may lie beyond the range of nanoseconds.
+    /// The value may lie outside the range of nanosecond timestamps.
     Range,
-    /// It may have digits below a microsecond.
+    /// The value may have sub-microsecond precision.
     Nanoseconds,
 }
 
 impl Need {
-    /// Of any value of a type.
+    /// Returns the range or precision that an arbitrary value of `data_type` requires of a timestamp unit.
     pub(super) fn of_type(data_type: &DataType) -> Self {
         match data_type {
             DataType::Null => Self::Nothing,
@@ -46,7 +48,8 @@ fn is_truncation(function: &str) -> bool {
     matches!(function, "date_trunc" | "date_bin")
 }
 
-/// Whether a value's unit can show: a timestamp or a duration is cast to a number, which counts it, or an interval has nanoseconds.
+/// Returns whether a time unit can affect the result of `expr`. It can if a timestamp or a duration is cast to a number, or if an
+/// interval has sub-microsecond precision.
 pub(super) fn shows_unit<S: Borrow<DFSchema>>(expr: &Expr, schema: impl Fn() -> S) -> bool {
     let has_unit = |expr: &Expr| matches!(expr.get_type(schema().borrow()), Ok(DataType::Timestamp(..) | DataType::Duration(_)));
     contains(expr, |expr| match expr {
@@ -61,7 +64,8 @@ pub(super) fn shows_unit<S: Borrow<DFSchema>>(expr: &Expr, schema: impl Fn() -> 
     })
 }
 
-/// The timestamp type in which values of several types meet; `None` if that is no timestamp. `need` is theirs together.
+/// Returns the common type of `types`, or `None` if it is not a timestamp. Microseconds replace nanoseconds if `need` reports
+/// that the operands require the larger range.
 pub(super) fn common_timestamp(types: &[DataType], need: impl FnOnce() -> Need) -> Option<DataType> {
     let (first, rest) = types.split_first().filter(|_| types.iter().any(|of| matches!(of, DataType::Timestamp(..))))?;
     match rest.iter().try_fold(first.clone(), |common, next| comparison_coercion(&common, next))? {
@@ -73,7 +77,7 @@ pub(super) fn common_timestamp(types: &[DataType], need: impl FnOnce() -> Need) 
 }
 
 impl Rewriter<'_> {
-    /// A constant that is cast to a timestamp, as microseconds, if nanoseconds cannot hold it.
+    /// Evaluates a cast of a constant to a nanosecond timestamp in microseconds instead, if nanoseconds would overflow.
     pub(super) fn far_timestamp(&self, constant: &Expr, to: &DataType) -> Option<Expr> {
         let DataType::Timestamp(TimeUnit::Nanosecond, zone) = to else { return None };
         let value = self.evaluated(constant)?;
@@ -81,8 +85,8 @@ impl Rewriter<'_> {
         value.cast_to(&DataType::Timestamp(TimeUnit::Microsecond, zone.clone())).ok().map(lit)
     }
 
-    /// Applies [`Self::keep_range`] where no answer's type depends on it: to operands whose unit does not show in the result, and to far
-    /// constants, which would fail. Returns whether anything changed.
+    /// Applies [`Self::keep_range`] wherever that changes no result type: to operands whose unit does not affect the result, and
+    /// to constants that would overflow nanoseconds. Returns whether anything changed.
     pub(super) fn keep_ranges(&self, expr: &mut Expr) -> bool {
         let times: Vec<&mut Expr> = match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![left, right],
@@ -133,7 +137,8 @@ impl Rewriter<'_> {
                     case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
                 let has_tests =
                     case.expr.as_deref_mut().is_some_and(|of| self.unify([of].into_iter().chain(tests).collect(), true));
-                // Until it is coerced, a CASE claims the type of its first result. So its results are cast even if they stay nanoseconds.
+                // Before type coercion, a `CASE` reports the type of its first result. So its results are cast even if they stay
+                // nanoseconds.
                 let results: Vec<_> = case.else_expr.as_deref_mut().into_iter().chain(results).collect();
                 let common = self.common_type(&results, !self.keeps_units);
                 common.is_some_and(|common| self.cast_all(results, &common)) || has_tests
@@ -150,7 +155,7 @@ impl Rewriter<'_> {
     }
 
     fn common_type(&self, operands: &[&mut Expr], may_coarsen: bool) -> Option<DataType> {
-        // Most expressions have no timestamps, and their last operand is the cheapest to tell.
+        // Most expressions have no timestamps. Start with the last operand, whose type is the cheapest to compute.
         let may_be_timestamp = |of: &DataType| !of.is_numeric() && !matches!(of, DataType::Boolean | DataType::Interval(_));
         let types = operands.iter().rev().map(|operand| operand.get_type(self.schema).ok().filter(may_be_timestamp));
         let mut types = types.collect::<Option<Vec<_>>>()?;

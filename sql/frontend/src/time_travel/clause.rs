@@ -6,15 +6,16 @@ use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
 use super::AsOf;
 
-/// The most words that a clause has: `FOR TIMESTAMP AS OF TIMESTAMP`.
+/// Maximum number of keywords in a time travel clause, as in `FOR TIMESTAMP AS OF TIMESTAMP`.
 const MAX_WORDS: usize = 5;
 
-/// The clauses of a statement.
+/// The time travel clauses that were found in a statement.
 #[derive(Default)]
 pub(super) struct Clauses {
-    /// The clauses that were taken out, each with the place of the token before it.
+    /// The clauses that were removed from the tokens, each with the location of the preceding token, which should be a table's
+    /// name.
     pub(super) taken: Vec<(Span, AsOf)>,
-    /// The words of a clause are followed by something other than a literal. They stay among the tokens.
+    /// Whether some `AS OF` is followed by something other than a literal. Such a clause is left in the tokens.
     pub(super) has_expression: bool,
 }
 
@@ -23,7 +24,7 @@ enum Found {
     Expression,
 }
 
-/// Takes the clauses out of a statement's tokens.
+/// Removes the time travel clauses from `tokens`, and returns them.
 pub(super) fn take(tokens: &mut Vec<TokenWithSpan>) -> Clauses {
     let mut clauses = Clauses::default();
     let mut before: Option<usize> = None;
@@ -34,7 +35,7 @@ pub(super) fn take(tokens: &mut Vec<TokenWithSpan>) -> Clauses {
         }
         match (find(tokens, at), before) {
             (Some(Found::Literal(clause, as_of)), Some(name)) => {
-                // The parser keeps the place of a word, but not of a name in single quotes.
+                // The parser records the location of an identifier, but not that of a table name in single quotes.
                 if let Token::SingleQuotedString(text) = &tokens[name].token {
                     tokens[name].token = Token::make_word(text, Some('"'));
                 }
@@ -53,13 +54,13 @@ pub(super) fn take(tokens: &mut Vec<TokenWithSpan>) -> Clauses {
     clauses
 }
 
-/// Whether a word belongs to a clause, and so names no column.
+/// Returns whether the token at index `at` belongs to a time travel clause, and so is not a column name.
 pub(crate) fn is_in_clause(tokens: &[TokenWithSpan], at: usize) -> bool {
     let mut starts = (0..=at).rev().filter(|&start| !is_space(&tokens[start])).take(MAX_WORDS);
     starts.any(|start| matches!(find(tokens, start), Some(Found::Literal(clause, _)) if clause.contains(&at)))
 }
 
-/// The clause that begins at `start`.
+/// Parses the time travel clause that begins at index `start`, if there is one.
 fn find(tokens: &[TokenWithSpan], start: usize) -> Option<Found> {
     let mut rest = Cursor { tokens, end: start };
     rest.take_word(&["for"]);

@@ -1,4 +1,5 @@
-//! The limit on the depth of a syntax tree. It comes before any other walk, since each level of a walk takes kilobytes of stack.
+//! Limits the depth of a syntax tree. The check runs before any other traversal, since each level of a traversal takes kilobytes
+//! of stack.
 
 use std::ops::ControlFlow;
 
@@ -9,7 +10,7 @@ use flightcache_dialect::walk::visit;
 
 use super::invalid;
 
-/// Expressions and tables within each other. `a OR b OR c` has three levels. Planning takes time that is quadratic in them.
+/// Maximum nesting depth of expressions and tables. `a OR b OR c` has three levels. Planning time is quadratic in the depth.
 const MAX_DEPTH: usize = 2_048;
 
 pub(super) fn check(statement: &Statement) -> Result<()> {
@@ -27,7 +28,7 @@ pub(super) fn check(statement: &Statement) -> Result<()> {
     )))
 }
 
-/// The levels around the node that is visited.
+/// A visitor that tracks the current nesting depth, and stops when it exceeds the limit.
 struct Depth(usize);
 
 impl Depth {

@@ -49,7 +49,7 @@ pub enum AsOf {
 }
 
 impl AsOf {
-    /// The text that opens `table` in this state.
+    /// Returns the table reference that opens `table` at this version or timestamp.
     pub fn text(&self, table: &str) -> String {
         match self {
             Self::Version(version) => at_version(table, version),
@@ -58,7 +58,8 @@ impl AsOf {
     }
 }
 
-/// Splits a name that a planner asks for into the table's own name, and the state that [`parse_statements`] put into it.
+/// Splits a table name from the planner into the original name and the time travel clause that [`parse_statements`] encoded in
+/// it.
 pub fn split_name(name: &str) -> (&str, Option<AsOf>) {
     let split = |words: &str| name.strip_suffix('\'').and_then(|name| name.split_once(words));
     match (split(VERSION), split(TIMESTAMP)) {
@@ -68,7 +69,7 @@ pub fn split_name(name: &str) -> (&str, Option<AsOf>) {
     }
 }
 
-/// A statement's tokens without its time travel clauses.
+/// Returns a statement's tokens without its time travel clauses.
 pub fn without_clauses(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     clause::take(&mut tokens);
     tokens
@@ -84,7 +85,7 @@ pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -
     let parse = |tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect| {
         DFParserBuilder::new(tokens).with_dialect(dialect).build()?.parse_statements()
     };
-    // `PostgreSQL`'s grammar decides what it knows. It lacks the clauses from `DuckDB`.
+    // `PostgreSQL`'s grammar takes priority. Our own grammar is the fallback for `DuckDB`'s clauses, which it lacks.
     let parsed = if dialect.is::<PostgreSqlDialect>() {
         parse(tokens.clone(), &Grammar::postgres()).or_else(|error| parse(tokens, &Grammar::own()).map_err(|_| error))
     } else if dialect.is::<GenericDialect>() {
@@ -105,18 +106,19 @@ fn invalid(message: impl Into<String>) -> DataFusionError {
     to_datafusion(Error::invalid(message))
 }
 
-/// Puts clauses into the names of their tables.
+/// Encodes each time travel clause in the name of the table that it follows.
 struct TableRenamer {
-    /// The clauses that have reached no table yet.
+    /// The time travel clauses that have not been matched to a table yet.
     clauses: Vec<(Span, AsOf)>,
-    /// One for each query around the node that is visited.
+    /// The common table expressions of each query that encloses the current node.
     scopes: Vec<CteScope>,
 }
 
 /// The common table expressions of one query.
 struct CteScope {
     names: Vec<String>,
-    /// How many of the names are visible. An expression sees those before it, and itself if it is recursive.
+    /// Number of leading `names` that are in scope. A common table expression can refer to earlier ones, and to itself if it is
+    /// recursive.
     visible: usize,
 }
 
@@ -129,7 +131,8 @@ impl TableRenamer {
         }
     }
 
-    /// Renames a table if a clause followed its name. Returns the name's last part as it was.
+    /// Appends a time travel clause to the table name that it followed. Returns the original last part of the name, or `None` if
+    /// the table had no clause.
     fn rename(&mut self, name: &mut ObjectName) -> ControlFlow<DataFusionError, Option<Ident>> {
         let is_bare = name.0.len() == 1;
         let Some(ObjectNamePart::Identifier(last)) = name.0.last_mut() else { return ControlFlow::Continue(None) };
@@ -156,7 +159,8 @@ impl VisitorMut for TableRenamer {
         ControlFlow::Continue(())
     }
 
-    /// The first queries within a query are its common table expressions, in order.
+    /// Brings the enclosing query's next common table expression into scope. This relies on those expressions being the first
+    /// subqueries that are visited, in order.
     fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<DataFusionError> {
         self.scopes.pop();
         if let Some(outer) = self.scopes.last_mut() {
@@ -167,7 +171,7 @@ impl VisitorMut for TableRenamer {
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
         match table {
-            // Another dialect parsed it, and the planner would ignore it.
+            // Another dialect's parser accepted this time travel clause, and the planner would ignore it.
             TableFactor::Table { version: Some(_), .. } => return ControlFlow::Break(invalid(NOT_A_LITERAL)),
             TableFactor::Table { name, alias, args: None, .. } => {
                 if let Some(name) = self.rename(name)? {
@@ -187,7 +191,7 @@ impl VisitorMut for TableRenamer {
     }
 }
 
-/// A name as the planner reads it.
+/// Normalizes an identifier as the planner does: it is converted to lower case unless it is quoted.
 fn normalized(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }

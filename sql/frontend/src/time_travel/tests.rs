@@ -14,7 +14,7 @@ fn parse(sql: &str) -> Result<Statement> {
     parse_as(sql, &GenericDialect {})
 }
 
-/// The tables that a planner asks for, ascending.
+/// Returns the tables that the planner would open for `sql`, sorted by name, each with its time travel clause.
 fn tables(sql: &str) -> Vec<(String, Option<AsOf>)> {
     let references = SessionContext::new().state().resolve_table_references(&parse(sql).expect(sql)).unwrap();
     references.iter().map(|reference| split_name(reference.table())).map(|(name, as_of)| (name.to_owned(), as_of)).collect()

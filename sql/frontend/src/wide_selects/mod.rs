@@ -9,7 +9,8 @@
 //! 3. `widen.rs` puts the columns in the markers' places: in a subquery's plan before the query around it is planned, and last in the
 //!    statement's.
 //!
-//! If a step fails, the statement is planned as it was written. So errors, and the rules for doubtful names, are `DataFusion`'s.
+//! If a step fails, the statement is planned as it was written. So `DataFusion` still determines the errors and resolves
+//! ambiguous names.
 //!
 //! A test in `sql/pipeline/src/faults/other_crates.rs` fails once the planner is linear.
 //! Upstream: <https://github.com/apache/datafusion/issues/7698>.
@@ -30,13 +31,14 @@ use futures::future::BoxFuture;
 
 use self::widen::Widener;
 
-/// Fewer columns are left to `DataFusion`.
+/// Minimum number of columns in a select list or a table for the fast path. `DataFusion` plans narrower statements directly.
 const MIN_COLUMNS: usize = 64;
-/// The beginnings of a marker, and of what stands for a position in `ORDER BY`. A number follows each.
+/// The prefix of a marker, which is a constant that replaces consecutive select items. `POSITION` is the prefix of a constant
+/// that replaces a position in `ORDER BY`. A number follows each prefix.
 const MARKER: &str = "flightcache:columns:";
 const POSITION: &str = "flightcache:columns:position:";
 
-/// As [`SessionState::statement_to_plan`].
+/// Plans a statement like [`SessionState::statement_to_plan`], but in linear time for wide select lists.
 pub(crate) fn statement_to_plan(state: &SessionState, mut statement: Statement) -> BoxFuture<'_, Result<LogicalPlan>> {
     async move {
         let lists = narrow::survey(&mut statement);
@@ -56,12 +58,13 @@ pub(crate) fn statement_to_plan(state: &SessionState, mut statement: Statement) 
     .boxed()
 }
 
-/// Whether the statement as it was written has this error too. Planning it to find out would take long.
+/// Returns whether the original statement is certain to fail with the same error as the shortened one. If so, the slow planning
+/// of the original is skipped.
 fn is_certain(error: &DataFusionError, widener: &Widener) -> bool {
     match error.find_root() {
         // A table cannot be opened.
         DataFusionError::External(_) => true,
-        // The caller spells the name in its column's letter case, and tries again.
+        // The name differs from a column only in letter case. The caller corrects that and retries.
         DataFusionError::SchemaError(error, _) => match &**error {
             SchemaError::FieldNotFound { field, valid_fields } => {
                 !widener.hides_alias(&field.name)
@@ -73,7 +76,8 @@ fn is_certain(error: &DataFusionError, widener: &Widener) -> bool {
     }
 }
 
-/// Opens the tables that planning would open.
+/// Returns whether the statement reads a table with at least `MIN_COLUMNS` columns. Opens only tables that planning would open
+/// anyway.
 async fn reads_wide_table(state: &SessionState, statement: &Statement) -> Result<bool> {
     for name in state.resolve_table_references(statement)? {
         if let Ok(schema) = state.schema_for_ref(name.clone())

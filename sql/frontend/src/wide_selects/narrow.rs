@@ -15,24 +15,25 @@ use flightcache_dialect::walk::{visit_expressions, visit_mut};
 
 use super::{MARKER, POSITION};
 
-/// An item of a select list that computes nothing.
+/// A select item that is a wildcard or a plain column reference.
 #[derive(Debug)]
 pub(super) enum PlainItem {
     Wildcard { table: Option<TableReference>, options: Box<WildcardOptions> },
     Column { table: Option<TableReference>, name: String, is_quoted: bool, alias: Option<String> },
 }
 
-/// The items that one marker stands for.
+/// Consecutive select items that one marker constant replaces during planning.
 pub(super) type Run = Vec<PlainItem>;
 
-/// What the select lists that can be narrowed have.
+/// A summary of a statement's select lists, which is used to decide whether shortening them is worthwhile.
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) has_wildcard: bool,
     pub(super) most_columns: usize,
 }
 
-/// Changes nothing.
+/// Finds the length of the longest select list that could be shortened, and whether any such list has a wildcard. Does not modify
+/// `statement`.
 pub(super) fn survey(statement: &mut Statement) -> Survey {
     let mut survey = Survey::default();
     if let Some(query) = query_of(statement) {
@@ -46,9 +47,11 @@ pub(super) fn survey(statement: &mut Statement) -> Survey {
     survey
 }
 
-/// Narrows a statement's own select list and those of its common table expressions. Returns the runs, by the numbers of their markers.
+/// Replaces wildcards and plain columns with markers, in the select lists of a statement and its common table expressions.
+/// Returns the replaced items, indexed by marker number.
 ///
-/// Subqueries in `FROM` are narrowed when they reach the planner: the dialect reads the lists of some before that.
+/// Subqueries in `FROM` are handled only when they reach the planner, because the dialect must read some of their select lists
+/// first.
 pub(super) fn narrow_statement(statement: &mut Statement) -> Vec<Run> {
     let mut runs = Vec::new();
     if let Some(query) = query_of(statement) {
@@ -61,7 +64,8 @@ pub(super) fn narrow_statement(statement: &mut Statement) -> Vec<Run> {
     runs
 }
 
-/// Narrows one query's select list, if its plan can be widened.
+/// Replaces the wildcards and plain columns of one query with markers, and appends the replaced items to `runs`. Does nothing if
+/// they could not be restored in the query's plan.
 pub(super) fn narrow(query: &mut Query, runs: &mut Vec<Run>) {
     if let Some((select, order)) = plain_select(query) {
         narrow_select(select, order, runs);
@@ -94,7 +98,8 @@ fn for_each_query(query: &mut Query, visit: impl FnMut(&mut Query)) {
     let _ = visit_mut(query, &mut Queries(visit));
 }
 
-/// A query's `SELECT` and `ORDER BY`, unless it groups its rows or is more than that.
+/// Returns a query's `SELECT` and sort keys, if it is a simple query without grouping, `DISTINCT`, set operations or pipe
+/// operators.
 fn plain_select(query: &mut Query) -> Option<(&mut Select, &mut [OrderByExpr])> {
     let SetExpr::Select(select) = &mut *query.body else { return None };
     let order = match &mut query.order_by {
@@ -102,7 +107,8 @@ fn plain_select(query: &mut Query) -> Option<(&mut Select, &mut [OrderByExpr])> 
         Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) => keys,
         Some(_) => return None,
     };
-    // The planner adds a column for a key that is not selected. A position beyond the list must not find that.
+    // Positions cannot be mixed with other keys. The planner adds a column for an unselected key, which an out-of-range position
+    // could then match.
     let positions = order.iter().filter(|key| position(&key.expr).is_some()).count();
     let is_plain = (positions == 0 || positions == order.len())
         && query.pipe_operators.is_empty()
@@ -114,7 +120,7 @@ fn plain_select(query: &mut Query) -> Option<(&mut Select, &mut [OrderByExpr])> 
 }
 
 fn narrow_select(select: &mut Select, order: &mut [OrderByExpr], runs: &mut Vec<Run>) {
-    // These clauses may refer to the name that an item gives its column. The planner has to see such an item.
+    // `ORDER BY` and `QUALIFY` may refer to an item's alias, so such an item must stay visible to the planner.
     let mut mentioned = HashSet::new();
     for expr in order.iter().map(|key| &key.expr).chain(&select.qualify) {
         let _ = visit_expressions(expr, |expr| {
@@ -179,7 +185,7 @@ fn wildcard(table: Option<TableReference>, options: &WildcardAdditionalOptions) 
     (others == WildcardAdditionalOptions::default()).then(|| PlainItem::Wildcard { table, options: Box::new(options) })
 }
 
-/// The number of `ORDER BY 2`.
+/// Returns the digits of a positional sort key, as in `ORDER BY 2`.
 fn position(key: &Expr) -> Option<&str> {
     let Expr::Value(value) = key else { return None };
     if let Value::Number(number, _) = &value.value { Some(number) } else { None }
@@ -189,7 +195,7 @@ fn text(text: String) -> Expr {
     Expr::value(Value::SingleQuotedString(text))
 }
 
-/// A name as the planner reads it.
+/// Normalizes an identifier as the planner does: it is converted to lower case unless it is quoted.
 fn normalized(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }

@@ -4,7 +4,8 @@ use datafusion::prelude::SessionContext;
 
 use super::*;
 
-/// `w` has columns `c0`, `c1`, … whose rows are in different orders. `n` has `c0` and `x`.
+/// Creates a session with two tables. `w` has the columns `c0`, `c1`, …, whose values are in different orders. `n` has `c0` and
+/// `x`.
 fn session() -> SessionContext {
     let session = SessionContext::new();
     let column = |at: i64| Arc::new((0..7).map(|row| (row * (at % 6 + 1) + at) % 7).collect::<Int64Array>()) as ArrayRef;
@@ -14,7 +15,7 @@ fn session() -> SessionContext {
     session
 }
 
-/// All columns of `w`, with each number in the places of `#`.
+/// Builds a select list that repeats `item` for each column of `w`, with `#` replaced by the column's number.
 fn list(item: &str) -> String {
     (0..MIN_COLUMNS).map(|at| item.replace('#', &at.to_string())).collect::<Vec<_>>().join(", ")
 }
@@ -72,7 +73,8 @@ async fn answers_and_errors_are_those_of_the_planner() {
     }
 }
 
-/// The planner makes a projection of every select list. So a plan without one shows that it saw none of these, and no rule will.
+/// Checks that these plans have no projection. `DataFusion` creates one for every select list, so its absence shows that neither
+/// the planner nor an optimizer rule processes the wide list.
 #[tokio::test]
 async fn columns_that_are_passed_on_need_no_projection() {
     let state = session().state();

@@ -1,4 +1,5 @@
-//! Puts columns in the places of markers. No error of this file reaches a user: the statement is planned again without markers.
+//! Replaces the markers in a plan with the columns that they represent. Errors here never reach a user: the statement is planned
+//! again without markers.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,15 +18,17 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use super::narrow::{PlainItem, Run, narrow};
 use super::{MARKER, POSITION};
 
-/// An expression of a projection, and its column.
+/// An expression of a projection, with the qualifier and the field of its output column.
 type Selected = (Expr, (Option<TableReference>, FieldRef));
 
-/// Widens the plans of one statement.
+/// Restores the select items that were replaced with marker constants, in the plans of one statement and its subqueries.
 #[derive(Debug)]
 pub(super) struct Widener {
-    /// One thread plans a statement. The lock is never held while the planner is called.
+    /// The select items that each marker replaces. One thread plans a statement, and the lock is never held while `DataFusion`'s
+    /// planner is called.
     runs: Mutex<Vec<Run>>,
-    /// The planner's next call is for the relation that this one has just passed to it.
+    /// Set when a relation is delegated to `DataFusion`, which then calls this planner again for the same relation. That call
+    /// must decline it.
     is_reentered: AtomicBool,
 }
 
@@ -54,12 +57,12 @@ impl Widener {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a marker stands for an item that gives its column this name.
+    /// Returns whether a select item with the alias `name` has been replaced with a marker.
     pub(super) fn hides_alias(&self, name: &str) -> bool {
         self.runs().iter().flatten().any(|item| matches!(item, PlainItem::Column { alias: Some(alias), .. } if alias == name))
     }
 
-    /// Widens a statement's plan. Fails if a marker is left anywhere in it.
+    /// Replaces the markers in a statement's plan with their columns. Fails if a marker is left anywhere in the plan.
     pub(super) fn statement(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let plan = match plan {
             LogicalPlan::Explain(mut explain) => {
@@ -85,7 +88,8 @@ impl Widener {
         Ok(plan)
     }
 
-    /// The planner makes `[Limit] [Projection] [Sort] Projection` of a query. The upper projection drops the keys that are not selected.
+    /// Replaces the markers in one query's plan, which has the form `[Limit] [Projection] [Sort] Projection`. The upper
+    /// projection drops the sort keys that are not selected.
     fn query(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         if !plan.schema().fields().iter().any(|field| field.name().starts_with(MARKER)) {
             return Ok(plan);
@@ -115,7 +119,8 @@ impl Widener {
         }
     }
 
-    /// Widens `[Sort] Projection`, whose first `items` expressions are the select list. Also returns how many columns those are.
+    /// Replaces the markers in a plan of the form `[Sort] Projection`, whose first `items` expressions are the select list. Also
+    /// returns the number of columns that the list expands to.
     fn sorted(&self, plan: LogicalPlan, items: usize) -> Result<(LogicalPlan, usize)> {
         match plan {
             LogicalPlan::Projection(projection) => self.projection(projection, items),
@@ -165,12 +170,12 @@ fn marker_number(expr: &Expr) -> Option<usize> {
 /// The columns of a `FROM` clause.
 struct FromColumns<'a> {
     plan: &'a LogicalPlan,
-    /// Their positions, by their names in lower case.
+    /// The indexes of the columns, keyed by their names in lower case.
     by_name: HashMap<String, Vec<usize>>,
 }
 
 impl<'a> FromColumns<'a> {
-    /// Of the input of a select list's projection.
+    /// Finds the columns of `FROM`, given the input of a select list's projection. Filters and windows are skipped.
     fn below(mut plan: &'a LogicalPlan) -> Result<Self> {
         loop {
             plan = match plan {
@@ -211,7 +216,8 @@ impl<'a> FromColumns<'a> {
         Ok(())
     }
 
-    /// The one column of a name. An unquoted name finds one of another letter case if none has its own.
+    /// Returns the index of the only column called `name`. If there is no exact match, an unquoted name matches in any letter
+    /// case.
     fn find(&self, table: Option<&TableReference>, name: &str, is_quoted: bool) -> Result<usize> {
         let field = |at: usize| self.plan.schema().qualified_field(at);
         let is_of_table = |at: &usize| table.is_none_or(|table| field(*at).0.is_some_and(|other| table.resolved_eq(other)));
@@ -230,13 +236,14 @@ fn column(schema: &DFSchema, at: usize) -> Selected {
     (Expr::Column(Column::from((table, field))), (table.cloned(), Arc::clone(field)))
 }
 
-/// A projection whose columns are known, or its input if it would change nothing.
+/// Builds a projection from expressions whose fields are already known. Returns `input` itself if the projection would change
+/// nothing.
 fn project(input: Arc<LogicalPlan>, selected: Vec<Selected>) -> Result<LogicalPlan> {
     let (exprs, fields): (Vec<_>, Vec<_>) = selected.into_iter().unzip();
     let schema = DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?;
     schema.check_names()?;
     let is_identity = exprs.iter().all(|expr| matches!(expr, Expr::Column(_))) && schema.iter().eq(input.schema().iter());
-    // A projection must stay above windows: `FromColumns::below` would take them for those of the query around this one.
+    // A projection must stay above window nodes, or `FromColumns::below` would mistake them for the enclosing query's windows.
     let has_windows = match &*input {
         LogicalPlan::Filter(filter) => matches!(*filter.input, LogicalPlan::Window(_)),
         other => matches!(other, LogicalPlan::Window(_)),

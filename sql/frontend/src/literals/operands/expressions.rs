@@ -1,4 +1,4 @@
-//! Rewrites an expression from its leaves upwards. Each rewrite keeps the expression's name.
+//! Rewrites the operand types of an expression, bottom-up. Each rewrite keeps the expression's name.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
@@ -16,12 +16,14 @@ use crate::stand_in::stand_in;
 
 const RANKS: [&str; 4] = ["row_number", "rank", "dense_rank", "ntile"];
 
-/// The functions that get a decimal even if the planner took it for a double.
+/// Functions that receive an exact decimal argument as it is. For other functions, a decimal that the planner had typed as a
+/// double is cast back to a double.
 const TAKE_DECIMALS: &str = "round trunc floor ceil ceiling sign typeof arrow_typeof to_char concat concat_ws \
     sum avg min max count first_value last_value nth_value any_value arg_max arg_min array_agg lag lead";
 
 impl Pass<'_> {
-    /// Rewrites an expression, and describes its value. With `as_decimal`, a [`Kind::Written`] one becomes a decimal.
+    /// Rewrites an expression, and returns its type and origin. If `as_decimal` is set, a double that derives from literals such
+    /// as `0.15` ([`Kind::Written`]) becomes a decimal.
     pub(super) fn operand(&mut self, expr: &mut Expr, as_decimal: bool) -> Result<Operand> {
         with_stack(|| {
             let operand = self.rewrite(expr, as_decimal)?;
@@ -104,7 +106,8 @@ impl Pass<'_> {
         data_type.map_or(Operand { kind: Kind::Other, ..Operand::of_type(&DataType::Null) }, |known| Operand::of_type(&known))
     }
 
-    /// Like [`Self::typed`], for a call whose children have these values.
+    /// Describes the result of `call` like [`Self::typed`], but uses the argument types in `children` where the planner's types
+    /// are wrong.
     fn typed_by(&self, call: &Expr, children: &[Operand]) -> Operand {
         let is_mistaken = |child: &Expr, operand: &Operand| operand.is_mistaken_for(&self.typed(child).data_type);
         let mut operands = children.iter();
@@ -122,7 +125,7 @@ impl Pass<'_> {
             _ => Ok(Transformed::no(child)),
         });
         let typed = self.typed(corrected.as_ref().map_or(call, |corrected| &corrected.data));
-        // A decimal that is made of integers turns no literal into a decimal.
+        // A decimal that results from coercing integers still counts as an integer, so that it turns no literal into a decimal.
         if (planned.kind, typed.kind) == (Kind::Integer, Kind::Decimal) {
             Operand { kind: Kind::Integer, ..typed }
         } else {
@@ -130,7 +133,8 @@ impl Pass<'_> {
         }
     }
 
-    /// The result of a function that takes such a lambda has no known type yet.
+    /// Returns whether `expr` is a lambda whose body will have a different type than the planner assumes. The result type of the
+    /// function that takes the lambda is then not known yet.
     fn has_mistaken_body(&self, expr: &Expr, children: &[Operand]) -> bool {
         matches!((expr, children), (Expr::Lambda(lambda), [body]) if body.is_mistaken_for(&self.typed(&lambda.body).data_type))
     }
@@ -151,7 +155,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Converts a [`Kind::Written`] literal or column. The cast of a column rounds to the places that were written.
+    /// Converts a [`Kind::Written`] literal or column from a double to a decimal. A column is rounded to the scale of the
+    /// literals that it derives from.
     fn read_as_decimal(&mut self, expr: &mut Expr, mut operand: Operand) -> Operand {
         operand.data_type = operand.decimal_type(operand.whole + operand.places > NARROW_DIGITS);
         let digits =
@@ -222,7 +227,8 @@ impl Pass<'_> {
         }
         let coercer = BinaryTypeCoercer::new(&sides[0].0.data_type, op, &sides[1].0.data_type);
         let data_type = match coercer.get_input_types() {
-            // Integers of both signs become decimals, and only those tell the places of their quotient.
+            // A signed and an unsigned integer are coerced to decimals, and the quotient's scale follows from those coerced
+            // types.
             Ok((dividend, divisor)) if *op == Divide && dividend.is_decimal() => {
                 BinaryTypeCoercer::new(&dividend, op, &divisor).get_result_type()
             }
@@ -240,7 +246,8 @@ impl Pass<'_> {
         })
     }
 
-    /// Plain literals and floats are left to later rules, which keep a compared column free of casts.
+    /// Rewrites the operands of a comparison. Plain literals and floats are left to later rules, which avoid casting the compared
+    /// column.
     fn compare(&mut self, mut exprs: Vec<&mut Expr>) -> Result<Operand> {
         let mut operands = exprs.iter_mut().map(|expr| self.operand(expr, false)).collect::<Result<Vec<_>>>()?;
         if let Some(number) = self.number_for_text(&operands) {
@@ -261,7 +268,8 @@ impl Pass<'_> {
         Ok(Operand::of_type(&DataType::Boolean))
     }
 
-    /// Returns the value in which text is compared with decimals, if the operands have both. A double also reads exponents.
+    /// Returns the numeric type in which to compare text with decimals, if the operands include both. A double is preferred,
+    /// since it also parses exponents.
     pub(super) fn number_for_text(&self, operands: &[Operand]) -> Option<Operand> {
         let has = |kind| operands.iter().any(|operand| operand.kind == kind);
         if !(self.has_decimal_literals && has(Kind::Text) && has(Kind::Decimal)) {
@@ -273,20 +281,20 @@ impl Pass<'_> {
         Some(Operand::of_type(if is_double { &DataType::Float64 } else { &exact }))
     }
 
-    /// Like [`Self::choose`], for values that are compared with each other.
+    /// Rewrites expressions that are compared with each other, and converts them to a common type as [`Self::choose`] does.
     pub(super) fn choose_among_compared(&mut self, mut exprs: Vec<&mut Expr>) -> Result<()> {
         let operands = exprs.iter_mut().map(|expr| self.operand(expr, false)).collect::<Result<Vec<_>>>()?;
         let common = self.common_of_compared(&operands)?;
         common.map_or(Ok(()), |common| self.convert_all(exprs, operands, &common))
     }
 
-    /// Returns the value to whose type compared operands have to be converted, if there is one.
+    /// Returns the common type to which compared operands must be converted, or `None` if they need no conversion.
     pub(super) fn common_of_compared(&self, operands: &[Operand]) -> Result<Option<Operand>> {
         let (common, is_converted) = Operand::common(operands)?;
         Ok(self.number_for_text(operands).or(is_converted.then_some(common)))
     }
 
-    /// Rewrites values of which one becomes the result.
+    /// Rewrites alternative results, such as the branches of a `CASE`, and converts them to a common type if necessary.
     pub(super) fn choose(&mut self, mut exprs: Vec<&mut Expr>, as_decimal: bool) -> Result<Operand> {
         let operands = exprs.iter_mut().map(|expr| self.operand(expr, as_decimal)).collect::<Result<Vec<_>>>()?;
         let (common, is_converted) = Operand::common(&operands)?;
@@ -300,9 +308,9 @@ impl Pass<'_> {
         exprs.into_iter().zip(operands).try_for_each(|(expr, mut operand)| self.convert(expr, &mut operand, &to.data_type))
     }
 
-    /// Rewrites a call, or any other expression whose operands do not meet.
+    /// Rewrites a function call, or any other expression whose operands need no common type.
     fn call(&mut self, expr: &mut Expr) -> Result<Operand> {
-        // The keys of an order or a partition follow the arguments, and stay as they are.
+        // The children after the arguments are `ORDER BY` and `PARTITION BY` keys, which are not cast back to doubles.
         let (name, arguments) = match &*expr {
             Expr::ScalarFunction(_) if Marker::of(expr).is_some() => ("", 0),
             Expr::ScalarFunction(call) => (call.name(), call.args.len()),
@@ -328,7 +336,7 @@ impl Pass<'_> {
         }
         let mut own = operands.iter_mut().take(arguments);
         let restored = std::mem::take(expr).map_children(|mut child| {
-            // An average of 256 bits has few places, and few clients read a list of such decimals.
+            // An average of `Decimal256` values has few decimal places, and few clients can read a list of them.
             let is_restored =
                 |operand: &&mut Operand| !takes_decimals || matches!(&*name, "avg" | "array_agg") && operand.is_wide();
             if let Some(operand) = own.next().filter(is_restored) {
@@ -351,7 +359,8 @@ impl Pass<'_> {
     }
 }
 
-/// Casts a value. A cast to 38 digits is a stand-in, so that it makes no dividend wide: see `identifiers/wide_dividends.rs`.
+/// Casts `expr` to `to`. A cast to a decimal with more than 26 integer digits is wrapped in `stand_in`, so that
+/// `identifiers/wide_dividends.rs` does not mistake it for a cast that the user wrote.
 pub(super) fn converted(expr: Expr, to: &DataType) -> Expr {
     if is_wide_dividend(to) { stand_in(&expr, cast(expr.clone(), to.clone())) } else { cast(expr, to.clone()) }
 }

@@ -1,4 +1,4 @@
-//! The items of lists and the keys of maps meet the other arguments of a function as operands do.
+//! Finds a common type for the items of a list, or the keys of a map, and a function's other arguments, as if they were compared.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use datafusion::logical_expr::{Expr, cast};
 use super::{Kind, Operand, Pass};
 
 impl Pass<'_> {
-    /// Rewrites a list that is written out.
+    /// Rewrites the items of a list literal such as `[1.5, price]`, and returns their common type.
     pub(super) fn list(&mut self, items: &mut [Expr]) -> Result<Operand> {
         let mut common = self.choose(items.iter_mut().collect(), false)?;
         if common.kind == Kind::Exact && common.is_wide() {
@@ -21,7 +21,8 @@ impl Pass<'_> {
         Ok(Operand { has_written_items: common.kind == Kind::Written, ..common })
     }
 
-    /// Gives the rewritten arguments of a call one type of items, if a decimal meets a double among them.
+    /// Converts the arguments of a list or map function to one item type, if they mix decimals and doubles. The arguments must be
+    /// rewritten already.
     pub(super) fn meet_items(&mut self, name: &str, arguments: &mut [Expr], operands: &mut [Operand]) -> Result<()> {
         let is_map = operands.first().is_some_and(|first| matches!(first.data_type, DataType::Map(..)));
         let is_item = |at: usize| match name.strip_prefix("array_").unwrap_or_default() {
@@ -38,7 +39,7 @@ impl Pass<'_> {
         if !has(&[Kind::Decimal, Kind::Exact]) || !has(&[Kind::Written, Kind::Exact, Kind::Float]) {
             return Ok(());
         }
-        // No literal may make a decimal overflow.
+        // Treat literals as exact decimals, so that the common type is widened instead of overflowing.
         items.iter_mut().filter(|item| item.kind == Kind::Written).for_each(|item| item.kind = Kind::Exact);
         let (common, true) = Operand::common(&items)? else { return Ok(()) };
         let returns_items = !is_map && !name.starts_with("array_has") && !name.starts_with("array_position");
@@ -53,7 +54,7 @@ impl Pass<'_> {
     fn convert_items(&mut self, expr: &mut Expr, operand: &mut Operand, to: &DataType) -> Result<()> {
         let whole_type = with_items(&operand.data_type, to);
         match expr {
-            // `= ANY` prunes only by a list that is written out.
+            // Convert the items one by one, because `= ANY` can be used for pruning only with a list literal.
             Expr::ScalarFunction(list) if operand.has_written_items && list.name() == "make_array" => {
                 for item in &mut list.args {
                     let mut own = self.operand(item, to.is_decimal())?;
@@ -62,7 +63,7 @@ impl Pass<'_> {
                 operand.data_type = whole_type;
                 return Ok(());
             }
-            // The first cast rounds to the places that were written.
+            // An intermediate cast rounds the doubles to the scale of the original literals.
             _ if operand.has_written_items && to.is_decimal() => {
                 let written = with_items(&operand.data_type, &operand.item().decimal_type(true));
                 self.convert(expr, operand, &written)?;
@@ -86,7 +87,7 @@ impl Operand {
     }
 }
 
-/// The type of the innermost items of a list, or of the keys of a map. Any other type is returned as it is.
+/// Returns the type of the innermost items of a list, or of the keys of a map. Any other type is returned as it is.
 #[doc(hidden)]
 pub fn item_type(of: &DataType) -> &DataType {
     match of {
@@ -98,7 +99,7 @@ pub fn item_type(of: &DataType) -> &DataType {
     }
 }
 
-/// The same type with another [`item_type`].
+/// Returns the type `of` with its [`item_type`] replaced by `to`.
 #[doc(hidden)]
 pub fn with_items(of: &DataType, to: &DataType) -> DataType {
     let retyped = |field: &FieldRef, to| Arc::new(field.as_ref().clone().with_data_type(to));

@@ -1,4 +1,5 @@
-//! Settles the types in which operands meet, by where their values come from. It runs on a new plan, before parameters are bound.
+//! Chooses the common type of operands, based on where their values come from. This runs on the initial plan, before parameters
+//! are bound.
 //!
 //! | operands | meet as |
 //! |---|---|
@@ -8,11 +9,12 @@
 //! | text and a decimal that are compared, in `PostgreSQL`'s dialect | numbers that keep the text's digits. `DataFusion` rounds it to the decimal's places |
 //! | a date or a time, and a number | an error. `DataFusion` takes the number for days since 1970 |
 //!
-//! A value that the planner took for a double never overflows as a decimal. Beyond 38 digits it is computed in 256 bits, and is
-//! returned as a double. It also becomes a double again for any function that is not known to take decimals.
+//! A value that the planner had typed as a double never overflows after it becomes a decimal. Beyond 38 digits it is computed in
+//! 256 bits, and is returned as a double. It also becomes a double again for any function that is not known to accept decimals.
 //!
-//! A double is rounded only to the places that its literals and integers prove. So each operand has the type that it will have when
-//! it runs. The planner's type may be another: it types a `CASE` or a union by the first branch, and `row_number() / 8` without places.
+//! A double is rounded only to a scale that follows from the literals and integers it is computed from. So this pass tracks the
+//! type that each operand will have at run time. The planner's type may differ: it types a `CASE` or a union by the first branch,
+//! and gives `row_number() / 8` no decimal places.
 //!
 //! `expressions.rs` rewrites one expression, `lists.rs` the items of lists, and `plans.rs` follows columns through a plan.
 
@@ -39,10 +41,11 @@ use crate::error::{Because as _, Cause};
 
 const NARROW_DIGITS: i16 = DECIMAL128_MAX_PRECISION as i16;
 const WIDE_DIGITS: i16 = DECIMAL256_MAX_PRECISION as i16;
-/// Decimals of at most this many digits are all different doubles.
+/// Maximum number of digits at which distinct decimals always convert to distinct doubles.
 const DOUBLE_DIGITS: i16 = 15;
 
-/// The digits of literals, by the bits of the doubles that the planner reads. Those with an exponent are left out.
+/// The original text of a statement's numeric literals, keyed by the bits of the double that the planner parses each into.
+/// Literals with an exponent are omitted.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct WrittenNumbers(HashMap<u64, String>);
@@ -59,7 +62,7 @@ impl WrittenNumbers {
                 && let Ok(double) = digits.parse::<f64>()
             {
                 let known = numbers.entry(double.to_bits()).or_insert_with(|| digits.clone());
-                // Two long numbers may be the same double. Then both stay doubles.
+                // Two different long literals may round to the same double. Their text is then ambiguous, so both stay doubles.
                 if decimal(known) != decimal(&digits) {
                     known.clear();
                 } else if digits.len() > known.len() {
@@ -71,7 +74,7 @@ impl WrittenNumbers {
         Self(numbers)
     }
 
-    /// Like [`Self::new`]. A dialect that reads such literals as decimals has none.
+    /// Collects a statement's literals like [`Self::new`]. The result is empty if the dialect already parses them as decimals.
     pub(crate) fn of_statement(statement: &Statement, state: &SessionState) -> Self {
         match statement {
             Statement::Explain(explain) => Self::of_statement(&explain.statement, state),
@@ -80,20 +83,20 @@ impl WrittenNumbers {
         }
     }
 
-    /// Rewrites the plan of the statement that has these literals.
+    /// Chooses the operand types throughout `plan`, which must belong to the statement that these literals were collected from.
     pub(crate) fn settle_plan(&self, plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
         let has_decimal_literals = state.config_options().sql_parser.parse_float_as_decimal;
         Pass { numbers: self, scopes: Vec::new(), has_decimal_literals, is_changed: false }.result(plan)
     }
 
-    /// Rewrites the filter that has these literals.
+    /// Chooses the operand types in `filter`, which must be the expression that these literals were collected from.
     pub fn settle_filter(&self, mut filter: Expr, schema: &DFSchema) -> Result<Expr> {
         let scopes = vec![(Arc::new(schema.clone()), Columns::new())];
         Pass { numbers: self, scopes, has_decimal_literals: false, is_changed: false }.operand(&mut filter, false)?;
         Ok(filter)
     }
 
-    /// The decimal that was written for a double.
+    /// Returns the exact decimal value of the literal that the planner parsed as `double`.
     fn decimal(&self, double: f64) -> Option<ScalarValue> {
         let digits = self.0.get(&double.abs().to_bits())?;
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
@@ -103,38 +106,38 @@ impl WrittenNumbers {
     }
 }
 
-/// The computed columns of a plan that are numbers.
+/// The origin and precision of a plan's computed numeric columns.
 type Columns = HashMap<Column, Operand>;
 
 struct Pass<'a> {
     numbers: &'a WrittenNumbers,
-    /// The columns that an expression can refer to. Those of its own query come last.
+    /// The columns that are in scope, from the outermost query to the current one.
     scopes: Vec<(DFSchemaRef, Columns)>,
-    /// The dialect reads a literal with a point as a decimal.
+    /// Whether the dialect parses a literal such as `1.5` as a decimal.
     has_decimal_literals: bool,
-    /// Schemas may be out of date.
+    /// Whether an expression has been rewritten, so that the plan's schemas must be recomputed.
     is_changed: bool,
 }
 
-/// The origin of a value. Where values meet, the greatest kind decides.
+/// Classifies a value by its type and origin. When operands are combined, the greatest kind determines the common type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Null,
     /// An unsigned integer from `rank()` or a similar function.
     Rank,
     Integer,
-    /// A double that is made of literals with a point, and of integers.
+    /// A double that is computed only from literals such as `0.15` and from integers, so that its decimal scale is known.
     Written,
     Decimal,
-    /// A decimal that the planner took for a double.
+    /// A value that the planner typed as a double, and that is now computed exactly as a decimal.
     Exact,
     Float,
     /// A date, a time or a timestamp.
     Time,
-    /// Text that is no literal.
+    /// A string that is not a literal.
     Text,
     Other,
-    /// It depends on a parameter or on a lambda, so its type may still change.
+    /// A value that depends on a parameter or on a lambda, so its type may still change.
     Open,
 }
 
@@ -142,10 +145,11 @@ enum Kind {
 struct Operand {
     kind: Kind,
     data_type: DataType,
-    /// The digits before the point that its sources allow. The type of a sum or a product of a few prices has many more.
+    /// Maximum number of digits before the decimal point, as derived from the value's inputs. The declared type of a sum or a
+    /// product often allows many more.
     whole: i16,
     places: i16,
-    /// It is a list of [`Kind::Written`] items, whose digits are those above.
+    /// Whether the value is a list of [`Kind::Written`] items. If so, `whole` and `places` describe the items.
     has_written_items: bool,
 }
 
@@ -170,12 +174,13 @@ impl Operand {
         Self { kind, data_type: data_type.clone(), whole, places, has_written_items: false }
     }
 
-    /// Whether a column's type says less than this.
+    /// Returns whether this operand must be tracked through the plan, because it holds information that a column's type lacks.
     fn is_followed(&self) -> bool {
         (Kind::Rank..=Kind::Exact).contains(&self.kind) || self.kind == Kind::Open || self.has_written_items
     }
 
-    /// Whether the planner's type for it hides places: its own, those of its items, or those of a quotient of it.
+    /// Returns whether the planner's type `planned` implies the wrong decimal scale for this operand, for its items, or for a
+    /// quotient of it.
     fn is_mistaken_for(&self, planned: &DataType) -> bool {
         let shape = |of: &Self| (of.kind, of.places, of.data_type == DataType::UInt64);
         let planned = Self::of_type(planned);
@@ -189,7 +194,7 @@ impl Operand {
         matches!(self.data_type, DataType::Decimal256(..))
     }
 
-    /// The decimal type that holds any value of its type.
+    /// Returns a decimal type with room for this operand's values: `Decimal256` if `is_wide` is set, and otherwise `Decimal128`.
     fn decimal_type(&self, is_wide: bool) -> DataType {
         let digits = self.whole.max(Self::of_type(&self.data_type).whole) + self.places;
         if is_wide {
@@ -199,7 +204,7 @@ impl Operand {
         }
     }
 
-    /// The value in which operands meet, and whether they have to be converted to its type.
+    /// Returns the common type of `operands`, and whether they must be converted to it explicitly.
     fn common(operands: &[Self]) -> Result<(Self, bool)> {
         let has = |kind| operands.iter().any(|operand| operand.kind == kind);
         if has(Kind::Time) && operands.iter().any(|operand| (Kind::Rank..=Kind::Float).contains(&operand.kind)) {
@@ -223,7 +228,7 @@ impl Operand {
         let room = operands.iter().map(|operand| Self::of_type(&operand.data_type).whole).fold(common.whole, i16::max);
         common.data_type = Self { whole: room, ..common.clone() }.decimal_type(is_wide);
         let is_converted = has(Kind::Written) || has(Kind::Exact);
-        // The planner takes the type of the first operand for that of a `CASE` or a union.
+        // The planner assumes that a `CASE` or a union has the type of its first operand.
         let first = operands.iter().find(|operand| operand.kind != Kind::Null).unwrap_or(&common);
         let is_misleading = first.kind < Kind::Written || first.places < common.places;
         if is_converted && first.kind != Kind::Decimal {

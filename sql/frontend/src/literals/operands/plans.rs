@@ -1,4 +1,4 @@
-//! Rewrites a plan from its tables upwards, and follows the origins of its columns.
+//! Rewrites the operand types of a plan bottom-up, and tracks where the values of its columns come from.
 
 use std::sync::Arc;
 
@@ -13,11 +13,12 @@ use super::super::plan::{visible_columns, with_type};
 use super::expressions::converted;
 use super::{Columns, Kind, NARROW_DIGITS, Operand, Pass};
 
-/// The places of the decimal as which `DataFusion` reads a double.
+/// The scale of the decimal type to which `DataFusion` coerces a double.
 const PLACES_OF_DOUBLE: i16 = 15;
 
 impl Pass<'_> {
-    /// Rewrites a plan whose rows are returned. Few clients read decimals of 256 bits.
+    /// Rewrites a top-level plan. Result columns that the rewrite has turned from doubles into 256-bit decimals are cast back,
+    /// because few clients can read such decimals.
     pub(super) fn result(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let (mut plan, columns) = self.plan(plan)?;
         if columns.values().any(Operand::is_wide) {
@@ -130,7 +131,7 @@ impl Pass<'_> {
             }
             Ok(Transformed::yes(expr))
         })?;
-        // Below `UNION BY NAME`, a projection claims the types of the first branch.
+        // A projection below `UNION BY NAME` reports the types of the union's first branch, so use the types of its input.
         if let P::Projection(Projection { expr, input, schema, .. }) = &plan.data {
             for (item, (table, field)) in expr.iter().zip(schema.iter()) {
                 if let Some(column) = item.try_as_col().filter(|column| column.relation.is_none())
@@ -145,7 +146,8 @@ impl Pass<'_> {
         Ok((plan.data, columns))
     }
 
-    /// The planner has cast the values to their common type already. That type stays, unless it is a decimal for doubles.
+    /// Rewrites a `VALUES` list. The planner has already cast each column to a common type. That type is kept, unless it forces
+    /// doubles into a decimal, in which case the column becomes a double.
     fn values(&mut self, mut values: Values) -> Result<(LogicalPlan, Columns)> {
         let mut columns = Columns::new();
         for (at, (table, field)) in Arc::clone(&values.schema).iter().enumerate() {
@@ -192,7 +194,8 @@ impl Pass<'_> {
         for at in 0..union.schema.fields().len() {
             let operands: Vec<_> = schemas.iter().zip(inputs).map(|(schema, known)| column_at(schema, known, at)).collect();
             let (mut common, is_converted) = Operand::common(&operands)?;
-            // A union with a decimal stays one, and needs no more room than with a double, unless that would round it.
+            // A union of a 128-bit decimal and literals keeps 128 bits, as it would with a double, unless that would round the
+            // values.
             let decimals = || operands.iter().filter(|operand| operand.kind == Kind::Decimal);
             if common.is_wide()
                 && !decimals().any(Operand::is_wide)
@@ -202,7 +205,7 @@ impl Pass<'_> {
                 common.whole = NARROW_DIGITS - common.places;
                 common.data_type = common.decimal_type(false);
             }
-            // A difference of ranks has changed its type.
+            // The union's type is also out of date if subtracting ranks has made an input's column signed.
             if is_converted || common.kind == Kind::Rank && common.data_type != *union.schema.field(at).data_type() {
                 for input in &mut union.inputs {
                     *input = Arc::new(self.retype(LogicalPlan::clone(input), at, &common.data_type)?);
@@ -232,7 +235,7 @@ impl Pass<'_> {
         Ok(first)
     }
 
-    /// Casts a column of a plan. Unlike `DataFusion`'s function for that, it adds no alias that is not needed.
+    /// Casts the column at index `at` of a plan to `to`. Unlike `DataFusion`'s equivalent, this adds no unnecessary alias.
     fn retype(&mut self, plan: LogicalPlan, at: usize, to: &DataType) -> Result<LogicalPlan> {
         if plan.schema().fields().get(at).is_none_or(|field| field.data_type() == to) {
             return Ok(plan);
