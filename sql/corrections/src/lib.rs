@@ -4,8 +4,8 @@
 //!  plan --subqueries/--> joins --analyzer and optimizer, with expressions/--> --physical planner, with operators/--> operators
 //! ```
 //!
-//! `flightcache_pipeline` gives each rule its place. Each correction has a test in that crate's `faults/`, which fails once
-//! `DataFusion` has lost the fault and names the code to delete.
+//! `flightcache_pipeline` determines the order of the rules. Each correction has a test in that crate's `faults/`. The test fails
+//! once `DataFusion` has fixed the bug, and names the code to delete.
 
 mod expressions;
 mod operators;
@@ -26,7 +26,7 @@ pub use self::subqueries::UnnestSubqueries;
 /// Replaces a session's faulty functions, and adds those that the rules call. Call it after the session has all its other
 /// functions.
 ///
-/// Returns the rule that needs to know its aggregates.
+/// Returns the optimizer rule that corrects aggregate calls, which is built from the session's aggregates.
 pub fn register(state: &mut SessionState) -> Result<CorrectCalls> {
     for function in expressions::functions(state).into_iter().chain([subqueries::single_row()]) {
         state.register_udf(function)?;

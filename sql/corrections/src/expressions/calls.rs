@@ -1,4 +1,4 @@
-//! Functions that return a wrong value, or fail, for some arguments.
+//! Replacements for the `DataFusion` functions that return a wrong value, or fail, for some arguments.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use flightcache_datafusion::amended::{
     amended, built_in, functions_of_scans, items_as_doubles, list_contains, log, null_of_null, with_more_types,
 };
 
-/// The function that takes the place of one of `DataFusion`'s, if it needs one.
+/// Returns the corrected version of a built-in `DataFusion` function, or `None` if the function needs no correction.
 pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
     if !std::ptr::eq(built_in(function), &raw const **function) {
         return None;
@@ -32,7 +32,7 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
         "array_add" | "array_subtract" | "array_scale" | "array_normalize" => amended(built_in, with_declared_items, |_| true),
         "map_extract" => amended(built_in, null_of_null, |_| true),
         "coalesce" | "greatest" | "least" => with_more_types(built_in, text_as_times),
-        // `types.rs` rewrites the calls of a blob.
+        // This only makes the signature accept binary values. `types.rs` rewrites such calls.
         "octet_length" => {
             with_more_types(built_in, |types| matches!(types, [blob] if is_blob(blob)).then(|| vec![DataType::Binary]))
         }
@@ -42,7 +42,7 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
     })
 }
 
-/// Text beside a date, a time, an interval or a boolean is read as one.
+/// Coerces string arguments to the type of the other arguments, if that is a date, a time, an interval or a boolean.
 fn text_as_times(types: &[DataType]) -> Option<Vec<DataType>> {
     let others: Vec<DataType> = types.iter().filter(|given| !plain(given).is_string()).cloned().collect();
     let common = type_union_resolution(&others).filter(|_| others.len() < types.len())?;
@@ -57,7 +57,8 @@ pub(super) fn is_blob(data_type: &DataType) -> bool {
     plain(data_type).is_binary()
 }
 
-/// `DataFusion` overlooks NULL lists if all lists of the second argument are empty.
+/// Calls `function`, and makes the result NULL wherever either list is NULL. `DataFusion` overlooks NULL lists if all lists of
+/// the second argument are empty.
 fn null_of_null_list(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let rows = call.number_rows;
     let [left, right] = &call.args[..] else { return function.invoke_with_args(call) };
@@ -65,7 +66,8 @@ fn null_of_null_list(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<C
     Ok(nullif(&function.invoke_with_args(call)?.to_array(rows)?, &has_null)?.into())
 }
 
-/// `DataFusion` copies the elements that a NULL list happens to hold. `take` leaves them out.
+/// Calls `function` after emptying the NULL lists in its arguments with `take`. `DataFusion` would copy any elements that are
+/// stored under a NULL list.
 fn with_empty_null_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     for argument in &mut call.args {
         if let ColumnarValue::Array(lists) = argument
@@ -78,7 +80,8 @@ fn with_empty_null_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> 
     as_declared(function, call)
 }
 
-/// `DataFusion` panics if nested lists differ in the names of their elements.
+/// Calls `function` after casting its list arguments to the result type. `DataFusion` panics if nested lists have differently
+/// named element fields.
 fn with_equal_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let result_type = call.return_field.data_type();
     for list in call.args.iter_mut().filter(|list| list_ndims(&list.data_type()) == list_ndims(result_type)) {
@@ -87,7 +90,8 @@ fn with_equal_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Resul
     with_empty_null_lists(function, call)
 }
 
-/// Of a column of the type `NULL` `DataFusion` makes one row, and of some constants another type of integer.
+/// Calls `function`, and ensures that the result has the expected length and type. `DataFusion` returns a single row for a column
+/// of type `NULL`, and the wrong integer type for some constants.
 fn as_declared(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let result_type = call.return_type().clone();
     for nulls in call.args.iter_mut().filter(|argument| argument.data_type().is_null()) {
@@ -97,7 +101,8 @@ fn as_declared(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<Col
     if result_type.is_integer() { result.cast_to(&result_type, None) } else { Ok(result) }
 }
 
-/// `DataFusion` announces the item field of the argument, which Parquet names `element`, but returns one named `item`.
+/// Calls `function`, and casts the result to its declared list type. `DataFusion` declares the argument's item field, which
+/// Parquet names `element`, but returns one named `item`.
 fn with_declared_items(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let result_type = call.return_type().clone();
     function.invoke_with_args(call)?.cast_to(&result_type, None)

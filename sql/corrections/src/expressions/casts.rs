@@ -1,7 +1,7 @@
-//! Makes a cast opaque unless it is known to keep order.
+//! Hides a cast from the optimizer, unless the cast is known to preserve order.
 //!
-//! `DataFusion` drops a cast from a comparison with a constant, so `TRY_CAST(n AS TINYINT) > 100` is true of 4000. It takes the cast of the
-//! least value for the least result, and rows that are sorted by a timestamp for sorted by its time of day.
+//! `DataFusion` drops a cast from a comparison with a constant, so `TRY_CAST(n AS TINYINT) > 100` is true for 4000. It also
+//! assumes that casting the minimum gives the minimum result, and that rows sorted by a timestamp are sorted by its time of day.
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue};
@@ -9,14 +9,15 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator, l
 use flightcache_datafusion::monotone::{keeps_order, try_cast_keeps_order};
 use flightcache_frontend::markers::Marker;
 
-/// Rewrites one expression, whose operands are rewritten already.
+/// Hides `expr` from the optimizer if it is a cast that may change order, and corrects comparisons of cast timestamps. Its
+/// operands must be rewritten already.
 pub(super) fn hide(expr: &mut Expr, schema: &DFSchema) {
     match expr {
         Expr::BinaryExpr(binary) => compare_coarsely(binary, schema),
         Expr::InList(list) if list.list.iter().any(|item| cut_off(&list.expr, item, schema).is_some()) => {
             Marker::Opaque.put(&mut list.expr);
         }
-        // It was opaque before, and its operand has just been marked again.
+        // An earlier pass marked this cast, and this pass has just marked it again. Keep a single marker.
         _ if matches!(Marker::of(expr), Some((Marker::Opaque, _))) => {
             while Marker::Opaque.remove(expr) {}
             Marker::Opaque.put(expr);
@@ -44,7 +45,8 @@ fn may_change_order(expr: &Expr, schema: &DFSchema) -> Option<bool> {
     Some(!from.is_nested() && !from.is_null() && !is_known(&from, &to))
 }
 
-/// Moves a time that lies between two values of a coarser operand to the lower one. The simplifier would do so without changing the operator.
+/// Rounds a timestamp literal down to the coarser unit of the value that it is compared with, and adjusts the operator to keep
+/// the result. The simplifier would round without adjusting the operator.
 fn compare_coarsely(binary: &mut BinaryExpr, schema: &DFSchema) {
     let Some(floor) = cut_off(&binary.left, &binary.right, schema) else { return };
     binary.op = match binary.op {
@@ -55,7 +57,8 @@ fn compare_coarsely(binary: &mut BinaryExpr, schema: &DFSchema) {
     *binary.right = lit(floor);
 }
 
-/// The greatest value of a timestamp's own unit below a literal, if the timestamp is cast to a finer unit and cannot equal that literal.
+/// Returns `literal` rounded down to the original unit of `timestamp`, which is a cast to a finer unit. Returns `None` if there
+/// is no such cast, or if no rounding is needed.
 fn cut_off(timestamp: &Expr, literal: &Expr, schema: &DFSchema) -> Option<ScalarValue> {
     let per_second = |data_type: &DataType| match data_type {
         DataType::Timestamp(TimeUnit::Second, _) => Some(1),

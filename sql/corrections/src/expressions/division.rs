@@ -1,7 +1,9 @@
-//! Gives a quotient of decimals 12 places, where Arrow gives it four more than its dividend. `flightcache_datafusion::checked` rounds it.
-//! `flightcache_frontend::identifiers` takes those places back from dividends that need the room for whole digits.
+//! Gives a decimal quotient a scale of 12, where Arrow uses the dividend's scale plus four. `flightcache_datafusion::checked`
+//! rounds the quotient. `flightcache_frontend::identifiers` undoes the change for dividends that need the room for integer
+//! digits.
 //!
-//! A product has the places of all its factors. So that one of several quotients keeps room for whole digits, its factors are rounded first.
+//! The scale of a product is the sum of its factors' scales. The factors of a product of several quotients are therefore rounded
+//! first, to leave room for integer digits.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result};
@@ -15,7 +17,8 @@ use flightcache_frontend::markers::Marker;
 
 use super::simplifier::contains;
 
-/// It acts while SQL is planned, since the types of subqueries, outer references and recursive queries are settled then.
+/// Increases the scale of decimal dividends, so that quotients have 12 decimal places. This must happen during SQL planning,
+/// which fixes the types of subqueries, outer references and recursive queries.
 #[derive(Debug)]
 pub struct WidenDividends;
 
@@ -52,7 +55,7 @@ fn has_quotient(factor: &Expr) -> bool {
     })
 }
 
-/// Until it is coerced, a `CASE` has the type of its first result.
+/// Returns the type that `expr` will have after type coercion. Before that, a `CASE` reports the type of its first result.
 fn coerced_type(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
     let coerce = || ExprSimplifier::new(SimplifyContext::builder().build()).coerce(expr.clone(), schema).ok();
     let coerced = contains(expr, |part| matches!(part, Expr::Case(_))).then(coerce).flatten();

@@ -1,8 +1,8 @@
-//! Numbers the calls of volatile functions, so that no rule takes two of them for one.
+//! Numbers the calls of volatile functions, so that no optimizer rule treats two calls as the same expression.
 //!
-//! Rules merge equal subqueries, conditions and projections, and most do not ask whether those call `random()`. With numbers,
-//! `(SELECT random())` equals only the copies that a rule makes of it. A number is spelled in aliases of the call's function, which
-//! count for equality and change no name.
+//! Rules merge equal subqueries, conditions and projections, and most do not check whether those call `random()`. With numbers,
+//! `(SELECT random())` equals only the copies that a rule makes of it. The number is stored in the function's list of aliases,
+//! which affects equality but not column names.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
 use datafusion::optimizer::AnalyzerRule;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
 
-/// Runs before any rule copies an expression.
+/// An analyzer rule that numbers volatile calls such as `random()`, so that the optimizer cannot merge them. It must run before
+/// any rule copies an expression.
 #[derive(Debug)]
 pub struct NumberDraws;
 
@@ -28,7 +29,7 @@ impl AnalyzerRule for NumberDraws {
     }
 }
 
-/// Makes the calls in an analysed plan differ from those in its other copies.
+/// Renumbers the volatile calls in an analysed plan, so that they are not equal to the calls in other copies of the plan.
 pub(crate) fn renumbered(plan: LogicalPlan) -> Result<LogicalPlan> {
     let number = next_number();
     if has_draws(&plan)? {
@@ -43,14 +44,15 @@ fn has_draws(plan: &LogicalPlan) -> Result<bool> {
     Ok(plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(until_found))? == TreeNodeRecursion::Stop)
 }
 
-/// Numbers are unique in the process, as a granted view is analysed apart from its statement.
+/// Returns a new number for a volatile call. Numbers are unique in the process, because a granted view is analysed separately
+/// from the statement that uses it.
 fn next_number() -> u64 {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     COUNT.fetch_add(1, Ordering::Relaxed)
 }
 
 fn numbered(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    // These nodes repeat their keys, and the repetitions have to stay equal.
+    // Grouping sets, windows and `DISTINCT` hold several copies of a key, and those copies must stay equal.
     let repeats_keys = match &plan {
         LogicalPlan::Aggregate(node) => node.group_expr.iter().any(|key| matches!(key.clone().unalias(), Expr::GroupingSet(_))),
         other => matches!(other, LogicalPlan::Window(_) | LogicalPlan::Distinct(_)),

@@ -2,8 +2,8 @@
 //!
 //! Arrow orders floats by their bits. So the NaN of `inf - inf`, whose sign is set, is less than all numbers and differs from `'NaN'`.
 //!
-//! It orders intervals by their parts, so 25 hours are less than a day. They are made canonical in comparisons and sorts, whose operands are
-//! not returned.
+//! Arrow compares intervals field by field, so 25 hours are less than a day. Intervals are made canonical in comparisons and
+//! sorts, whose operands are not returned.
 
 use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::{DFSchema, ScalarValue};
@@ -23,7 +23,7 @@ const COMPARES_ITEMS: &str = "array_has array_has_all array_has_any array_positi
     array_intersect array_except array_remove array_remove_n array_remove_all array_replace array_replace_n array_replace_all \
     array_sort";
 
-/// Rewrites one expression, whose operands are rewritten already.
+/// Normalizes the floats and intervals that `expr` compares, hashes or sorts. Its subexpressions must be rewritten already.
 pub(super) fn canonicalize_operands(expr: &mut Expr, schema: &DFSchema) {
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => compared([&mut **left, &mut **right], schema),
@@ -64,7 +64,8 @@ pub(crate) fn is_interval(expr: &Expr, schema: &DFSchema) -> bool {
     matches!(expr.get_type(schema), Ok(DataType::Interval(IntervalUnit::MonthDayNano)))
 }
 
-/// The call chooses among canonical intervals, and the result is that argument as it was.
+/// Rewrites `greatest`, `least` or `nullif` of intervals to compare normalized values, but to return the chosen argument in its
+/// original form.
 fn chosen_interval(call: &ScalarFunction, schema: &DFSchema) -> Expr {
     let mut keys = call.args.clone();
     compared(&mut keys, schema);
@@ -72,7 +73,8 @@ fn chosen_interval(call: &ScalarFunction, schema: &DFSchema) -> Expr {
     Expr::Case(Case::new(Some(Box::new(call.func.call(keys))), choices, None))
 }
 
-/// Rewrites the keys of a sort or a join. Those of an aggregate have names, which the caller of [`canonicalize`] keeps.
+/// Normalizes the float and interval keys of a sort or a join. The caller handles grouping keys with [`canonicalize`], because it
+/// must preserve their names.
 pub(super) fn canonicalize_keys(plan: &mut LogicalPlan, schema: &DFSchema) {
     match plan {
         LogicalPlan::Sort(sort) => order(&mut sort.expr, schema),
@@ -90,7 +92,7 @@ pub(super) fn canonicalize_keys(plan: &mut LogicalPlan, schema: &DFSchema) {
     }
 }
 
-/// Rewrites an expression if it is a float, or has some within.
+/// Normalizes the zeros and NaNs of `expr`, if its type is a float or contains floats.
 pub(super) fn canonicalize(expr: &mut Expr, schema: &DFSchema) {
     if let Expr::Alias(alias) = expr {
         canonicalize(&mut alias.expr, schema);
@@ -115,7 +117,7 @@ fn order(keys: &mut [SortExpr], schema: &DFSchema) {
     }
 }
 
-/// Rewrites operands of one type, if they are floats or intervals.
+/// Normalizes operands that are compared with each other, if they are floats or intervals. All must have the same type.
 fn compared<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) {
     let mut operands = operands.into_iter().peekable();
     match operands.peek().map(|first| first.get_type(schema)) {
@@ -130,7 +132,8 @@ fn compared<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSch
     }
 }
 
-/// Other rules know buckets like `floor(extract(epoch FROM at) / 60)`, so those stay as they are.
+/// Returns whether a float expression cannot produce -0.0 or a nonstandard NaN, and so needs no normalization. This covers time
+/// buckets like `floor(extract(epoch FROM at) / 60)`, which other rules must still recognize.
 fn is_canonical(float: &Expr, schema: &DFSchema) -> bool {
     let constant = |expr: &Expr| match expr {
         Expr::Cast(cast) => cast.expr.as_literal().and_then(number),

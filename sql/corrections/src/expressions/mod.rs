@@ -32,7 +32,7 @@ pub(crate) use self::floats::is_interval;
 pub use self::simplifier::{GuardedSimplifier, OrientFilters, simplify_filter};
 pub use self::types::ChooseTypes;
 
-/// The replacements of a session's faulty functions, and the functions that corrections put into plans.
+/// Returns the replacements for a session's faulty functions, and the internal functions that the corrections add to plans.
 pub(crate) fn functions(state: &SessionState) -> Vec<Arc<ScalarUDF>> {
     let markers = [Marker::Opaque, Marker::Canonical, Marker::Dividend].map(Marker::function);
     let once = [volatile::Once::Between, volatile::Once::Coalesce].map(volatile::Once::function);

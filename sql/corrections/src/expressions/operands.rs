@@ -1,4 +1,4 @@
-//! Expressions that `DataFusion` gets right only in another form.
+//! Rewrites expressions that `DataFusion` gets wrong into equivalent forms that it handles correctly.
 
 use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
@@ -6,12 +6,12 @@ use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Opera
 
 use super::simplifier::{contains, is_comparison};
 
-/// Rewrites one expression, whose operands are rewritten already.
+/// Rewrites `expr` into an equivalent form that `DataFusion` handles correctly. Its operands must be rewritten already.
 pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
     orient(expr);
     let is_date = |operand: &Expr| matches!(operand.get_type(schema), Ok(DataType::Date32));
     match expr {
-        // Interval analysis takes the difference for a duration, and fails when that is compared with an integer.
+        // Interval analysis treats the difference of two dates as a duration, and fails when that is compared with an integer.
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) if is_date(right) && is_date(left) => {
             for date in [left, right] {
                 **date = cast(std::mem::take(&mut **date), DataType::Int64);
@@ -24,7 +24,8 @@ pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
                 **text = lit(complete);
             }
         }
-        // An item that has a value for a batch without rows, as a `CASE` may, is taken for a constant.
+        // `DataFusion` treats a list item as a constant if it yields a value for an empty batch, as a `CASE` may. So computed
+        // items become separate comparisons.
         Expr::InList(list) if list.list.iter().any(is_computed) && !list.expr.is_volatile() => {
             let (computed, others): (Vec<_>, Vec<_>) = std::mem::take(&mut list.list).into_iter().partition(is_computed);
             let op = if list.negated { Operator::NotEq } else { Operator::Eq };
@@ -38,7 +39,8 @@ pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
     }
 }
 
-/// Puts the literal of a comparison on the right. `DataFusion` takes `5 = x AND x = 5` for a contradiction. Returns whether it changed.
+/// Moves the literal of a comparison to the right, because `DataFusion` treats `5 = x AND x = 5` as a contradiction. Returns
+/// whether `expr` changed.
 pub(super) fn orient(expr: &mut Expr) -> bool {
     if let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr
         && left.as_literal().is_some()
@@ -52,7 +54,7 @@ pub(super) fn orient(expr: &mut Expr) -> bool {
     false
 }
 
-/// Completes a timestamp like `2031-04-05 12:30+02`, which Arrow refuses.
+/// Adds the missing seconds to a timestamp like `2031-04-05 12:30+02`, which Arrow cannot parse.
 fn with_seconds(text: &str) -> Option<String> {
     let (minute, zone) = text.split_at_checked("2031-04-05 12:30".len())?;
     let is_minute = matches!(minute.as_bytes(), [.., b' ' | b'T', _, _, b':', _, _]);

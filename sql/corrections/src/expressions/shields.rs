@@ -21,11 +21,11 @@ use flightcache_frontend::markers::Marker;
 
 use super::simplifier::{contains, is_comparison};
 
-/// Shields the parts of an expression.
+/// Wraps the subexpressions that the simplifier would rewrite incorrectly in marker functions that hide them.
 pub(super) fn put(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     let mut lists = 0;
     expr.apply_dyn(|part| {
-        // A chain of equalities counts once, where it begins.
+        // A chain such as `k = 1 OR k = 2 OR k = 3` counts as one list, at its innermost `OR`.
         lists += usize::from(is_list(part) || as_or(part).is_some_and(|operands| operands.into_iter().all(is_equality)));
         Ok(TreeNodeRecursion::Continue)
     })?;
@@ -39,7 +39,7 @@ pub(super) fn put(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(shielded?.data)
 }
 
-/// Undoes [`put`].
+/// Removes the marker functions that [`put`] added to hide subexpressions from the simplifier.
 pub(super) fn remove(expr: Expr) -> Result<Expr> {
     let bare = expr.transform_up_dyn(|mut part| {
         let is_removed = Marker::Shield.remove(&mut part) || Marker::ConstantShield.remove(&mut part);
@@ -52,7 +52,7 @@ fn is_list(expr: &Expr) -> bool {
     match expr {
         Expr::InList(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::RegexMatch | Operator::RegexNotMatch, .. }) => true,
         Expr::ScalarFunction(call) => matches!(call.name(), "array_has" | "regexp_like"),
-        // `NOT (k <> 1 AND k <> 2)` becomes a list.
+        // The simplifier turns `NOT (k <> 1 AND k <> 2)` into an `IN` list.
         Expr::Not(operand) => matches!(**operand, Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. })),
         _ => false,
     }
@@ -69,7 +69,8 @@ fn as_or(expr: &Expr) -> Option<[&Expr; 2]> {
     }
 }
 
-/// The simplifier makes a list of `k = 1 OR k = 2`. One shield covers such a chain, so that it still does.
+/// Shields an `IN` list, or an expression that may become one, from being merged with other lists. A chain such as
+/// `k = 1 OR k = 2` gets a single shield, so that the simplifier can still turn it into a list.
 fn shield_list(expr: &mut Expr) {
     let is_item = |operand: &Expr| is_equality(operand) || matches!(Marker::of(operand), Some((Marker::Shield, _)));
     let is_chain = as_or(expr).is_some_and(|operands| operands.into_iter().all(is_item) && operands.into_iter().any(is_equality));
@@ -126,7 +127,8 @@ fn shield_operands(expr: &mut Expr, schema: &DFSchema) {
     }
 }
 
-/// Nanoseconds cover the years 1678 to 2261.
+/// Hides a year extraction from the simplifier if it is compared with a `number` outside 1678 to 2261, the range of nanosecond
+/// timestamps.
 fn shield_far_year(part: &mut Expr, number: &Expr) {
     let is_year = |expr: &Expr| match expr {
         Expr::ScalarFunction(call) => {

@@ -1,4 +1,4 @@
-//! Runs `DataFusion`'s simplifier on expressions that it cannot get wrong.
+//! Runs `DataFusion`'s simplifier, after correcting or hiding the expressions that it would get wrong.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
 /// Simplifies a scan's filter, whose types are coerced.
 ///
-/// `is_text` is false for the predicate of a client's plan, which says by itself where floats are canonical.
+/// `is_text` is true for a filter that was given as SQL, whose float comparisons are normalized here. A predicate from a client's
+/// plan already specifies where floats are normalized.
 pub fn simplify_filter(simplifier: &ExprSimplifier, filter: Expr, schema: &DFSchema, is_text: bool) -> Result<Expr> {
     shields::remove(simplifier.simplify(guarded(filter, schema, is_text)?)?)
 }
@@ -45,7 +46,7 @@ fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<
     shields::put(corrected?.data, schema)
 }
 
-/// Takes the place of the rule `simplify_expressions`.
+/// Wraps the rule `simplify_expressions`, and corrects or hides the expressions that the rule would get wrong.
 #[derive(Debug)]
 pub struct GuardedSimplifier(pub Rule);
 
@@ -64,7 +65,7 @@ impl OptimizerRule for GuardedSimplifier {
         floats::canonicalize_keys(&mut plan, &schema);
         let mut keys_left = if let LogicalPlan::Aggregate(aggregate) = &plan { aggregate.group_expr.len() } else { 0 };
         let plan = plan.map_expressions_dyn(|expr| {
-            // The keys of an aggregate come first.
+            // An aggregate's grouping keys are visited before its calls.
             let is_key = keys_left > 0;
             keys_left -= usize::from(is_key);
             if !is_key && matches!(expr, Expr::Column(_) | Expr::Literal(..)) {
@@ -98,7 +99,7 @@ fn without_shields(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// Rewrites an expression of a plan, or each key of a grouping set.
+/// Applies `rewrite` to an expression, or to each key of a grouping set, and preserves the output names.
 fn keeping_names(expr: Expr, names: &NamePreserver, rewrite: &dyn Fn(Expr) -> Result<Expr>) -> Result<Transformed<Expr>> {
     match expr {
         Expr::GroupingSet(_) => expr.map_children(|key| keeping_names(key, names, rewrite)),
@@ -121,8 +122,8 @@ fn input_schema(plan: &LogicalPlan) -> Result<DFSchemaRef> {
     })
 }
 
-/// Takes the place of the rule `push_down_filter`, which moves literals into comparisons and then merges those. See
-/// `operands::orient`.
+/// Wraps the rule `push_down_filter`, and first moves the literal of each comparison to the right. The rule inlines literals and
+/// then merges comparisons, and would treat `5 = x AND x = 5` as a contradiction. See `operands::orient`.
 #[derive(Debug)]
 pub struct OrientFilters(pub Rule);
 
@@ -140,7 +141,7 @@ impl OptimizerRule for OrientFilters {
     }
 }
 
-/// Rewrites a filter, and the filters right below it.
+/// Moves literals to the right side of comparisons, in a filter and in the filters directly below it.
 fn oriented(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
     let plan =
@@ -158,6 +159,6 @@ pub(super) fn is_comparison(op: Operator) -> bool {
 }
 
 pub(super) fn contains(expr: &Expr, is_it: impl Fn(&Expr) -> bool) -> bool {
-    // The walk fails only where the question does.
+    // The traversal fails only if the closure does, which never happens.
     expr.exists_dyn(|part| Ok(is_it(part))).unwrap_or(true)
 }

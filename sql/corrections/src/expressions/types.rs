@@ -1,4 +1,5 @@
-//! Expressions whose operands `DataFusion` would coerce to an unfit type or to none, and others that are rewritten before coercion.
+//! Rewrites that run before type coercion. Most are for operands that `DataFusion` would coerce to an unsuitable type, or fail to
+//! coerce.
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion::common::config::ConfigOptions;
@@ -33,7 +34,7 @@ impl FunctionRewrite for ChooseTypes {
             Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
                 ("ceil" | "floor", [number]) => make_room_to_round_up(number, schema),
                 ("round", [number, places]) if number.get_type(schema).is_ok_and(|of| of.is_decimal()) => fix_places(places),
-                // Its results would get the type of the tested value.
+                // `DataFusion` would coerce the results of `nvl2` to the type of the tested value.
                 ("nvl2", [tested, then, otherwise]) => {
                     let branch = (Box::new(tested.clone().is_not_null()), Box::new(then.clone()));
                     expr = Expr::Case(Case::new(None, vec![branch], Some(Box::new(otherwise.clone()))));
@@ -44,7 +45,8 @@ impl FunctionRewrite for ChooseTypes {
                     expr = cast(octet_length(digits), DataType::Int64) / lit(2_i64);
                     true
                 }
-                // Only the planner calls `DataFusion`'s own function, for `= ANY (list)`.
+                // A call of `DataFusion`'s uncorrected `array_has` can only come from the planner's translation of
+                // `= ANY (list)`.
                 ("array_has", [list, value]) if replacement(&call.func).is_some() => {
                     expr = equals_any(std::mem::take(value), std::mem::take(list), schema)?;
                     true
@@ -54,7 +56,7 @@ impl FunctionRewrite for ChooseTypes {
                 _ => replacement(&call.func).map(|amended| call.func = amended).is_some(),
             },
             Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field }) => match field.data_type() {
-                // A session's zone has its own parser for plain text.
+                // If the session has a time zone, a separate parser handles casts of strings to timestamps.
                 DataType::Timestamp(..)
                     if config.execution.time_zone.is_some() && text.get_type(schema).is_ok_and(|of| of.is_string()) =>
                 {
@@ -82,7 +84,7 @@ impl FunctionRewrite for ChooseTypes {
     }
 }
 
-/// The SQL planner asks for the type of a comparison before any rule runs.
+/// Unifies the units of compared times during SQL planning, because the planner checks a comparison's types before any rule runs.
 impl ExprPlanner for ChooseTypes {
     fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         use datafusion::sql::sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
@@ -97,7 +99,7 @@ fn convert(operand: &mut Expr, to: DataType) {
     *operand = cast(std::mem::take(operand), to);
 }
 
-/// `value = ANY (list)`, which is NULL if it finds nothing in a list with a NULL.
+/// Builds `value = ANY (list)` with SQL's semantics: the result is NULL if nothing matches and the list contains a NULL.
 fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
     let seeks_null = |part: &Expr| match part {
         Expr::ScalarFunction(call) => {
@@ -110,11 +112,11 @@ fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
             compared(&mut [&mut value].into_iter().chain(&mut list.args).collect::<Vec<_>>(), schema);
             value.in_list(list.args, false)
         }
-        // The list is written out several times, so nested ones would grow exponentially.
+        // The expansion repeats the list several times, so nested uses of `ANY` would grow exponentially.
         list if contains(&list, seeks_null) => return not_impl_err!("ANY within the list of ANY. Write list_contains"),
         list => {
             let null = || lit(ScalarValue::Boolean(None));
-            // Coercion gives an untyped NULL any type but a binary of fixed size.
+            // Coercion can convert an untyped NULL to any type except a fixed-size binary.
             let null_item = match item_type(&list.get_type(schema)?) {
                 &DataType::FixedSizeBinary(size) => ScalarValue::FixedSizeBinary(size, None),
                 _ => ScalarValue::Null,
@@ -126,7 +128,8 @@ fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
     })
 }
 
-/// Completes text like `2031-04-05 12:30+02`, which Arrow refuses. `operands.rs` completes literals.
+/// Wraps a string expression so that it adds the missing seconds to values like `2031-04-05 12:30+02`, which Arrow cannot parse.
+/// Returns whether it did. `operands.rs` handles literals.
 fn add_seconds(text: &mut Expr, schema: &DFSchema) -> bool {
     const CHEAP: [&str; 9] = ["btrim", "coalesce", "concat", "get_field", "left", "nullif", "replace", "split_part", "substr"];
     if text.as_literal().is_some() || !text.get_type(schema).is_ok_and(|of| plain(&of).is_string()) {
@@ -141,7 +144,7 @@ fn add_seconds(text: &mut Expr, schema: &DFSchema) -> bool {
         *text = stand_in(text, regexp_replace(whole, lit(r"^(.{11}\d\d:\d\d)($|[^:])"), lit("${1}:00${2}"), None));
         return true;
     }
-    // This form computes the text several times, but scans know its functions.
+    // This form evaluates the text several times, but uses only functions that can be pushed down to scans.
     let letter = |at: i64| substring(whole.clone(), lit(at), lit(1_i64));
     let has_time = octet_length(whole.clone()).gt_eq(lit(16));
     let lacks_seconds = has_time.and(letter(17).not_eq(lit(":"))).and(letter(14).eq(lit(":")));
@@ -151,14 +154,16 @@ fn add_seconds(text: &mut Expr, schema: &DFSchema) -> bool {
     true
 }
 
-/// Completes the texts that coercion will cast, because they meet a date or a timestamp.
+/// Adds missing seconds to string operands that will be coerced to another operand's date or timestamp type. Returns whether any
+/// changed.
 fn complete_times(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
     let is_time = |of: DataType| matches!(plain(&of), DataType::Timestamp(..) | DataType::Date32 | DataType::Date64);
     operands.iter().any(|operand| operand.get_type(schema).is_ok_and(is_time))
         && operands.iter_mut().fold(false, |is_changed, operand| add_seconds(operand, schema) | is_changed)
 }
 
-/// The result has the operand's type, in which 9.9 cannot be rounded up. The marker says that it is widened.
+/// Adds a digit of precision to the decimal argument of `ceil` or `floor`. The result has the argument's type, so rounding 9.9 up
+/// would overflow. A marker prevents a second widening. Returns whether `number` changed.
 fn make_room_to_round_up(number: &mut Expr, schema: &DFSchema) -> bool {
     let Ok(DataType::Decimal128(precision @ ..DECIMAL128_MAX_PRECISION, scale @ 1..)) = number.get_type(schema) else {
         return false;
@@ -171,17 +176,21 @@ fn make_room_to_round_up(number: &mut Expr, schema: &DFSchema) -> bool {
     is_narrow
 }
 
-/// The type of a rounded decimal depends on whether the places are a literal. Coercion would hide that in a cast, until the cast is folded.
+/// Converts a constant `places` argument of `round` to an `Int32` literal, and returns whether it changed. A rounded decimal's
+/// type depends on whether that argument is a literal, and coercion would hide it in a cast until constants are folded.
 fn fix_places(places: &mut Expr) -> bool {
     let literal = if let Expr::Cast(cast) = places { cast.expr.as_literal() } else { places.as_literal() };
     let whole = literal.filter(|value| value.data_type().is_integer()).and_then(|value| value.cast_to(&DataType::Int32).ok());
     whole.is_some_and(|whole| std::mem::replace(places, lit(whole)) != *places)
 }
 
-/// Returns whether an operand has changed. A float would become a decimal of 15 places, which has no NaN, no infinity and no 1e-20.
+/// Adjusts the types of operands that are compared with each other, and returns whether any changed.
+///
+/// Decimals that are compared with floats become doubles. `DataFusion` would instead cast the floats to a decimal of scale 15,
+/// which cannot hold NaN, infinity or 1e-20.
 fn compared(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
     let is_float = |operand: &Expr| operand.get_type(schema).is_ok_and(|data_type| data_type.is_floating());
-    // Other floats come from literals, and are meant as decimals.
+    // Only floats from columns and subqueries count. Other floats come from literals, and are meant as decimals.
     let has_floats = |operand: &Expr| {
         is_float(operand) && contains(operand, |part| matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) && is_float(part))
     };
@@ -195,7 +204,8 @@ fn compared(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
     is_changed
 }
 
-/// Gives times of day the finest of their units. Parquet has microseconds, and `TIME` nanoseconds.
+/// Casts `TIME` operands to the finest unit among them, and returns whether any changed. Parquet columns have microseconds, while
+/// SQL's `TIME` has nanoseconds.
 fn unify_times(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
     let time_type =
         |operand: &Expr| operand.get_type(schema).ok().filter(|of| matches!(of, DataType::Time32(_) | DataType::Time64(_)));

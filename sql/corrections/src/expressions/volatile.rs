@@ -1,5 +1,5 @@
-//! `DataFusion` writes `BETWEEN` and `coalesce` out with two copies of an operand, so `random()` would be drawn twice. With
-//! such an operand, they become functions that get its value once.
+//! `DataFusion` expands `BETWEEN` and `coalesce` into forms with two copies of an operand, so `random()` would be evaluated
+//! twice. With a volatile operand, they are replaced by functions that evaluate it once.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,7 +17,7 @@ use datafusion::physical_expr_common::datum::apply_cmp;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Once {
     Between,
-    /// Unlike `coalesce`, it computes all its arguments.
+    /// A version of `coalesce` that evaluates every argument exactly once, without short-circuiting.
     Coalesce,
 }
 
@@ -27,7 +27,8 @@ impl Once {
     }
 }
 
-/// Rewrites one expression, whose types are coerced.
+/// Replaces a `BETWEEN` or `coalesce` that has a volatile operand with a function that evaluates the operand once. Types must be
+/// coerced already.
 pub(super) fn draw_once(expr: &mut Expr) {
     match expr {
         Expr::Between(Between { expr: value, negated, low, high }) if value.is_volatile() => {

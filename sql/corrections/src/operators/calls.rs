@@ -1,4 +1,4 @@
-//! Calls of aggregates, with and without `OVER`, in the forms that `DataFusion` computes correctly.
+//! Rewrites calls of aggregates, with and without `OVER`, into forms that `DataFusion` computes correctly.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -56,16 +56,17 @@ impl OptimizerRule for CorrectCalls {
 }
 
 impl CorrectCalls {
-    /// Returns whether the call has changed.
+    /// Removes needless `ORDER BY` keys from an aggregate call, and replaces its function if `DataFusion`'s is faulty for this
+    /// call. Returns whether the call changed.
     fn correct_aggregate(&self, call: &mut AggregateFunction) -> bool {
         let AggregateFunction { func, params } = call;
         let keys = params.order_by.len();
-        // Accumulators that have no use for keys take them for further arguments.
+        // Accumulators that ignore order would mistake the `ORDER BY` keys for additional arguments.
         if func.order_sensitivity().is_insensitive() || ignores_order(func.name()) {
             params.order_by.clear();
         }
         drop_repeated(&mut params.order_by);
-        // Other rules call `DataFusion`'s own `min` and `max`.
+        // Other rules generate calls of `DataFusion`'s own `min` and `max`, which must be replaced with ours.
         let mut replacement = extremes::replacement(func);
         let is_ordered = !params.order_by.is_empty();
         if (params.distinct && (is_ordered || func.name().starts_with("bit_")))
@@ -85,7 +86,8 @@ impl CorrectCalls {
     }
 }
 
-/// Arrow orders intervals by their parts, so `max(x)` becomes `arg_max(x, canonical x)`. Returns whether the call has changed.
+/// Makes `min` and `max` compare intervals by their length, since Arrow compares them field by field. `max(x)` becomes
+/// `arg_max(x, canonical x)`. Returns whether the call changed.
 fn extreme_by_length(
     function: &mut Arc<AggregateUDF>,
     arguments: &mut Vec<Expr>,
@@ -108,13 +110,14 @@ fn ignores_order(aggregate: &str) -> bool {
     is_mergeable(aggregate) || matches!(aggregate, "count" | "median" | "approx_distinct" | "approx_median" | "grouping")
 }
 
-/// The physical planner drops a repeated key from an ordering, but not from the aggregate's state.
+/// Removes duplicate sort keys. The physical planner would remove them from the ordering, but not from the aggregate's state.
 fn drop_repeated(keys: &mut Vec<SortExpr>) {
     let mut seen = HashSet::new();
     keys.retain(|key| seen.insert(key.expr.clone()));
 }
 
-/// Lets `change` edit each expression within a node, and keeps the names of the node's columns. It returns whether it has made a change.
+/// Applies `change` to each subexpression of a plan node, and preserves the node's column names. `change` returns whether it
+/// modified the expression.
 pub(super) fn rewrite_calls(plan: LogicalPlan, change: &mut dyn FnMut(&mut Expr) -> Result<bool>) -> Rewritten {
     let names = NamePreserver::new(&plan);
     plan.map_expressions_dyn(|expr| {

@@ -1,8 +1,8 @@
-//! Functional dependencies, which say that the keys of a `GROUP BY` determine its other columns.
+//! Hides unreliable functional dependencies, which say that the keys of a `GROUP BY` determine its other columns.
 //!
-//! `DataFusion` keeps them across `UNNEST` and further aggregates, where they no longer hold, and it takes `CAST(key AS …)` for the key. Then
-//! it drops a `DISTINCT` or keys of `GROUP BY` and `ORDER BY`, and counts a window's peers one by one. Each rebuilt node derives them anew,
-//! so they are hidden from each of their readers.
+//! `DataFusion` keeps them across `UNNEST` and further aggregates, where they no longer hold, and it treats `CAST(key AS …)` as
+//! the key. It then drops a `DISTINCT` or keys of `GROUP BY` and `ORDER BY`, and ignores ties in a window's order. Every rebuilt
+//! node derives the dependencies again, so they must be hidden separately from each rule that uses them.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn has_dependencies(plan: &LogicalPlan) -> bool {
     !plan.schema().functional_dependencies().is_empty()
 }
 
-/// Removes the dependencies from the schema of a plan's result.
+/// Removes the functional dependencies from a plan's output schema.
 fn hide(plan: &mut LogicalPlan) -> Result<()> {
     use LogicalPlan as P;
     if !has_dependencies(plan) {
@@ -47,12 +47,13 @@ fn hide(plan: &mut LogicalPlan) -> Result<()> {
     Ok(())
 }
 
-/// Hides the dependencies of subqueries, views and common table expressions from the SQL planner.
+/// Hides the functional dependencies of subqueries, views and common table expressions from the SQL planner.
 #[derive(Debug)]
 pub struct HideDependencies;
 
 thread_local! {
-    /// Set while a relation is passed on to the default planner. The only way there leads through this planner again.
+    /// Set while a relation is delegated to the default planner. Delegating calls this planner again, which must then decline the
+    /// relation.
     static IS_PASSED_ON: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -73,7 +74,8 @@ impl RelationPlanner for HideDependencies {
     }
 }
 
-/// Until it is coerced, a union has the types of its first input. The planner would refuse `sum` of a column that is `NULL` there.
+/// Gives each untyped `NULL` column of a union the type that it has in a later input. Before type coercion, a union reports the
+/// types of its first input, so the planner would reject `sum` of such a column.
 fn type_nulls_of_union(node: LogicalPlan) -> Rewritten {
     let LogicalPlan::Union(mut union) = node else { return node.recompute_schema().map(Transformed::yes) };
     let mut fields: Vec<_> = union.schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
@@ -96,7 +98,8 @@ pub fn replace_distinct(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dy
     }
 }
 
-/// The physical planner drops the repeated keys of a sort too.
+/// Runs the rule that removes redundant keys, except on a sort with functional dependencies, which may be wrong. The physical
+/// planner still removes that sort's duplicate keys.
 pub fn drop_repeated_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if matches!(plan, LogicalPlan::Sort(_)) && has_dependencies(&plan) {
         return Ok(Transformed::no(plan));
@@ -117,7 +120,7 @@ pub(super) fn drop_unused_columns(rule: &dyn OptimizerRule, mut plan: LogicalPla
     rule.rewrite(plan, config)
 }
 
-/// The rule makes a semi join of a join with a unique side. It is worth keeping for plans whose dependencies all hold.
+/// Runs the rule that turns a join with a unique side into a semi join, unless the plan may have false functional dependencies.
 pub fn eliminate_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let is_doubtful = |node: &LogicalPlan| match node {
         LogicalPlan::Unnest(_) => has_dependencies(node),

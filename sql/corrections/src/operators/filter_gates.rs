@@ -1,7 +1,8 @@
-//! Keeps a filter that moves down the plan from changing its columns.
+//! Keeps physical filter pushdown from applying a filter to a different column of the same name.
 //!
-//! Operators find a filter's columns in their inputs by name alone. So the bound of `ORDER BY b.id LIMIT 9` may reach the scan of `a.id`. While
-//! the rule runs, a gate above each operator with such a column stops the filters on it. Other filters pass.
+//! Operators find a filter's columns in their inputs by name alone. So the dynamic filter of `ORDER BY b.id LIMIT 9` may reach
+//! the scan of `a.id`. While the rule runs, a temporary *gate* operator above each operator with an ambiguous column blocks the
+//! filters on that column. Other filters pass.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -48,7 +49,8 @@ fn name_counts(schema: &Schema) -> HashMap<&str, usize> {
     counts
 }
 
-/// The columns of an operator's output whose names mean nothing else, there and in its inputs.
+/// Returns the indexes of the output columns on which filters can safely be pushed down, because their names are unambiguous in
+/// the operator's output and inputs.
 fn open_columns(plan: &Plan) -> HashSet<usize> {
     let output = plan.schema();
     let inputs: Vec<_> = plan.children().iter().map(|input| input.schema()).collect();

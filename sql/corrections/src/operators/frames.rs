@@ -1,4 +1,4 @@
-//! Window calls on which `DataFusion` would panic, overflow or report an internal error.
+//! Rewrites or rejects the window calls on which `DataFusion` would panic, overflow or report an internal error.
 
 use std::sync::Arc;
 
@@ -15,10 +15,11 @@ use super::calls::rewrite_calls;
 use super::dependencies::exists_with_subqueries;
 use super::range_keys;
 
-/// No partition has more rows, and adding a position to it cannot overflow.
+/// Upper limit for the row offset of a window frame. No partition has more rows, and adding a row index to it cannot overflow.
 const MAX_OFFSET: u64 = 1 << 60;
 
-/// Runs before types are coerced, since that fails on the keys of some `RANGE` frames.
+/// An analyzer rule that validates window calls and corrects their frames. It runs before type coercion, which fails on the keys
+/// of some `RANGE` frames.
 #[derive(Debug)]
 pub struct CheckWindows;
 
@@ -43,7 +44,8 @@ impl AnalyzerRule for CheckWindows {
     }
 }
 
-/// The calls of one operator must have the same keys. Where some have become wider, each run of equal keys gets an operator.
+/// Splits a window node into one node for each run of calls with the same sort key. The calls of a node must share their keys,
+/// but widening a `RANGE` key can make them differ.
 fn separate_keys(node: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::Window(window) = &node else { return Ok(node) };
     let key = |call: &Expr| match call.clone().unalias() {
@@ -58,7 +60,8 @@ fn separate_keys(node: LogicalPlan) -> Result<LogicalPlan> {
     runs.into_iter().try_fold(LogicalPlan::clone(&window.input), stack)
 }
 
-/// Returns whether the call has changed.
+/// Validates a window call's arguments, and rewrites its frame and sort key into a form that `DataFusion` supports. Returns
+/// whether the call changed.
 fn check(call: &mut WindowFunction, input: &Arc<LogicalPlan>, config: &ConfigOptions) -> Result<bool> {
     let WindowFunctionParams { args, order_by, window_frame: frame, .. } = &mut call.params;
     match (call.fun.name(), &args[..]) {
@@ -81,7 +84,7 @@ fn check(call: &mut WindowFunction, input: &Arc<LogicalPlan>, config: &ConfigOpt
                 "RANGE with an offset is not supported for a key of type {key}: order by a number or a timestamp"
             );
         }
-        // Without offsets the two mean the same, and `GROUPS` only tests keys for equality.
+        // Without offsets, `RANGE` and `GROUPS` are equivalent, and `GROUPS` only tests keys for equality.
         units = WindowFrameUnits::Groups;
     }
     let checked = WindowFrame::new_bounds(units, limited(&frame.start_bound), limited(&frame.end_bound));
@@ -92,7 +95,7 @@ fn has_ranges(key: &DataType, has_offset: bool) -> bool {
     use DataType as T;
     match key {
         T::Dictionary(_, values) => has_ranges(values, has_offset),
-        // With an offset, the key becomes a number.
+        // If the frame has an offset, `range_keys::widen` converts the time to a number.
         T::Time32(_) | T::Time64(_) => has_offset,
         _ => {
             key.is_numeric() || key.is_string() || matches!(key, T::Null | T::Boolean | T::Date32 | T::Date64 | T::Timestamp(..))

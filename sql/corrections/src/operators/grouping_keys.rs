@@ -1,7 +1,8 @@
-//! Gives the computed keys of grouping sets aliases.
+//! Adds an alias to each computed key of grouping sets.
 //!
-//! A rule that rewrites an expression keeps its name with an alias. It takes all grouping sets for one expression, and puts that alias around
-//! them, where the planner does not find them. With aliases of their own, the keys keep their names by themselves.
+//! A rule that rewrites an expression preserves its name with an alias. Rules treat all grouping sets as one expression and wrap
+//! that in the alias, so the planner no longer recognizes the sets. A key that has its own alias keeps its name without that
+//! wrapper.
 
 use std::collections::HashMap;
 
@@ -33,7 +34,7 @@ impl AnalyzerRule for NameGroupingKeys {
         }
         let named = plan.transform_up_with_subqueries_dyn(|node| match (has_sets(&node), node) {
             (true, LogicalPlan::Aggregate(mut node)) => {
-                // The rewrites of functions have run already. The schema still has the names from before.
+                // Function rewrites may already have changed the keys' names, but the schema still has the original names.
                 let sets = node.group_expr.remove(0).unalias();
                 let keys = if let Expr::GroupingSet(sets) = &sets { sets.distinct_expr() } else { Vec::new() };
                 let computed = keys.into_iter().zip(node.schema.columns()).filter(|(key, _)| key.try_as_col().is_none());

@@ -37,7 +37,7 @@ pub use self::sort_keys::ComputeSortKeys;
 pub(crate) use self::sort_keys::SORT_KEY;
 pub use self::streams::AvoidFaultyStreams;
 
-/// The functions that stand [`Around`](logical::Around) `DataFusion`'s logical rules.
+/// Wrappers that correct `DataFusion`'s logical optimizer rules. [`Around`](logical::Around) pairs a rule with its wrapper.
 pub mod logical {
     pub use super::dependencies::{drop_repeated_keys, eliminate_joins, replace_distinct};
     pub use super::rules::{
@@ -45,7 +45,7 @@ pub mod logical {
     };
 }
 
-/// The functions that stand [`Around`](physical::Around) `DataFusion`'s physical rules.
+/// Wrappers that correct `DataFusion`'s physical optimizer rules. [`Around`](physical::Around) pairs a rule with its wrapper.
 pub mod physical {
     pub use super::filter_gates::push_filters;
     pub use super::physical_rules::{Around, answer_from_statistics, keep_result_order, limit_windows, push_projections};

@@ -1,4 +1,4 @@
-//! `DataFusion`'s physical rules, each kept away from the plans that it gets wrong.
+//! Wrappers that keep `DataFusion`'s physical optimizer rules away from the plans that they get wrong.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, Partition
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// A rule of `DataFusion`, and the function that stands in for its `optimize` and decides what it sees.
+/// A physical optimizer rule of `DataFusion` with a wrapper function. The wrapper is called instead of the rule's `optimize`, and
+/// may adjust the plan or skip the rule.
 #[derive(Debug)]
 pub struct Around<R>(pub R, pub fn(&dyn PhysicalOptimizerRule, Plan, &ConfigOptions) -> Result<Plan>);
 
@@ -38,7 +39,10 @@ impl<R: PhysicalOptimizerRule> PhysicalOptimizerRule for Around<R> {
     }
 }
 
-/// A filter on one value claims one distinct value, also if no row passes. And for an aggregate with `FILTER`, the rule answers the one below it.
+/// Runs the rule that computes aggregates from statistics, unless the plan has an aggregate with `DISTINCT` or `FILTER`.
+///
+/// An equality filter reports one distinct value even if no row passes. For an aggregate with `FILTER`, the rule returns the
+/// result of the aggregate below it.
 pub fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let is_misread = |node: &AggregateExec| {
         node.aggr_expr().iter().any(|call| call.is_distinct()) || node.filter_expr().iter().any(Option::is_some)
@@ -46,8 +50,11 @@ pub fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, conf
     if plan.exists(|node| Ok(node.downcast_ref().is_some_and(is_misread)))? { Ok(plan) } else { rule.optimize(plan, config) }
 }
 
-/// A projection above the sort of a result, such as the one that labels instants with the session's zone, gets its batches dealt
-/// out to several partitions, which nothing merges. That repartition is removed while the sort is still marked as the result's.
+/// Removes a round-robin repartition above the final sort, and then runs `rule`, which removes the mark that identifies that
+/// sort.
+///
+/// `DataFusion` adds the repartition for a projection above the sort, such as the one that applies the session's time zone.
+/// Nothing merges the partitions again, so the order would be lost.
 pub fn keep_result_order(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let mut chain = std::iter::successors(Some(&plan), |node| node.children().first().copied());
     let is_sorted =
@@ -72,15 +79,18 @@ fn without_top_round_robin(plan: Plan) -> Result<Plan> {
     plan.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }
 
-/// For stacked windows the rule keeps as many further rows as one of them needs, and not the sum.
+/// Runs the rule that pushes limits below windows, unless windows are stacked. The rule would keep only the extra rows that one
+/// window needs, rather than the sum for all of them.
 pub fn limit_windows(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let is_window = |node: &Plan| node.is::<BoundedWindowAggExec>();
     let is_stacked = |node: &Plan| Ok(is_window(node) && node.children()[0].exists(|below| Ok(is_window(below)))?);
     if plan.exists(is_stacked)? { Ok(plan) } else { rule.optimize(plan, config) }
 }
 
-/// A filter may select columns too. If its condition fits those by name and position, the rule moves a projection below the filter as if it
-/// selected none. Such a filter gets a projection above it instead.
+/// Runs projection pushdown, after splitting the filters that it would mishandle into a plain filter and a projection.
+///
+/// A filter may have an embedded projection. If the predicate's columns match the projected columns by name and position, the
+/// rule pushes another projection below the filter as if the embedded one did not exist.
 pub fn push_projections(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let separate = |node: Plan| {
         let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };

@@ -1,9 +1,10 @@
-//! Aggregates without `DataFusion`'s shortcuts. `_plain_sum` is `sum`, but:
+//! Versions of aggregates without `DataFusion`'s faulty optimizations. For example, `_plain_sum` is `sum` with these differences:
 //!
 //! - It is never reversed. A reversed `array_agg` keeps the wrong order with `DISTINCT` or `OVER`.
-//! - It has no accumulator for all groups at once. That of `bit_xor` ignores `DISTINCT`, and that of `corr` loses the digits of large
-//!   values. Only `percentile_cont` keeps its own, as `quantiles.rs` corrects it.
-//! - A moving frame never subtracts the rows that leave it. That keeps an infinity for ever, and leaves rounding errors of large values.
+//! - It has no `GroupsAccumulator`. That of `bit_xor` ignores `DISTINCT`, and that of `corr` loses the digits of large values.
+//!   Only `percentile_cont` keeps its own, which `quantiles.rs` corrects.
+//! - A sliding frame never subtracts the rows that leave it. Subtraction cannot remove an infinity, and leaves behind the
+//!   rounding errors of large values.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFuncti
 
 use super::quantiles::Quantiles;
 
-/// Whether an aggregate has a state of fixed size, which takes its rows in any order.
+/// Returns whether an aggregate has a fixed-size state, and accepts its rows in any order.
 pub(super) fn is_mergeable(aggregate: &str) -> bool {
     matches!(aggregate, "sum" | "avg" | "corr")
         || ["var", "stddev", "covar", "regr_", "bit_", "bool_"].iter().any(|prefix| aggregate.starts_with(prefix))
@@ -27,7 +28,8 @@ fn slides_by_merging(aggregate: &str) -> bool {
     is_mergeable(aggregate) || matches!(aggregate, "arg_min" | "arg_max")
 }
 
-/// The plain forms by the names of their aggregates. They have names of their own, by which other nodes find them.
+/// Versions of aggregates without `DataFusion`'s faulty optimizations, keyed by the original name. Each has its own name, such as
+/// `_plain_sum`, so that other nodes can look it up.
 #[derive(Debug)]
 pub(super) struct PlainAggregates(HashMap<String, Arc<AggregateUDF>>);
 
@@ -121,17 +123,18 @@ impl AggregateUDFImpl for Plain {
     }
 }
 
-/// A moving frame as a queue of two stacks, with a constant amortised cost for each row.
+/// An accumulator for a sliding window frame. It is a queue made of two stacks, so each row has a constant amortised cost.
 ///
 /// 1. Rows enter the newer part, which has one accumulator.
-/// 2. Rows leave the older part, which has a state for each of its suffixes: for the rows `a, b, c` those of `c`, `b c` and `a b c`.
-/// 3. When the older part is empty, the newer part becomes it.
+/// 2. Rows leave the older part, which has a state for each of its suffixes. For the rows `a, b, c`, these are the states of `c`,
+///    `b c` and `a b c`.
+/// 3. When the older part is empty, all rows of the newer part move into it.
 #[derive(Debug)]
 struct Frame {
     aggregate: AggregateFunctionExpr,
     older: Vec<Vec<ScalarValue>>,
     newer: Box<dyn Accumulator>,
-    /// Batches of arguments, oldest first.
+    /// The batches of argument values that the accumulator `newer` has received, oldest first.
     newer_rows: VecDeque<Vec<ArrayRef>>,
 }
 
@@ -191,7 +194,8 @@ impl Accumulator for Frame {
     }
 }
 
-/// A moving frame of `DISTINCT` values. Each result is computed from all of them.
+/// An accumulator for a `DISTINCT` aggregate over a sliding window frame. Each result is recomputed from all distinct values in
+/// the frame.
 #[derive(Debug)]
 struct DistinctFrame {
     aggregate: AggregateFunctionExpr,

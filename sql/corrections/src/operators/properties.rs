@@ -70,7 +70,8 @@ impl PhysicalOptimizerRule for HideFalseProperties {
     }
 }
 
-/// Only a sort with a limit of its own counts as needed. That below a lone `OFFSET` is protected like the sort of a result.
+/// Keeps the optimizer from removing the sort below an `OFFSET` without `LIMIT`. `DataFusion` keeps an inner sort only if it has
+/// a limit, so this sort is marked as required, like the final sort of a query.
 fn keep_order_below_offset(plan: Plan, config: &ConfigOptions) -> Result<Transformed<Plan>> {
     if plan.downcast_ref::<GlobalLimitExec>().is_none_or(|limit| limit.fetch().is_some()) {
         return Ok(Transformed::no(plan));
@@ -78,7 +79,7 @@ fn keep_order_below_offset(plan: Plan, config: &ConfigOptions) -> Result<Transfo
     plan.map_children(|input| OutputRequirements::new_add_mode().optimize(input, config).map(Transformed::yes))
 }
 
-/// Hides those keys of a window's `PARTITION BY` that are constant, or equal to another column.
+/// Hides from the optimizer that a window's `PARTITION BY` key is constant, or equal to another column.
 fn hide_partition_keys(plan: Plan, config: &ConfigOptions) -> Result<Transformed<Plan>> {
     let calls = (plan.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr))
         .or_else(|| plan.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr));
@@ -93,7 +94,7 @@ fn hide_partition_keys(plan: Plan, config: &ConfigOptions) -> Result<Transformed
     })
 }
 
-/// Hides the limits to which a sort of this operator's input could move.
+/// Adds an opaque projection above the limits in this operator's input, so that the optimizer cannot push a sort below them.
 fn hide_limits(plan: Plan, config: &ConfigOptions) -> Result<Transformed<Plan>> {
     plan.map_children(|input| {
         if input.is::<GlobalLimitExec>() || (input.fetch().is_some() && !input.children().is_empty()) {
@@ -107,7 +108,7 @@ fn hide_limits(plan: Plan, config: &ConfigOptions) -> Result<Transformed<Plan>> 
     })
 }
 
-/// The columns of an operator's output about which it claims too much.
+/// Returns the indexes of the output columns that the operator may wrongly report as sorted, constant or partitioned.
 fn false_columns(plan: &Plan) -> HashSet<usize> {
     if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
         let keys = aggregate.group_expr();
@@ -144,7 +145,8 @@ fn hide(plan: Plan, columns: &HashSet<usize>, config: &ConfigOptions) -> Result<
     let mut exprs = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), at));
-        // A function of constants counts as constant, but a call without arguments does not. The position tells equal columns apart.
+        // A function of constants counts as constant, so pass a call without arguments, which does not. The index keeps equal
+        // columns from giving equal expressions.
         let value = if columns.contains(&at) { call(vec![column, call(Vec::new())?, lit(at as u64)])? } else { column };
         exprs.push((value, field.name().clone()));
     }
@@ -153,7 +155,7 @@ fn hide(plan: Plan, columns: &HashSet<usize>, config: &ConfigOptions) -> Result<
 
 pub(super) fn opaque_udf() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        // Volatile, so that no rule moves it.
+        // The function is declared volatile, so that no rule moves it.
         Arc::new(Opaque(Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::Any(3)], Volatility::Volatile)).into())
     });
     Arc::clone(&FUNCTION)

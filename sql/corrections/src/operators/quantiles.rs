@@ -1,5 +1,6 @@
-//! The accumulators of `percentile_cont`. `DataFusion`'s interpolate with a weight of six digits. With many groups, its accumulator also panics
-//! on the fraction among its arguments. Both keep all values as their state, so the result is computed from that.
+//! Corrects the accumulators of `percentile_cont`. `DataFusion` interpolates with a weight of only six digits. With many groups,
+//! its grouped accumulator also panics because it receives the fraction as an argument. Both accumulators keep all values as
+//! their state, so the result is computed from that state.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use datafusion::physical_expr::expressions::Literal;
 #[derive(Debug)]
 pub(super) struct Quantiles<A> {
     inner: A,
-    /// In ascending order. `None` leaves the result to `inner`.
+    /// The quantile to compute, from 0 to 1, for values in ascending order. If it is `None`, `inner` computes the result.
     fraction: Option<f64>,
 }
 
@@ -29,7 +30,7 @@ impl<A> Quantiles<A> {
     }
 }
 
-/// The quantile of each list.
+/// Returns the quantile `fraction` of each list, with linear interpolation.
 fn interpolate(lists: &ArrayRef, fraction: f64) -> Result<ArrayRef> {
     let lists = lists.as_list::<i32>();
     let values = cast(lists.values(), &DataType::Float64)?;
@@ -53,7 +54,7 @@ impl Accumulator for Quantiles<Box<dyn Accumulator>> {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let Some(fraction) = self.fraction else { return self.inner.evaluate() };
         let lists = self.inner.state()?[0].to_array()?;
-        // Taking the state empties it, and a window evaluates it again.
+        // `state` empties the accumulator. Put the values back, because a window evaluates it repeatedly.
         self.inner.merge_batch(std::slice::from_ref(&lists))?;
         ScalarValue::try_from_array(&interpolate(&lists, fraction)?, 0)
     }

@@ -1,7 +1,8 @@
-//! Widens the key of a `RANGE` frame until it holds each bound exactly.
+//! Widens the type of a `RANGE` frame's sort key, so that it represents each frame bound exactly.
 //!
-//! `DataFusion` computes `key ± offset` in the key's own type. It cuts off an offset that is finer than that type, and takes an
-//! overflow for the edge of the partition, where NULLs are. Beside a date or a timestamp it reads a number as months.
+//! `DataFusion` computes `key ± offset` in the key's own type. It truncates an offset that is finer than that type. On overflow
+//! it extends the frame to the edge of the partition, which includes NULL keys. For a date or timestamp key, it reads a plain
+//! number as months.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Projection, WindowFrame, Windo
 use datafusion::optimizer::AnalyzerRule as _;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
-/// Returns whether the frame has an offset. Before types are coerced, offsets are the texts that were written.
+/// Casts the sort key of a `RANGE` frame to a type that holds `key ± offset` exactly. Returns whether the frame has an offset.
+/// This must run before type coercion, while offsets are still the strings that the user wrote.
 pub(super) fn widen(key: &mut Expr, frame: &mut WindowFrame, input: &Arc<LogicalPlan>, config: &ConfigOptions) -> Result<bool> {
     use WindowFrameBound::{Following, Preceding};
     let offsets = [&mut frame.start_bound, &mut frame.end_bound].into_iter().filter_map(|bound| match bound {
@@ -24,7 +26,7 @@ pub(super) fn widen(key: &mut Expr, frame: &mut WindowFrame, input: &Arc<Logical
     if offsets.is_empty() {
         return Ok(false);
     }
-    // Until types are coerced, a union or a `CASE` claims the type of its first branch.
+    // Coerce first, because until then a union or a `CASE` reports the type of its first branch.
     let keys = LogicalPlan::Projection(Projection::try_new(vec![key.clone()], Arc::clone(input))?);
     let keys = TypeCoercion::new().analyze(keys.clone(), config).unwrap_or(keys);
     let key_type = keys.schema().field(0).data_type();
@@ -45,7 +47,8 @@ pub(super) fn widen(key: &mut Expr, frame: &mut WindowFrame, input: &Arc<Logical
     Ok(true)
 }
 
-/// A frame over times of day ends at midnight. Days are refused, as `DuckDB` counts them and `PostgreSQL` ignores them.
+/// Converts a `RANGE` offset for a `TIME` key to nanoseconds. The frame does not wrap around midnight. An offset with days is
+/// rejected, because `DuckDB` counts them and `PostgreSQL` ignores them.
 fn count_nanoseconds(offset: &mut String) -> Result<()> {
     const DAY_NS: i64 = 86_400_000_000_000;
     let interval = parse_interval_month_day_nano(offset)?;
@@ -56,7 +59,8 @@ fn count_nanoseconds(offset: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// A date has no `unit`. Only there may an offset be a number, which counts days.
+/// Returns the finer timestamp type that a date or timestamp key needs for these `RANGE` offsets, if any. `unit` is `None` for a
+/// date. Only a date accepts a plain number as an offset, which means days.
 fn for_times(offsets: Vec<&mut String>, unit: Option<TimeUnit>, zone: Option<&str>) -> Result<Option<DataType>> {
     let mut needed = unit;
     for offset in offsets {
@@ -76,7 +80,8 @@ fn for_times(offsets: Vec<&mut String>, unit: Option<TimeUnit>, zone: Option<&st
     Ok(needed.filter(|_| needed != unit).map(|unit| DataType::Timestamp(unit, zone.map(Into::into))))
 }
 
-/// `None` for floats, and where no type is wide enough.
+/// Returns a numeric type that holds `key ± offset` exactly for all `offsets`. Returns `None` for floats, and if no type is wide
+/// enough.
 fn for_numbers(offsets: &[&mut String], key: &DataType) -> Option<DataType> {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
     let (mut digits, mut places) = match *key {
@@ -93,7 +98,7 @@ fn for_numbers(offsets: &[&mut String], key: &DataType) -> Option<DataType> {
         digits = digits.max(whole.len());
         places = fraction.len().max(places);
     }
-    // A sum has one more digit.
+    // Adding the offset to the key may need one more digit.
     match digits + 1 + places {
         ..=18 if offsets.iter().all(|offset| offset.parse::<u64>().is_ok()) && places == 0 => Some(DataType::Int64),
         ..=38 => Some(Decimal128(38, places as i8)),

@@ -1,4 +1,4 @@
-//! `DataFusion`'s logical rules, each kept away from the plans that it gets wrong.
+//! Wrappers that keep `DataFusion`'s logical optimizer rules away from the plans that they get wrong.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use super::dependencies;
 
 pub(super) type Rewritten = Result<Transformed<LogicalPlan>>;
 
-/// A rule of `DataFusion`, and the function that stands in for its `rewrite` and decides what it sees.
+/// A logical optimizer rule of `DataFusion` with a wrapper function. The wrapper is called instead of the rule's `rewrite`, and
+/// may adjust the plan or skip the rule.
 #[derive(Debug)]
 pub struct Around<R>(pub R, pub fn(&dyn OptimizerRule, LogicalPlan, &dyn OptimizerConfig) -> Rewritten);
 
@@ -33,8 +34,10 @@ impl<R: OptimizerRule> OptimizerRule for Around<R> {
     }
 }
 
-/// NULLs match in all keys of a join or in none, and the rule adds `a = b` to keys in which they match. So such keys become conditions again,
-/// and the rule chooses among all.
+/// Runs the rule that extracts equijoin keys, after moving a join's null-safe keys back into its filter.
+///
+/// NULLs match either in all keys of a join or in none, but the rule would add a plain `a = b` to null-safe keys. Given all
+/// conditions at once, it chooses a consistent set.
 pub fn extract_keys(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if let LogicalPlan::Join(join) = &mut plan
         && join.null_equality == NullEquality::NullEqualsNull
@@ -47,7 +50,8 @@ pub fn extract_keys(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dy
     rule.rewrite(plan, config)
 }
 
-/// The rule rebuilds adjacent inner joins, and lets NULLs match in all of them or in none. It gets the subtrees in which they never match.
+/// Runs the rule that rebuilds adjacent inner joins, but only on subtrees without null-safe inner joins. The rule would make
+/// NULLs match either in all the joins or in none.
 pub fn flatten_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let matches_nulls = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::Join(join)
@@ -60,7 +64,10 @@ pub fn flatten_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn O
         .transform_data(|plan| plan.map_children_dyn(|input| flatten_joins(rule, input, config)))
 }
 
-/// The rule moves a condition without columns below an aggregate, which may return a row for no input. It also evaluates a volatile key twice.
+/// Runs filter pushdown, except where it would wrongly push a filter below an aggregate.
+///
+/// A condition without columns must stay above an aggregate that returns a row for empty input. Volatile conditions must stay
+/// too, and a volatile grouping key would be evaluated twice.
 pub fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let mut conditions = Vec::new();
     let mut node = &plan;
@@ -79,7 +86,8 @@ pub fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn Opt
     rule.rewrite(plan, config)
 }
 
-/// Of two equal projections the rule drops one, so `k * 2 AS k` would be computed once. A marker makes them differ.
+/// Runs the rule that merges projections, after adding a marker that makes identical stacked projections differ. The rule would
+/// drop one of them, and so apply `k * 2 AS k` once instead of twice.
 pub fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if dependencies::exists_with_subqueries(&plan, |node| !repeated_items(node).is_empty())? {
         let mark = |mut node| {
@@ -98,7 +106,8 @@ pub fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config
     dependencies::drop_unused_columns(rule, plan, config)
 }
 
-/// The positions of a projection's items that compute a column of itself, as the next projection that computes anything does too.
+/// Returns the indexes of a projection's computed items, such as `k * 2 AS k`, that also occur in the projection below it.
+/// Projections that only pass columns through are skipped.
 fn repeated_items(node: &LogicalPlan) -> Vec<usize> {
     let LogicalPlan::Projection(upper) = node else { return Vec::new() };
     let is_column = |item: &Expr| match item {
@@ -117,7 +126,8 @@ fn repeated_items(node: &LogicalPlan) -> Vec<usize> {
     Vec::new()
 }
 
-/// The rule fails on `count(DISTINCT a, a)`. It makes a sum of decimals a sum of sums, whose type is wider.
+/// Runs the rule that turns a `DISTINCT` aggregate into a `GROUP BY`, except for calls like `count(DISTINCT a, a)`, on which it
+/// fails. Restores the output types afterwards, because the rule turns a decimal sum into a wider sum of sums.
 pub fn group_by_distinct_argument(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let LogicalPlan::Aggregate(aggregate) = &plan else { return Ok(Transformed::no(plan)) };
     let has_several =
@@ -140,7 +150,8 @@ fn with_types(plan: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
     Projection::try_new(columns.collect(), Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
-/// The rule computes `a::DATE` of `GROUP BY a, a::DATE` in a projection, where both have the same name.
+/// Runs the rule that removes grouping keys that derive from other keys, unless two keys have the same name. For
+/// `GROUP BY a, a::DATE`, the rule would build a projection with duplicate names.
 pub fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let mut names = HashSet::new();
     match &plan {
@@ -151,8 +162,11 @@ pub fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: 
     }
 }
 
-/// The physical planner computes a join's keys in columns that are named for them, and fails if two names are the same. A marked column has
-/// the name of the plain one. Only a cast gets a name of its own, so the last rule makes each computed key a cast.
+/// Wraps each computed join key in a cast to its own type. It runs at the end of the optimizer, since the simplifier removes such
+/// casts.
+///
+/// The physical planner computes join keys in columns that are named after them, and fails on duplicate names. A column inside a
+/// marker function has the same name as the plain column. Only a cast gets a unique name.
 #[derive(Debug)]
 pub struct NameJoinKeys;
 

@@ -1,4 +1,4 @@
-//! Keys of `ORDER BY` and `PARTITION BY` that are computed in a projection first.
+//! Precomputes the keys of `ORDER BY` and `PARTITION BY` in a projection.
 //!
 //! - Lists and structs become bytes. `DataFusion` has several orders for them, which differ in the place of a NULL element, and some fail on
 //!   deeper nesting. As in `DuckDB` and `PostgreSQL`, a NULL element is greater than all others.
@@ -21,7 +21,7 @@ use flightcache_frontend::markers::Marker;
 use super::calls::rewrite_calls;
 use super::rules::Rewritten;
 
-/// How the names of the computed columns begin.
+/// The name prefix of the columns that hold precomputed sort keys.
 pub(crate) const SORT_KEY: &str = "__sort_key";
 
 #[derive(Debug)]
@@ -77,7 +77,7 @@ fn keys_of(call: &mut Expr) -> Vec<&mut Expr> {
             let params = &mut call.params;
             params.partition_by.iter_mut().chain(params.order_by.iter_mut().map(|key| &mut key.expr)).collect()
         }
-        // In the other calls, the key is the argument too.
+        // With `DISTINCT` or `WITHIN GROUP`, the sort key is also the argument, so it cannot be replaced.
         Expr::AggregateFunction(call) if !call.params.distinct && !call.func.supports_within_group_clause() => {
             call.params.order_by.iter_mut().map(|key| &mut key.expr).collect()
         }
@@ -85,12 +85,12 @@ fn keys_of(call: &mut Expr) -> Vec<&mut Expr> {
     }
 }
 
-/// The value of the column that replaces a key. `None` if the key stays.
+/// Returns the expression to precompute as a column in place of a sort key, or `None` if the key can be used as it is.
 fn computed_key(key: &Expr, input: &DFSchema, is_sort: bool) -> Result<Option<Expr>> {
     if has_ordered_bytes(&key.get_type(input)?) {
         return Ok(Some(sort_key_udf().call(vec![key.clone()])));
     }
-    // A sort hands the bounds of its first rows to a scan, which knows a marked or cast column.
+    // A top-k sort pushes a dynamic filter down to the scan. The scan understands a marked or cast column, so such keys are kept.
     let mut operand = key;
     loop {
         operand = match (operand, Marker::of(operand)) {

@@ -1,4 +1,4 @@
-//! Operators that would run a faulty implementation, replaced by their general form.
+//! Replaces physical operators that would run a faulty specialized implementation with their general form.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ pub struct AvoidFaultyStreams;
 impl PhysicalOptimizerRule for AvoidFaultyStreams {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| {
-            // The limit of a `DISTINCT` whose input turns out to be sorted would be taken for that of a top-k aggregation.
+            // If the input of a `DISTINCT` with a limit turns out to be sorted, `DataFusion` would mistake it for a top-k
+            // aggregation.
             if let Some(aggregate) = plan.downcast_ref::<AggregateExec>()
                 && aggregate.limit_options().is_some()
                 && !aggregate.is_unordered_unfiltered_group_by_distinct()
@@ -62,7 +63,8 @@ impl PhysicalOptimizerRule for AvoidFaultyStreams {
     }
 }
 
-/// For a NULL key, such a frame is all rows with that key. The streaming operator does not wait for those of the next batch.
+/// Returns whether a window has a `RANGE` frame that ends at `n PRECEDING`. For a NULL key, such a frame covers all rows with a
+/// NULL key, but the streaming operator does not wait for those in later batches.
 fn ends_before_its_row(call: &Arc<dyn WindowExpr>) -> bool {
     let frame = call.get_window_frame();
     frame.units == WindowFrameUnits::Range && matches!(frame.end_bound, WindowFrameBound::Preceding(_))

@@ -1,4 +1,4 @@
-//! The operator above each copy of a repeated plan.
+//! The physical operator through which the copies of a repeated subplan share one result.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -17,16 +17,17 @@ use futures::future::{BoxFuture, Shared};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
-/// Rows that need not be shared take at most this part of the memory pool.
+/// Where sharing a subplan's result is optional, the buffered rows may use at most `1 / POOL_SHARE` of the memory pool.
 const POOL_SHARE: usize = 4;
 
-/// The rows of a repeated plan. The copy that is executed first computes them from its own input; the other inputs never run.
+/// The result of a subplan that occurs several times in a statement. The copy that is executed first computes the rows from its
+/// own input, and the other copies reuse them.
 ///
-/// Any waiting copy drives that computation, so one that is dropped or paused holds up no other. An error reaches all of them. The computation and
-/// the rows end with the last operator of the plan.
+/// Any waiting copy drives that computation, so a dropped or paused copy blocks no other. An error is reported to all copies. The
+/// computation and the rows are dropped with the last operator that refers to them.
 ///
-/// If the rows outgrow their memory and need not be shared, the first copy takes those so far and reads on, and the others run
-/// their own inputs.
+/// If the rows exceed their memory limit and sharing is optional, the first copy takes the buffered rows and streams the rest.
+/// The other copies then run their own inputs.
 pub(super) struct SharedRows {
     computed: OnceLock<Shared<BoxFuture<'static, Computed>>>,
     must_share: bool,
@@ -45,11 +46,13 @@ enum Rows {
         batches: Vec<RecordBatch>,
         _reservation: MemoryReservation,
     },
-    /// All rows, for the first copy. The lock is held only to take them.
+    /// The result was too large to buffer. The stream yields all its rows, and only the copy that started the computation takes
+    /// it. The lock is held only to take the stream.
     TooLarge(Mutex<Option<BoxStream<'static, Result<RecordBatch>>>>),
 }
 
-/// Lets no filter, limit or order through to its input, since that serves all copies.
+/// Returns the shared result of a subplan that occurs several times. No filter, limit or sort is pushed into its input, because
+/// that input may serve all occurrences.
 pub(super) struct RepeatedExec {
     name: String,
     input: Arc<dyn ExecutionPlan>,
@@ -75,7 +78,7 @@ async fn compute(input: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>, must_
     let mut batches = Vec::new();
     let mut input = execute_stream(input, context)?;
     while let Some(batch) = input.try_next().await? {
-        // A scan's batch is a slice of a cached chunk, and would keep all of it.
+        // A scan's batch is a slice of a cached chunk. Compact it, so that it does not keep the whole chunk in memory.
         let columns: Vec<_> = batch.columns().iter().cloned().map(compact).collect();
         let reserved = reservation.try_grow(held_bytes(&columns));
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));

@@ -1,4 +1,5 @@
-//! Plans that a statement has several times, and computes once. `DataFusion` computes each copy, and the copies' rows may differ.
+//! Computes a subplan once although it occurs several times in a statement. `DataFusion` would compute each copy, and the copies'
+//! rows might differ.
 
 mod exec;
 
@@ -19,20 +20,21 @@ use flightcache_macros::async_impl;
 
 use self::exec::{RepeatedExec, SharedRows};
 
-/// Marks a copy of an optimised plan. All copies of one name share their rows, which are held in memory until the statement ends.
-/// If the rows do not fit, each copy computes its own.
+/// Marks `input` as one copy of an optimised subplan that occurs several times. All copies with the same `name` share one result,
+/// which stays in memory until the statement ends. If the result does not fit, each copy computes its own.
 pub fn mark_repeated(name: String, input: LogicalPlan) -> LogicalPlan {
     Repeated { name, input, must_share: false }.into_plan()
 }
 
-/// Marks a copy of a plan that is yet to be optimised. The limit stops conditions without columns, which the optimizer would move into one copy.
+/// Marks `input` as one copy of an unoptimised subplan, whose copies with the same `name` must share one result. A dummy limit on
+/// top keeps the optimizer from pushing filters without columns into a single copy.
 pub(crate) fn repeat(name: String, input: LogicalPlan) -> LogicalPlan {
     let input = Arc::new(Repeated { name, input, must_share: true }.into_plan());
     LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input })
 }
 
-/// Gives the marked copies in a plan other names, and its volatile calls other numbers, before it becomes part of a plan that was
-/// analysed without it.
+/// Prefixes the names of a plan's shared subplans, and renumbers its volatile calls. This prevents collisions when the plan is
+/// embedded in another plan that was analysed separately.
 pub fn prefix_repeated(plan: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
     let renamed = plan.transform_up_with_subqueries_dyn(|node| {
         let marked = if let LogicalPlan::Extension(marked) = &node { marked.node.as_any().downcast_ref() } else { None };
@@ -44,12 +46,12 @@ pub fn prefix_repeated(plan: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
     crate::expressions::renumbered(renamed?.data)
 }
 
-/// Whether a plan is a result of [`repeat`].
+/// Returns whether `plan` is a shared subplan that [`repeat`] has marked.
 pub(crate) fn is_repeated(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Limit(limit) if matches!(&*limit.input, LogicalPlan::Extension(marked) if marked.node.as_any().is::<Repeated>()))
 }
 
-/// Plans the marked copies of one statement. The lock is held only to look up a name.
+/// Creates the physical operators for the shared subplans of one statement. The lock is held only to look up a subplan's name.
 #[derive(Default)]
 pub struct RepeatedPlanner(Mutex<HashMap<String, Arc<SharedRows>>>);
 
@@ -72,7 +74,8 @@ impl ExtensionPlanner for RepeatedPlanner {
     }
 }
 
-/// `DataFusion`'s physical planner with a [`RepeatedPlanner`]. A corrected session needs it, or a planner of its own that has one too.
+/// `DataFusion`'s physical planner, extended with a [`RepeatedPlanner`]. A session that uses this crate's rules needs this
+/// planner, or another with the same extension.
 #[derive(Debug)]
 pub struct CorrectedPlanner;
 
@@ -84,12 +87,13 @@ impl QueryPlanner for CorrectedPlanner {
     }
 }
 
-/// One copy of a repeated plan. All copies have the same name.
+/// A logical node that marks one copy of a subplan whose result is shared. All copies have the same name.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
 struct Repeated {
     name: String,
     input: LogicalPlan,
-    /// The copies' rows may differ, so the statement fails if the shared ones do not fit memory.
+    /// Whether the copies must share one result, because computing them separately could give different rows. If so, the
+    /// statement fails when the result does not fit in memory.
     must_share: bool,
 }
 

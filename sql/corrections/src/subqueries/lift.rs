@@ -12,9 +12,11 @@ use super::plans::{
     add_outer_columns, columns, conjuncts, distinct, filter, inline, join, named, outer_columns, project, replace,
 };
 
-/// A subquery without its references to the outer query. For one outer row, its rows are those of `plan` that meet the `conditions`.
+/// A decorrelated subquery, whose references to the outer query have been pulled up into `conditions`. For a given outer row, the
+/// subquery's result is the rows of `plan` that satisfy those conditions.
 pub(super) struct Lifted {
-    /// It has the subquery's columns, under their names, and the columns that `conditions` and `order` need.
+    /// The decorrelated plan. It outputs the subquery's columns under their original names, and the columns that `conditions` and
+    /// `order` need.
     pub(super) plan: LogicalPlan,
     pub(super) conditions: Vec<Expr>,
     /// The subquery's `ORDER BY`, for a `LIMIT` further up.
@@ -26,7 +28,7 @@ impl Lifted {
         Self { plan, conditions, order: Vec::new() }
     }
 
-    /// The column that holds the value of an outer column, if the domain was joined for it.
+    /// Returns the plan's column that holds the value of the column `outer`, if the distinct outer values have been joined in.
     pub(super) fn bound(&self, outer: &Column) -> Option<Expr> {
         self.conditions.iter().find_map(|condition| match condition {
             Expr::BinaryExpr(same) if same.op == Operator::IsNotDistinctFrom => match (&*same.left, &*same.right) {
@@ -39,7 +41,7 @@ impl Lifted {
         })
     }
 
-    /// Replaces the outer columns of an expression by those that are [bound](Self::bound) to them.
+    /// Replaces the outer references in `expr` with the plan's columns that [hold their values](Self::bound).
     pub(super) fn resolve(&self, expr: Expr) -> Result<Expr> {
         replace(expr, |expr| if let Expr::OuterReferenceColumn(_, column) = expr { self.bound(column) } else { None })
     }
@@ -53,7 +55,8 @@ impl Lifted {
 
 const DOMAIN: &str = "_domain";
 
-/// A user's `IS NOT DISTINCT FROM` does not bind a column: its sides may have different types.
+/// Returns whether `column` was generated to hold the distinct values of an outer column. A column that a user compares with
+/// `IS NOT DISTINCT FROM` cannot replace the outer column, because their types may differ.
 pub(super) fn is_domain(column: &Column) -> bool {
     column.name.starts_with("__subquery_") && column.name.ends_with(DOMAIN)
 }
@@ -98,7 +101,7 @@ impl Outer<'_> {
         }
     }
 
-    /// The columns of this outer query that a plan refers to. Those of queries further out count as constants.
+    /// Returns the columns of this outer query that `plan` refers to. Columns of queries further out are treated as constants.
     pub(super) fn columns_in(&self, plan: &LogicalPlan) -> Result<Vec<Column>> {
         Ok(outer_columns(plan)?.into_iter().filter(|column| self.has(column)).collect())
     }
@@ -124,7 +127,8 @@ impl Outer<'_> {
         Ok(Lifted { plan: filter(input.plan, here)?, ..input })
     }
 
-    /// Computes the columns of `schema`, and passes on those that the conditions and the order need.
+    /// Adds a projection of `exprs`, named as in `schema`, to a decorrelated subquery. The columns that its pending conditions
+    /// and sort keys need are passed through.
     pub(super) fn project(&self, input: Lifted, exprs: &[Expr], schema: &DFSchema) -> Result<Lifted> {
         let input = self.bind(input, self.columns_of(exprs)?)?;
         let outputs = exprs.iter().zip(schema.columns()).map(|(expr, column)| Ok(named(input.resolve(expr.clone())?, &column)));
@@ -157,19 +161,21 @@ impl Outer<'_> {
         (expr.alias(&name), Expr::Column(Column::new_unqualified(name)))
     }
 
-    /// The distinct values of outer columns.
+    /// Builds the domain of the `outer` columns: a plan of their distinct values in the outer query.
     pub(super) fn domain(&self, outer: &[Column]) -> Result<Lifted> {
         let (outputs, inner): (Vec<_>, Vec<_>) = outer.iter().map(|column| self.define_domain(column.clone().into())).unzip();
         Ok(Lifted::new(distinct(project(self.rows_again(), outputs)?), self.tie(inner, outer)?))
     }
 
-    /// Makes outer columns available as columns of the plan, by a join with their domain. That join takes the conditions that it can decide.
+    /// Makes the `outer` columns available inside a subquery by joining it with their distinct values. The subquery's pending
+    /// correlated conditions become the conditions of that join.
     pub(super) fn bind(&self, input: Lifted, mut outer: Vec<Column>) -> Result<Lifted> {
         outer.retain(|column| input.bound(column).is_none());
         if outer.is_empty() {
             return Ok(input);
         }
-        // With the columns of all conditions, the domain holds only the combinations that occur, and the join has its keys.
+        // Include the outer columns of all conditions. The domain then holds only combinations that occur, and the conditions can
+        // serve as join keys.
         for column in self.columns_of(&input.conditions)? {
             if !outer.contains(&column) {
                 outer.push(column);

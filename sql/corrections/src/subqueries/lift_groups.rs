@@ -1,4 +1,5 @@
-//! Lifting through operators that look at several rows together. They must do so for each outer row apart, so the conditions become their keys.
+//! Decorrelates aggregates, windows, limits and `DISTINCT`. These must process the rows for each outer row separately, so the
+//! correlated conditions become their grouping or partition keys.
 
 use std::sync::Arc;
 
@@ -16,12 +17,14 @@ use super::lift::{Lifted, is_domain};
 use super::outer::Outer;
 use super::plans::{columns, distinct, filter, join, named, project};
 
-/// Whether values that differ in the first type still differ when they are compared with the second. Then one group matches, at most.
+/// Returns whether distinct values of type `inner` stay distinct when they are coerced for a comparison with type `outer`. If so,
+/// an outer value matches at most one group.
 fn keeps_values_apart(inner: &DataType, outer: &DataType) -> bool {
     inner == outer || (inner.is_integer() && outer.is_integer()) || (inner.is_string() && outer.is_string())
 }
 
-/// An aggregate's value for no rows, given the column that has its value for some rows and is NULL otherwise.
+/// Replaces a NULL in `value` with the result of the aggregate `call` for empty input, such as 0 for `count`. `value` is the
+/// aggregate's column after a left join.
 pub(super) fn or_empty(call: &Expr, value: Expr, schema: &DFSchema) -> Result<Expr> {
     match call {
         Expr::Alias(alias) => or_empty(&alias.expr, value, schema),
@@ -34,7 +37,7 @@ pub(super) fn or_empty(call: &Expr, value: Expr, schema: &DFSchema) -> Result<Ex
 }
 
 impl Outer<'_> {
-    /// `inner = outer` as its three parts, if `inner` can be a key.
+    /// Splits a correlated condition `inner = outer` into `(inner, operator, outer)`, if `inner` can serve as a grouping key.
     fn as_key(&self, condition: &Expr, schema: &DFSchema) -> Result<Option<(Expr, Operator, Expr)>> {
         let Expr::BinaryExpr(equality) = condition else { return Ok(None) };
         if matches!(equality.op, Operator::Eq | Operator::IsNotDistinctFrom) {
@@ -50,7 +53,8 @@ impl Outer<'_> {
         Ok(None)
     }
 
-    /// Makes all conditions equalities of columns with outer values, and returns those columns. `exprs` can be resolved afterwards.
+    /// Rewrites the correlated conditions of `input` as equalities between key columns and outer values, and returns those key
+    /// columns. Also joins in the outer columns that `exprs` refer to.
     pub(super) fn keyed(&self, input: Lifted, exprs: &[Expr]) -> Result<(Lifted, Vec<Expr>)> {
         let mut needed = self.columns_of(exprs)?;
         for condition in &input.conditions {
@@ -65,7 +69,8 @@ impl Outer<'_> {
         let mut decided = Vec::new();
         for condition in &input.conditions {
             let Some((inner, op, outer)) = self.as_key(condition, input.plan.schema())? else {
-                // Either the domain decides it, or it is about the outer row alone.
+                // This condition is not a key. It is either evaluated here on the joined outer values, or refers only to the
+                // outer row and stays pending.
                 if condition.any_column_refs() {
                     decided.push(input.resolve(condition.clone())?);
                 } else {
@@ -76,7 +81,8 @@ impl Outer<'_> {
             let (output, key) =
                 if inner.try_as_col().is_some_and(is_domain) { self.define_domain(inner) } else { self.names.define(inner) };
             outputs.push(output);
-            // Two keys for one outer value are equal. Without that condition, the groups would be all their combinations.
+            // Two keys that equal the same outer value must equal each other. Filtering on that avoids a group for each of their
+            // combinations.
             if let Some((other, ..)) = keys.iter().find(|other| other.1 == op && other.2 == outer) {
                 decided.push(binary_expr(key.clone(), op, other.clone()));
             }
@@ -87,7 +93,8 @@ impl Outer<'_> {
         Ok((Lifted { plan, conditions, order: input.order }, keys.into_iter().map(|(key, ..)| key).collect()))
     }
 
-    /// An aggregate's groups. One without `GROUP BY` has no row here for an outer row that nothing matches.
+    /// Decorrelates an aggregate by adding the correlation keys to its grouping keys. An outer row without matches gets no result
+    /// row, even if the aggregate has no `GROUP BY`.
     pub(super) fn groups(&self, node: &Aggregate) -> Result<Lifted> {
         for call in &node.aggr_expr {
             if !call.any_column_refs() && call.exists_dyn(|expr| Ok(matches!(expr, Expr::OuterReferenceColumn(..))))? {
@@ -123,7 +130,7 @@ impl Outer<'_> {
         if !node.group_expr.is_empty() {
             return Ok(groups);
         }
-        // Each outer row has a row, whether or not something matches it.
+        // An aggregate without `GROUP BY` must return a row for every outer row, even if nothing matches.
         let domain = self.domain(&self.columns_of(&groups.conditions)?)?;
         let on = groups.conditions.into_iter().map(|condition| domain.resolve(condition)).collect::<Result<_>>()?;
         let mut outputs = columns(domain.plan.schema());
@@ -147,7 +154,8 @@ impl Outer<'_> {
         Ok(Lifted { plan: LogicalPlan::Window(Window::try_new(calls, Arc::new(input.plan))?), ..input })
     }
 
-    /// Numbers the rows of each outer row and each value of `within`, in their order.
+    /// Adds a `row_number()` in the subquery's sort order, partitioned by the correlation keys and `within`. Returns the new plan
+    /// and that column.
     fn numbered(&self, input: Lifted, within: &[Expr]) -> Result<(Lifted, Expr)> {
         let (input, mut keys) = self.keyed(input, within)?;
         for expr in within {

@@ -1,4 +1,4 @@
-//! Lifting through operators with several inputs.
+//! Decorrelates the joins and unions within a subquery.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ impl Outer<'_> {
             JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark => true,
             JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark => false,
         };
-        // The conditions of the side whose rows are kept move on. Those of the other side decide what matches, here.
+        // The correlated conditions of the preserved side are pulled up further. Those of the other side become conditions of
+        // this join.
         let (kept, matched) = if is_left { (&node.left, &node.right) } else { (&node.right, &node.left) };
         let matched = self.lift(matched)?;
         let on = [on, matched.conditions].concat();
@@ -33,7 +34,8 @@ impl Outer<'_> {
         Ok(Lifted::new(join(left, node.join_type, right, on)?, kept.conditions))
     }
 
-    /// A plan's rows for each value of the outer columns, and the columns that hold those values. No condition is left.
+    /// Builds a plan with the rows of `plan` for every distinct value of the `outer` columns, and with no pending conditions.
+    /// Also returns the columns that hold the outer values.
     fn for_each_value(&self, plan: &LogicalPlan, outer: &[Column]) -> Result<(LogicalPlan, Vec<Expr>)> {
         let lifted = self.bind(self.lift(plan)?, outer.to_vec())?;
         let Some(values) = outer.iter().map(|column| lifted.bound(column)).collect() else {
@@ -76,7 +78,7 @@ impl Outer<'_> {
         Ok(Lifted::new(project(plan, outputs)?, self.tie(values, outer)?))
     }
 
-    /// The conditions that columns of a domain are outer columns.
+    /// Builds a condition `value IS NOT DISTINCT FROM outer column` for each pair of `values` and `outer`.
     pub(super) fn tie(&self, values: Vec<Expr>, outer: &[Column]) -> Result<Vec<Expr>> {
         values.into_iter().zip(outer).map(|(value, column)| Ok(same(value, self.reference(column)?))).collect()
     }

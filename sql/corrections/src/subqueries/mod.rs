@@ -61,13 +61,14 @@ impl AnalyzerRule for UnnestSubqueries {
             Some(column) => plan_err!(
                 "a subquery cannot refer to {column} at this place. After GROUP BY or DISTINCT, it sees only the columns that those keep"
             ),
-            // Those rewrites have run before the comparisons of `IN` and `ANY` were there.
+            // Run the function rewrites again, because the comparisons for `IN` and `ANY` did not exist when they first ran.
             None => ApplyFunctionRewrites::new(vec![Arc::new(ChooseTypes)]).analyze(plan, config),
         }
     }
 }
 
-/// The planner overlooks that a recursive query reads itself in a subquery, and would read rows that no iteration has made.
+/// Rejects a recursive query that refers to itself in a subquery. The planner overlooks such a reference, which would read rows
+/// that no iteration has produced.
 fn refuse_recursion_in_subqueries(plan: &LogicalPlan) -> Result<()> {
     let check = |subquery: &LogicalPlan| {
         let mut defined = BTreeSet::new();

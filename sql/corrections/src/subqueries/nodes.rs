@@ -1,4 +1,4 @@
-//! The places where subqueries stand: conditions, the expressions of other nodes, and `LATERAL`.
+//! Finds and unnests the subqueries of each plan node: in conditions, in other expressions, and in `LATERAL` joins.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(super) struct Unnester {
     names: Names,
 }
 
-/// Whether a side of a join may refer to the tables before it.
+/// Returns whether a side of a join may refer to the tables before it.
 fn is_lateral(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::SubqueryAlias(node) => matches!(*node.input, LogicalPlan::Subquery(_)),
@@ -34,7 +34,8 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether a value of `VALUES` is no constant. `DataFusion` computes those before any subquery.
+/// Returns whether an item of `VALUES` contains an outer reference or a subquery. It must then be computed in a projection,
+/// because `DataFusion` evaluates `VALUES` before any subquery.
 fn needs_a_row(value: &Expr) -> bool {
     value.contains_outer() || value.exists_dyn(|part| Ok(subquery_of(part).is_some())).unwrap_or(true)
 }
@@ -46,12 +47,13 @@ fn outer_columns_of(expr: &Expr) -> Result<Vec<Column>> {
 }
 
 impl Unnester {
-    /// Unnests all subqueries of a plan. References to queries further out stay, for the unnesting there.
+    /// Unnests all subqueries of a plan. References to enclosing queries remain until those queries are unnested.
     pub(super) fn plan(&self, plan: LogicalPlan, is_nested: bool) -> Result<LogicalPlan> {
         if let LogicalPlan::Subquery(lateral) = plan {
             return self.plan(Arc::unwrap_or_clone(lateral.subquery), true);
         }
-        // The planner does not mark a lateral table whose references are all in its own subqueries. At the top, they can mean nothing else.
+        // The planner does not mark a table as lateral if all its outer references are within its own subqueries. In a top-level
+        // query, such references can only be lateral.
         let may_be_lateral = matches!(&plan, LogicalPlan::Join(join) if !is_nested || is_lateral(&join.right));
         let plan = plan.map_children_dyn(|input| with_stack(|| self.plan(input, is_nested)).map(Transformed::yes))?.data;
         let plan = plan.map_subqueries_dyn(|subquery| self.subquery(subquery).map(Transformed::yes))?.data;
@@ -76,7 +78,8 @@ impl Unnester {
 
     fn subquery(&self, subquery: LogicalPlan) -> Result<LogicalPlan> {
         let plan = self.plan(subquery, true)?;
-        // The planner's list lacks the references from subqueries further in. Only whether it is empty is used from here on.
+        // Recompute the outer references, since the planner omits those of nested subqueries. Later code checks only whether the
+        // list is empty.
         let outer_ref_columns = outer_columns(&plan)?.into_iter().map(Expr::Column).collect();
         Ok(LogicalPlan::Subquery(Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }))
     }
@@ -91,7 +94,8 @@ impl Unnester {
         })
     }
 
-    /// The plain conditions come first, so that the subqueries meet fewer rows.
+    /// Filters `input` by `conditions`, and turns their subqueries into joins. Simple conditions are applied first, so that the
+    /// joins process fewer rows.
     fn filter(&self, input: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
         let schema = Arc::clone(input.schema());
         let (late, early): (Vec<_>, Vec<_>) = conditions
@@ -104,7 +108,8 @@ impl Unnester {
         if plan.schema().fields().len() == schema.fields().len() { Ok(plan) } else { project(plan, columns(&schema)) }
     }
 
-    /// For a node with one input, whose expressions are evaluated for each of its rows.
+    /// Turns the subqueries in a node's expressions into joins with its input. The node must have a single input, and evaluate
+    /// its expressions for each row.
     fn expressions(&self, node: &LogicalPlan) -> Result<LogicalPlan> {
         let [input] = node.inputs()[..] else { return not_impl_err!("a subquery in {}", node.display()) };
         if matches!(node, LogicalPlan::Limit(_)) {
@@ -145,7 +150,8 @@ impl Unnester {
         }
     }
 
-    /// The planner passes the columns of `ORDER BY` through the select list, but not those that only its subqueries refer to.
+    /// Unnests the subqueries in `ORDER BY`. First adds the columns that only those subqueries use to the projection below the
+    /// sort, because the planner omits them.
     fn sort(&self, mut node: Sort) -> Result<LogicalPlan> {
         let outputs = columns(node.input.schema());
         if let LogicalPlan::Projection(select) = &*node.input {
@@ -182,7 +188,8 @@ impl Unnester {
             );
         }
         let (late, on): (Vec<_>, Vec<_>) = on.into_iter().partition(has_joined);
-        // A condition with a subquery filters the right side, for which the left side's columns are outer ones.
+        // A join condition with a subquery becomes a filter on the right side, where the left side's columns are outer
+        // references.
         let late = late.into_iter().map(|condition| {
             replace(condition, |expr| {
                 let column = expr.try_as_col().filter(|column| has(node.left.schema(), column))?;
@@ -247,7 +254,7 @@ impl Unnester {
 }
 
 impl Outer<'_> {
-    /// An expression with its subqueries joined.
+    /// Joins the subqueries of `expr` to the outer rows, and returns an equivalent expression over the joined columns.
     fn value(&mut self, expr: Expr) -> Result<Expr> {
         let joined = expr.transform_up_dyn(|expr| match &expr {
             _ if !is_joined(&expr) => Ok(Transformed::no(expr)),
@@ -257,7 +264,8 @@ impl Outer<'_> {
         Ok(joined?.data)
     }
 
-    /// An expression that is true for the same rows, with its subqueries joined.
+    /// Joins the subqueries of a filter condition to the outer rows. The returned expression is true for the same rows, but may
+    /// not distinguish false from NULL.
     fn condition(&mut self, expr: Expr, need: Need) -> Result<Expr> {
         match expr {
             plain if !has_joined(&plain) => Ok(plain),

@@ -1,4 +1,4 @@
-//! The rows that a node's subqueries refer to, and the joins that are added to them.
+//! The outer side of subquery unnesting: the rows that a node's subqueries refer to, and the joins that are added to them.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,19 +13,21 @@ use super::lift::Lifted;
 use super::plans::{Names, columns, has, inline, join, project, replace};
 use super::repeatable::computed_once;
 
-/// Each level of subqueries may copy the plan below it several times.
+/// Maximum number of plan nodes after unnesting. Each level of subqueries may copy the plan below it several times.
 const MAX_NODES: usize = 50_000;
 
 pub(super) struct Outer<'a> {
     pub(super) names: &'a Names,
-    /// The outer query's rows as they were given. Domains are made of them.
+    /// The outer query's input before any subquery is joined to it. The distinct values of outer columns are computed from this
+    /// plan.
     rows: LogicalPlan,
     is_read_again: Cell<bool>,
-    /// The rows with the joins so far.
+    /// The outer query's input, joined with the subqueries that have been unnested so far.
     pub(super) joined: LogicalPlan,
 }
 
-/// A subquery that is ready to be joined: its columns have names of their own, and its conditions refer to the outer rows' columns.
+/// A decorrelated subquery that is ready to be joined. Its columns have unique names, and its conditions refer to outer columns
+/// as ordinary columns.
 pub(super) struct Inner {
     pub(super) plan: LogicalPlan,
     pub(super) conditions: Vec<Expr>,
@@ -34,8 +36,8 @@ pub(super) struct Inner {
 }
 
 impl<'a> Outer<'a> {
-    /// Lets `add` join subqueries to `rows`. If it makes a domain of rows that may differ from run to run, it starts over with rows that are
-    /// computed once.
+    /// Calls `add` to join subqueries to `rows`, and returns the joined plan with the result of `add`. If that plan reads
+    /// nondeterministic `rows` twice, `add` is called again with rows that are computed once and shared.
     pub(super) fn extend<T>(
         names: &'a Names,
         rows: LogicalPlan,
@@ -77,7 +79,7 @@ impl<'a> Outer<'a> {
         self.rows.clone()
     }
 
-    /// An expression of a subquery as one of the outer query.
+    /// Replaces the references to this outer query in `expr` with ordinary columns, so that the outer query can evaluate it.
     pub(super) fn localize(&self, expr: Expr) -> Result<Expr> {
         replace(expr, |expr| match expr {
             Expr::OuterReferenceColumn(_, column) if self.has(column) => Some(column.clone().into()),
@@ -85,11 +87,12 @@ impl<'a> Outer<'a> {
         })
     }
 
-    /// `schema` is the subquery's own.
+    /// Prepares a decorrelated subquery for a join by giving its columns unique names. `schema` is the subquery's original output
+    /// schema.
     pub(super) fn inner(&self, lifted: Lifted, schema: &DFSchema) -> Result<Inner> {
         let before = Arc::clone(lifted.plan.schema());
         let renamed = columns(&before).into_iter().map(|column| self.names.define(column).0).collect();
-        // A mark join names its column for the table on its right.
+        // The alias is needed because a mark join qualifies its mark column with the name of its right input.
         let plan =
             LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(Arc::new(project(lifted.plan, renamed)?), self.names.next())?);
         let after = columns(plan.schema());

@@ -21,13 +21,13 @@ impl Names {
         format!("__subquery_{}", self.0.replace(self.0.get() + 1))
     }
 
-    /// An expression under a new name, and the column that it makes.
+    /// Gives `expr` a unique alias. Returns the aliased expression and a reference to its output column.
     pub(super) fn define(&self, expr: Expr) -> (Expr, Expr) {
         let name = self.next();
         (expr.unalias().alias(&name), Expr::Column(Column::new_unqualified(name)))
     }
 
-    /// A plan with further columns, and those columns.
+    /// Appends `exprs` to a plan's output under unique names. Returns the new plan and references to the added columns.
     pub(super) fn append(&self, plan: LogicalPlan, exprs: impl IntoIterator<Item = Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
         let (defined, added): (Vec<_>, Vec<_>) = exprs.into_iter().map(|expr| self.define(expr)).unzip();
         let all = [columns(plan.schema()), defined].concat();
@@ -39,12 +39,12 @@ pub(super) fn columns(schema: &DFSchema) -> Vec<Expr> {
     schema.columns().into_iter().map(Expr::Column).collect()
 }
 
-/// Unlike `DFSchema::has_column`, it takes no `t.a` for `a`.
+/// Returns whether `schema` has exactly this column. Unlike in `DFSchema::has_column`, an unqualified `a` does not match `t.a`.
 pub(super) fn has(schema: &DFSchema, column: &Column) -> bool {
     schema.iter().any(|(table, field)| *field.name() == column.name && table == column.relation.as_ref())
 }
 
-/// An expression under the name of a column.
+/// Aliases `expr` with the name and qualifier of `column`, unless it already is that column.
 pub(super) fn named(expr: Expr, column: &Column) -> Expr {
     match expr {
         Expr::Column(same) if same == *column => Expr::Column(same),
@@ -52,7 +52,8 @@ pub(super) fn named(expr: Expr, column: &Column) -> Expr {
     }
 }
 
-/// It leaves out the column that numbers grouping sets, which a later rule takes from its aggregate.
+/// Projects `exprs` from `plan`. Omits the internal grouping set ID column, which a later rule removes from the aggregate's
+/// output.
 pub(super) fn project(plan: LogicalPlan, mut exprs: Vec<Expr>) -> Result<LogicalPlan> {
     exprs.retain(|expr| expr.try_as_col().is_none_or(|column| column.name != Aggregate::INTERNAL_GROUPING_ID));
     Projection::try_new(exprs, Arc::new(plan)).map(LogicalPlan::Projection)
@@ -72,7 +73,7 @@ pub(super) fn join(left: LogicalPlan, kind: JoinType, right: LogicalPlan, condit
     Join::try_new(Arc::new(left), Arc::new(right), Vec::new(), condition, kind, on, nulls, false).map(LogicalPlan::Join)
 }
 
-/// The keys and the filter of a join, as conditions.
+/// Returns the keys and the filter of a join as one list of conjuncts.
 pub(super) fn join_conditions(join: &Join) -> Vec<Expr> {
     let op = if join.null_equality == NullEquality::NullEqualsNull { Operator::IsNotDistinctFrom } else { Operator::Eq };
     let keys = join.on.iter().map(|(left, right)| binary_expr(left.clone(), op, right.clone()));
@@ -95,17 +96,17 @@ pub(super) fn same(left: Expr, right: Expr) -> Expr {
     binary_expr(left, Operator::IsNotDistinctFrom, right)
 }
 
-/// Replaces the parts of an expression for which `other` has something else.
+/// Replaces each subexpression for which `other` returns a replacement, bottom-up.
 pub(super) fn replace(expr: Expr, mut other: impl FnMut(&Expr) -> Option<Expr>) -> Result<Expr> {
     Ok(expr.transform_up_dyn(|expr| Ok(other(&expr).map_or(Transformed::no(expr), Transformed::yes)))?.data)
 }
 
-/// Replaces each column of a schema by the value at its position.
+/// Replaces each column of `schema` in `expr` with the entry of `values` at the same index.
 pub(super) fn inline(expr: Expr, schema: &DFSchema, values: &[Expr]) -> Result<Expr> {
     replace(expr, |expr| Some(values[schema.maybe_index_of_column(expr.try_as_col()?)?].clone()))
 }
 
-/// Adds the columns of outer queries that an expression refers to, also from within its subqueries.
+/// Adds the outer columns that `expr` refers to, directly or within its subqueries, to `found`.
 pub(super) fn add_outer_columns(expr: &Expr, found: &mut Vec<Column>) -> Result<TreeNodeRecursion> {
     expr.apply_dyn(|expr| {
         let columns = match (expr, subquery_of(expr)) {
@@ -122,7 +123,7 @@ pub(super) fn add_outer_columns(expr: &Expr, found: &mut Vec<Column>) -> Result<
     })
 }
 
-/// The columns of outer queries that a plan refers to. Its own subqueries must be unnested.
+/// Returns the outer columns that `plan` refers to. The plan's own subqueries must be unnested already.
 pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
     let mut found = Vec::new();
     plan.apply_dyn(|node| node.apply_expressions_dyn(|expr| add_outer_columns(expr, &mut found)))?;
@@ -139,7 +140,7 @@ pub(super) fn subquery_of(expr: &Expr) -> Option<&LogicalPlan> {
     }
 }
 
-/// Whether an expression is a subquery that has to become a join.
+/// Returns whether an expression is a subquery that has to become a join.
 pub(super) fn is_joined(expr: &Expr) -> bool {
     match expr {
         Expr::ScalarSubquery(subquery) => !subquery.outer_ref_columns.is_empty(),

@@ -1,7 +1,8 @@
-//! `EXISTS`, `IN`, `ANY` and `ALL`.
+//! Turns `EXISTS`, `IN`, `ANY` and `ALL` subqueries into joins.
 //!
-//! Each is `x op ANY (rows)`, or its negation. That is true if the comparison is true for a row, else NULL if it is NULL for a row, else false.
-//! One join looks for true comparisons. Others look for NULL ones, where that matters, and only among the rows that have a NULL.
+//! Each is `x op ANY (rows)`, or its negation. That is true if the comparison is true for some row, otherwise NULL if it is NULL
+//! for some row, and otherwise false. One join finds true comparisons. Where NULL must be told from false, further joins find
+//! NULL comparisons, only among the rows that have a NULL.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use super::plans::{columns, filter, outer_columns, project};
 use super::repeatable::computed_once;
 use super::scalar::keeps_first_row;
 
-/// `left op ANY (rows)`, or `EXISTS (rows)` if `left` is empty.
+/// A subquery predicate in the normal form `left op ANY (rows)`, or `EXISTS (rows)` if `left` is empty.
 pub(super) struct Test {
     pub(super) left: Vec<Expr>,
     op: Operator,
@@ -55,7 +56,8 @@ impl Test {
         Ok(Some(Self { left: vec![Expr::clone(left)], op, rows: LogicalPlan::clone(rows), is_negated }))
     }
 
-    /// Rows are compared as in the standard: by their first fields that differ.
+    /// Builds the comparison of `self.left` with the row `right`. As in standard SQL, the first fields that differ decide.
+    /// Returns `None` for `EXISTS`, which compares nothing.
     fn compare(&self, right: &[Expr]) -> Option<Expr> {
         let pairs = self.left.iter().cloned().zip(right.iter().cloned());
         let strictly = match self.op {
@@ -74,7 +76,7 @@ impl Test {
     }
 }
 
-/// The part of a plan that decides whether it has a row.
+/// Strips the top operators that do not affect whether a plan returns any row, such as projections and sorts.
 fn without_values(plan: &LogicalPlan) -> &LogicalPlan {
     match plan {
         LogicalPlan::Limit(limit) if keeps_first_row(limit) => without_values(&limit.input),
@@ -85,26 +87,27 @@ fn without_values(plan: &LogicalPlan) -> &LogicalPlan {
     }
 }
 
-/// `SELECT call FROM rows`, which `DataFusion` computes once.
+/// Builds the uncorrelated scalar subquery `SELECT call FROM rows`, which `DataFusion` computes once.
 fn total(rows: LogicalPlan, call: Expr, name: String) -> Result<Expr> {
     let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(rows), Vec::new(), vec![call.alias(name)])?);
     let value = columns(plan.schema());
     Ok(scalar_subquery(Arc::new(project(plan, value)?)))
 }
 
-/// What the place of a test needs to know.
+/// How much of a subquery predicate's result the surrounding expression needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
-    /// True, false or NULL.
+    /// The exact result is needed: true, false or NULL.
     Value,
-    /// Whether it is true.
+    /// It matters only whether the predicate is true, so false and NULL are interchangeable.
     Truth,
-    /// The rows for which it is true: joins may drop the others.
+    /// Only the rows for which the predicate is true are needed, so a semi or anti join may drop the others.
     Rows,
 }
 
 impl Outer<'_> {
-    /// Joins a test's subquery. Returns what is left to evaluate.
+    /// Joins the subquery of an `EXISTS`, `IN`, `ANY` or `ALL` predicate to the outer rows. Returns the expression that replaces
+    /// the predicate.
     pub(super) fn test(&mut self, mut test: Test, need: Need) -> Result<Expr> {
         if test.left.iter().any(Expr::is_volatile) {
             (self.joined, test.left) = self.names.append(std::mem::take(&mut self.joined), test.left)?;
@@ -143,7 +146,8 @@ impl Outer<'_> {
         Ok(signed(matches.or(when(is_unknown, lit(ScalarValue::Boolean(None))).otherwise(lit(false))?)))
     }
 
-    /// `x > ANY (rows)` is `x > min(rows)`. A join would compare all pairs.
+    /// Rewrites an uncorrelated `x > ANY (rows)` as `x > min(rows)`, and likewise for other inequalities. A join would compare
+    /// all pairs.
     fn by_extremes(&self, test: &Test, rows: &Lifted, is_correlated: bool) -> Result<Option<Expr>> {
         let ([left], [right], false) = (&test.left[..], &columns(test.rows.schema())[..], is_correlated) else { return Ok(None) };
         let (outer, inner) = (left.get_type(self.joined.schema())?, right.get_type(test.rows.schema())?);
@@ -157,18 +161,18 @@ impl Outer<'_> {
         Ok(Some(binary_expr(left.clone(), test.op, total(rows.plan.clone(), extreme, self.names.next())?).is_true()))
     }
 
-    /// Whether the comparison is NULL for a row.
+    /// Builds an expression that is true if the comparison of `test` is NULL for some row of the subquery.
     fn is_unknown(&mut self, test: &Test, rows: &Lifted, is_correlated: bool, may_drop: bool) -> Result<Expr> {
         let right = columns(test.rows.schema());
         let has_null = |values: &[Expr]| disjunction(values.iter().cloned().map(Expr::is_null)).unwrap_or(lit(false));
         if test.left.len() == 1 && !is_correlated {
-            // NULL without rows.
+            // `found` tells whether the subquery contains a NULL. It is itself NULL if the subquery is empty.
             let found = total(rows.plan.clone(), bool_or(has_null(&right)), self.names.next())?;
             return Ok(found.clone().is_true().or(found.is_not_null().and(has_null(&test.left))));
         }
         let with_null = Lifted::new(filter(rows.plan.clone(), [has_null(&right)])?, rows.conditions.clone());
         let by_right = self.exists(test, &with_null, may_drop, |_, right| Ok(test.compare(right).map(Expr::is_null)))?;
-        // As a key of the join, the flag spares the outer rows without a NULL all comparisons.
+        // A constant true column makes "the outer value is NULL" a join key, so outer rows without a NULL are never compared.
         let (plan, _) = self.names.append(rows.plan.clone(), [lit(true)])?;
         let by_left = self.exists(test, &Lifted::new(plan, rows.conditions.clone()), may_drop, |inner, right| {
             let flag = columns(inner.schema()).pop().map(|flag| has_null(&test.left).eq(flag));
@@ -177,7 +181,8 @@ impl Outer<'_> {
         Ok(by_right.or(by_left))
     }
 
-    /// Whether one of the rows meets a condition. With `may_drop`, the join keeps only the outer rows that the test can be true for.
+    /// Joins `rows` to the outer query, and returns an expression that tells whether any of them satisfies `condition`. If
+    /// `may_drop` is set, a semi or anti join removes the outer rows that fail `test`, and the expression is a constant.
     fn exists(
         &mut self,
         test: &Test,
@@ -191,7 +196,7 @@ impl Outer<'_> {
             self.attach(if test.is_negated { JoinType::LeftAnti } else { JoinType::LeftSemi }, inner.plan, conditions)?;
             return Ok(lit(!test.is_negated));
         }
-        // A mark join takes its column's name from a column on its right.
+        // A mark join takes the qualifier of its mark from a column of the right input, so that input needs at least one column.
         let plan = if inner.plan.schema().fields().is_empty() { self.with_a_column(inner.plan)? } else { inner.plan };
         self.attach(JoinType::LeftMark, plan, conditions)?;
         columns(self.joined.schema()).pop().map_or_else(|| internal_err!("a mark join without its mark"), Ok)

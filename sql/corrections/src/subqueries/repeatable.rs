@@ -11,11 +11,12 @@ use flightcache_dialect::{IF_VOLATILE, MATERIALIZED_ALIAS};
 use super::plans::{Names, outer_columns, subquery_of};
 use crate::repeated::{is_repeated, repeat};
 
-/// Functions whose value does not depend on the order in which rows arrive. That of a sum of floats does, in its last digits.
+/// Aggregates whose result does not depend on the order of rows. `sum` is absent, because order affects the last digits of a sum
+/// of floats.
 const EXACT: [&str; 10] = ["count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "bit_xor", "grouping", "median"];
 const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 
-/// Has the copies of a plan share the parts of it that may differ from run to run.
+/// Marks the nondeterministic parts of `plan` to be computed once, so that all copies of the plan return the same rows.
 pub(super) fn computed_once(plan: LogicalPlan, names: &Names) -> Result<Transformed<LogicalPlan>> {
     plan.transform_down_dyn(|node| {
         if is_repeated(&node) {
@@ -34,7 +35,8 @@ pub(super) fn computed_once(plan: LogicalPlan, names: &Names) -> Result<Transfor
     })
 }
 
-/// Has the copies of a `MATERIALIZED` expression share their rows, if those may differ. Others are computed for each reference, with its filters.
+/// Makes all references to a nondeterministic `MATERIALIZED` common table expression share one result. A deterministic one is
+/// computed for each reference, so that filters can be pushed into it.
 pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
     let name_of = |node: &LogicalPlan| match node {
         LogicalPlan::SubqueryAlias(copy) if copy.alias.table().starts_with(MATERIALIZED_ALIAS) => {
@@ -50,7 +52,7 @@ pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
         Ok(TreeNodeRecursion::Continue)
     };
     plan.apply_with_subqueries_dyn(|node| {
-        // Each iteration reads it again.
+        // References in a recursive term are counted twice, because each iteration reads them again.
         if let LogicalPlan::RecursiveQuery(query) = node {
             query.recursive_term.apply_with_subqueries_dyn(&mut count)?;
         }
@@ -76,7 +78,7 @@ pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(shared?.data)
 }
 
-/// Whether a node may make other rows of the same input.
+/// Returns whether a node may produce different rows from the same input when it runs again.
 fn may_vary(node: &LogicalPlan) -> Result<bool> {
     if matches!(node, LogicalPlan::Limit(_) | LogicalPlan::Distinct(Distinct::On(_))) {
         return Ok(true);

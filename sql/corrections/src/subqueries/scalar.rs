@@ -1,4 +1,4 @@
-//! Subqueries that stand for one value.
+//! Unnests scalar subqueries.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,7 @@ use super::lift_groups::or_empty;
 use super::outer::Outer;
 use super::plans::{Names, columns, inline, project};
 
-/// `checked_single_row(rows)` is true, or fails for more than one row.
+/// Returns the function `checked_single_row(rows)`, which fails if the row count exceeds one, and is true otherwise.
 pub(crate) fn single_row() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let check = |arguments: &[ColumnarValue]| {
@@ -40,10 +40,11 @@ pub(crate) fn single_row() -> Arc<ScalarUDF> {
     Arc::clone(&FUNCTION)
 }
 
-/// One row for each value of `keys`. It ends with the number of rows, and with the value of any of them.
+/// Groups `plan` by `keys`. Returns the aggregate and its last two columns: each group's row count, and `value` from an arbitrary
+/// row of the group.
 fn any_value(plan: LogicalPlan, keys: Vec<Expr>, value: Expr, names: &Names) -> Result<(LogicalPlan, [Expr; 2])> {
     let of = value.get_type(plan.schema())?;
-    // `max` has the faster kernels.
+    // `max` is faster than `first_value` for these types.
     let any = if of.is_integer() || of.is_decimal() || of.is_string() { max(value) } else { first_value(value, Vec::new()) };
     let (counting, rows) = names.define(count(lit(1_i64)));
     let (choosing, value) = names.define(any);
@@ -54,8 +55,8 @@ fn only_value(rows: Expr, value: Expr) -> Result<Expr> {
     when(single_row().call(vec![rows]), value).end()
 }
 
-/// Makes the column of an uncorrelated scalar subquery nullable if the subquery may have no row. `DataFusion` would take it for never NULL
-/// if its column is not, at once or after it is simplified.
+/// Makes the result of an uncorrelated scalar subquery nullable if the subquery may return no row. `DataFusion` assumes that the
+/// result is never NULL if the selected column is non-nullable, or becomes so by simplification.
 pub(super) fn nullable_if_empty(plan: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
     let Some(column) = plan.schema().columns().pop().filter(|_| !has_one_row(&plan)) else {
         return Ok(plan);
@@ -73,7 +74,7 @@ fn has_one_row(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether a limit lets the first row through, if there is one.
+/// Returns whether a limit lets the first row through, if there is one.
 pub(super) fn keeps_first_row(limit: &Limit) -> bool {
     matches!(
         (limit.get_skip_type(), limit.get_fetch_type()),
@@ -81,7 +82,7 @@ pub(super) fn keeps_first_row(limit: &Limit) -> bool {
     )
 }
 
-/// Whether an expression of an aggregate's columns is NULL when there are no rows, as `0.2 * avg(x)` is.
+/// Returns whether an expression of an aggregate's columns is NULL when there are no rows, as `0.2 * avg(x)` is.
 fn is_null_for_no_rows(expr: &Expr, node: &Aggregate) -> Result<bool> {
     match expr {
         Expr::Alias(alias) => is_null_for_no_rows(&alias.expr, node),
@@ -96,15 +97,16 @@ fn is_null_for_no_rows(expr: &Expr, node: &Aggregate) -> Result<bool> {
     }
 }
 
-/// The only row of a subquery, as expressions of the outer query.
+/// The result of a subquery that returns at most one row, as expressions that the outer query can evaluate.
 pub(super) struct Row {
     pub(super) values: Vec<Expr>,
-    /// The row is there if all of these are true.
+    /// The subquery returns its row only if all these conditions are true.
     conditions: Vec<Expr>,
 }
 
 impl Row {
-    /// `value` if the row is there, else `otherwise` or NULL.
+    /// Builds an expression that yields `value` if the subquery returns a row. If it does not, the result is `otherwise`, or NULL
+    /// by default.
     pub(super) fn choose(self, value: Expr, otherwise: Option<Expr>) -> Result<Expr> {
         match (conjunction(self.conditions), otherwise) {
             (None, _) => Ok(value),
@@ -115,9 +117,10 @@ impl Row {
 }
 
 impl Outer<'_> {
-    /// Joins a scalar subquery, and returns its value.
+    /// Joins a scalar subquery to the outer rows, and returns the expression for its value.
     pub(super) fn scalar(&mut self, plan: &LogicalPlan) -> Result<Expr> {
-        // The value is computed once for each group, and is a plain column that the join can have as a key.
+        // Compute a value such as `0.2 * avg(x)` below the join, once for each group. It is then a plain column, which can become
+        // a join key.
         if let LogicalPlan::Projection(projection) = plan
             && let LogicalPlan::Aggregate(total) = &*projection.input
             && total.group_expr.is_empty()
@@ -148,8 +151,10 @@ impl Outer<'_> {
         Ok(inner.values)
     }
 
-    /// `None` unless the plan only picks and filters the row of an aggregate without `GROUP BY`, or of a query without `FROM`. That needs no
-    /// domain: the outer rows themselves stand in for the groups that are missing.
+    /// Unnests a subquery that only projects and filters a single row: that of an aggregate without `GROUP BY`, or of a query
+    /// without `FROM`. Returns `None` for other plans.
+    ///
+    /// No join with the distinct outer values is needed, because the left join keeps the outer rows that have no group.
     pub(super) fn only_row(&mut self, plan: &LogicalPlan) -> Result<Option<Row>> {
         let input = match plan {
             LogicalPlan::EmptyRelation(node) if node.produce_one_row => {
