@@ -31,6 +31,6 @@ pub use self::schema::{
 pub use self::text::{json_texts, variants_as_json};
 pub use self::unshred::unshred;
 
-/// The function through which SQL takes a part of a variant. Its arguments are the variant, and an [`Extraction`] as a text
-/// literal.
+/// The name of the internal SQL function that extracts a value from a variant. Its arguments are the variant, and an
+/// [`Extraction`] as a string literal.
 pub const EXTRACT_FUNCTION: &str = "_variant";

@@ -1,7 +1,7 @@
 //! How variants compare, as in `DuckDB`: first by their kind, and then by their value.
 //!
-//! The kinds ascend: booleans, integers and decimals, floats, text, bytes, UUIDs, dates and timestamps, instants, times, arrays,
-//! objects. A null within an array or an object comes last.
+//! In ascending order, the kinds are: booleans, integers and decimals, floats, text, bytes, UUIDs, dates and timestamps,
+//! timestamps with a time zone, times, arrays, objects. A null within an array or an object comes last.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ fn rank(value: &Value<'_>) -> u8 {
     }
 }
 
-/// Bytes that compare as the values do.
+/// Encodes each value as a binary key, such that the keys' byte order is the order of the variant values.
 pub(crate) fn sort_keys(values: &[Value<'_>]) -> Result<ArrayRef> {
     Ok(Arc::new(byte_strings(values, write_key)?))
 }
@@ -75,7 +75,7 @@ fn write_key(value: &Value<'_>, key: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// Writes the number rounded down, and then whether a fraction of 38 places follows.
+/// Appends a number to a sort key: its floor, a flag for whether it has a fraction, and then any fraction, scaled to 38 digits.
 fn write_number(digits: i128, scale: u8, key: &mut Vec<u8>) {
     let one = 10_i128.pow(scale.into());
     key.extend((digits.div_euclid(one) ^ i128::MIN).to_be_bytes());
@@ -84,13 +84,14 @@ fn write_number(digits: i128, scale: u8, key: &mut Vec<u8>) {
     key.extend((fraction != 0).then(|| fraction.to_be_bytes()).into_iter().flatten());
 }
 
-/// The two zeros are equal, and NaN is above all numbers. Nodes of different releases exchange these keys, so NaN keeps its bits.
+/// Appends a float to a sort key, such that -0.0 equals 0.0 and NaN sorts after all numbers. Nodes of different releases exchange
+/// these keys, so the encoding of NaN must not change.
 fn write_float(value: f64, key: &mut Vec<u8>) {
     let bits = if value.is_nan() { f64::INFINITY.to_bits() + 1 } else { canonical_float(value).to_bits() };
     key.extend((if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes());
 }
 
-/// A zero ends the bytes, so zeros and ones among them follow a one.
+/// Appends a byte string to a sort key, terminated by the byte 0. The bytes 0 and 1 within it are escaped with a preceding 1.
 fn write_bytes(bytes: &[u8], key: &mut Vec<u8>) {
     for &byte in bytes {
         key.extend((byte <= 1).then_some(1));
@@ -99,9 +100,11 @@ fn write_bytes(bytes: &[u8], key: &mut Vec<u8>) {
     key.push(0);
 }
 
-/// The target whose results compare with this constant as variants do, if there is one, and the constant as such a result.
+/// Prepares a comparison of variants with `constant` as a plain decimal or string comparison. Returns the target to extract the
+/// variants as, and the converted constant, or `None` if the constant does not allow this.
 ///
-/// Unlike a sort key, such a result is a shredded column's own value, so statistics prune by it.
+/// Unlike a sort key, the extracted value equals the value in a shredded column, so that column's statistics can be used for
+/// pruning.
 pub fn ranked_constant(constant: &ArrayRef) -> Option<(Target, ArrayRef)> {
     let ranked = with_values(constant, |values| {
         Ok(match *values {
@@ -116,7 +119,9 @@ pub fn ranked_constant(constant: &ArrayRef) -> Option<(Target, ArrayRef)> {
     ranked.ok().flatten()
 }
 
-/// Other kinds become the least or the greatest decimal. A number with too many places lies strictly between two constants.
+/// Converts values to decimals that compare with numeric constants as the variants do. Values other than integers and decimals
+/// become the minimum or the maximum. A number with too many decimal places is mapped strictly between the two nearest possible
+/// constants.
 pub(crate) fn ranked_numbers(values: &[Value<'_>]) -> ArrayRef {
     let scaled = |digits: i128, scale: u8| {
         let exact = if scale <= RANKED_SCALE {
@@ -136,7 +141,8 @@ pub(crate) fn ranked_numbers(values: &[Value<'_>]) -> ArrayRef {
     Arc::new(numbers.collect::<Decimal128Array>().with_data_type(RANKED_NUMBER))
 }
 
-/// Other kinds become the empty text, or one that is above all constants.
+/// Converts values to strings that compare with string constants as the variants do. A value of another kind becomes the empty
+/// string if it sorts before strings, and otherwise a string that is greater than all allowed constants.
 pub(crate) fn ranked_texts(values: &[Value<'_>]) -> Result<ArrayRef> {
     texts(values, |value, out| {
         out.push_str(match value {

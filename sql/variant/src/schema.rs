@@ -1,7 +1,7 @@
-//! Variants among Arrow's types, where an extension marks a struct, and among Parquet's, where an annotation marks a group.
+//! Recognizes variants in schemas. Arrow marks a struct with an extension type, and Parquet marks a group with an annotation.
 //!
-//! The Parquet library translates neither into the other. The two schemas have their leaves in the same order, so a variant is
-//! found in one by the position of its leaf `metadata` in the other.
+//! The Parquet library does not translate between these marks. Both schemas list their leaves in the same order, so a variant is
+//! matched by the position of its `metadata` leaf.
 
 use std::sync::{Arc, LazyLock};
 
@@ -20,17 +20,17 @@ const EXTENSION: &str = "arrow.parquet.variant";
 pub(crate) static UNSHREDDED: LazyLock<Fields> =
     LazyLock::new(|| [METADATA, VALUE].into_iter().map(|part| Field::new(part, DataType::Binary, false)).collect());
 
-/// Whether a field is a variant, shredded or not.
+/// Returns whether a field is a variant, shredded or not.
 pub fn is_variant(field: &Field) -> bool {
     matches!(field.data_type(), DataType::Struct(_)) && field.extension_type_name() == Some(EXTENSION)
 }
 
-/// Whether a field is a variant, or has one at any depth.
+/// Returns whether a field is a variant, or has one at any depth.
 pub fn holds_variant(field: &Field) -> bool {
     is_variant(field) || children(field.data_type()).iter().any(|child| holds_variant(child))
 }
 
-/// Whether a type has the fields in which a variant is stored, and no others.
+/// Returns whether a type has the fields in which a variant is stored, and no others.
 pub fn has_variant_layout(data_type: &DataType) -> bool {
     let DataType::Struct(fields) = data_type else { return false };
     let is_bytes = |name| fields.find(name).is_some_and(|(_, field)| field.data_type().is_binary());
@@ -38,7 +38,7 @@ pub fn has_variant_layout(data_type: &DataType) -> bool {
     is_bytes(METADATA) && parts > 0 && fields.len() == parts + 1
 }
 
-/// The type of a variant that is not shredded: a struct of the binary fields `metadata` and `value`.
+/// Returns the type of a variant that is not shredded: a struct of the binary fields `metadata` and `value`.
 pub fn unshredded_type() -> DataType {
     DataType::Struct(UNSHREDDED.clone())
 }
@@ -54,7 +54,7 @@ pub(crate) fn with_extension(mut field: Field, name: &str) -> Field {
     field
 }
 
-/// Marks the structs within a column that its Parquet type annotates as variants.
+/// Returns `field` with the variant extension type on each struct whose group in `parquet` is annotated as a variant.
 pub fn mark_variants(field: &Field, parquet: &Type) -> Field {
     fn find(node: &Type, is_in_variant: bool, leaves: &mut Vec<bool>) {
         let Type::GroupType { basic_info, fields } = node else { return leaves.push(is_in_variant && node.name() == METADATA) };
@@ -80,7 +80,7 @@ pub fn mark_variants(field: &Field, parquet: &Type) -> Field {
     if leaves.contains(&true) { mark(field, &mut leaves.into_iter()) } else { field.clone() }
 }
 
-/// Annotates the groups within a column's Parquet type that its field marks as variants.
+/// Returns `parquet` with the variant annotation on each group whose struct in `field` has the variant extension type.
 pub fn annotate_variants(parquet: &TypePtr, field: &Field) -> Result<TypePtr, ParquetError> {
     fn find(field: &Field, is_in_variant: bool, leaves: &mut Vec<bool>) {
         if !field.data_type().is_nested() {

@@ -1,4 +1,5 @@
-//! What `ci/tests/test_variant.py` cannot ask `DuckDB`: texts of extractions, pruned columns, and damaged bytes.
+//! Tests what `ci/tests/test_variant.py` cannot compare with `DuckDB`: the text form of extractions, pruned columns, and damaged
+//! bytes.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ const DOCUMENTS: [Option<&str>; 7] = [
     None,
 ];
 
-/// The library encodes the documents, and shreds `a.b` as `leaf`.
+/// Encodes JSON documents as variants with the Parquet library. If `leaf` is given, the path `a.b` is shredded as that type.
 fn variants(documents: &[Option<&str>], leaf: Option<DataType>) -> ArrayRef {
     let plain = json_to_variant(&(Arc::new(StringArray::from(documents.to_vec())) as ArrayRef)).unwrap();
     let object = |key, of| DataType::Struct(vec![Field::new(key, of, true)].into());
@@ -41,7 +42,7 @@ fn extracted(text: &str, variants: &ArrayRef) -> Result<String> {
     Ok(shown(&if is_variant(&extraction.field("")) { json_texts(&result)? } else { result }))
 }
 
-/// Keeps what a scan reads for a shredded path of so many keys.
+/// Keeps only the columns that a scan reads for a shredded path that is `keys` levels deep.
 fn pruned(group: &StructArray, keys: usize) -> ArrayRef {
     let within = |typed: &ArrayRef| {
         let objects = typed.as_struct();
@@ -121,7 +122,7 @@ fn shredding_changes_no_result() {
     }
 }
 
-/// An array of primitives takes the long way.
+/// Compares Arrow's cast with the row-by-row extraction, which an array of primitives always uses.
 #[test]
 fn arrow_casts_only_where_it_gives_the_same() {
     let numbers: ArrayRef = Arc::new(Int64Array::from(vec![-100, -1, 0, 9, 10, 99]));

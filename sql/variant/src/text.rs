@@ -1,4 +1,4 @@
-//! Values as `DuckDB` writes them: as JSON, as text, and the names of their types.
+//! Formats variant values as `DuckDB` does: as JSON, as text, and as type names.
 
 use std::fmt::{LowerExp, Write as _};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::cast::times::write_time;
 use crate::read::{Value, corrupt, with_values};
 use crate::schema::{holds_variant, is_variant, with_extension};
 
-/// Appends to a string, which cannot fail.
+/// Appends formatted text to a `String`. Writing to a `String` cannot fail, so the result is ignored.
 macro_rules! put {
     ($out:expr, $($format:tt)*) => {{
         let _ = write!($out, $($format)*);
@@ -23,18 +23,19 @@ macro_rules! put {
 }
 pub(crate) use put;
 
-/// The kinds of JSON differ in their numbers.
+/// The flavours of JSON output, which differ in how they write numbers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Json {
-    /// The result of a cast. `NaN` and `Infinity` are bare words.
+    /// The output of a cast to `JSON`, in which `NaN` and `Infinity` are unquoted.
     Cast,
-    /// The result of an arrow, which has read the cast's text: a decimal with places is a double.
+    /// The output of `->` and `->>`. These act as if they parsed the cast's JSON text, so a decimal with a fraction is written as
+    /// a double.
     Extracted,
-    /// For clients, whose parsers refuse those words. They are strings.
+    /// Standard JSON for clients. `NaN` and `Infinity` are quoted, because JSON parsers reject them otherwise.
     Valid,
 }
 
-/// Builds a binary array. Arrow's builder panics when the array grows too large.
+/// A builder for a binary array that returns an error beyond 2 GiB, where Arrow's builder would panic.
 #[derive(Default)]
 pub(crate) struct ByteStrings {
     bytes: Vec<u8>,
@@ -54,7 +55,7 @@ impl ByteStrings {
     }
 }
 
-/// What `write` makes of each value. A null is NULL.
+/// Builds a binary array by calling `write` for each value. A variant null becomes NULL.
 pub(crate) fn byte_strings(
     values: &[Value<'_>],
     mut write: impl FnMut(&Value<'_>, &mut Vec<u8>) -> Result<()>,
@@ -71,7 +72,7 @@ pub(crate) fn byte_strings(
     Ok(strings.finish(Some(values.iter().map(|value| !matches!(value, Value::Null)).collect())))
 }
 
-/// Like [`byte_strings`], for text.
+/// Builds a string array by calling `write` for each value, like [`byte_strings`].
 pub(crate) fn texts(values: &[Value<'_>], mut write: impl FnMut(&Value<'_>, &mut String) -> Result<()>) -> Result<ArrayRef> {
     let mut text = String::new();
     let bytes = byte_strings(values, |value, bytes| {
@@ -81,12 +82,12 @@ pub(crate) fn texts(values: &[Value<'_>], mut write: impl FnMut(&Value<'_>, &mut
     Ok(Arc::new(StringArray::try_from_binary(bytes).map_err(corrupt)?))
 }
 
-/// Variants as valid JSON, in an array of type `Utf8`. A variant's own null is NULL.
+/// Converts variants to a `Utf8` array of valid JSON. A top-level variant null becomes SQL NULL.
 pub fn json_texts(variants: &ArrayRef) -> Result<ArrayRef> {
     with_values(variants, |values| texts(values, |value, out| write_json(value, Json::Valid, out)))
 }
 
-/// A column with its variants, at any depth, as [JSON](json_texts) with Arrow's extension type for it.
+/// Converts the variants in a column, at any depth, to [JSON](json_texts) with Arrow's JSON extension type.
 pub fn variants_as_json(field: &Field, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
     if is_variant(field) {
         return Ok((with_extension(Field::new(field.name(), DataType::Utf8, true), "arrow.json"), json_texts(array)?));
@@ -109,7 +110,7 @@ pub(crate) fn write_json(value: &Value<'_>, kind: Json, out: &mut String) -> Res
         Value::Null => out.push_str("null"),
         Value::Bool(_) | Value::Int(..) => write_text(value, None, out)?,
         Value::Decimal { scale: 1.., .. } if kind == Json::Extracted => {
-            // The digits are read as text is, which rounds once.
+            // Converting through text rounds only once, unlike dividing by a power of ten.
             let mut digits = String::new();
             write_json(value, Json::Cast, &mut digits)?;
             write_json_float(digits.parse().ok().or_else(|| to_double(value)).unwrap_or_default(), kind, out);
@@ -171,7 +172,7 @@ pub(crate) fn write_text(value: &Value<'_>, zone: Option<Tz>, out: &mut String) 
     Ok(())
 }
 
-/// Within an array or an object, a text that could be misread has quotes.
+/// Writes an element of an array or an object as text, and quotes it if it would otherwise be ambiguous.
 fn write_part(value: &Value<'_>, zone: Option<Tz>, out: &mut String) -> Result<()> {
     let start = out.len();
     write_text(value, zone, out)?;

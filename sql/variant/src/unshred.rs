@@ -1,4 +1,4 @@
-//! Values as variants that are not shredded. The library encodes them, each with metadata of only its own keys.
+//! Encodes values as unshredded variants with `parquet_variant`. The metadata of each variant holds only the keys that it uses.
 
 use std::sync::Arc;
 
@@ -18,13 +18,13 @@ use crate::read::{Array, Object, Value, corrupt, with_values};
 use crate::schema::{METADATA, TYPED_VALUE, UNSHREDDED, VALUE};
 use crate::text::ByteStrings;
 
-/// The same variants in the [unshredded type](crate::unshredded_type). A variant's own null stays apart from NULL.
+/// Converts variants to the [unshredded type](crate::unshredded_type). A variant null stays distinct from SQL NULL.
 pub fn unshred(variants: &ArrayRef) -> Result<ArrayRef> {
     let nulls = variants.nulls().cloned();
     if let Some(group) = variants.as_struct_opt().filter(|group| group.column_by_name(TYPED_VALUE).is_none()) {
         let part = |name| group.column_by_name(name).filter(|part| *part.data_type() == DataType::Binary).cloned();
         let parts = [METADATA, VALUE].into_iter().map(part).collect::<Option<_>>();
-        // Arrow refuses a `value` that is NULL in a variant that is not.
+        // This fails if a non-null variant has a NULL `value`. The variants are then encoded again below.
         if let Some(Ok(same)) = parts.map(|parts| StructArray::try_new(UNSHREDDED.clone(), parts, nulls.clone())) {
             return Ok(Arc::new(same));
         }
@@ -32,7 +32,7 @@ pub fn unshred(variants: &ArrayRef) -> Result<ArrayRef> {
     with_values(variants, |values| variants_of(values, nulls))
 }
 
-/// The values as an array in which a variant's own null is NULL, as in `DuckDB`.
+/// Encodes values as an array of unshredded variants. A variant null becomes SQL NULL, as in `DuckDB`.
 pub(crate) fn variants_or_nulls(values: &[Value<'_>]) -> Result<ArrayRef> {
     variants_of(values, Some(values.iter().map(|value| !matches!(value, Value::Null)).collect()))
 }

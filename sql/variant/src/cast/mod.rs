@@ -1,4 +1,5 @@
-//! Casts of values to a type, with `DuckDB`'s results. A cast fails as a whole if one part of an array or an object does.
+//! Casts variant values to SQL types, with the same results as `DuckDB`. The cast of an array or an object fails if the cast of
+//! any element fails.
 
 pub(crate) mod numbers;
 pub(crate) mod times;
@@ -24,7 +25,8 @@ use crate::read::{Array, Object, Value};
 use crate::text::{ByteStrings, Json, texts, write_json, write_text, write_type};
 use crate::unshred::variants_or_nulls;
 
-/// With `is_try`, a value that cannot be cast becomes NULL.
+/// Casts variant values to an Arrow array of the type `to`. A value that cannot be cast is an error, or becomes NULL if `is_try`
+/// is set.
 pub(crate) fn cast(values: &[Value<'_>], to: &CastType, zone: Option<Tz>, is_try: bool) -> Result<ArrayRef> {
     let mut column = Column::new(values, zone);
     let array = column.cast(to)?;
@@ -46,7 +48,7 @@ pub(crate) fn internal(error: arrow::error::ArrowError) -> Error {
 struct Column<'a, 'b> {
     values: &'a [Value<'b>],
     zone: Option<Tz>,
-    /// The rows that cannot be cast.
+    /// For each row, whether its value could not be cast.
     failed: Vec<bool>,
 }
 
@@ -65,7 +67,7 @@ impl<'a, 'b> Column<'a, 'b> {
         }
     }
 
-    /// What `convert` makes of each value that is not null. A row fails where that is `None`.
+    /// Applies `convert` to each non-null value, and marks a row as failed if `convert` returns `None`.
     fn each<T>(&mut self, convert: impl Fn(&'a Value<'b>) -> Option<T>) -> impl Iterator<Item = Option<T>> {
         self.values.iter().zip(&mut self.failed).map(move |(value, has_failed)| {
             let converted = if matches!(value, Value::Null) { return None } else { convert(value) };
@@ -139,7 +141,8 @@ impl<'a, 'b> Column<'a, 'b> {
         Ok(Arc::new(ListArray::try_new(field, offsets, array, Some(nulls)).map_err(internal)?))
     }
 
-    /// A member is found by its key in any letter case. A missing one is NULL, and an object that has none of them fails.
+    /// Casts objects to structs, matching keys in any letter case. A missing member becomes NULL, but the cast fails for an
+    /// object that has none of the `members`.
     fn structs(&mut self, members: &[(String, CastType)]) -> Result<ArrayRef> {
         self.refuse_texts('{')?;
         let objects = self.each(|value| if let Value::Object(object) = value { Some(object) } else { None });
@@ -168,7 +171,8 @@ impl<'a, 'b> Column<'a, 'b> {
         self.failed.iter_mut().zip(rows).for_each(|(has_failed, fails)| *has_failed |= fails);
     }
 
-    /// `DuckDB` would parse such a text, so NULL would be a wrong result of `try_cast`.
+    /// Fails if any value is a string that starts with `bracket`. `DuckDB` would parse it as a list or a struct, so returning
+    /// NULL from `try_cast` would be wrong.
     fn refuse_texts(&self, bracket: char) -> Result<()> {
         if self.values.iter().any(|value| matches!(value, Value::Text(text) if text.trim_start().starts_with(bracket))) {
             return Err(Error::new(ErrorKind::Unsupported, "a string in a VARIANT is not parsed as a list or a struct"));
@@ -177,7 +181,7 @@ impl<'a, 'b> Column<'a, 'b> {
     }
 }
 
-/// A text has ASCII only, and other bytes as `\xFF`.
+/// Casts a value to bytes. A string must be ASCII, with other bytes escaped as in `\xFF`.
 fn to_bytes(value: &Value<'_>) -> Option<Vec<u8>> {
     match value {
         Value::Bytes(bytes) => Some(bytes.to_vec()),

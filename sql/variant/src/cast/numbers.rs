@@ -2,7 +2,7 @@
 
 use crate::read::Value;
 
-/// The integers up to these are exact as floats and as doubles.
+/// All integers up to this bound are exact in an `f32`. `EXACT_DOUBLES` is the same bound for an `f64`.
 const EXACT_FLOATS: u128 = 1 << 24;
 const EXACT_DOUBLES: u128 = 1 << 53;
 
@@ -16,7 +16,8 @@ pub(super) fn to_boolean(value: &Value<'_>) -> Option<bool> {
     }
 }
 
-/// A float's half goes to the even neighbour, and a decimal's away from zero. A text has no fraction.
+/// Casts a value to an integer. Floats round half to even, and decimals round half away from zero. A string with a fraction is
+/// rejected.
 pub(super) fn to_integer(value: &Value<'_>) -> Option<i128> {
     match *value {
         Value::Bool(value) => Some(value.into()),
@@ -38,7 +39,7 @@ pub(super) fn to_integer(value: &Value<'_>) -> Option<i128> {
     }
 }
 
-/// The text, unless it begins with a plus or a needless zero.
+/// Returns `text`, unless it begins with a plus sign or a redundant leading zero.
 fn plain_number(text: &str) -> Option<&str> {
     (!matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..])).then_some(text)
 }
@@ -84,7 +85,7 @@ pub(super) fn to_decimal(value: &Value<'_>, precision: u8, scale: u8) -> Option<
     digits.filter(|digits| digits.unsigned_abs() < 10_u128.pow(precision.into()))
 }
 
-/// Multiplies by a power of ten. A half goes away from zero.
+/// Multiplies `digits` by ten to the `power`, rounding half away from zero. Returns `None` on overflow.
 pub(super) fn rescale(digits: i128, power: i32) -> Option<i128> {
     match 10_i128.checked_pow(power.unsigned_abs()) {
         Some(factor) if power >= 0 => digits.checked_mul(factor),
@@ -106,7 +107,7 @@ fn parse_decimal(text: &str, scale: u8) -> Option<i128> {
     }
     let digits = |part: &str| part.bytes().filter(u8::is_ascii_digit).map(|digit| i128::from(digit - b'0')).collect::<Vec<_>>();
     let whole = digits(whole);
-    // So many digits are kept, and the next one rounds them.
+    // `kept` is the number of leading digits in the result. The digit after them decides the rounding.
     let kept = whole.len() as i64 + i64::from(exponent.parse::<i16>().ok()?) + i64::from(scale);
     let Ok(kept) = usize::try_from(kept) else { return Some(0) };
     let mut all = whole.into_iter().chain(digits(fraction)).chain(std::iter::repeat(0));

@@ -1,4 +1,5 @@
-//! Dates and times: casts to them, and their text. All are counted in nanoseconds, as 128 bits, so no step overflows.
+//! Casts variant values to dates and times, and formats those as text. All arithmetic uses 128-bit nanoseconds, so no step
+//! overflows.
 
 use std::fmt::Write as _;
 
@@ -12,12 +13,13 @@ use crate::text::put;
 
 const SECOND: i128 = 1_000_000_000;
 const DAY: i128 = 86_400 * SECOND;
-/// `DuckDB` stores `infinity` as the largest number of its type.
+/// The nanosecond count that represents an infinite date or timestamp. `DuckDB` stores `infinity` as the largest value of the
+/// type.
 const INFINITY: i128 = i128::MAX;
-/// The calendar repeats after 400 years.
+/// Number of days in 400 years, after which the Gregorian calendar repeats.
 const CYCLE_DAYS: i128 = 146_097;
 
-/// The nanoseconds since 1970, or of a time since midnight.
+/// Converts a date or a timestamp to nanoseconds since 1970, and a time to nanoseconds since midnight.
 pub(crate) fn nanos_of(value: &Value<'_>) -> Option<i128> {
     Some(match *value {
         Value::Date(days) if days.unsigned_abs() == i32::MAX as u32 => INFINITY * i128::from(days.signum()),
@@ -42,13 +44,14 @@ fn naive(nanos: i128) -> Option<NaiveDateTime> {
     Some(DateTime::from_timestamp(nanos.div_euclid(SECOND).try_into().ok()?, 0)?.naive_utc())
 }
 
-/// What a zone adds to an instant.
+/// Returns the UTC offset of `zone` at `instant`, in nanoseconds.
 fn offset_at(instant: i128, zone: Option<Tz>) -> i128 {
     let offset = zone.zip(naive(instant)).map(|(zone, instant)| zone.offset_from_utc_datetime(&instant).fix());
     offset.map_or(0, |offset| i128::from(offset.local_minus_utc()) * SECOND)
 }
 
-/// A repeated local time is the later instant. A skipped one has the offset from before the change.
+/// Converts a local time in `zone` to UTC. An ambiguous local time resolves to the later instant. A time that a clock change
+/// skips uses the offset from before the change.
 fn to_instant(local: i128, zone: Option<Tz>) -> i128 {
     let offset = zone.zip(naive(local)).and_then(|(zone, local)| zone.offset_from_local_datetime(&local).latest());
     local - offset.map_or_else(|| offset_at(local - DAY, zone), |offset| i128::from(offset.fix().local_minus_utc()) * SECOND)
@@ -83,7 +86,8 @@ pub(super) fn to_time(value: &Value<'_>, unit: TimeUnit) -> Option<i64> {
     rescale(nanos, places(unit) - 9)?.try_into().ok()
 }
 
-/// `zone` converts between instants and local times. A local time ignores the offset that a text has.
+/// Casts a value to a timestamp in `unit`: a UTC instant if `wants_instant` is set, and otherwise a local time. `zone` converts
+/// between the two. A cast of a string to a local time ignores the string's UTC offset.
 pub(super) fn to_timestamp(value: &Value<'_>, unit: TimeUnit, wants_instant: bool, zone: Option<Tz>) -> Option<i64> {
     let (nanos, own_zone) = match *value {
         Value::Text(text) => parse_timestamp(text, unit)?,
@@ -127,7 +131,8 @@ fn parse_date(rest: &mut &str) -> Option<i128> {
     Some(i128::from(NaiveDate::from_ymd_opt(year, month, day)?.to_epoch_days()) * DAY)
 }
 
-/// Digits below a microsecond are dropped, unless the unit holds them.
+/// Consumes a time of day from `rest`, and returns it as nanoseconds since midnight. Sub-microsecond digits are dropped, unless
+/// `unit` is nanoseconds.
 fn parse_clock(rest: &mut &str, unit: TimeUnit) -> Option<i128> {
     let hours: i128 = digits(rest, 2).parse().ok()?;
     *rest = rest.strip_prefix(':')?;
@@ -145,7 +150,7 @@ fn parse_clock(rest: &mut &str, unit: TimeUnit) -> Option<i128> {
     (nanos <= DAY).then_some(nanos)
 }
 
-/// The local time in a text, and the offset or zone that follows it.
+/// Parses a timestamp. Returns the local time in nanoseconds since 1970, and the offset or time zone that follows it, if any.
 fn parse_timestamp(text: &str, unit: TimeUnit) -> Option<(i128, Option<Tz>)> {
     if let Some(nanos) = parse_infinity(text) {
         return Some((nanos, None));
@@ -164,7 +169,7 @@ fn parse_timestamp(text: &str, unit: TimeUnit) -> Option<(i128, Option<Tz>)> {
     }
 }
 
-/// Instants are shown in `zone`, or else in UTC.
+/// Appends a date, a time or a timestamp to `out`. A timestamp with a time zone is shown in `zone`, or in UTC by default.
 pub(crate) fn write_time(value: &Value<'_>, zone: Option<Tz>, out: &mut String) {
     match (nanos_of(value).unwrap_or_default(), value) {
         (INFINITY, _) => out.push_str("infinity"),

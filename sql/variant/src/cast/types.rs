@@ -4,21 +4,23 @@ use arrow::datatypes::{DataType, Field, TimeUnit};
 
 use crate::schema::{as_variant, is_variant, unshredded_type, with_extension};
 
-/// A type of SQL. Unlike Arrow's types, each has one name (`extraction/syntax.rs`).
+/// A SQL type that a variant can be cast to. Unlike Arrow's types, each has one canonical name, which `extraction/syntax.rs`
+/// defines.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CastType {
     Variant,
-    /// Text, in which a string has quotes.
+    /// JSON text, in which a string value is quoted.
     Json,
-    /// A type that is not nested, in its plain Arrow type. Instants are labelled as UTC.
+    /// A non-nested type, as its basic Arrow type, such as `Utf8` for all strings. A timestamp with a time zone always has the
+    /// zone UTC.
     Flat(DataType),
     List(Box<CastType>),
     Struct(Vec<(String, CastType)>),
 }
 
 impl CastType {
-    /// The type of a field's values; `None` if no variant can be cast to it.
+    /// Returns the cast type for a field's values, or `None` if a variant cannot be cast to that type.
     pub fn of(field: &Field) -> Option<Self> {
         use DataType as T;
         Some(Self::Flat(match field.data_type() {
@@ -47,7 +49,7 @@ impl CastType {
         }))
     }
 
-    /// The nullable field that holds its values.
+    /// Returns a nullable Arrow field of this type.
     pub fn field(&self, name: &str) -> Field {
         match self {
             Self::Variant => as_variant(Field::new(name, unshredded_type(), true)),
@@ -61,7 +63,7 @@ impl CastType {
         }
     }
 
-    /// Whether a session's time zone may change the result of a cast to it.
+    /// Returns whether the session's time zone may change the result of a cast to this type.
     pub fn depends_on_zone(&self) -> bool {
         match self {
             Self::Variant | Self::Json => false,

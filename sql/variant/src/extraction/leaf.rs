@@ -1,4 +1,4 @@
-//! Extractions that are Arrow's cast of one shredded column, without a look at single values.
+//! The fast path for an extraction that equals an Arrow cast of one shredded column, so that no individual values are decoded.
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray};
 use arrow::buffer::NullBuffer;
@@ -10,25 +10,27 @@ use crate::cast::CastType;
 use crate::order::RANKED_NUMBER;
 use crate::schema::{TYPED_VALUE, VALUE};
 
-/// A double holds so many decimal digits.
+/// Number of significant decimal digits that a double always preserves.
 const DOUBLE_DIGITS: u8 = 15;
 
-/// How Arrow's cast of a shredded column compares with an extraction.
+/// How closely an Arrow cast of a shredded column matches extracting the variant values one by one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Likeness {
-    /// It gives the same result for each value, and keeps their order.
+    /// The Arrow cast gives the same result as the extraction for every value, and preserves order.
     Same,
-    /// So it does for the values that fit the result's type. It fails for the others, as the extraction does.
+    /// The Arrow cast gives the same results, and preserves order, for values that fit the result type. It fails for other
+    /// values, as the extraction does.
     SameIfFits,
-    /// It gives the same results, in another order.
+    /// The Arrow cast gives the same results as the extraction, but they sort differently than its input.
     Unordered,
 }
 
 impl Extraction {
-    /// Whether the path has keys only, and the result for a value that is shredded as `shredded` is Arrow's cast of that value.
+    /// Returns whether this extraction equals an Arrow cast of a shredded column of the type `shredded`. The path must consist of
+    /// object keys only.
     ///
-    /// That cast keeps the order of values, and makes none NULL. It may round, as from `BIGINT` to `DOUBLE`. It may fail for a
-    /// value that does not fit, and then the extraction does too.
+    /// Such a cast preserves order, and turns no value into NULL. It may round, as from `BIGINT` to `DOUBLE`. It may fail for a
+    /// value that does not fit, and then the extraction fails too.
     pub fn is_cast_of(&self, shredded: &DataType) -> bool {
         let is_try = matches!(self.target, Target::Cast { is_try: true, .. });
         self.steps.iter().all(|step| matches!(step, Step::Key(_)))
@@ -42,7 +44,7 @@ impl Extraction {
             Target::Cast { to: CastType::Flat(to), zone, .. } => (to, zone.is_none()),
             Target::JsonText if from.is_string() || from.is_signed_integer() => (&T::Utf8, true),
             Target::RankedText if from.is_string() => return Some(Same),
-            // A number that does not fit becomes the greatest one.
+            // The extraction clamps a number that does not fit, whereas Arrow's cast would fail.
             Target::RankedNumber => return exact_numbers(from, &RANKED_NUMBER).filter(|like| *like == Same),
             _ => return None,
         };
@@ -65,7 +67,8 @@ impl Extraction {
         }
     }
 
-    /// The result, if the path is shredded, all its values are in the typed column, and Arrow can cast that.
+    /// Computes the extraction as an Arrow cast of one shredded column. Returns `None` unless the path is shredded, all its
+    /// values are in `typed_value`, and the cast succeeds.
     pub(super) fn of_typed_leaf(&self, variants: &ArrayRef) -> Option<ArrayRef> {
         let mut group = variants.as_struct_opt()?;
         let mut nulls = group.nulls().cloned();
@@ -78,7 +81,8 @@ impl Extraction {
         let typed = group.column_by_name(TYPED_VALUE)?;
         self.likeness(typed.data_type())?;
         if let Some(values) = group.column_by_name(VALUE).filter(|values| values.logical_null_count() < values.len()) {
-            // A variant's own null is the one byte 0. It is common, and NULL in the result.
+            // A variant null is encoded as the single byte 0. It is common and becomes NULL in the result, so the fast path
+            // allows it.
             let values = values.as_binary_opt::<i32>()?;
             let is_null = |(at, value): (usize, Option<&[u8]>)| value.is_none_or(|value| value == [0] && typed.is_null(at));
             values.iter().enumerate().all(is_null).then_some(())?;
@@ -87,12 +91,13 @@ impl Extraction {
             Some(nulls) => nullif(typed, &BooleanArray::new(!nulls.inner(), None)).ok()?,
             None => typed.clone(),
         };
-        // If a value does not fit, the long way says which, or makes it NULL.
+        // If a value does not fit, fall back to the row-by-row path, which reports that value or makes it NULL.
         cast_with_options(&typed, self.field("").data_type(), &CastOptions { safe: false, ..CastOptions::default() }).ok()
     }
 }
 
-/// For casts between integers and decimals that drop no digit after the point.
+/// Classifies a cast between integer and decimal types by whether all values fit. Returns `None` for other types, and if
+/// fractional digits could be lost.
 fn exact_numbers(from: &DataType, to: &DataType) -> Option<Likeness> {
     use DataType as T;
     let digits = |number: &DataType| match *number {

@@ -1,4 +1,5 @@
-//! A part of a variant, as a type. `syntax.rs` has its text, and `leaf.rs` the short way for a shredded path.
+//! Extracts the value at a path from a variant, and converts it to a type. `syntax.rs` has the text form of an extraction, and
+//! `leaf.rs` the fast path for shredded columns.
 
 mod leaf;
 mod syntax;
@@ -15,12 +16,14 @@ use crate::order::{RANKED_NUMBER, ranked_numbers, ranked_texts, sort_keys};
 use crate::read::{Value, with_values};
 use crate::text::{Json, texts, write_json, write_type, write_unquoted};
 
-/// Stands for a null that `->` has found, which is not NULL. No integer that is read has a width of 0.
+/// A sentinel for a variant null that `->` has found, which becomes the JSON text `null` rather than SQL NULL. No real integer
+/// has a bit width of 0.
 const FOUND_NULL: Value<'static> = Value::Int(0, 0);
 
-/// A path within a variant, and the type of the result. Its text follows the variant's name: `.user.id::BIGINT`.
+/// A path within a variant, and the type to convert its value to. The text form, such as `.user.id::BIGINT`, is appended to the
+/// variant column's name.
 ///
-/// The result is NULL wherever the variant is, and where the path leads nowhere.
+/// The result is NULL if the variant is NULL, or if the path does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Extraction {
     steps: Vec<Step>,
@@ -33,29 +36,31 @@ pub struct Extraction {
 pub enum Step {
     /// A member of an object. Letter case matters.
     Key(String),
-    /// An item of an array. The first is 1, and the last -1.
+    /// An item of an array. Position 1 is the first item, and -1 is the last.
     Position(i64),
 }
 
-/// What is made of the value at a path. A variant's own null becomes NULL, unless this says otherwise.
+/// The conversion that is applied to the value at a path. A variant null becomes SQL NULL, unless noted otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Target {
-    /// With `is_try`, a value that cannot be cast becomes NULL. `zone` is the session's time zone, unless that is UTC.
+    /// A cast to the type `to`. If `is_try` is set, a value that cannot be cast becomes NULL. `zone` is the session's time zone,
+    /// or `None` for UTC.
     Cast { to: CastType, is_try: bool, zone: Option<Arc<str>> },
-    /// The result of `->`. A null within the variant is `null`.
+    /// The value as JSON, as `->` returns it. A null within the variant becomes the text `null`.
     JsonValue,
-    /// The result of `->>`.
+    /// The value as `->>` returns it: JSON, except that a string is not quoted.
     JsonText,
     /// The name of the value's type.
     TypeName,
-    /// True for any value.
+    /// True if the path has a non-null value, and NULL otherwise.
     Present,
-    /// Bytes that are equal and ordered as the values are.
+    /// A binary key whose equality and byte order match those of the variant values.
     SortKey,
-    /// A decimal that compares with a constant number as the value does. See [`crate::ranked_constant`].
+    /// A decimal that gives the same result as the variant value when it is compared with a numeric constant. See
+    /// [`crate::ranked_constant`].
     RankedNumber,
-    /// A text that compares with a constant text as the value does.
+    /// A string that gives the same result as the variant value when it is compared with a string constant.
     RankedText,
 }
 
@@ -64,15 +69,15 @@ impl Target {
     pub const VARIANT: Self = Self::cast(CastType::Variant);
     pub const JSON: Self = Self::cast(CastType::Json);
 
-    /// A cast in UTC, which fails for a value that cannot be cast.
+    /// Returns a cast to `to` that uses the time zone UTC, and fails for a value that cannot be cast.
     pub const fn cast(to: CastType) -> Self {
         Self::Cast { to, is_try: false, zone: None }
     }
 }
 
 impl Extraction {
-    /// `None` if it has no text: it is too long, or has a position of 0, an unknown zone, or a type that [`CastType::of`] never
-    /// returns.
+    /// Creates an extraction, or returns `None` if it has no valid text form. That happens if it is too long, or has an array
+    /// position of 0, an unknown time zone, or a type that [`CastType::of`] never returns.
     pub fn new(steps: Vec<Step>, target: Target) -> Option<Self> {
         let extraction = Self { steps, target };
         Self::parse(&extraction.to_string()).filter(|parsed| *parsed == extraction)
@@ -91,10 +96,10 @@ impl Extraction {
         &self.target
     }
 
-    /// The one extraction that does this and then `next`; `None` if there is none.
+    /// Combines this extraction and a following `next` into a single extraction, if an equivalent one exists.
     pub fn then(&self, next: &Self) -> Option<Self> {
         let is_arrow = matches!(next.target, Target::JsonValue | Target::JsonText);
-        // A null at this path is NULL already, and `->` would make it `null`.
+        // The first extraction turns a variant null into SQL NULL, but a combined `->` would return the text `null`.
         let would_find_null = next.target == Target::JsonValue && next.steps.is_empty() && !self.steps.is_empty();
         let is_same_value = match &self.target {
             Target::JsonValue => is_arrow,
@@ -103,18 +108,19 @@ impl Extraction {
         is_same_value.then(|| Self::new([&self.steps[..], &next.steps].concat(), next.target.clone()))?
     }
 
-    /// The keys of objects with which the path begins, up to its first position in an array.
+    /// Returns the object keys at the start of the path, up to the first array position.
     pub fn leading_keys(&self) -> Vec<&str> {
         self.steps.iter().map_while(|step| if let Step::Key(key) = step { Some(key.as_str()) } else { None }).collect()
     }
 
-    /// Whether it fails for a value of another type. Then it must see only the rows that a statement wants it for.
+    /// Returns whether the extraction can fail for a value of the wrong type. If so, it must not be evaluated on rows that the
+    /// statement excludes.
     pub fn may_fail(&self) -> bool {
         let is_total = |to: &CastType| matches!(to, CastType::Variant | CastType::Json | CastType::Flat(DataType::Utf8));
         matches!(&self.target, Target::Cast { to, is_try: false, .. } if !is_total(to))
     }
 
-    /// The nullable field of the result. It does not depend on how the variant is shredded.
+    /// Returns the nullable field of the result, which does not depend on how the variant is shredded.
     pub fn field(&self, name: &str) -> Field {
         let data_type = match &self.target {
             Target::Cast { to, .. } => return to.field(name),
@@ -126,18 +132,19 @@ impl Extraction {
         Field::new(name, data_type, true)
     }
 
-    /// The part of each variant of a struct array. The array may lack the shredded fields that are off the path.
+    /// Applies the extraction to each variant of a struct array. The array may omit shredded fields that are not on the path.
     ///
-    /// It may also lack the `value` of each object on the path whose `typed_value` has the next key.
+    /// It may also omit the `value` column of an object on the path, if the object's `typed_value` has the next key.
     ///
     /// Each error is an [`ArrowError::ExternalError`] around the [`Error`] of [`Extraction::extract`].
     pub fn apply(&self, variants: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         self.extract(variants).map_err(|error| ArrowError::ExternalError(Box::new(error)))
     }
 
-    /// Like [`Extraction::apply`]. An array of a type that variants are shredded as stands for variants of its values.
+    /// Applies the extraction like [`Extraction::apply`], but returns our own error type. An array of a primitive type is treated
+    /// as variants that hold its values.
     ///
-    /// Damaged bytes are `Corrupt`, and a value that cannot be cast is `InvalidRequest`.
+    /// The error kind is `Corrupt` for damaged bytes, and `InvalidRequest` for a value that cannot be cast.
     pub fn extract(&self, variants: &ArrayRef) -> Result<ArrayRef> {
         if let Some(result) = self.of_typed_leaf(variants) {
             return Ok(result);

@@ -1,4 +1,4 @@
-//! The text of an extraction: a path, and then `::` and a target.
+//! Parses and prints the text form of an extraction: a path, followed by `::` and a target.
 //!
 //! | text | meaning |
 //! |---|---|
@@ -20,7 +20,7 @@ use super::{Extraction, Step, Target};
 use crate::cast::CastType;
 use crate::read::MAX_DEPTH;
 
-/// It leaves room for the variant's own name in a column's name of 4 KiB.
+/// Maximum length of an extraction's text form. It leaves room for the variant's name within the 4 KiB limit on a column name.
 const MAX_TEXT_BYTES: usize = 3 << 10;
 const MAX_TYPE_DEPTH: usize = 16;
 const IN_ZONE: &str = " AT TIME ZONE ";
@@ -35,7 +35,7 @@ const OTHER_TARGETS: [(&str, Target); 7] = [
     ("RANKED_TEXT", Target::RankedText),
 ];
 
-/// The first name of a type is written. They are those of `DuckDB` and of Spark.
+/// The names that `DuckDB` and Spark use for each type. All are accepted when parsing, and the first is used for printing.
 static TYPES: LazyLock<Vec<(&[&str], CastType)>> = LazyLock::new(|| {
     use DataType as T;
     use TimeUnit::{Microsecond, Millisecond, Nanosecond, Second};
@@ -75,7 +75,8 @@ fn is_of_word(letter: char) -> bool {
     letter.is_alphanumeric() || letter == '_'
 }
 
-/// A key or a member's name, in double quotes unless it is a word.
+/// Displays an object key or a struct member's name. The name is double-quoted unless it has only letters, digits and
+/// underscores.
 struct Name<'a>(&'a str);
 
 impl Display for Name<'_> {
@@ -119,7 +120,8 @@ impl Display for CastType {
 }
 
 impl CastType {
-    /// Reads the name that `Display` writes, in any letter case, or Spark's: `string`, `array<int>`, `struct<a: long>`.
+    /// Parses a type name in any letter case. Accepts the output of `Display`, and Spark's forms such as `string`, `array<int>`
+    /// and `struct<a: long>`.
     pub fn parse(text: &str) -> Option<Self> {
         let mut reader = Reader::new(text.trim())?;
         reader.cast_type(0).filter(|_| reader.0.is_empty())
@@ -134,11 +136,11 @@ pub(super) fn extraction(text: &str) -> Option<Extraction> {
     }
     let target = if reader.take("::") { reader.target()? } else { Target::VARIANT };
     let extraction = Extraction { steps, target };
-    // What is written may be longer than what was read, and has to be read again.
+    // The canonical text may be longer than the input. It must also fit the limit, so that it can be parsed again.
     (reader.0.is_empty() && extraction.to_string().len() <= MAX_TEXT_BYTES).then_some(extraction)
 }
 
-/// Holds the text that is not read yet.
+/// A parser for extractions and type names. It holds the remaining input.
 struct Reader<'a>(&'a str);
 
 impl<'a> Reader<'a> {
@@ -146,13 +148,13 @@ impl<'a> Reader<'a> {
         (text.len() <= MAX_TEXT_BYTES).then_some(Self(text))
     }
 
-    /// Takes these characters, in any letter case, if they come next.
+    /// Consumes `expected`, in any letter case, if the input starts with it. Returns whether it did.
     fn take(&mut self, expected: &str) -> bool {
         let split = self.0.split_at_checked(expected.len()).filter(|(start, _)| start.eq_ignore_ascii_case(expected));
         split.map(|(_, rest)| self.0 = rest).is_some()
     }
 
-    /// Like [`Reader::take`], and skips spaces around the characters.
+    /// Consumes `expected` like [`Reader::take`], together with the spaces around it. Spaces after a closing bracket are left.
     fn symbol(&mut self, expected: &str) -> Option<()> {
         let mut after = Self(self.0.trim_ascii_start());
         after.take(expected).then(|| self.0 = if expected.ends_with([')', '>']) { after.0 } else { after.0.trim_ascii_start() })
@@ -164,7 +166,7 @@ impl<'a> Reader<'a> {
         Some(word).filter(|word| !word.is_empty())
     }
 
-    /// A text in quotes, within which a quote is doubled.
+    /// Consumes a string that is enclosed in `quote`, and returns its content. A doubled quote is an escaped quote.
     fn quoted(&mut self, quote: char) -> Option<String> {
         let mut parts = Vec::new();
         while let Some(rest) = self.0.strip_prefix(quote) {

@@ -13,12 +13,12 @@ struct Numbers<'a> {
     width: usize,
 }
 
-/// An object or an array.
+/// An object or an array in the variant binary encoding.
 #[derive(Clone)]
 pub(super) struct Container<'a> {
-    /// The positions of an object's keys in the metadata.
+    /// For each member of an object, the index of its key in the metadata dictionary.
     ids: Numbers<'a>,
-    /// Where each part begins in `parts`, and then where they end.
+    /// The offset of each element in `parts`, followed by the total length.
     offsets: Numbers<'a>,
     parts: &'a [u8],
 }
@@ -55,7 +55,7 @@ impl<'a> Numbers<'a> {
         bytes.map(number).ok_or_else(|| corrupt("a key is not in its metadata"))
     }
 
-    /// The bytes between an offset and the next.
+    /// Returns the bytes of `of` between the offsets at the indexes `at` and `at + 1`.
     fn slice(self, at: usize, of: &'a [u8]) -> Result<&'a [u8]> {
         of.get(self.get(at)?..self.get(at + 1)?).ok_or_else(|| corrupt("an offset is out of range"))
     }
@@ -78,7 +78,7 @@ impl<'a> Keys<'a> {
 }
 
 impl<'a> Container<'a> {
-    /// An array has an `id_width` of 0.
+    /// Consumes the body of an encoded object or array from `bytes`. `id_width` is 0 for an array, which has no keys.
     fn take(bytes: &mut &'a [u8], is_large: bool, id_width: u8, offset_width: u8) -> Result<Self> {
         let count = number(take(bytes, if is_large { 4 } else { 1 })?);
         let ids = Numbers::take(bytes, count, id_width.into())?;
@@ -94,12 +94,13 @@ impl<'a> Container<'a> {
         decode(&mut self.offsets.slice(at, self.parts)?, place)
     }
 
-    /// An object's values may lie in any order, so only a value itself says where it ends.
+    /// Returns the bytes from the start of member `at` to the end of the object. Values may be stored in any order, so the next
+    /// offset does not show where this value ends.
     fn bytes_from(&self, at: usize) -> Result<&'a [u8]> {
         self.parts.get(self.offsets.get(at)?..).ok_or_else(|| corrupt("an offset is out of range"))
     }
 
-    /// It looks at each key: writers disagree on the order of keys beyond ASCII.
+    /// Looks up an object's member by key. The search is linear, because writers disagree on the sort order of non-ASCII keys.
     pub(super) fn member(&self, key: &str, place: Place<'a>) -> Result<Option<Value<'a>>> {
         let keys = Keys::new(place.row.metadata)?;
         for at in 0..self.len() {
@@ -126,7 +127,7 @@ impl<'a> Container<'a> {
     }
 }
 
-/// Takes one value from the start of `bytes`.
+/// Decodes one variant value from the start of `bytes`, and advances past it.
 pub(super) fn decode<'a>(bytes: &mut &'a [u8], place: Place<'a>) -> Result<Value<'a>> {
     let [first] = fixed(bytes)?;
     let header = first >> 2;
@@ -168,7 +169,7 @@ fn primitive<'a>(type_id: u8, bytes: &mut &'a [u8]) -> Result<Value<'a>> {
             if precision > MAX_DECIMAL_DIGITS {
                 return Err(corrupt(format_args!("a decimal has {precision} digits")));
             }
-            // The encoding has no precision. This is the one that `DuckDB` reports.
+            // The encoding stores no precision, so use the precision that `DuckDB` reports.
             Value::Decimal { digits, precision: if type_id == 10 { MAX_DECIMAL_DIGITS } else { precision }, scale }
         }
         11 => Value::Date(i32::from_le_bytes(fixed(bytes)?)),

@@ -1,7 +1,8 @@
-//! The values of variants, read where they are: in encoded bytes (`encoded.rs`), in shredded columns (`shredded.rs`), or in both.
+//! Reads variant values in place: from encoded bytes (`encoded.rs`), from shredded columns (`shredded.rs`), or from both.
 //!
-//! The library's reader is not used. It panics on a short UUID or a far date, validates recursively without a limit, and takes
-//! exponential time if the fields of objects overlap. Here only what is visited is checked, and a row's work is bounded:
+//! The reader of `parquet_variant` is not used. It panics on a short UUID or an out-of-range date, validates recursively without
+//! a limit, and takes exponential time if the fields of objects overlap. This reader validates only the values that it visits,
+//! and bounds the work for each row:
 //!
 //! - Values nest at most [`MAX_DEPTH`] deep.
 //! - The parts of an object or array together are no larger than it is.
@@ -29,7 +30,7 @@ const MAX_KEY_BYTES: usize = 64 << 20;
 pub(crate) enum Value<'a> {
     Null,
     Bool(bool),
-    /// With its width in bits.
+    /// An integer, and the width of its stored type in bits.
     Int(i64, u8),
     Decimal {
         digits: i128,
@@ -55,13 +56,13 @@ pub(crate) enum Value<'a> {
     Object(Object<'a>),
 }
 
-/// What all values of one variant share.
+/// State that all nested values of one variant share: its metadata dictionary, and the total length of the keys read so far.
 struct Row<'a> {
     metadata: &'a [u8],
     key_bytes: Cell<usize>,
 }
 
-/// Where a value is.
+/// The context for reading a nested value: the variant row that it belongs to, and its nesting depth.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     row: &'a Row<'a>,
@@ -70,7 +71,7 @@ struct Place<'a> {
 
 #[derive(Clone)]
 pub(crate) struct Array<'a> {
-    /// The place of its items.
+    /// The variant row and the nesting depth of the array's items.
     place: Place<'a>,
     items: Items<'a>,
 }
@@ -83,10 +84,11 @@ enum Items<'a> {
 
 #[derive(Clone)]
 pub(crate) struct Object<'a> {
-    /// The place of its members.
+    /// The variant row and the nesting depth of the object's members.
     place: Place<'a>,
     encoded: Option<Container<'a>>,
-    /// The shredded fields by ascending key, and the object's row in them. They hide encoded members of the same keys.
+    /// The columns of the shredded fields, sorted by key. `at` is this object's row in them. A shredded field takes precedence
+    /// over an encoded member with the same key.
     shredded: &'a [(&'a str, Shredded<'a>)],
     at: usize,
 }
@@ -145,7 +147,7 @@ impl<'a> Array<'a> {
         }
     }
 
-    /// `at` is less than the length.
+    /// Returns the item at index `at`, which must be less than the array's length.
     pub(crate) fn get(&self, at: usize) -> Result<Value<'a>> {
         match &self.items {
             Items::Encoded(container) => container.item(at, self.place),
@@ -171,7 +173,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The members, by ascending key.
+    /// Returns the object's members, sorted by key.
     pub(crate) fn members(&self) -> Result<Vec<(&'a str, Value<'a>)>> {
         let mut members = self.encoded.as_ref().map_or(Ok(Vec::new()), |container| container.members(self.place))?;
         members.retain(|(key, _)| self.shredded_field(key).is_none());

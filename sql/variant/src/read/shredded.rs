@@ -1,4 +1,5 @@
-//! Shredding: a value is in `typed_value` if it has that column's type, and else encoded in `value`. An object may be in both.
+//! Reads shredded variants. A value is in `typed_value` if it has that column's type, and is otherwise encoded in `value`. An
+//! object may be split between both.
 
 use std::ops::Range;
 
@@ -13,15 +14,16 @@ use super::encoded::decode;
 use super::{Array, Items, Object, Place, Value, corrupt, unsupported};
 use crate::schema::{TYPED_VALUE, VALUE};
 
-/// The columns of a variant, of a field of its objects, or of the items of its arrays.
+/// The `value` and `typed_value` columns at one level of a shredded variant: the top level, an object's field, or an array's
+/// items.
 #[derive(Default)]
 pub(super) struct Shredded<'a> {
     group: Option<&'a StructArray>,
     value: Option<&'a ArrayRef>,
     typed: Option<&'a ArrayRef>,
-    /// The fields of a `typed_value` that is a struct, by ascending key.
+    /// The columns of each shredded field, sorted by key, if `typed_value` is a struct.
     fields: Vec<(&'a str, Shredded<'a>)>,
-    /// The items of a `typed_value` that is a list.
+    /// The columns of the array items, if `typed_value` is a list.
     items: Option<Box<Shredded<'a>>>,
 }
 
@@ -30,7 +32,8 @@ impl<'a> Shredded<'a> {
         Self { typed: Some(typed).filter(|typed| !typed.data_type().is_null()), ..Self::default() }
     }
 
-    /// It recurses as deep as the type is nested, as all of Arrow does.
+    /// Finds the `value` and `typed_value` columns of `group` and of its nested groups. As in Arrow itself, only the type's
+    /// nesting bounds the recursion.
     pub(super) fn of_group(group: &'a StructArray) -> Result<Self> {
         let column = |name| group.column_by_name(name).filter(|column| !column.data_type().is_null());
         let within = |array: &'a ArrayRef| {
@@ -48,13 +51,13 @@ impl<'a> Shredded<'a> {
             DataType::List(_) => shredded.items = Some(Box::new(within(typed.as_list::<i32>().values())?)),
             DataType::LargeList(_) => shredded.items = Some(Box::new(within(typed.as_list::<i64>().values())?)),
             DataType::ListView(_) => shredded.items = Some(Box::new(within(typed.as_list_view::<i32>().values())?)),
-            // A type that no variant has is refused even if the column has no value.
+            // Reject a type that variants cannot hold, even if the column has no values.
             other => _ = primitive(&new_null_array(other, 1), 0)?,
         }
         Ok(shredded)
     }
 
-    /// `None` if the value is missing.
+    /// Returns the value in row `at`, or `None` if it is missing.
     pub(super) fn get(&'a self, at: usize, place: Place<'a>) -> Result<Option<Value<'a>>> {
         if self.group.is_some_and(|group| group.is_null(at)) {
             return Ok(None);
