@@ -1,4 +1,4 @@
-//! The arguments of a kernel, read row by row. A constant is held once, however many rows there are.
+//! Row-by-row access to the arguments of a scalar function. A constant argument is stored once, not repeated for each row.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArg
 pub(crate) struct Arguments {
     pub(crate) name: &'static str,
     pub(crate) rows: usize,
-    /// The type that the call was planned with.
+    /// The return type that the planner determined for the call.
     pub(crate) returns: DataType,
     fields: Vec<FieldRef>,
-    /// Each has `rows` values, or one.
+    /// One array for each argument. An array has `rows` values, or a single value if the argument is a constant.
     arrays: Vec<ArrayRef>,
     options: Arc<ConfigOptions>,
 }
@@ -51,7 +51,7 @@ impl Arguments {
         Integers::new(&self.arrays[at])
     }
 
-    /// An array of one value for each row.
+    /// Builds an array by calling `of_row` with the index of each row. `None` becomes NULL.
     pub(crate) fn map<T, A>(&self, of_row: impl FnMut(usize) -> Result<Option<T>>) -> Result<ArrayRef>
     where
         A: Array + FromIterator<Option<T>> + 'static,
@@ -59,7 +59,8 @@ impl Arguments {
         Ok(Arc::new((0..self.rows).map(of_row).collect::<Result<A>>()?))
     }
 
-    /// An array of the text that `write` appends to an empty string for each row. It returns `false` for NULL.
+    /// Builds a string array by calling `write` with each row's index and an empty buffer. `write` appends the row's text to the
+    /// buffer, or returns `false` to make the row NULL.
     pub(crate) fn write(&self, mut write: impl FnMut(usize, &mut String) -> Result<bool>) -> Result<ArrayRef> {
         let mut texts = StringBuilder::with_capacity(self.rows, 0);
         let mut text = String::new();
@@ -74,7 +75,7 @@ impl Arguments {
         Ok(Arc::new(texts.finish()))
     }
 
-    /// Appends a value. The builder itself would panic when its offsets overflow.
+    /// Appends `text` to the builder. Returns an error if the 32-bit offsets would overflow, which would make the builder panic.
     pub(crate) fn append(&self, texts: &mut StringBuilder, text: &str) -> Result<()> {
         if i32::try_from(texts.values_slice().len() + text.len()).is_err() {
             return exec_err!("{} would return more than 2 GiB for one batch", self.name);
@@ -83,7 +84,7 @@ impl Arguments {
         Ok(())
     }
 
-    /// The values of a library's function for an array and constants.
+    /// Calls another scalar function, with `array` as its first argument and `constants` as the remaining arguments.
     pub(crate) fn invoke(&self, function: &ScalarUDF, array: ArrayRef, constants: Vec<ScalarValue>) -> Result<ArrayRef> {
         let number_rows = array.len();
         let scalar_arguments: Vec<_> = std::iter::once(None).chain(constants.iter().map(Some)).collect();
@@ -99,12 +100,12 @@ impl Arguments {
     }
 }
 
-/// A cast that fails for a value that does not fit.
+/// Casts an array. Returns an error, rather than NULL, for a value that does not fit the target type.
 pub(crate) fn cast(array: &dyn Array, to: &DataType) -> Result<ArrayRef> {
     Ok(cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() })?)
 }
 
-/// Where an argument holds a row's value. `None` for NULL.
+/// Returns the index of `row` in an argument's array, which is always 0 for a constant. Returns `None` if the value is NULL.
 pub(crate) fn position(array: &impl Array, row: usize) -> Option<usize> {
     let at = if array.len() == 1 { 0 } else { row };
     array.is_valid(at).then_some(at)
@@ -144,7 +145,7 @@ impl Integers {
     }
 }
 
-/// What was compiled from the last pattern or format. Most are constants, so they are compiled once for a batch.
+/// A cache of the most recently compiled pattern or format. Most patterns are constants, and so are compiled once per batch.
 pub(crate) struct LastCompiled<K, T>(Option<(K, T)>);
 
 impl<K: PartialEq + Copy, T> LastCompiled<K, T> {

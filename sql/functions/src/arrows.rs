@@ -1,5 +1,5 @@
-//! `->`, `^` and casts to JSON in the syntax tree. The parser's generic dialect has no lambdas, and reads `^` as the exclusive
-//! or.
+//! Rewrites `->`, `^` and casts to JSON in the syntax tree. This is needed because the parser's generic dialect has no lambdas,
+//! and parses `^` as the exclusive or.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -18,18 +18,19 @@ use flightcache_dialect::walk::visit_mut;
 
 use crate::variant::AS_JSON;
 
-/// Makes lambdas of arrows in calls of functions that take one, and makes `^` the power. A cast to JSON becomes one to text, of a
-/// variant's JSON.
+/// Rewrites `x -> …` to a lambda in calls of higher-order functions, and `a ^ b` to `power(a, b)`. It also rewrites a cast to
+/// JSON as a cast to text, which first encodes a VARIANT operand as JSON.
 pub fn bind_arrows(node: &mut impl VisitMut) {
     let _ = node.visit(&mut Arrows);
 }
 
-/// [`bind_arrows`] for an expression. It compiles no walk into the caller's crate.
+/// Applies [`bind_arrows`] to an expression. This function is not generic, so the tree visitor is not compiled again in the
+/// caller's crate.
 pub fn bind_arrows_of_expr(expr: &mut Expr) {
     let _ = visit_mut(expr, &mut Arrows);
 }
 
-/// [`bind_arrows`] for a whole statement.
+/// Applies [`bind_arrows`] to a whole statement.
 pub fn bind_arrows_of_statement(statement: &mut Statement) -> Result<()> {
     match statement {
         Statement::Explain(explain) => return bind_arrows_of_statement(&mut explain.statement),
@@ -120,7 +121,8 @@ pub(crate) fn call(name: &str, args: [Expr; 2]) -> Expr {
     })
 }
 
-/// The first argument of such a function is a list, which may come from JSON. An arrow in a later one is a lambda.
+/// Rewrites arguments of the form `x -> …` to lambdas, if `call` calls a higher-order function such as `list_transform`. The
+/// first argument is skipped: it is the list, so an arrow in it is the JSON operator.
 pub fn make_lambdas(call: &mut Function) {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let functions = SessionStateDefaults::default_higher_order_functions();
@@ -141,7 +143,7 @@ pub fn make_lambdas(call: &mut Function) {
     }
 }
 
-/// Removes the `x ->` or `(x, i) ->` that an expression begins with.
+/// Removes a leading `x ->` or `(x, i) ->` from an expression, and returns the parameter names.
 fn take_parameters(expr: &mut Expr) -> Option<Vec<Ident>> {
     let mut start = expr;
     while first_operand(start).and_then(first_operand).is_some() {

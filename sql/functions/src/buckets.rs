@@ -20,7 +20,8 @@ pub(crate) const FUNCTIONS: &[Function] = &[Function::new(
 )
 .kernel(|arguments| if arguments.count() == 2 { in_list(arguments) } else { in_range(arguments) })];
 
-/// Without a float the bucket is computed exactly, as 0.29 would be below the 30th of 100 in doubles.
+/// Resolves the types of `width_bucket(value, low, high, count)`. Unless an argument is a float, the bucket is computed exactly
+/// in decimals: with doubles, 0.29 would fall just below the 30th of 100 buckets between 0 and 1.
 fn of_range(types: &[DataType]) -> Resolved {
     let types: Vec<_> = types.iter().map(plain).collect();
     let [numbers @ .., count] = &types[..] else { return None };
@@ -67,7 +68,8 @@ fn in_range(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// `before` counts the whole buckets before a value that is between the bounds. It is `None` after an overflow.
+/// Returns the number of the bucket that contains `value`, or `None` on overflow. For a value between the bounds, `before` must
+/// return the number of whole buckets that precede it, or `None` on overflow.
 fn bucket<T: PartialOrd>([value, low, high]: [T; 3], count: i64, before: impl Fn() -> Option<i64>) -> Result<Option<i64>> {
     if count <= 0 || low == high {
         return exec_err!("width_bucket takes two different bounds, and a count above 0");

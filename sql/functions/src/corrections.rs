@@ -1,6 +1,8 @@
-//! Operators that `DataFusion` lacks, and calls for which it silently returns what neither `DuckDB` nor `PostgreSQL` does.
+//! Adds operators that `DataFusion` lacks, and corrects calls whose results would silently differ from both `DuckDB` and
+//! `PostgreSQL`.
 //!
-//! Its functions stay registered, as scans know them by identity. Only the calls that would go wrong are rewritten.
+//! `DataFusion`'s own functions stay registered, because scan pushdown recognises them by identity. Only the calls that would
+//! give a wrong result are rewritten.
 //!
 //! A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` no longer needs a correction. Upstream:
 //!
@@ -29,7 +31,7 @@ use crate::time::{arithmetic, intervals, parts, zone};
 use crate::{json, list_casts};
 use flightcache_frontend::stand_in::stand_in;
 
-/// The functions that take patterns after their text.
+/// The functions that parse a date or time from their first argument, and take format patterns as further arguments.
 const READS_TIMES: [&str; 8] = [
     "to_date",
     "to_time",
@@ -41,22 +43,23 @@ const READS_TIMES: [&str; 8] = [
     "to_unixtime",
 ];
 
-/// The operator that makes an unsigned integer a `BIGINT`, and leaves any other value as it is.
+/// The name of an internal operator that casts an unsigned integer to `BIGINT`, and leaves any other value unchanged.
 const AS_SIGNED: &str = "<signed>";
 
-/// Rewrites operators for which the planner asks no extension.
+/// Rewrites unary minus and `ANY` in the syntax tree, because the planner has no extension point for these operators.
 pub(crate) fn respell(expr: &mut ast::Expr) {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
     use ast::Expr::{AllOp, AnyOp, CompoundIdentifier, Function, Identifier, Nested, Subquery, UnaryOp};
     match expr {
-        // The planner negates no unsigned integer, which a rank is.
+        // The planner cannot negate an unsigned integer, such as the result of `rank()`.
         UnaryOp { op: UnaryOperator::Minus, expr: value }
             if matches!(**value, Identifier(_) | CompoundIdentifier(_) | Function(_) | Nested(_)) =>
         {
             let signed = binary(take_expr(value), BinaryOperator::Custom(AS_SIGNED.to_owned()), ast::Expr::value(Value::Null));
             **value = Nested(signed.into());
         }
-        // The planner overlooks a NULL in the list of `ANY`, but not in that of `ALL`. `= ANY` is corrected later, to prune.
+        // The planner ignores a NULL in the list of `ANY`, but handles it for `ALL`, so use `NOT ALL` with the opposite operator.
+        // `= ANY` is corrected later, so that it can still prune.
         AnyOp { left, compare_op, right, .. } if !matches!(**right, Subquery(_)) => {
             let opposites = [(NotEq, Eq), (Lt, GtEq), (LtEq, Gt), (Gt, LtEq), (GtEq, Lt)];
             if let Some((_, compare_op)) = opposites.into_iter().find(|(own, _)| own == compare_op) {
@@ -68,7 +71,8 @@ pub(crate) fn respell(expr: &mut ast::Expr) {
     }
 }
 
-/// Plans JSON's arrows and multiples of intervals, and keeps the hours of an interval that is added to a date.
+/// A planner extension for binary operators. It plans the JSON operators `->` and `->>` and the multiplication and division of
+/// intervals, and preserves the time of day when an interval is added to a date.
 #[derive(Debug)]
 pub struct Operators;
 
@@ -87,7 +91,7 @@ impl ExprPlanner for Operators {
             BinaryOperator::Multiply | BinaryOperator::Divide => {
                 return Ok(intervals::scaled(&expr, schema).map_or(PlannerResult::Original(expr), PlannerResult::Planned));
             }
-            // The right operand is asked first, as the left one may be a long chain.
+            // Check the right operand first, because the left one may be a long chain of operators whose type is slow to compute.
             BinaryOperator::Plus | BinaryOperator::Minus if may_have_time(&expr.right, schema) && is_date(&expr.left) => {
                 expr.left = cast(expr.left, TIMESTAMP);
             }
@@ -100,7 +104,7 @@ impl ExprPlanner for Operators {
     }
 }
 
-/// Whether an expression is an interval, and not plainly one of whole days.
+/// Returns whether an expression is an interval that may include a fraction of a day.
 fn may_have_time(expr: &Expr, schema: &DFSchema) -> bool {
     matches!(expr.get_type(schema), Ok(DataType::Interval(_) | DataType::Duration(_))) && !is_whole_days(expr)
 }
@@ -123,7 +127,8 @@ fn is_whole_days(interval: &Expr) -> bool {
     }
 }
 
-/// Runs before types are coerced, with parameters bound.
+/// Rewrites the calls and casts for which `DataFusion` would return a wrong result. It runs after parameters are bound, and
+/// before type coercion.
 #[derive(Debug)]
 pub struct Corrections;
 
@@ -149,7 +154,7 @@ impl FunctionRewrite for Corrections {
     }
 }
 
-/// `SIMILAR TO` is about the whole text.
+/// Rewrites `SIMILAR TO` as an anchored regular expression, because its pattern must match the whole text.
 fn full_match(like: &Like) -> Expr {
     let concat = |left, right| binary_expr(left, Operator::StringConcat, right);
     let pattern = concat(concat(lit("^(?:"), (*like.pattern).clone()), lit(")$"));
@@ -166,12 +171,12 @@ fn is_list(expr: &Expr, schema: &DFSchema) -> bool {
 
 fn corrected(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
     match (call.name(), &call.args[..]) {
-        // It would count the characters of the list's printed form.
+        // DataFusion would count the characters of the list's printed form.
         ("character_length", [list]) if is_list(list, schema) => Some(cast(array_length(list.clone()), DataType::Int32)),
         // NULLs come last, as in ORDER BY.
         ("array_sort", [list]) => Some(call.func.call(vec![list.clone(), lit("ASC"), lit("NULLS LAST")])),
         ("array_sort", [list, order]) => Some(call.func.call(vec![list.clone(), order.clone(), lit("NULLS LAST")])),
-        // It would find a NULL in both lists.
+        // Remove the NULLs from one list, because DataFusion would treat a NULL in both lists as a match.
         ("array_has_any", [list, other]) if is_list(other, schema) => {
             Some(call.func.call(vec![list.clone(), array_compact(other.clone())]))
         }
@@ -212,7 +217,7 @@ fn part(name: &str, time: &Expr, schema: &DFSchema) -> Option<Expr> {
     if !matches!(time.get_type(schema), Ok(DataType::Duration(_))) {
         return None;
     }
-    // Of a duration it would return the whole total in each unit.
+    // For a duration, DataFusion's `date_part` returns the total in the unit, such as 90 minutes rather than 30 for 1:30.
     match folded.as_str() {
         "week" | "weeks" | "day" | "days" => None,
         "epoch" => Some(parts::FUNCTIONS.iter().find(|function| function.names == ["epoch"])?.call(vec![time.clone()])),
@@ -220,13 +225,13 @@ fn part(name: &str, time: &Expr, schema: &DFSchema) -> Option<Expr> {
     }
 }
 
-/// Other arguments for a function that reads a time, if `DataFusion` would refuse or misread the pattern.
+/// Returns replacement arguments for a function such as `to_timestamp`, if `DataFusion` would reject or misread `pattern`.
 fn reading_arguments(text: &Expr, pattern: &str) -> Option<Vec<Expr>> {
     let has = |codes: &[&str]| codes.iter().any(|code| pattern.contains(code));
-    // It drops an hour that has no minute.
+    // DataFusion supports only `%` patterns, and ignores the hour if the pattern has no minute.
     if !has(&["%"]) || (has(&["%H", "%I"]) && !has(&["%M", "%-M", "%_M"])) {
         return Some(vec![PARSE_TIME.call(vec![text.clone(), lit(pattern)])]);
     }
-    // Its `%f` counts nanoseconds, so `.5` would be five of them.
+    // DataFusion's `%f` is a count of nanoseconds, so it would parse `.5` as 5 ns.
     has(&[".%f"]).then(|| vec![text.clone(), lit(pattern.replace(".%f", "%.f"))])
 }

@@ -1,16 +1,16 @@
-//! The types that a function takes, and the type that it returns for them.
+//! Signatures of scalar functions: the argument types that a function accepts, and the resulting return type.
 
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 
-/// `DuckDB`'s `TIMESTAMP`.
+/// The Arrow type that corresponds to `DuckDB`'s `TIMESTAMP`.
 pub(crate) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
 pub(crate) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-/// A kind of argument. Each takes NULL, which is also the type of an open parameter.
+/// The class of types that an argument accepts. All but `Date` also accept the NULL type, which an unbound parameter has too.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Takes {
     Any,
-    /// As a `BIGINT`.
+    /// Any integer, which is cast to `BIGINT`.
     Integer,
     Number,
     Text,
@@ -27,7 +27,7 @@ pub(crate) enum Takes {
 }
 
 impl Takes {
-    /// The type that an argument is cast to.
+    /// Returns the type to which an argument of type `given` is cast, or `None` if that type is not accepted.
     fn coerce(self, given: &DataType) -> Option<DataType> {
         use DataType as T;
         let given = plain(given);
@@ -52,7 +52,7 @@ impl Takes {
     }
 }
 
-/// The type of a column's values, whether or not it is a dictionary.
+/// Returns the value type of a dictionary, and any other type unchanged.
 pub(crate) fn plain(data_type: &DataType) -> &DataType {
     match data_type {
         DataType::Dictionary(_, values) => plain(values),
@@ -70,11 +70,11 @@ pub(crate) enum Gives {
     Date,
     Timestamp,
     Interval,
-    /// The type of this argument.
+    /// The same type as the argument at this index, after coercion.
     Like(usize),
 }
 
-/// The types that arguments are cast to, and that of the result.
+/// The coerced argument types and the return type of a call, or `None` if the arguments do not match the signature.
 pub(crate) type Resolved = Option<(Vec<DataType>, DataType)>;
 
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +84,7 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    /// `None` if this form does not take the types.
+    /// Returns the coerced argument types and the return type, or `None` if this signature does not accept the `given` types.
     pub(crate) fn resolve(self, given: &[DataType]) -> Resolved {
         let (takes, gives) = match self {
             Self::Of(takes, gives) if takes.len() == given.len() => (takes, gives),

@@ -1,6 +1,8 @@
-//! A scalar function as data: its names, the types that it takes, and either a rewrite to other functions or a kernel.
+//! Declarative definitions of scalar functions. A definition has the names, the signatures, and either a rewrite to other
+//! functions or a kernel that computes the result.
 //!
-//! A rewrite is preferred. Scans know `DataFusion`'s functions, so `year(at) = 2024` is pushed down and prunes as `date_part` does.
+//! A rewrite is preferred, because scans can evaluate `DataFusion`'s functions. For example, `year(at) = 2024` is rewritten to
+//! `date_part`, and so is pushed down and prunes row groups.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -22,30 +24,30 @@ use crate::forms::Form;
 use crate::json::Mark;
 use crate::type_names::type_name;
 
-/// Makes the expression that stands for a call, from its coerced arguments. The result is cast to the call's type.
+/// Builds the expression that replaces a call, from its coerced arguments. The result is then cast to the call's return type.
 pub(crate) type Rewrite = fn(Call<'_>) -> Result<ExprSimplifyResult>;
-/// Computes a call for a batch. The result is cast to the call's type.
+/// Evaluates a function call for one batch. The result is then cast to the call's return type.
 pub(crate) type Kernel = fn(&Arguments) -> Result<ArrayRef>;
 
 pub(crate) type TypeByConstants = fn(&[Option<&ScalarValue>]) -> Option<DataType>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Function {
-    /// The name, and its aliases.
+    /// The function's name, followed by its aliases.
     pub(crate) names: &'static [&'static str],
-    /// The arguments as the help shows them.
+    /// The parameter list that the function's help text shows.
     pub(crate) parameters: &'static str,
     pub(crate) description: &'static str,
-    /// The first form that takes a call's types is used.
+    /// The function's signatures. A call uses the first signature that accepts its argument types.
     pub(crate) forms: &'static [Form],
     pub(crate) rewrite: Option<Rewrite>,
-    /// Computes the calls that `rewrite` leaves.
+    /// Evaluates the calls that `rewrite` does not replace.
     pub(crate) kernel: Option<Kernel>,
-    /// Some arguments are evaluated only for the rows that need them.
+    /// Whether the function short-circuits, so that some arguments are evaluated only for the rows that need them.
     pub(crate) is_lazy: bool,
-    /// Another type of the result than the form's, if constant arguments ask for one.
+    /// Overrides the signature's return type, for a function whose type depends on the values of constant arguments.
     pub(crate) type_by_constants: Option<TypeByConstants>,
-    /// The result is JSON of this kind.
+    /// The kind of JSON that the function returns, which is recorded in the result field's metadata. `None` adds no metadata.
     pub(crate) mark: Option<Mark>,
 }
 
@@ -89,7 +91,7 @@ impl Function {
         Self { is_lazy: true, ..self }
     }
 
-    /// A call of it, for a rewrite to make.
+    /// Builds an expression that calls this function, for use in rewrites.
     pub(crate) fn call(self, args: Vec<Expr>) -> Expr {
         Expr::ScalarFunction(ScalarFunction::new_udf(self.udf(DocSection::default()), args))
     }
@@ -104,7 +106,7 @@ impl Function {
     }
 }
 
-/// What `SHOW FUNCTIONS` says of a function.
+/// Builds the documentation that `SHOW FUNCTIONS` displays for a function.
 pub(crate) fn documentation(section: DocSection, name: &str, parameters: &str, description: &str) -> Documentation {
     Documentation::builder(section, description, format!("{name}({parameters})")).build()
 }
@@ -123,20 +125,20 @@ impl Call<'_> {
         std::mem::take(&mut self.args[at])
     }
 
-    /// An argument that is constant text, and not NULL.
+    /// Returns the argument at index `at` if it is a non-NULL string literal.
     pub(crate) fn text(&self, at: usize) -> Option<&str> {
         self.args.get(at)?.as_literal()?.try_as_str()?
     }
 
-    /// Leaves the call to its kernel.
-    #[allow(clippy::unnecessary_wraps)] // It ends a `Rewrite`.
+    /// Leaves the call unchanged, so that the function's kernel evaluates it at run time.
+    #[allow(clippy::unnecessary_wraps)] // A `Rewrite` returns this result directly.
     pub(crate) fn keep(self) -> Result<ExprSimplifyResult> {
         Ok(ExprSimplifyResult::Original(self.args))
     }
 }
 
-/// Replaces the call.
-#[allow(clippy::unnecessary_wraps)] // It ends a `Rewrite`.
+/// Returns the result of a rewrite that replaces the call with `expr`.
+#[allow(clippy::unnecessary_wraps)] // A `Rewrite` returns this result directly.
 pub(crate) fn becomes(expr: Expr) -> Result<ExprSimplifyResult> {
     Ok(ExprSimplifyResult::Simplified(expr))
 }
@@ -164,11 +166,11 @@ impl Hash for Registered {
 }
 
 impl Registered {
-    /// The types that the arguments are cast to, and the type of the result.
+    /// Returns the coerced argument types and the return type, or an error if no signature accepts `types`.
     fn resolve(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         self.function.forms.iter().find_map(|form| form.resolve(types)).ok_or_else(|| {
             let given: Vec<String> = types.iter().map(type_name).collect();
-            // A function that the planner calls in place of another has that name after an underscore.
+            // An internal function such as `_range` is named after the function that the user called, so hide the underscore.
             let [name, usage] = [self.name(), &self.documentation.syntax_example].map(|text| text.trim_start_matches('_'));
             plan_datafusion_err!("{name} does not take ({}). It is called as {usage}", given.join(", "))
                 .because(Cause::UnknownFunction)
@@ -189,7 +191,8 @@ impl ScalarUDFImpl for Registered {
         &self.signature
     }
 
-    /// Wrong types pass, and `return_type` refuses them: `DataFusion` would bury an error from here in its own words.
+    /// Returns the coerced argument types. Unsupported types are returned unchanged and rejected later by `return_type`, because
+    /// `DataFusion` would wrap an error from this method in a confusing message.
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
         Ok(self.resolve(types).map_or_else(|_| types.to_vec(), |(coerced, _)| coerced))
     }
@@ -224,7 +227,7 @@ impl ScalarUDFImpl for Registered {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        // Constant folding tries this first, and leaves the call to `simplify` if it fails.
+        // Constant folding calls this method before `simplify`. After an error it keeps the call, which `simplify` then rewrites.
         let Some(kernel) = self.function.kernel else { return internal_err!("{} was not rewritten", self.name()) };
         let types: Vec<DataType> = call.args.iter().map(ColumnarValue::data_type).collect();
         self.resolve(&types)?;

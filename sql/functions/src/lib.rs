@@ -77,8 +77,10 @@ const SCALAR_FUNCTIONS: &[(DocSection, &[Function])] = &[
     (DOC_SECTION_OTHER, json::TABLES[2]),
 ];
 
-/// The query that answers `SHOW FUNCTIONS`; a `WHERE` may follow it. `DataFusion`'s own omits each function that states no example of
-/// its types, as `coalesce` and all of this crate's do. The `checked_` functions are the planner's own.
+/// The query that implements `SHOW FUNCTIONS`. The caller may append a `WHERE` clause.
+///
+/// `DataFusion`'s own query omits functions whose signatures have no example types, such as `coalesce` and all functions of this
+/// crate. Names that begin with `checked_` or `_` are internal to the planner, and are hidden.
 pub const SHOW_FUNCTIONS: &str = "SELECT * FROM (
     SELECT DISTINCT r.routine_name AS function_name, coalesce(p.return_type, r.data_type) AS return_type, p.parameters, p.parameter_types,
         r.function_type, r.description, r.syntax_example
@@ -93,7 +95,8 @@ pub const SHOW_FUNCTIONS: &str = "SELECT * FROM (
     WHERE NOT starts_with(r.routine_name, 'checked_') AND NOT starts_with(r.routine_name, '_')
 ) AS functions";
 
-/// Adds the functions to a session that has `DataFusion`'s defaults. `flightcache_pipeline` adds their rules and planner hooks.
+/// Registers this crate's functions in a session that has `DataFusion`'s defaults. `flightcache_pipeline` adds the rules and
+/// planner extensions that they need.
 pub fn register(state: &mut SessionState) -> Result<()> {
     variant::register(state)?;
     for (section, functions) in SCALAR_FUNCTIONS {
@@ -109,7 +112,7 @@ pub fn register(state: &mut SessionState) -> Result<()> {
     aggregates::register(state)
 }
 
-/// Whether a name is that of one of this crate's scalar functions. All of them are immutable.
+/// Returns whether `name` is a scalar function of this crate. All of these functions are immutable.
 pub fn is_known(name: &str) -> bool {
     SCALAR_FUNCTIONS.iter().flat_map(|(_, functions)| *functions).any(|function| function.names[0] == name)
         || json::of_library().iter().any(|function| function.name() == name)

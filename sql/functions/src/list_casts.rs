@@ -1,6 +1,8 @@
-//! Casts between lists and text such as `[1, 2]`. Arrow would make the whole text one item, and write nothing for a NULL.
+//! Casts between lists and text such as `[1, 2]`. Arrow's own casts treat the whole text as one item, and print a NULL item as an
+//! empty string.
 //!
-//! The text is split into a list of texts, and Arrow casts the items. It is JSON, or a list as `DuckDB` writes it.
+//! The text may be a JSON array, or a list as `DuckDB` prints it. It is split into a list of strings, whose items Arrow then
+//! casts.
 
 use std::sync::Arc;
 
@@ -36,14 +38,14 @@ pub(crate) const PRINT: Function = Function::new(&["_print_list"], "list", "A li
         Ok(cast_with_options(arguments.array(0), &DataType::Utf8, &CastOptions { safe: false, format_options })?)
     });
 
-/// The same cast of the list's text; `None` unless a list is cast to text.
+/// Rewrites a cast from a list to text, so that NULL items are printed as `NULL`. Returns `None` for any other expression.
 pub(crate) fn of_printed_list(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let (Expr::Cast(Cast { expr: list, field }) | Expr::TryCast(TryCast { expr: list, field })) = expr else { return None };
     (field.data_type().is_string() && list.get_type(schema).is_ok_and(|from| item_type(&from).is_some()))
         .then(|| Expr::Cast(Cast { expr: PRINT.call(vec![Expr::clone(list)]).into(), field: Arc::clone(field) }))
 }
 
-/// The same cast of a list of texts; `None` unless text is cast to a list.
+/// Rewrites a cast from text to a list, so that the text is first split into items. Returns `None` for any other expression.
 pub(crate) fn of_split_text(cast: &Expr, schema: &DFSchema) -> Option<Expr> {
     let (Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field })) = cast else { return None };
     item_type(field.data_type()).filter(|_| text.get_type(schema).is_ok_and(|from| plain(&from).is_string()))?;
@@ -77,7 +79,7 @@ fn split(arguments: &Arguments, texts: &Texts, rows: usize, to: &DataType, is_tr
     Ok(Arc::new(ListArray::try_new(Field::new_list_field(inner.clone(), true).into(), offsets, items, nulls)?))
 }
 
-/// The parts between the commas that are outside of quotes and inner brackets.
+/// Splits a list such as `[1, 2]` at the commas that are outside quotes and nested brackets. Returns `None` if it is malformed.
 fn items(text: &str) -> Option<Vec<&str>> {
     let inner = text.trim().strip_prefix('[')?.strip_suffix(']')?;
     let mut items = Vec::new();
@@ -100,7 +102,8 @@ fn items(text: &str) -> Option<Vec<&str>> {
     (depth == 0 && quote.is_none()).then_some(items)
 }
 
-/// The value of an item. Double quotes have the escapes of JSON.
+/// Removes the quotes and escapes from a list item, and returns `None` for an unquoted `null`. An item in double quotes may use
+/// JSON's escapes.
 fn unquoted(item: &str) -> Option<String> {
     let Some(inner) = ['"', '\''].into_iter().find_map(|quote| item.strip_prefix(quote)?.strip_suffix(quote)) else {
         return (!item.eq_ignore_ascii_case("null")).then(|| item.to_owned());

@@ -1,4 +1,4 @@
-//! The operators `//`, `IN list`, `&&`, and `||` without text, as others that scans know.
+//! Plans `//`, `IN list`, `&&`, and `||` of non-text operands, by rewriting them to expressions that scans can evaluate.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, ScalarValue};
@@ -19,7 +19,7 @@ pub(crate) fn plan(RawBinaryExpr { op, left, right }: RawBinaryExpr, schema: &DF
         of.is_primitive() || of == DataType::Boolean
     };
     PlannerResult::Planned(match &op {
-        // `/` truncates already, except that a `BIGINT UNSIGNED` and a signed integer would meet as decimals.
+        // `/` already truncates integers. But a `BIGINT UNSIGNED` and a signed integer would be coerced to decimals.
         BinaryOperator::DuckIntegerDivide => match (type_of(&left), type_of(&right), right.as_literal()) {
             (DataType::UInt64, _, Some(&ScalarValue::Int64(Some(divisor @ 0..)))) => left / lit(divisor.unsigned_abs()),
             (DataType::UInt64, other, _) if other.is_signed_integer() => cast(left, DataType::Int64) / right,

@@ -1,4 +1,4 @@
-//! `DuckDB`'s functions of regular expressions. The syntax is RE2's, in which `\d`, `\s`, `\w` and `\b` know only ASCII.
+//! `DuckDB`'s regular expression functions. They use RE2's syntax, in which `\d`, `\s`, `\w` and `\b` apply only to ASCII.
 
 use arrow::array::{ArrayRef, BooleanArray};
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
@@ -16,7 +16,7 @@ use crate::function::{Call, Function, becomes};
 use crate::regexp_greedy::GreedyPattern;
 use crate::text::lists;
 
-/// Fewer rows do not repay preparing a [`GreedyPattern`].
+/// Minimum number of rows in a batch for which compiling a [`GreedyPattern`] saves more time than it costs.
 const MIN_GREEDY_ROWS: usize = 4_000;
 
 const TEST: &[Form] = &[Of(&[Text, Text], Boolean), Of(&[Text, Text, Text], Boolean)];
@@ -60,7 +60,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     .kernel(split),
 ];
 
-/// A pattern with its options, in the syntax of the `regex` crate.
+/// Translates an RE2 pattern and its option letters to the syntax of the `regex` crate.
 fn translated(function: &str, pattern: &str, options: &str) -> Result<String> {
     let mut ignores_case = false;
     let mut is_literal = false;
@@ -94,7 +94,7 @@ fn with_ascii_classes(pattern: &str) -> String {
             Some('w') => ascii.push_str("[0-9A-Za-z_]"),
             Some('W') => ascii.push_str("[^0-9A-Za-z_]"),
             Some('b') => ascii.push_str(r"(?-u:\b)"),
-            // They are signs in RE2, and bounds of words in the crate.
+            // `\<` and `\>` are literal characters in RE2, but word boundaries in the `regex` crate.
             Some(sign @ ('<' | '>')) => ascii.push(sign),
             Some(other) => ascii.extend(['\\', other]),
         }
@@ -102,7 +102,8 @@ fn with_ascii_classes(pattern: &str) -> String {
     ascii
 }
 
-/// `DataFusion` turns simple constant patterns into `LIKE` or `=`, which scans evaluate.
+/// Rewrites a call with a constant pattern to `regexp_like`. `DataFusion` turns simple patterns of that function into `LIKE` or
+/// `=`, which scans can evaluate.
 fn as_regexp_like(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     let options = if call.args.len() == 2 { Some("") } else { call.text(2) };
     let Some((pattern, options)) = call.text(1).zip(options) else { return call.keep() };
@@ -110,7 +111,7 @@ fn as_regexp_like(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     becomes(regexp_like(call.take(0), lit(pattern), None))
 }
 
-/// The arguments that all of these functions have.
+/// The arguments that the regular expression functions have in common.
 struct Search {
     name: &'static str,
     texts: Texts,
@@ -119,7 +120,7 @@ struct Search {
     options: Option<Texts>,
 }
 
-/// The last pattern and its options.
+/// A cache of the most recently compiled regular expression, keyed by its pattern and options.
 type Compiled<'a> = LastCompiled<(&'a str, &'a str), Regex>;
 
 impl Search {
@@ -135,12 +136,12 @@ impl Search {
         })
     }
 
-    /// A row's pattern and options.
+    /// Returns a row's pattern and options, or `None` if either is NULL.
     fn source(&self, row: usize) -> Option<(&str, &str)> {
         self.patterns.get(row).zip(self.options.as_ref().map_or(Some(""), |options| options.get(row)))
     }
 
-    /// A row's text, expression and group. `None` if an argument is NULL.
+    /// Returns a row's text, compiled regular expression and capture group index, or `None` if an argument is NULL.
     fn get<'a, 'c>(&'a self, row: usize, compiled: &'c mut Compiled<'a>) -> Result<Option<(&'a str, &'c Regex, usize)>> {
         let group = self.groups.as_ref().map_or(Some(0), |groups| groups.get(row));
         let (Some(text), Some(source), Some(group)) = (self.texts.get(row), self.source(row), group) else {
@@ -166,7 +167,7 @@ fn extract(arguments: &Arguments) -> Result<ArrayRef> {
     let mut compiled = Compiled::new();
     let mut locations = LastCompiled::new();
     let is_constant = arguments.rows >= MIN_GREEDY_ROWS && (1..arguments.count()).all(|at| arguments.array(at).len() == 1);
-    // The first row with a text compiles the pattern, and reports what is wrong with it.
+    // Compile the constant pattern for the first non-NULL text. This also reports an invalid pattern.
     let first = (0..arguments.rows).find(|&row| is_constant && search.texts.get(row).is_some());
     let first = first.map(|row| search.get(row, &mut compiled)).transpose()?.flatten();
     let greedy = first.and_then(|(_, regex, group)| GreedyPattern::new(regex.as_str(), group));
@@ -179,7 +180,7 @@ fn extract(arguments: &Arguments) -> Result<ArrayRef> {
         let found = if group == 0 {
             regex.find(text).map(|found| found.as_str())
         } else {
-            // They belong to one expression, and are allocated once for it.
+            // Capture locations are specific to a regular expression, so allocate them again only when the pattern changes.
             let groups = locations.get(search.source(row), |_| Ok(regex.capture_locations()))?;
             regex.captures_read(groups, text).and_then(|_| groups.get(group)).map(|(start, end)| &text[start..end])
         };
@@ -188,8 +189,8 @@ fn extract(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// The matches from a byte offset on. Unlike the crate's iterator, RE2 and `PostgreSQL` find an empty match right after another
-/// match.
+/// Iterates over the matches in `text` from the byte offset `start`. Like RE2 and `PostgreSQL`, and unlike the `regex` crate's
+/// iterator, it finds an empty match directly after another match.
 pub(crate) fn matches_from<'a>(regex: &Regex, text: &'a str, mut start: usize) -> impl Iterator<Item = Captures<'a>> {
     std::iter::from_fn(move || {
         let groups = (start <= text.len()).then(|| regex.captures_at(text, start))??;

@@ -1,7 +1,7 @@
 //! Matches a pattern without alternatives, such as `^https://[^/]+/([a-z]+)/`, in one pass over ASCII text.
 //!
-//! Each repetition takes all that it can. That is the attempt that a regular expression prefers, so its success is the match.
-//! If it fails where a repetition could have taken less, the `regex` crate decides.
+//! Each repetition consumes as much as it can, without backtracking. A regular expression engine tries that first, so a success
+//! is the correct match. After a failure that backtracking might fix, the caller falls back to the `regex` crate.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::OnceLock;
@@ -10,9 +10,10 @@ use regex::Regex;
 
 const MAX_PATTERN_BYTES: usize = 256;
 
-/// A bracket of a group, or else a character or a class with its repetition.
+/// Returns the regular expression that tokenises a pattern. A token is a parenthesis, or a character or character class with an
+/// optional quantifier.
 fn token() -> &'static Regex {
-    // A `LazyLock` would stay poisoned if the guard stopped a statement here.
+    // A `LazyLock` would stay poisoned if a resource limit stopped a statement by unwinding during the initialisation.
     static TOKEN: OnceLock<Regex> = OnceLock::new();
     TOKEN.get_or_init(|| {
         let class = r"\[\^?(?:[^\[\]\\^]|\\[[:punct:]tnfr]|\[[[:word:]-]+\])+\]";
@@ -21,19 +22,20 @@ fn token() -> &'static Regex {
     })
 }
 
-/// The characters that a step takes, and how many.
+/// One element of a pattern: a lookup table of the bytes that it matches, and the allowed number of repetitions.
 type Step = ([bool; 256], RangeInclusive<usize>);
 
 pub(crate) struct GreedyPattern {
     steps: Vec<Step>,
-    /// The steps of the wanted group.
+    /// The indexes in `steps` that make up the capture group to extract.
     group: Range<usize>,
     is_at_start: bool,
     is_at_end: bool,
 }
 
 impl GreedyPattern {
-    /// `None` if a valid pattern has anything but such steps, groups and anchors, or lacks the group.
+    /// Compiles a valid regular expression to extract the capture group `wanted`. Returns `None` if that group does not exist, or
+    /// if the pattern has anything but characters and classes with their quantifiers, groups and anchors.
     pub(crate) fn new(pattern: &str, wanted: usize) -> Option<Self> {
         let mut rest = Some(pattern.strip_prefix('^').unwrap_or(pattern)).filter(|rest| rest.len() <= MAX_PATTERN_BYTES)?;
         let mut steps = Vec::new();
@@ -55,7 +57,8 @@ impl GreedyPattern {
         Some(Self { steps, group, is_at_start: pattern.starts_with('^'), is_at_end: rest == "$" })
     }
 
-    /// The group of the first match, which is empty without one. `None` if one pass does not tell.
+    /// Returns the capture group of the first match, or an empty string if nothing matches. Returns `None` if the text is not
+    /// ASCII, or if the result would need backtracking.
     pub(crate) fn extract<'a>(&self, text: &'a str) -> Option<&'a str> {
         let bytes = text.is_ascii().then_some(text.as_bytes())?;
         let first = self.steps.first().filter(|(_, counts)| *counts.start() > 0).map(|(takes, _)| takes);

@@ -1,5 +1,5 @@
-//! `regexp_instr` with all of `PostgreSQL`'s arguments. `DataFusion`'s cannot return a match's end, and finds a group only in the
-//! first match.
+//! Implements `regexp_instr` with all of `PostgreSQL`'s arguments. `DataFusion`'s version cannot return the end of a match, and
+//! finds a capture group only in the first match.
 
 use arrow::array::{ArrayRef, Int64Array};
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
@@ -36,13 +36,13 @@ fn position(arguments: &Arguments) -> Result<ArrayRef> {
             );
         }
         let regex = compiled.get((pattern, flags), |(pattern, flags)| {
-            // `c` asks for letter case, and so undoes an `i` before it.
+            // The flag `c` selects case-sensitive matching, and so overrides an earlier `i`.
             let (before, after) = flags.rsplit_once('c').unwrap_or(("", flags));
             let flags = before.replace(['c', 'i'], "") + after;
             Regex::new(&if flags.is_empty() { pattern.to_owned() } else { format!("(?{flags}){pattern}") })
                 .map_err(|e| exec_datafusion_err!("regexp_instr: {:.500}", e.to_string()).because(Cause::InvalidRegex))
         })?;
-        // A pattern without groups is its own first group.
+        // If the pattern has no capture groups, group 1 means the whole match.
         let group = if group == 1 && regex.captures_len() == 1 { 0 } else { group as usize };
         let from = text.char_indices().map(|(at, _)| at).chain([text.len()]).nth(start as usize - 1);
         let found = from.and_then(|from| matches_from(regex, text, from).nth(number as usize - 1)?.get(group));

@@ -1,5 +1,5 @@
-//! These tests have what `DuckDB` cannot check, and `sql/pipeline/cases/functions` has the rest. The results of templates were
-//! recorded from `PostgreSQL` 15.
+//! Tests of behaviour that cannot be compared with `DuckDB`. The other cases are in `sql/pipeline/cases/functions`. The expected
+//! results of format templates were recorded from `PostgreSQL` 15.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ fn state() -> SessionState {
     state
 }
 
-/// The values of the first column, between bars.
+/// Runs `sql`, and returns the values of the first column, joined with `|`.
 async fn values(sql: &str) -> Result<String> {
     let state = state();
     let mut statement = state.sql_to_statement(sql, &state.config_options().sql_parser.dialect)?;
@@ -177,7 +177,8 @@ fn states_merge_and_count_their_bytes() {
     }
 }
 
-/// A copy of a session registers its functions in any order, so no two may claim one name.
+/// Checks that no two functions share a name or alias. A copied session registers its functions in arbitrary order, so either
+/// could win.
 #[test]
 fn each_name_has_one_function() {
     let state = state();
@@ -199,7 +200,7 @@ async fn show_functions_has_all() {
     }
 }
 
-/// Each function is in the reference under one of its names, and each word in code in its tables is a function.
+/// Checks that the SQL reference lists every function under one of its names, and that every name in its function tables exists.
 #[test]
 fn the_reference_lists_all_functions() {
     let (_, section) = include_str!("../../../docs/reference/sql.md").split_once("\n## Functions\n").unwrap();

@@ -1,4 +1,4 @@
-//! Functions of text and of lists: lengths, splitting, hashes, and `DuckDB`'s names for what `DataFusion` has.
+//! String and list functions: lengths, splitting, hashes, and `DuckDB`'s names for functions that `DataFusion` already has.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -74,7 +74,8 @@ fn of_items(types: &[DataType]) -> Resolved {
     Some((coerced, list))
 }
 
-/// An array of a list of texts for each row. `fill` passes the items on, and returns `false` for NULL.
+/// Builds an array with one list of strings for each row. `fill` receives the row's index and a callback that appends an item,
+/// and returns `false` to make the list NULL.
 pub(crate) fn lists(
     arguments: &Arguments,
     rows: usize,

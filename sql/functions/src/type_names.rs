@@ -4,7 +4,7 @@ use arrow::datatypes::{DataType, Field, TimeUnit};
 use flightcache_proto::text::quote_identifier;
 use flightcache_variant::is_variant;
 
-/// A type's name in SQL, as `typeof` returns it: `BIGINT`, `DECIMAL(9,2)`, `VARCHAR[]`.
+/// Returns a type's SQL name as `typeof` shows it, such as `BIGINT`, `DECIMAL(9,2)` or `VARCHAR[]`.
 pub fn type_name(data_type: &DataType) -> String {
     use DataType as T;
     let name = match data_type {
@@ -25,7 +25,7 @@ pub fn type_name(data_type: &DataType) -> String {
         T::Date32 | T::Date64 => "DATE",
         T::Time32(_) | T::Time64(_) => "TIME",
         T::Timestamp(_, Some(_)) => "TIMESTAMP WITH TIME ZONE",
-        // DuckDB reads all of these from Parquet as microseconds.
+        // DuckDB reads Parquet timestamps of all three units as microseconds.
         T::Timestamp(TimeUnit::Second | TimeUnit::Millisecond | TimeUnit::Microsecond, None) => "TIMESTAMP",
         T::Timestamp(TimeUnit::Nanosecond, None) => "TIMESTAMP_NS",
         T::Duration(_) | T::Interval(_) => "INTERVAL",

@@ -1,4 +1,4 @@
-//! Choices between values, their types, and functions of numbers.
+//! Conditional functions such as `if` and `ifnull`, the function `typeof`, and numeric functions.
 
 use arrow::datatypes::DataType;
 use datafusion::functions::expr_fn::{abs, ceil, coalesce, nanvl, signum};
@@ -21,7 +21,7 @@ pub(crate) const CHOICES: &[Function] = &[
             becomes(Expr::Case(Case::new(None, vec![(Box::new(call.take(0)), Box::new(call.take(1)))], otherwise)))
         },
     ),
-    // DataFusion's own returns text for dates, and floats for decimals.
+    // This replaces DataFusion's `nvl`, which returns text for dates, and floats for decimals.
     Function::new(
         &["nvl", "ifnull"],
         "value, otherwise",
@@ -45,7 +45,7 @@ pub(crate) const NUMBERS: &[Function] = &[
         .rewrite(|mut call| becomes(binary_expr(call.take(0), Operator::BitwiseXor, call.take(1)))),
     Function::new(&["isinf"], "number", "Whether a number is infinite.", &[Of(&[Number], Boolean)])
         .rewrite(|mut call| becomes(abs(as_double(call.take(0))).eq(lit(f64::INFINITY)))),
-    // NaN is greater than all numbers.
+    // NaN compares as greater than infinity, so one comparison excludes both.
     Function::new(&["isfinite"], "number", "Whether a number is neither infinite nor NaN.", &[Of(&[Number], Boolean)])
         .rewrite(|mut call| becomes(abs(as_double(call.take(0))).lt(lit(f64::INFINITY)))),
 ];
@@ -54,7 +54,7 @@ fn as_double(number: Expr) -> Expr {
     cast(number, DataType::Float64)
 }
 
-/// The type that `CASE` has for values of these types.
+/// Returns the common type to which `CASE` would coerce branches of these types.
 fn common(types: &[DataType]) -> Option<DataType> {
     let types: Vec<DataType> = types.iter().map(plain).cloned().collect();
     get_coerce_type_for_case_expression(&types, None)
@@ -67,7 +67,8 @@ fn of_branches(types: &[DataType]) -> Resolved {
     Some((std::iter::once(DataType::Boolean).chain(values.iter().map(|_| result.clone())).collect(), result))
 }
 
-/// Text beside a number or a boolean makes text, as in `ifnull(count, 'none')`.
+/// Resolves the types of `ifnull`. If one argument is text and the other is a number or a boolean, the result is text, as in
+/// `ifnull(count, 'none')`.
 fn of_pair(types: &[DataType]) -> Resolved {
     let [first, second] = types else { return None };
     let result = match (plain(first), plain(second)) {

@@ -1,4 +1,5 @@
-//! `arg_max` and `arg_min`: a value of the row in which another is greatest or least.
+//! The aggregates `arg_max(value, key)` and `arg_min(value, key)`, which return the value from the row with the greatest or least
+//! key.
 //!
 //! In a `GROUP BY` they are rewritten to `first_value(value ORDER BY key)`, which is vectorised over groups. Windows use the accumulator.
 
@@ -42,9 +43,9 @@ pub(super) fn all() -> Vec<AggregateUDF> {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ArgExtreme {
     description: Description,
-    /// How the key that is looked for compares with the others.
+    /// Which key wins: `Greater` for `arg_max`, and `Less` for `arg_min`.
     best: Ordering,
-    /// A row whose value is NULL counts. One whose key is NULL never does.
+    /// Whether a row whose value is NULL can be chosen. A row whose key is NULL is always skipped.
     takes_nulls: bool,
 }
 
@@ -88,7 +89,7 @@ impl AggregateUDFImpl for ArgExtreme {
     }
 }
 
-/// The best row so far, which is also its state. The key is NULL before the first.
+/// An accumulator that holds the value and the key of the best row so far. The key is NULL until a row has been chosen.
 #[derive(Debug)]
 struct BestRow {
     best: Ordering,
@@ -105,7 +106,7 @@ impl Accumulator for BestRow {
         let rows = (0..keys.len()).filter(|row| nulls.iter().flatten().all(|nulls| nulls.is_valid(*row)));
         let Some(row) = rows.reduce(|best, row| if compare(row, best) == self.best { row } else { best }) else { return Ok(()) };
         if self.key.is_null() || make_comparator(keys, &self.key.to_array()?, SortOptions::default())?(row, 0) == self.best {
-            // A nested value would keep its whole batch alive.
+            // Compact the values, because a nested value would otherwise keep its whole batch in memory.
             self.value = ScalarValue::try_from_array(values, row)?.compacted();
             self.key = ScalarValue::try_from_array(keys, row)?.compacted();
         }

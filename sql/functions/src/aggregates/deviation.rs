@@ -11,7 +11,7 @@ use crate::forms::TIMESTAMP;
 
 const DAY_US: i128 = 86_400_000_000;
 
-/// The type that an argument is cast to.
+/// Returns the type to which an argument of `mad` is cast, or an error if `mad` does not accept the given type.
 pub(super) fn argument_type(given: &DataType) -> Result<DataType> {
     use DataType as T;
     Ok(match given {
@@ -27,9 +27,10 @@ pub(super) fn argument_type(given: &DataType) -> Result<DataType> {
     })
 }
 
-/// Of at least one distinct value, in ascending order, and the count of each.
+/// Computes the median absolute deviation from distinct `values` and the number of occurrences of each. `values` must be in
+/// ascending order, and must not be empty.
 pub(super) fn median_deviation(values: &ArrayRef, counts: &[i64]) -> Result<ScalarValue> {
-    // A distance that saturates is above the median.
+    // Saturation cannot change the result, because a distance that overflows is greater than the median distance.
     let distance = |a: i128, b| a.saturating_sub(b).saturating_abs();
     match values.data_type() {
         DataType::Decimal128(digits, scale) => {

@@ -1,4 +1,5 @@
-//! `mode`, `quantile_disc`, `histogram` and `mad`, which count each distinct value. A state is the list of the values and the list of their counts.
+//! The aggregates `mode`, `quantile_disc`, `histogram` and `mad`, which all count the occurrences of each distinct value. Their
+//! partial state is a list of the values and a list of their counts.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -24,7 +25,8 @@ use super::{Description, described, deviation};
 use crate::arguments::cast;
 use crate::forms::INTERVAL;
 
-/// `0.07 * 100` is a little more than 7 in floating point, and means the 7th row.
+/// Relative tolerance for rounding errors in the rank of a quantile. For example, `0.07 * 100` is slightly more than 7 in
+/// floating point, but must select the 7th row.
 const RANK_TOLERANCE: f64 = 1e-15;
 
 pub(super) fn all() -> Vec<AggregateUDF> {
@@ -110,7 +112,7 @@ impl AggregateUDFImpl for ByFrequency {
     }
 }
 
-/// The entries of a histogram's map, and their fields.
+/// Returns the `entries` field of the map that `histogram` returns, and the key and value fields inside it.
 fn entries(key: &DataType) -> (FieldRef, Fields) {
     let fields = Fields::from(vec![Field::new("key", key.clone(), false), Field::new("value", DataType::UInt64, true)]);
     (Arc::new(Field::new_struct("entries", fields.clone(), false)), fields)
@@ -126,30 +128,30 @@ fn histogram(values: ArrayRef, counts: &ArrayRef) -> Result<ScalarValue> {
 #[derive(Debug)]
 struct Frequencies {
     counts: HashMap<ScalarValue, i64>,
-    /// What the keys of `counts` hold outside the table.
+    /// Bytes that the keys of `counts` have allocated outside the hash table.
     heap_bytes: usize,
     statistic: Statistic,
     value_type: DataType,
-    /// The result for no rows.
+    /// A NULL of the result type, which is returned if there are no input values.
     null: ScalarValue,
-    /// That of a quantile.
+    /// The requested quantile, from 0 to 1. `None` if the aggregate is not a quantile.
     fraction: Option<f64>,
     is_descending: bool,
     is_distinct: bool,
 }
 
 impl Frequencies {
-    /// Adds each value that is not NULL as often as `times` says for its row. A negative number removes it.
+    /// Adds `times(row)` to the count of each row's value, skipping NULLs. A negative number retracts occurrences of the value.
     fn add(&mut self, values: &ArrayRef, times: impl Fn(usize) -> i64) -> Result<()> {
         for row in 0..values.len() {
             let value = match ScalarValue::try_from_array(values, row)? {
                 null if null.is_null() => continue,
-                // All NaNs are one value, and so are both zeros.
+                // Count all NaNs as the same value, and likewise 0.0 and -0.0.
                 ScalarValue::Float64(Some(x)) => ScalarValue::from(canonical_float(x)),
                 ScalarValue::Float32(Some(x)) => ScalarValue::from(canonical_float(x)),
                 value => value,
             };
-            // A nested value would keep its whole batch alive.
+            // Compact the value, because a nested value would otherwise keep its whole batch in memory.
             match self.counts.entry(value.compacted()) {
                 Entry::Vacant(entry) => {
                     self.heap_bytes += entry.key().size() - size_of::<ScalarValue>();
@@ -207,7 +209,7 @@ impl Accumulator for Frequencies {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let (values, counts) = self.arrays()?;
-        // Unlike Arrow's sort, its comparator takes structs.
+        // Arrow's sort kernel does not support structs, but its comparator does.
         let compare = make_comparator(&values, &values, SortOptions { descending: self.is_descending, nulls_first: false })?;
         let mut order: Vec<usize> = (0..values.len()).collect();
         order.sort_unstable_by(|a, b| compare(*a, *b));
@@ -235,7 +237,7 @@ impl Accumulator for Frequencies {
     }
 
     fn size(&self) -> usize {
-        // The table has a control byte for each slot, and an eighth of its slots stay empty.
+        // The hash table has a control byte for each slot, and keeps an eighth of its slots empty.
         let slots = self.counts.capacity().div_ceil(7) * 8;
         size_of::<Self>() + slots * (size_of::<(ScalarValue, i64)>() + 1) + self.heap_bytes
     }

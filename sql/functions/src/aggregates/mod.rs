@@ -1,4 +1,4 @@
-//! Aggregates that `DataFusion` lacks, and other names for those that it has.
+//! Aggregate functions that `DataFusion` lacks, and aliases for its built-in aggregates.
 
 mod arg_extreme;
 mod deviation;
@@ -25,7 +25,7 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// What each aggregate says of itself.
+/// The names, signature and documentation of an aggregate function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Description {
     name: &'static str,
@@ -44,7 +44,7 @@ impl Description {
         }
     }
 
-    /// The types of so many arguments, without dictionaries.
+    /// Checks that there are exactly `count` arguments, and returns their types with each dictionary replaced by its value type.
     fn plain_types(&self, types: &[DataType], count: usize) -> Result<Vec<DataType>> {
         if types.len() != count {
             return plan_err!("it is called as {}", self.documentation.syntax_example);
@@ -53,7 +53,7 @@ impl Description {
     }
 }
 
-/// The methods of `AggregateUDFImpl` that a field `description` answers.
+/// Implements the name, alias, signature and documentation methods of `AggregateUDFImpl` for a type with a `description` field.
 macro_rules! described {
     () => {
         fn name(&self) -> &str {

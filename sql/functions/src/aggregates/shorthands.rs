@@ -1,5 +1,5 @@
-//! Aggregates that stand for others, such as `count_if` and `list`. They are replaced while a statement is planned, so that scans compute
-//! them as they do the others.
+//! Aggregates that are shorthands for built-in aggregates, such as `count_if` and `list`. They are replaced during planning, so
+//! that they can be pushed down into scans like the built-in aggregates.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::arguments::cast;
 
 type Target = fn() -> Arc<AggregateUDF>;
 
-/// Names, parameters, and the aggregate that is called with the same arguments.
+/// Aliases of built-in aggregates. Each entry has the aliases, the parameters for the help text, and the aggregate to call.
 const SYNONYMS: [(&[&str], &str, Target); 8] = [
     (&["list"], "value", built_in::array_agg::array_agg_udaf),
     (&["first", "arbitrary"], "value", built_in::first_last::first_value_udaf),
@@ -37,9 +37,9 @@ const SYNONYMS: [(&[&str], &str, Target); 8] = [
     ),
 ];
 
-/// These aggregates also take a list of fractions.
+/// The quantile aggregates that accept a list of fractions as well as a single fraction.
 const QUANTILES: [&str; 3] = ["percentile_cont", "quantile_disc", "approx_percentile_cont"];
-/// Each fraction is an aggregate with a state of its own.
+/// Maximum number of fractions in one call of a quantile. Each fraction becomes a separate aggregate with its own state.
 const MAX_FRACTIONS: usize = 128;
 
 pub(super) fn all() -> Vec<AggregateUDF> {
@@ -58,7 +58,7 @@ pub(super) fn all() -> Vec<AggregateUDF> {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Shorthand {
     description: Description,
-    /// `None` for `count_if`.
+    /// The built-in aggregate that replaces this shorthand. `None` for `count_if`, which expands to an expression.
     target: Option<Arc<AggregateUDF>>,
 }
 
@@ -78,12 +78,13 @@ impl AggregateUDFImpl for Shorthand {
     }
 }
 
-/// Replaces calls of shorthands and of an ordered `any_value`, splits lists of quantiles, and gives `string_agg` its default
-/// separator.
+/// A planner extension that rewrites aggregate calls. It replaces shorthands such as `count_if`, makes `any_value` respect its
+/// `ORDER BY`, splits a list of quantiles into separate calls, and gives `string_agg` its default separator.
 #[derive(Debug)]
 pub struct Expansion;
 
-/// The expression for a call, where `call` makes a call of another aggregate with the same clauses. `None` if the call stays.
+/// Returns the expression that replaces an aggregate call, or `None` if the call needs no rewrite. `call` builds a call of any
+/// aggregate with the original clauses, such as `FILTER` and `ORDER BY`.
 fn expanded(
     function: &Arc<AggregateUDF>,
     args: &[Expr],
@@ -97,7 +98,7 @@ fn expanded(
                 && let Some(fractions) = fractions(list)? =>
         {
             let of = |fraction: &f64| call(Arc::clone(target), [&[value.clone(), lit(*fraction)], more].concat());
-            // The list is NULL where a single quantile would be.
+            // If the quantiles are NULL, return NULL rather than a list of NULLs.
             when(of(fractions.first().unwrap_or(&0.5)).is_not_null(), make_array(fractions.iter().map(of).collect())).end()?
         }
         (Some(target), [text]) if target.name() == "string_agg" => call(Arc::clone(target), vec![text.clone(), lit(",")]),
@@ -112,7 +113,7 @@ fn expanded(
     Ok(Some(expr.alias(call(Arc::clone(function), args.to_vec()).schema_name().to_string())))
 }
 
-/// The items of a constant list. `None` for any other expression.
+/// Evaluates a constant list of quantile fractions. Returns `None` if the expression is not a constant list.
 fn fractions(list: &Expr) -> Result<Option<Vec<f64>>> {
     let simplifier = ExprSimplifier::new(SimplifyContext::default());
     let folded = simplifier.coerce(list.clone(), &DFSchema::empty()).and_then(|list| simplifier.simplify(list));
@@ -137,7 +138,7 @@ impl ExprPlanner for Expansion {
             );
             Expr::AggregateFunction(call)
         };
-        // `any_value` itself would ignore the order.
+        // DataFusion's `any_value` ignores ORDER BY, so use `first_value` instead.
         if raw.func.name() == "any_value" && !raw.order_by.is_empty() {
             let first = AggregateFunction::new_udf(
                 built_in::first_last::first_value_udaf(),
@@ -156,7 +157,7 @@ impl ExprPlanner for Expansion {
     fn plan_window(&self, raw: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
         let WindowFunctionDefinition::AggregateUDF(function) = &raw.func_def else { return Ok(PlannerResult::Original(raw)) };
         let call = |function: Arc<AggregateUDF>, args| {
-            // As aggregates, these two cannot follow a frame whose start moves.
+            // Use the window versions of `first_value` and `last_value`, because the aggregates do not support sliding frames.
             let fun = match function.name() {
                 "first_value" if raw.filter.is_none() => first_value_udwf().into(),
                 "last_value" if raw.filter.is_none() => last_value_udwf().into(),

@@ -1,4 +1,4 @@
-//! `strftime`, `strptime`, `to_char` and their kin.
+//! The SQL functions that format and parse values by a pattern, such as `strftime`, `strptime` and `to_char`.
 
 use arrow::array::{ArrayRef, AsArray as _, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, Float64Type, TimeUnit};
@@ -17,7 +17,7 @@ use crate::function::{Call, Function};
 use crate::time::moments::Moments;
 use crate::time::parts::by_day;
 
-/// Characters of a value that an error shows.
+/// Maximum number of characters of a value that an error message quotes.
 const MAX_EXCERPT_CHARS: usize = 100;
 
 const TO_TEXT: &[Form] = &[
@@ -45,7 +45,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     )
     .rewrite(|call| by_day_if_enough(call, Style::PostgreSql))
     .kernel(to_char),
-    // Under an alias, `date_format` keeps the names that its columns have always had.
+    // `date_format` is registered as an alias, so that its result columns keep the names of earlier releases.
     Function::new(&["time_format", "date_format"], "time, '%Y-%m-%d'", "A time as text, by % patterns.", TO_TEXT).kernel(to_char),
     Function::new(&["strptime"], "text, '%Y-%m-%d' or a list", "A timestamp from text, by DuckDB's patterns.", FROM_TEXT)
         .type_by_constants(zoned_if_read)
@@ -63,7 +63,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     PARSE_TIME,
 ];
 
-/// What `to_date` and `to_timestamp` call for a template.
+/// The function `parse_time`. `to_date` and `to_timestamp` are rewritten to call it for a template such as `YYYY-MM-DD`.
 pub(crate) const PARSE_TIME: Function = Function::new(
     &["parse_time"],
     "text, 'template'",
@@ -85,7 +85,7 @@ fn zoned_if_read(constants: &[Option<&ScalarValue>]) -> Option<DataType> {
     (pattern.contains("%z") || pattern.contains("%Z")).then(|| DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())))
 }
 
-/// `at` says which of the two arguments is the time.
+/// Formats each row's time by its pattern. `at` is the index of the time argument, 0 or 1, and the other argument is the pattern.
 fn write_times(arguments: &Arguments, at: usize, style: Style) -> Result<ArrayRef> {
     let times = Moments::new(arguments.array(at))?;
     let texts = arguments.texts(1 - at)?;
@@ -123,7 +123,8 @@ fn to_char(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// How `to_char` or `date_format` reads a pattern. `None` for those of `DataFusion`, which are the `chrono` crate's.
+/// Detects the syntax of a pattern of `to_char` or `date_format`. Returns `None` if `DataFusion` should interpret the pattern,
+/// which it does with the `chrono` crate.
 fn style_of(arguments: &Arguments, text: &str) -> Result<Option<Style>> {
     let name = if arguments.name == "to_char" { "to_char" } else { "date_format" };
     match arguments.array(0).data_type() {
@@ -132,10 +133,10 @@ fn style_of(arguments: &Arguments, text: &str) -> Result<Option<Style>> {
             not_impl_err!("{name} of an interval, other than of a difference of timestamps as 'pretty' or 'ISO8601'")
         }
         number if number.is_numeric() => exec_err!("date_format takes a time, not a number"),
-        // Only Athena has this one.
+        // Only Athena has the code `%i`, for minutes.
         _ if text.split("%%").any(|part| part.contains("%i")) => Ok(Some(Style::Athena)),
         _ if text.contains('%') => Ok(None),
-        // Spark's `HH:mm` would be taken for the hour of 12 and the month.
+        // As a PostgreSQL template, Spark's `HH:mm` would silently mean the hour on a 12-hour clock and the month.
         _ if name == "date_format" => not_impl_err!("date_format with a pattern without %: write '%Y-%m-%d', or use to_char"),
         _ => Ok(Some(Style::PostgreSql)),
     }

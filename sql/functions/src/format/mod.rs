@@ -1,4 +1,4 @@
-//! Times and numbers as text, and times from text.
+//! Formats times and numbers as text, and parses times from text.
 //!
 //! ```text
 //!  '%Y-%m-%d'   --percent.rs (DuckDB's, or Athena's)--+             +--write.rs--> text
@@ -17,14 +17,14 @@ use datafusion::common::{Result, exec_err};
 
 use crate::time::{DAY_NAMES, MONTH_NAMES};
 
-/// The work for each row grows with the pattern, and cannot be interrupted.
+/// Maximum length of a format pattern, in bytes. The work for each row grows with the length, and cannot be interrupted.
 const MAX_PATTERN_BYTES: usize = 1_000;
 
-/// Whose patterns.
+/// The SQL dialect whose syntax a format pattern uses.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Style {
     DuckDb,
-    /// Which are `MySQL`'s.
+    /// Athena's patterns, which are the same as `MySQL`'s.
     Athena,
     PostgreSql,
 }
@@ -38,20 +38,20 @@ struct Pattern {
 #[derive(Clone, Debug, PartialEq)]
 enum Item {
     Literal(char),
-    /// With leading zeros, up to so many digits.
+    /// A numeric field, padded with leading zeros to the given width.
     Number(Number, usize),
-    /// So many digits of the second's fraction.
+    /// The fraction of a second, with the given number of digits.
     Fraction(u32),
-    /// The `st` or `th` of the number before it.
+    /// The ordinal suffix of the preceding number, such as `st` or `th`.
     Ordinal(Letters),
     Name {
         of: Name,
         letters: Letters,
         length: Length,
     },
-    /// `+02`, or `+05:30`.
+    /// The offset from UTC, such as `+02` or `+05:30`.
     Offset,
-    /// The offset's sign and hours.
+    /// The sign and the hours of the offset from UTC.
     OffsetHours,
     Zone(Letters),
 }
@@ -60,23 +60,23 @@ enum Item {
 enum Number {
     Century,
     Year,
-    /// So many of its last digits.
+    /// The last N digits of the year.
     YearEnd(u32),
     IsoYear,
     IsoYearEnd(u32),
     Quarter,
     Month,
     IsoWeek,
-    /// Week 1 begins on the year's first Sunday.
+    /// The week of the year, where week 1 begins on the first Sunday.
     SundayWeek,
     MondayWeek,
-    /// Week 1 begins on January 1.
+    /// The week of the year, where week 1 begins on January 1.
     WeekOfYear,
     WeekOfMonth,
     Day,
     DayOfYear,
     IsoDayOfYear,
-    /// Sunday has this number.
+    /// The day of the week, counted from Sunday. The field is the number for Sunday, 0 or 1.
     Weekday(u32),
     IsoWeekday,
     JulianDay,
@@ -93,7 +93,7 @@ enum Name {
     Month,
     Day,
     Meridiem,
-    /// `A.M.`
+    /// `A.M.` or `P.M.`, written with dots.
     DottedMeridiem,
 }
 
@@ -106,10 +106,10 @@ enum Letters {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Length {
-    /// Three letters.
+    /// The first three letters of the name.
     Short,
     Full,
-    /// With spaces, as long as the longest name.
+    /// The full name, padded with spaces to the length of the longest name.
     Padded,
 }
 
@@ -136,7 +136,7 @@ impl Pattern {
         Ok(Self { style, items })
     }
 
-    /// Whether it shows nothing but the date.
+    /// Returns whether the pattern's output depends only on the date, and not on the time of day or the zone.
     fn is_of_date(&self) -> bool {
         use Number::{Hour, Hour12, Minute, OffsetMinutes, Second, SecondOfDay};
         self.items.iter().all(|item| match item {

@@ -17,11 +17,11 @@ enum Sign {
     /// A minus or a space before the first digit.
     #[default]
     Minus,
-    /// `S` before the digits.
+    /// A plus or a minus before the digits, selected by a leading `S` in the template.
     Leading,
-    /// `S` after them.
+    /// A plus or a minus after the digits, selected by a trailing `S` in the template.
     Trailing,
-    /// `MI` after them.
+    /// A minus or a space after the digits, selected by a trailing `MI` in the template.
     TrailingMinus,
 }
 
@@ -29,11 +29,12 @@ enum Sign {
 pub(super) struct NumberTemplate {
     places: Vec<Place>,
     sign: Sign,
-    /// `FM`: no spaces, and no zeros at the end in place of a `9`.
+    /// Whether the template has `FM`, which suppresses padding spaces, and trailing zeros in positions written as `9`.
     is_unpadded: bool,
     whole_digits: usize,
     pub(super) fraction_digits: usize,
-    /// The digits before the point from the first `0` on, and those after it up to the last `0`. They are shown even if they are zeros.
+    /// Minimum number of digits to print before the decimal point, even if they are zeros. It counts from the template's first
+    /// `0`. Likewise, `least_fraction_digits` counts the digits after the point, up to the last `0`.
     least_whole_digits: usize,
     least_fraction_digits: usize,
 }
@@ -94,7 +95,8 @@ impl NumberTemplate {
         }
     }
 
-    /// Writes a number that is given in plain digits, such as `-12.5`. One that does not fit, or is not finite, becomes `#`s.
+    /// Formats `number`, a plain decimal string such as `-12.5`, and appends it to `text`. A number that does not fit the
+    /// template, or is not finite, is written as `#` characters.
     pub(super) fn write(&self, number: &str, text: &mut String) {
         let digits = self.digits(number.trim_start_matches('-'));
         let is_negative = number.starts_with('-') && digits.iter().any(|digit| !matches!(digit, b'0' | b' '));
@@ -132,7 +134,8 @@ impl NumberTemplate {
         }
     }
 
-    /// A byte for each digit's place, rounded half away from zero. A zero that is not shown is a space.
+    /// Rounds `magnitude` half away from zero, and returns one ASCII byte for each digit position of the template. A suppressed
+    /// zero is returned as a space.
     fn digits(&self, magnitude: &str) -> Vec<u8> {
         let places = self.whole_digits + self.fraction_digits;
         let (whole, fraction) = magnitude.split_once('.').unwrap_or((magnitude, ""));
@@ -150,7 +153,7 @@ impl NumberTemplate {
         let is_zero = digits.iter().all(|digit| *digit == b'0');
         let (whole, fraction) = digits.split_at_mut(self.whole_digits);
         let least_fraction_digits = if self.is_unpadded { self.least_fraction_digits } else { self.fraction_digits };
-        // Zero keeps one digit.
+        // The number zero is printed with at least one digit.
         let least_whole_digits = self.least_whole_digits.max(usize::from(is_zero && least_fraction_digits == 0));
         let leading = whole.iter_mut().take(self.whole_digits.saturating_sub(least_whole_digits));
         leading.take_while(|digit| **digit == b'0').for_each(|digit| *digit = b' ');

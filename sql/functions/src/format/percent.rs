@@ -1,4 +1,4 @@
-//! Patterns such as `%Y-%m-%d`: those of `DuckDB`'s `strftime`, and those of Athena's `date_format`.
+//! Parses `%` patterns such as `%Y-%m-%d`, in the syntax of `DuckDB`'s `strftime` or of Athena's `date_format`.
 
 use datafusion::common::{Result, exec_err};
 

@@ -1,4 +1,4 @@
-//! Reads a time as a pattern says.
+//! Parses a timestamp from text according to a format pattern.
 
 use arrow::array::timezone::Tz;
 use chrono::{NaiveDate, NaiveDateTime, TimeDelta, TimeZone as _, Weekday};
@@ -6,7 +6,7 @@ use datafusion::common::{Result, not_impl_err};
 
 use super::{Item, Length, Name, Number, Pattern, Style};
 
-/// What a text has said so far.
+/// The date and time fields that have been parsed so far.
 #[derive(Default)]
 struct Fields {
     year: Option<u32>,
@@ -28,7 +28,7 @@ struct Fields {
 }
 
 impl Pattern {
-    /// Refuses a pattern with a field that cannot be read.
+    /// Checks that the pattern can be used for parsing. Some fields, such as the quarter, can only be formatted.
     pub(super) fn for_reading(self) -> Result<Self> {
         let is_unknown = |number: &Number| Fields::default().set(*number, 1, self.style).is_none();
         match self.items.iter().find(|item| matches!(item, Item::Number(number, _) if is_unknown(number))) {
@@ -39,13 +39,14 @@ impl Pattern {
         }
     }
 
-    /// The time that a text says, in UTC if it has a zone. `None` if it does not fit the pattern, or the calendar.
+    /// Parses `text`, and converts the time to UTC if the text has a zone or an offset. Returns `None` if the text does not match
+    /// the pattern, or is not a valid date and time.
     pub(super) fn read(&self, text: &str) -> Option<NaiveDateTime> {
         let is_lenient = self.style == Style::PostgreSql;
         let mut fields = Fields::default();
         let mut rest = text.trim();
         for (at, item) in self.items.iter().enumerate() {
-            // PostgreSQL leaves the fields that a text lacks at its end.
+            // If the text ends early, PostgreSQL leaves the remaining fields at their defaults.
             if is_lenient && rest.is_empty() {
                 break;
             }
@@ -93,14 +94,14 @@ fn most_digits(number: Number) -> usize {
     }
 }
 
-/// The digits that a text begins with, and the rest.
+/// Splits `text` into its leading digits, up to `most` of them, and the remainder. Returns `None` if there is no leading digit.
 fn digits(text: &str, most: usize) -> Option<(&str, &str)> {
     let count = text.bytes().take(most).take_while(u8::is_ascii_digit).count();
     (count > 0).then(|| text.split_at(count))
 }
 
 impl Fields {
-    /// `None` for a field that cannot be read.
+    /// Stores the parsed value of a numeric field. Returns `None` if parsing that field is not supported.
     fn set(&mut self, number: Number, value: u32, style: Style) -> Option<()> {
         match number {
             Number::Year => self.year = Some(value),
@@ -176,7 +177,7 @@ impl Fields {
         if (self.is_of_12_hours || self.is_afternoon.is_some()) && !(1..=12).contains(&self.hour) {
             return None;
         }
-        // Without AM or PM, only DuckDB takes 12 for noon.
+        // On a 12-hour clock without AM or PM, the hour 12 is noon in DuckDB, and midnight in the other dialects.
         let is_afternoon = self.is_afternoon.or((self.is_of_12_hours && style != Style::DuckDb).then_some(false));
         let hour = is_afternoon.map_or(self.hour, |is_afternoon| self.hour % 12 + 12 * u32::from(is_afternoon));
         let local = self.date(style)?.and_hms_nano_opt(hour, self.minute, self.second, self.nanosecond)?;

@@ -12,7 +12,8 @@ const fn name(of: Name, length: Length) -> Item {
     Item::Name { of, letters: Letters::Upper, length }
 }
 
-/// Each is written in upper or lower case, and names of months and days may be capitalised. The longest that matches is taken.
+/// The keywords of a template, and the item that each produces. A keyword is written in upper or lower case, and those for the
+/// names of months and days may also be capitalised. The longest matching keyword wins.
 const KEYWORDS: &[(&str, Item)] = &[
     ("CC", Item::Number(Century, 2)),
     ("YYYY", Item::Number(Year, 4)),
@@ -63,7 +64,7 @@ const KEYWORDS: &[(&str, Item)] = &[
     ("TZ", Item::Zone(Letters::Upper)),
 ];
 
-/// Keywords of `PostgreSQL` that must not be taken for text.
+/// `PostgreSQL`'s template keywords that are not implemented. They cause an error, so that they are not printed as literal text.
 const UNSUPPORTED: [&str; 8] = ["Y,YYY", "AD", "A.D.", "BC", "B.C.", "RM", "TM", "FX"];
 
 pub(super) fn items(template: &str) -> Result<Vec<Item>> {
@@ -92,7 +93,7 @@ pub(super) fn items(template: &str) -> Result<Vec<Item>> {
     Ok(items)
 }
 
-/// How `text` spells the keyword that it begins with.
+/// Returns the letter case of `keyword` at the start of `text`, or `None` if `text` does not start with the keyword.
 fn spelling(text: &str, keyword: &str, may_be_capitalised: bool) -> Option<Letters> {
     let start = text.get(..keyword.len()).filter(|start| start.eq_ignore_ascii_case(keyword))?;
     let is_lower = |text: &str| !text.contains(|letter: char| letter.is_ascii_uppercase());
@@ -105,7 +106,7 @@ fn spelling(text: &str, keyword: &str, may_be_capitalised: bool) -> Option<Lette
     }
 }
 
-/// The keyword that `text` begins with, and its length.
+/// Returns the length in bytes and the item of the longest template keyword at the start of `text`.
 fn keyword(text: &str, is_unpadded: bool) -> Option<(usize, Item)> {
     let matches = KEYWORDS.iter().filter_map(|(keyword, item)| {
         let letters = spelling(text, keyword, matches!(item, Item::Name { of: Name::Month | Name::Day, .. }))?;
@@ -121,7 +122,7 @@ fn keyword(text: &str, is_unpadded: bool) -> Option<(usize, Item)> {
     matches.max_by_key(|(length, _)| *length)
 }
 
-/// Passes on one letter, or all that is in double quotes. Returns the rest.
+/// Consumes one literal character or one double-quoted string, and passes each character to `push`. Returns the remaining text.
 pub(super) fn literal(text: &str, mut push: impl FnMut(char)) -> &str {
     let mut letters = text.chars();
     match letters.next() {

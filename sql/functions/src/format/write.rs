@@ -1,4 +1,4 @@
-//! Writes a time as a pattern says.
+//! Formats a date or time as text according to a format pattern.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use datafusion::common::{Result, not_impl_err};
 use super::{Item, Length, Letters, Name, Number, Pattern, Style};
 use crate::time::moments::Moment;
 
-/// `September` and `Wednesday`.
+/// Length of the longest month and day names, `September` and `Wednesday`.
 const LONGEST_NAME: usize = 9;
 /// The Julian day before January 1 of the year 1.
 const JULIAN_DAY_OF_ERA: i32 = 1_721_425;

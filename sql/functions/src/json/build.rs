@@ -1,4 +1,5 @@
-//! Makes JSON of values. Each value is encoded on its own, and [`JOIN`] puts the texts together for both dialects.
+//! Encodes SQL values as JSON. Each value is encoded separately, and [`JOIN`] combines the texts into an array or an object. Both
+//! SQL dialects use these functions.
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _};
 use arrow::datatypes::{DataType, Field};
@@ -22,10 +23,10 @@ use crate::variant::scalars_as_json;
 const ARRAY: &str = "[|,|,|]";
 const OBJECT: &str = "{|:|,|}";
 
-/// `to_json` of anything but a variant.
+/// The implementation of `to_json` for all types except VARIANT.
 pub(crate) const ENCODE: Function = Function::new(&["_to_json"], "value", "A value as JSON.", &[Of(&[Any], Gives::Text)])
     .marked(Mark::Json)
-    // The mark of a call's result does not reach other nodes, so the plan has to say what it means.
+    // The metadata that marks a call's result as JSON is not sent to other nodes, so use calls that do not depend on it.
     .rewrite(|mut call| match Mark::of(&call.args[0].to_field(call.schema)?.1) {
         Some(_) => becomes(MARK.call(vec![EXTRACT.call(vec![call.take(0), lit("$")])])),
         None => call.keep(),
@@ -35,7 +36,8 @@ pub(crate) const ENCODE: Function = Function::new(&["_to_json"], "value", "A val
         arguments.write(|row, text| Ok(texts[row].as_ref().map(|json| *text += json).is_some()))
     });
 
-/// A file may declare anything as JSON. What is not valid becomes a string.
+/// An internal function that marks text as JSON. Invalid JSON is quoted as a JSON string, because a file can declare any text to
+/// be JSON.
 const MARK: Function = Function::new(&["_json"], "text", "Marks a text as JSON.", &[Of(&[Text], Gives::Text)])
     .marked(Mark::Json)
     .kernel(|arguments| {
@@ -86,7 +88,8 @@ fn build(call: Call<'_>, layout: &str) -> Result<ExprSimplifyResult> {
     becomes(JOIN.call(vec![make_array(parts.collect()), lit(layout)]))
 }
 
-/// NULL becomes JSON's null, and a key that is a number or a boolean becomes a string.
+/// Joins JSON texts into an array or an object, with the brackets and separators in `layout`. A NULL value becomes `null`, and a
+/// numeric or boolean key becomes a string.
 fn joined<'a>(layout: &str, parts: impl Iterator<Item = Option<&'a str>>) -> Result<String> {
     let is_object = layout.starts_with('{');
     let parts = parts.map(|part| part.unwrap_or("null")).enumerate().map(|(at, part)| match part.bytes().next() {
@@ -99,7 +102,8 @@ fn joined<'a>(layout: &str, parts: impl Iterator<Item = Option<&'a str>>) -> Res
     Ok(join(layout, parts.collect::<Result<Vec<_>>>()?))
 }
 
-/// Each value as `DuckDB` writes it. The recursion follows the type, whose depth the parser and the file readers bound.
+/// Encodes each value of `array` as JSON, as `DuckDB` does. The recursion is as deep as the type is nested, which the SQL parser
+/// and the file readers limit.
 fn encoded(field: &Field, array: &ArrayRef) -> Result<Vec<Option<String>>> {
     let rows = |of_row: &dyn Fn(usize) -> Result<String>| {
         (0..array.len()).map(|row| array.is_valid(row).then(|| of_row(row)).transpose()).collect()

@@ -1,6 +1,8 @@
-//! Finds a member of an object whose text is plain up to that member: scalars, spaces, and strings without escapes.
+//! A fast path for looking up a member of a JSON object. It applies if only scalars, spaces and strings without escapes precede
+//! the member.
 
-/// The text of the scalar that keys lead to, or "" if the object lacks a key. `None` if the library has to decide.
+/// Returns the text of the scalar at the path `keys`, or an empty string if a key is missing. Returns `None` if this fast path
+/// cannot handle the document, so that the caller must use the full JSON parser.
 pub(super) fn find<'a>(document: &'a str, keys: &[&str]) -> Option<&'a str> {
     let mut rest = document.as_bytes();
     for key in keys {
@@ -27,8 +29,9 @@ fn after(sign: u8, json: &[u8]) -> Option<&[u8]> {
     Some(rest.strip_prefix(b" ").unwrap_or(rest))
 }
 
-/// The scalar that a text begins with, and the rest, which begins with a separator.
-#[allow(clippy::inline_always)] // A call costs as much as a short string.
+/// Splits `json` into its leading scalar and the remainder. Returns `None` unless the scalar is simple, and is directly followed
+/// by `,`, `:` or `}`.
+#[allow(clippy::inline_always)] // A function call costs as much as scanning a short string.
 #[inline(always)]
 fn scalar(json: &[u8]) -> Option<(&[u8], &[u8])> {
     let digits = |from: usize| from + json[from..].iter().take(18).take_while(|byte| byte.is_ascii_digit()).count();
@@ -45,11 +48,11 @@ fn scalar(json: &[u8]) -> Option<(&[u8], &[u8])> {
     matches!(rest.first()?, b',' | b':' | b'}').then_some((value, rest))
 }
 
-/// The position of the first quote, backslash or control character. It tests eight bytes at a time.
+/// Returns the position of the first quote, backslash or control character. It tests eight bytes at a time.
 #[inline]
 fn first_special(text: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::MAX / 255;
-    // The lowest set bit is in the first byte that is less than `limit`.
+    // The lowest set bit of the result lies in the first byte of `word` that is less than `limit`.
     let less = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES << 7);
     let (words, tail) = text.as_chunks::<8>();
     for (at, word) in words.iter().map(|word| u64::from_le_bytes(*word)).enumerate() {

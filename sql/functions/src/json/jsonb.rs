@@ -1,7 +1,7 @@
-//! `PostgreSQL`'s `jsonb`, held as the text that it is printed as. Its manual's section *JSON Types* defines order and
+//! `PostgreSQL`'s `jsonb`, stored as its normalised text. The section *JSON Types* of `PostgreSQL`'s manual defines ordering and
 //! containment.
 //!
-//! The functions here recurse once for each level of a document. [`documents`] bounds the levels.
+//! These functions recurse once for each nesting level of a document. [`documents`] limits the depth.
 
 use std::borrow::Cow;
 
@@ -20,14 +20,15 @@ use crate::function::Function;
 
 const ARRAY: &str = "[|, |, |]";
 const OBJECT: &str = "{|: |, |}";
-/// Numbers are written out, so this bounds how much longer a document gets.
+/// Maximum absolute exponent of a number in `jsonb`. Numbers are expanded to plain digits, so this limits how much a document
+/// grows.
 const MAX_EXPONENT: u16 = 400;
 
 pub(crate) const SORT_KEY: Function =
     Function::new(&["_jsonb_key"], "json", "A text that compares as the jsonb does.", &[Of(&[Text], Gives::Text)]).kernel(
         |arguments| {
             let documents = normalized(arguments, 0)?;
-            // An empty array comes before all scalars, unless it is nested.
+            // A top-level empty array sorts before all scalars, so its key is empty.
             let write = |json, key: &mut String| if json == "[]" { Ok(true) } else { write_key(json, key).map(|()| true) };
             arguments.write(|row, key| documents.get(row).map_or(Ok(false), |json| write(json, key)))
         },
@@ -55,7 +56,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         }),
     Function::new(&["_jsonb_contains"], "json, json", "The operator @>.", &[Of(&[Text, Text], Boolean)]).kernel(|arguments| {
         let [whole, part] = [normalized(arguments, 0)?, normalized(arguments, 1)?];
-        // Only at the top does an array contain a bare scalar.
+        // An array can contain a bare scalar, as in `'[1]' @> '1'`, but only at the top level.
         let test = |(whole, part): (&str, &str)| {
             let is_item = whole.starts_with('[') && !part.starts_with(['[', '{']);
             if is_item { contains(whole, &join(ARRAY, [part])) } else { contains(whole, part) }
@@ -81,7 +82,7 @@ fn normalized(arguments: &Arguments, at: usize) -> Result<Texts> {
     Texts::new(&normalized_array(arguments, at)?)
 }
 
-/// The text of a value as `jsonb`. Shorter keys come first, and of two equal ones the last stays.
+/// Normalises JSON text as `jsonb` does. Object keys are sorted with shorter keys first, and the last duplicate of a key wins.
 fn normal(json: &str) -> Result<Cow<'_, str>> {
     Ok(match json.bytes().next() {
         Some(b'[') => join(ARRAY, parts(json).into_iter().map(normal).collect::<Result<Vec<_>>>()?).into(),
@@ -99,7 +100,7 @@ fn normal(json: &str) -> Result<Cow<'_, str>> {
     })
 }
 
-/// A number without an exponent. It keeps its places, as a `numeric` does: `1.50e1` is `15.0`.
+/// Rewrites a JSON number without an exponent. It preserves the scale, as `numeric` does: `1.50e1` becomes `15.0`.
 fn number(json: &str) -> Result<String> {
     let (mantissa, exponent) = json.split_once(['e', 'E']).unwrap_or((json, "0"));
     let Some(exponent) = exponent.parse::<i16>().ok().filter(|exponent| exponent.unsigned_abs() <= MAX_EXPONENT) else {
@@ -117,8 +118,10 @@ fn number(json: &str) -> Result<String> {
     Ok([sign, whole, if places == 0 { "" } else { "." }, fraction].concat())
 }
 
-/// Appends the sort key of a normal value. Its first character ranks the kinds: null, strings, numbers, booleans, arrays and
-/// objects. No key is the beginning of another, so those of a container's parts can follow each other.
+/// Appends the sort key of a normalised `jsonb` value to `key`.
+///
+/// The first character orders the types: null, strings, numbers, booleans, arrays and objects. No key is a prefix of another, so
+/// the keys of a container's elements can be concatenated.
 fn write_key(json: &str, key: &mut String) -> Result<()> {
     let count = |count: usize| format!("{count:010}");
     match json.bytes().next() {
@@ -135,7 +138,7 @@ fn write_key(json: &str, key: &mut String) -> Result<()> {
             let unsigned = json.trim_start_matches('-');
             let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
             let digits = [&count(whole.len()), whole, fraction.trim_end_matches('0')].concat();
-            // The digits of a negative number count down, and its end sorts after any digit.
+            // To reverse the order of negative numbers, invert their digits and use a terminator that sorts after any digit.
             let inverted: String = digits.bytes().map(|digit| char::from(b'9' - digit.saturating_sub(b'0').min(9))).collect();
             key.extend(if first == b'-' { ["2", &inverted, "~"] } else { ["3", &digits, "!"] });
         }
@@ -154,7 +157,7 @@ fn contains(whole: &str, part: &str) -> Result<bool> {
         return Ok(false);
     }
     let Some(bracket) = brackets[0] else { return Ok(key(whole)? == key(part)?) };
-    // An entry is an item, or a key and its value.
+    // An entry of an array is one part. An entry of an object is two parts: the key and the value.
     let width = if bracket == b'[' { 1 } else { 2 };
     let entries = parts(whole);
     'wanted: for wanted in parts(part).chunks_exact(width) {
@@ -168,7 +171,8 @@ fn contains(whole: &str, part: &str) -> Result<bool> {
     Ok(true)
 }
 
-/// Two objects are merged. Otherwise each operand that is no array becomes an item of the result.
+/// Implements `jsonb || jsonb`. Two objects are merged. Any other operands are concatenated as arrays, where a non-array counts
+/// as an array of one item.
 fn concat(arguments: &Arguments) -> Result<ArrayRef> {
     let [left, right] = [documents(arguments, 0)?, documents(arguments, 1)?];
     arguments.write(|row, text| {
@@ -180,7 +184,7 @@ fn concat(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// An object loses the members with these keys, and an array these strings.
+/// Implements `jsonb - keys`, which removes the matching members from an object, or the matching strings from an array.
 fn delete(arguments: &Arguments) -> Result<ArrayRef> {
     let documents = normalized(arguments, 0)?;
     let lists = cast(arguments.array(1), &DataType::new_list(DataType::Utf8, true))?;
@@ -198,7 +202,8 @@ fn delete(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// A document has the keys of its object, the strings of its array, or the string that it is.
+/// Implements the `jsonb` operators `?`, `?|` and `?&`. A key is found if it is a key of an object, a string in an array, or the
+/// whole document.
 fn has_keys(arguments: &Arguments) -> Result<ArrayRef> {
     let documents = normalized(arguments, 0)?;
     let lists = cast(arguments.array(1), &DataType::new_list(DataType::Utf8, true))?;

@@ -1,9 +1,11 @@
-//! JSON is text whose field has a mark. The mark tells it from a string that has to be put in quotes.
+//! JSON is stored as text, with a *mark* in the field's metadata. The mark distinguishes JSON from an ordinary string, which must
+//! be quoted when it is embedded in JSON.
 
 use arrow::datatypes::Field;
 use flightcache_frontend::schema::{EXTENSION_NAME, JSON};
 
-/// This key counts only beside the extension's name, which a cast to text removes.
+/// The metadata key that marks a field as `jsonb`. It is ignored unless the field also has the JSON extension type, which a cast
+/// to text removes.
 const JSONB: &str = "flightcache.jsonb";
 
 /// The kind of JSON that a field holds.
@@ -20,7 +22,7 @@ impl Mark {
         (field.extension_type_name() == Some(JSON)).then(kind)
     }
 
-    /// The field with this mark.
+    /// Returns `field` with metadata that marks it as this kind of JSON.
     pub fn on(self, field: Field) -> Field {
         let keys = [(EXTENSION_NAME, JSON), (JSONB, "")].into_iter().take(if self == Self::Jsonb { 2 } else { 1 });
         field.with_metadata(keys.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())

@@ -1,9 +1,9 @@
-//! JSON in text columns, with `DuckDB`'s names, paths and results.
+//! Functions for JSON in text columns, with `DuckDB`'s names, path syntax and results.
 //!
-//! `datafusion-functions-json` finds the text of a value, without building a tree. Its own `->` returns a union, which clients cannot read.
-//! So all functions here start from that text, and return plain types.
+//! The library `datafusion-functions-json` locates the text of a value without building a tree. Its own `->` returns an Arrow
+//! union, which clients cannot read, so the functions here take the located text and return plain types.
 //!
-//! The functions whose names begin with `_` are those that the planners of both dialects call.
+//! Functions whose names begin with `_` are internal. The planners of both SQL dialects generate calls to them.
 
 mod build;
 mod flat;
@@ -66,7 +66,7 @@ const FUNCTIONS: &[Function] = &[
     EXTRACT_STRING,
     rows::ROWS,
     rows::LIST,
-    // The arrows of `PostgreSQL` keep a value's spaces and digits.
+    // In PostgreSQL, `->` and `->>` preserve a value's whitespace and the spelling of its numbers.
     Function::new(&["_json_at"], "json, path", "The operator ->.", &with_path(Gives::Text)).marked(Mark::Json).kernel(values),
     Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text)).kernel(|arguments| {
         write_values(arguments, true, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))
@@ -99,7 +99,7 @@ const FUNCTIONS: &[Function] = &[
     .kernel(array_length),
     Function::new(&["json_keys"], "json[, path]", "The list of an object's keys.", &with_optional_path(Gives::Texts))
         .kernel(keys),
-    // The library's own would also claim the name `json_keys`.
+    // The version in `datafusion-functions-json` is not registered, because its alias `json_keys` would collide with ours.
     Function::new(
         &["json_object_keys"],
         "json, key or index, ...",
@@ -109,13 +109,14 @@ const FUNCTIONS: &[Function] = &[
     .kernel(object_keys),
 ];
 
-/// A call of one of the functions, for the planner of another dialect.
+/// Builds a call of the JSON function `name`. The planner of the `PostgreSQL` dialect uses this.
 pub fn call(name: &str, args: Vec<Expr>) -> Result<Expr> {
     let function = TABLES.into_iter().flatten().find(|function| function.names[0] == name);
     function.map(|function| function.call(args)).ok_or_else(|| internal_datafusion_err!("there is no function {name}"))
 }
 
-/// The library's functions that return no union, under its names. They take a path as several arguments.
+/// Returns the functions of `datafusion-functions-json` that are registered unchanged, because they do not return an Arrow union.
+/// They take each step of a path as a separate argument.
 pub(crate) fn of_library() -> [Arc<ScalarUDF>; 9] {
     [
         udfs::json_as_text_udf(),
@@ -139,7 +140,7 @@ fn object_keys(arguments: &Arguments) -> Result<ArrayRef> {
     arguments.invoke(&json_object_keys_udf(), arguments.array(0).clone(), steps)
 }
 
-/// The text of the value at each row's path. NULL where there is none.
+/// Returns the JSON text at each row's path, or NULL where the path does not exist.
 fn values(arguments: &Arguments) -> Result<ArrayRef> {
     let documents = arguments.array(0);
     let find = |documents: ArrayRef, steps| arguments.invoke(&json_get_json_udf(), documents, steps);
@@ -157,7 +158,8 @@ fn values(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// The documents of an argument, which have to be valid. The library refuses one that nests more than 200 levels deep.
+/// Returns the JSON documents in the argument at index `at`. Fails if a document is invalid, or exceeds the JSON parser's limit
+/// of 200 nesting levels.
 fn documents(arguments: &Arguments, at: usize) -> Result<Texts> {
     let texts = arguments.texts(at)?;
     let values = Texts::new(&arguments.invoke(&json_get_json_udf(), arguments.array(at).clone(), Vec::new())?)?;
@@ -173,7 +175,8 @@ fn list_for_wildcard(constants: &[Option<&ScalarValue>]) -> Option<DataType> {
     path::with_wildcards(constants.get(1).copied()??).map(|_| DataType::new_list(DataType::Utf8, true))
 }
 
-/// `unquotes` says that `write` makes a string its contents.
+/// Looks up each row's JSON path, and converts the value to text with `write`. Set `unquotes` if `write` removes the quotes from
+/// a string, so that the fast path can do that directly.
 fn write_values(arguments: &Arguments, unquotes: bool, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
     if arguments.returns.is_nested()
         && let Some(steps) = path::with_wildcards(&ScalarValue::try_from_array(arguments.array(1), 0)?)
@@ -194,7 +197,7 @@ fn write_values(arguments: &Arguments, unquotes: bool, write: fn(&str, &mut Stri
     let flat = keys.map(|keys| arguments.texts(0).map(|documents| (documents, keys))).transpose()?;
     let mut of_library = None;
     arguments.write(|row, text| {
-        // The library takes over at the first document that is not plain.
+        // Use the fast path until it fails for a document. The full JSON parser then handles the rest of the batch.
         if let (Some((documents, keys)), None) = (&flat, &of_library)
             && let Some(value) = documents.get(row).map_or(Some(""), |document| flat::find(document, keys))
         {
@@ -241,7 +244,7 @@ fn exists(arguments: &Arguments) -> Result<ArrayRef> {
     arguments.map::<_, BooleanArray>(|row| Ok(documents.get(row).and(paths.get(row)).map(|_| values.get(row).is_some())))
 }
 
-/// A text is valid if its first value is all of it.
+/// Implements `json_valid`. A text is valid if the first JSON value in it spans the whole text.
 fn is_valid(arguments: &Arguments) -> Result<ArrayRef> {
     let documents = arguments.texts(0)?;
     let values = Texts::new(&values(arguments)?)?;

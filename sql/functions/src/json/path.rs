@@ -1,17 +1,18 @@
-//! Paths into JSON: `$.a."b c"[0][#-1]`, the pointer `/a/0`, a plain key, or an index. `[*]` and `.*` are wildcards.
+//! Parses JSON paths. A path is written like `$.a."b c"[0][#-1]`, or is a JSON pointer such as `/a/0`, a plain key, or an index.
+//! `[*]` and `.*` are wildcards.
 
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
 
 use super::text::{members, parts};
 
-/// These stand for the wildcards among a path's steps.
+/// The step that represents the wildcard `[*]` in a parsed path. `ALL_MEMBERS` represents `.*`.
 const ALL_ITEMS: ScalarValue = ScalarValue::Boolean(Some(true));
 const ALL_MEMBERS: ScalarValue = ScalarValue::Boolean(Some(false));
 
-/// Steps of a path, at most. No document that can be read nests deeper.
+/// Maximum number of steps in a path. The JSON parser accepts no document that is nested more deeply.
 const MAX_STEPS: usize = 256;
 
-/// The keys and indexes that a path consists of. A negative index counts from the end.
+/// Parses a JSON path without wildcards into its keys and indexes. A negative index counts from the end of the array.
 pub(crate) fn steps(path: &ScalarValue) -> Result<Vec<ScalarValue>> {
     let Some(Some(text)) = path.try_as_str() else { return Ok(vec![path.clone()]) };
     let steps = match text.split_at_checked(1) {
@@ -32,12 +33,12 @@ fn has_wildcard(steps: &[ScalarValue]) -> bool {
     steps.contains(&ALL_ITEMS) || steps.contains(&ALL_MEMBERS)
 }
 
-/// The steps of a path, if it has a wildcard.
+/// Parses a JSON path that contains a wildcard into its steps. Returns `None` for any other path.
 pub(super) fn with_wildcards(path: &ScalarValue) -> Option<Vec<ScalarValue>> {
     dotted(path.try_as_str()??.strip_prefix('$')?).filter(|steps| steps.len() <= MAX_STEPS && has_wildcard(steps))
 }
 
-/// All values that a path leads to, in the order of the document.
+/// Returns all values that match a path, in document order.
 pub(super) fn matches<'a>(document: &'a str, steps: &[ScalarValue]) -> Result<Vec<&'a str>> {
     let mut found = vec![document];
     for step in steps {

@@ -1,4 +1,5 @@
-//! The items of an array, or the members of an object, as a list of structs. `flightcache_dialect` unnests it to a table.
+//! Converts the items of a JSON array, or the members of an object, to a list of structs. `flightcache_dialect` unnests that list
+//! to implement table functions such as `json_each`.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::forms::Gives;
 use crate::forms::Takes::Text;
 use crate::function::Function;
 
-/// The second argument is the name of `PostgreSQL`'s function, or empty for `DuckDB`'s `json_each`.
+/// An internal function that returns the rows of a JSON table function as a list. Its second argument names the `PostgreSQL`
+/// function to emulate, or is empty for `DuckDB`'s `json_each`.
 pub(super) const ROWS: Function =
     Function::new(&[JSON_ROWS], "json, 'function'", "JSON as rows.", &[Of(&[Text, Text], Gives::Texts)])
         .type_by_constants(|constants| Some(DataType::new_list(DataType::Struct(columns(constants[1]?.try_as_str()??)), true)))
@@ -26,7 +28,7 @@ pub(super) const ROWS: Function =
 pub(super) const LIST: Function =
     Function::new(&["_json_list"], "json", "The cast to a list of JSON.", &[Of(&[Text], Gives::Texts)]).kernel(list);
 
-/// As in `DuckDB`, `null` becomes NULL.
+/// Implements the cast of a JSON array to `JSON[]`. As in `DuckDB`, JSON's `null` becomes SQL's NULL.
 fn list(arguments: &Arguments) -> Result<ArrayRef> {
     let documents = documents(arguments, 0)?;
     let mut lists = ListBuilder::new(StringBuilder::new());

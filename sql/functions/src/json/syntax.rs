@@ -1,5 +1,6 @@
-//! The results of `->` and of a cast to JSON are plain text, as clients of earlier releases expect. So a function that embeds
-//! JSON in JSON learns from the syntax tree which arguments need no quotes.
+//! Finds the arguments of `json_object`, `json_array` and `to_json` that are already JSON, and so must not be quoted.
+//!
+//! Only the syntax tree shows this, because `->` and casts to JSON return plain text, as clients of earlier releases expect.
 
 use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, Expr, Function, Value};
 use flightcache_dialect::nodes::{arguments, call, call_of, is_named, take_expr};
@@ -20,7 +21,8 @@ pub(crate) fn mark_arguments(function: &mut Function) {
     }
 }
 
-/// A list or a struct of JSON would lose its marks, so it is made JSON here.
+/// Returns whether an expression produces JSON. A list or a struct that contains JSON is also rewritten to a JSON array or
+/// object, because its elements would otherwise be treated as strings.
 fn is_json(expr: &mut Expr) -> bool {
     let text = |text: &str| Expr::value(Value::SingleQuotedString(text.to_owned()));
     let is_list_of_json = match expr {
@@ -43,7 +45,7 @@ fn is_json(expr: &mut Expr) -> bool {
         }
         Expr::Nested(inner) => is_json(inner),
         Expr::Cast { data_type, .. } => matches!(data_type, DataType::JSON | DataType::JSONB),
-        // The parser has put a comparison that follows the path into the right operand.
+        // The parser reads `a -> 'b' = c` as `a -> ('b' = c)`, so the result is JSON only if the right operand is a simple path.
         Expr::BinaryOp { op: BinaryOperator::Arrow, right, .. } => {
             matches!(
                 **right,

@@ -1,11 +1,11 @@
-//! Takes the text of valid JSON apart, and puts it together. No tree is built, so numbers keep all their digits.
+//! Splits and joins the text of valid JSON. No tree is built, so numbers keep all their digits.
 
 use std::borrow::Cow;
 
 use datafusion::common::{Result, exec_datafusion_err};
 use flightcache_frontend::error::{Because as _, Cause};
 
-/// The string, the number or the single character that a text begins with.
+/// Returns the first token of `json`: a string, a number or a single character.
 fn token(json: &str) -> &str {
     let length = match json.chars().next() {
         Some('"') => string_length(json),
@@ -15,7 +15,7 @@ fn token(json: &str) -> &str {
     &json[..length]
 }
 
-/// The bytes of the string that a text begins with, with its quotes.
+/// Returns the length in bytes of the string at the start of `json`, including its quotes.
 fn string_length(json: &str) -> usize {
     let mut is_escaped = true;
     let end = json.bytes().position(|byte| {
@@ -26,7 +26,7 @@ fn string_length(json: &str) -> usize {
     end.map_or(json.len(), |end| end + 1)
 }
 
-/// The items of an array, or the keys and values of an object in turn. A scalar has none.
+/// Returns the items of an array, or the alternating keys and values of an object. The result is empty for a scalar.
 pub(super) fn parts(json: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut depth = 0_isize;
@@ -44,13 +44,14 @@ pub(super) fn parts(json: &str) -> Vec<&str> {
     parts
 }
 
-/// The keys and values of an object, as they are written. Other values have none.
+/// Returns the unquoted keys and the value texts of an object, in document order. The result is empty for any other value.
 pub(super) fn members(json: &str) -> Result<Vec<(Cow<'_, str>, &str)>> {
     let parts = if json.starts_with('{') { parts(json) } else { Vec::new() };
     parts.chunks_exact(2).map(|pair| Ok((unquoted(pair[0])?, pair[1]))).collect()
 }
 
-/// The brackets and separators of an array or an object, between bars: `{|:|,|}` or `[|,|,|]`.
+/// Joins JSON texts into an array or an object. `layout` holds the opening bracket, two separators that alternate, and the
+/// closing bracket, delimited by `|`. Examples are `{|:|,|}` and `[|,|,|]`.
 pub(super) fn join(layout: &str, parts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let mut pieces = layout.split('|');
     let [open, after_odd, after_even, close] = std::array::from_fn(|_| pieces.next().unwrap_or_default());
@@ -74,8 +75,8 @@ pub(super) fn unquoted(string: &str) -> Result<Cow<'_, str>> {
     Ok(Cow::Borrowed(string.get(1..string.len() - 1).unwrap_or_default()))
 }
 
-/// Writes valid JSON without spaces, and each string and number in one spelling, so that equal values have equal texts. Keys
-/// keep their order.
+/// Appends valid JSON to `text` without whitespace. Strings and numbers get a canonical spelling, so that equal values have equal
+/// texts. Object keys keep their order.
 pub(super) fn minify(mut json: &str, text: &mut String) -> Result<()> {
     while !json.is_empty() {
         let token = token(json);
@@ -95,7 +96,7 @@ pub(super) fn minify(mut json: &str, text: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// A string without its quotes, or any other value as it is. JSON's null is `None`.
+/// Returns the contents of a JSON string, `None` for `null`, and the unchanged text of any other JSON value.
 pub(super) fn plain(value: &str) -> Result<Option<Cow<'_, str>>> {
     if value.starts_with('"') { unquoted(value).map(Some) } else { Ok((value != "null").then_some(value.into())) }
 }

@@ -1,6 +1,6 @@
-//! `printf` and `format`, with the patterns of C and of the `{fmt}` library, as `DuckDB` has them.
+//! `DuckDB`'s functions `printf`, which takes C's format strings, and `format`, which takes those of the `{fmt}` library.
 //!
-//! `pattern` reads each field of a pattern into a `Spec`, and `spec` writes a value by it.
+//! `pattern` parses each placeholder of a format string into a `Spec`, and `spec` formats a value according to it.
 
 mod pattern;
 mod spec;
@@ -47,7 +47,7 @@ fn resolve(types: &[DataType]) -> Resolved {
     coerced.first()?.is_string().then_some((coerced, T::Utf8))
 }
 
-/// Reads an argument's value in a row. `None` for NULL.
+/// A function that returns an argument's value in the given row, or `None` for NULL.
 type Reader = Box<dyn Fn(usize) -> Result<Option<Value>>>;
 
 fn reader(array: &ArrayRef) -> Result<Reader> {
@@ -75,7 +75,7 @@ fn reader(array: &ArrayRef) -> Result<Reader> {
     })
 }
 
-/// `2024-02-29 13:05:07.5+01`, or the part of it that the type has.
+/// Formats a timestamp like `2024-02-29 13:05:07.5+01`. The date, the time or the offset is omitted if `data_type` lacks it.
 fn time_text(Moment { local, offset_seconds, zone }: Moment<'_>, data_type: &DataType) -> String {
     let fraction = format!(".{:09}", local.nanosecond());
     let time = format!("{}{}", local.format("%T"), fraction.trim_end_matches('0').trim_end_matches('.'));

@@ -1,23 +1,23 @@
-//! The two syntaxes of a field:
+//! Parses the placeholders (*fields*) of a format string, in one of two syntaxes:
 //!
-//! - `%[position$][flags][width][.precision]type`, where `*` takes a number from the values.
-//! - `{[index][:[[fill]align][flags][width][.precision][type]]}`, where `{}` does so.
+//! - `%[position$][flags][width][.precision]type`, where `*` takes the width or precision from an argument.
+//! - `{[index][:[[fill]align][flags][width][.precision][type]]}`, where a nested `{}` takes it from an argument.
 
 use super::spec::{Align, Spec, Value};
 
-/// Bounds a width or a precision.
+/// Maximum width or precision of a placeholder.
 const MAX_DIGITS: usize = 10_000;
-/// Bounds a result, since a pattern can repeat a value.
+/// Maximum size of one formatted string, in bytes. A limit is needed because a pattern can repeat a value many times.
 const MAX_RESULT_BYTES: usize = 64 << 20;
 
-/// The error says what is wrong with the pattern or with its values.
+/// A result whose error is a message that describes the problem with the format string or its arguments.
 type Result<T> = std::result::Result<T, String>;
 
 pub(super) struct Fields<'a> {
-    /// What is left of the pattern.
+    /// The part of the format string that has not been parsed yet.
     rest: &'a str,
     values: &'a [Value],
-    /// The value of the next field that names none.
+    /// Index in `values` for the next placeholder that has no explicit position.
     next: usize,
 }
 
@@ -63,7 +63,7 @@ impl<'a> Fields<'a> {
         }
         if self.skip('.') {
             let digits = if self.skip('*') { Some(self.integer(None)?) } else { self.number() };
-            // `%.d` has points between its thousands.
+            // `%.d` uses a dot as the thousands separator.
             spec.separator = if digits.is_none() && self.rest.starts_with('d') { Some('.') } else { spec.separator };
             spec.precision = Some(bounded(digits.unwrap_or(0))?);
         }
@@ -99,7 +99,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Reads a flag, if one is next.
+    /// Consumes the next character if it is a flag such as `+` or `#`, and records it in `spec`. Returns whether there was a
+    /// flag.
     fn flag(&mut self, spec: &mut Spec) -> bool {
         match self.take(|letter| "+ #0,_'".contains(letter)) {
             Some('+') => spec.plus = "+",
@@ -113,7 +114,7 @@ impl<'a> Fields<'a> {
         true
     }
 
-    /// A width or a precision between braces.
+    /// Parses the width or precision of a `{…}` placeholder. It is either a number, or a nested `{}` that refers to an argument.
     fn count(&mut self) -> Result<Option<usize>> {
         let mut count = self.number();
         if count.is_none() && self.skip('{') {

@@ -1,4 +1,4 @@
-//! Writes one value as a field of a pattern asks.
+//! Formats one value according to a placeholder of `printf` or `format`.
 
 use std::iter::repeat_n;
 
@@ -14,7 +14,7 @@ pub(super) enum Align {
     Left,
     Center,
     Right,
-    /// Between a number's sign and its digits.
+    /// The padding goes between a number's sign and its digits.
     AfterSign,
 }
 
@@ -35,14 +35,14 @@ pub(super) struct Spec {
     pub(super) is_printf: bool,
     pub(super) fill: Option<char>,
     pub(super) align: Option<Align>,
-    /// The sign of a number that is not negative.
+    /// The sign to print before a non-negative number: a plus, a space or nothing.
     pub(super) plus: &'static str,
-    /// `#`, which asks for a prefix such as `0x`, or keeps a fraction's point and zeros.
+    /// Whether the flag `#` is set. It adds a prefix such as `0x`, or keeps a float's decimal point and trailing zeros.
     pub(super) is_alternate: bool,
     pub(super) has_zeros: bool,
-    /// Between thousands.
+    /// The thousands separator.
     pub(super) separator: Option<char>,
-    /// In characters.
+    /// Minimum width of the output, in characters.
     pub(super) width: usize,
     pub(super) precision: Option<usize>,
     pub(super) kind: Option<char>,
@@ -94,7 +94,7 @@ impl Spec {
             return None;
         }
         let kind = self.kind.unwrap_or('d');
-        // C takes the bits of a negative number for an unsigned one.
+        // As in C, an unsigned conversion such as `%x` reinterprets the bits of a negative number.
         let value = if self.is_printf && !matches!(kind, 'd' | 'i') { i128::from(value as u64) } else { value };
         let size = value.unsigned_abs();
         let (prefix, digits) = match kind {
@@ -150,10 +150,10 @@ impl Spec {
     }
 }
 
-/// The sign and prefix, which only a number has, and the rest.
+/// A formatted value before padding: its sign and radix prefix (`None` unless it is a number), and the remaining text.
 type Written = (Option<String>, String);
 
-/// So many significant digits, with an exponent only for very small and very large numbers: C's `%g`.
+/// Formats a number with `digits` significant digits, like C's `%g`. Only very small and very large numbers get an exponent.
 fn general(size: f64, digits: usize, keeps_zeros: bool) -> String {
     let scientific = format!("{size:.0$e}", digits - 1);
     let (mantissa, exponent) = scientific.split_at(scientific.find('e').unwrap_or_default());

@@ -26,7 +26,7 @@ fn age(arguments: &Arguments) -> Result<ArrayRef> {
     let starts = Moments::new(arguments.array(1))?;
     arguments.map::<_, IntervalMonthDayNanoArray>(|row| {
         let (Some(end), Some(start)) = (ends.get(row)?, starts.get(row)?) else { return Ok(None) };
-        // The clocks of two zones cannot be compared, so UTC stands in for both.
+        // Local times in different zones are not comparable, so convert both to UTC.
         let is_mixed = end.zone.zip(start.zone).is_some_and(|(a, b)| a != b);
         let [end, start] =
             [end, start].map(|at| at.local - TimeDelta::seconds(if is_mixed { at.offset_seconds.into() } else { 0 }));
@@ -34,7 +34,8 @@ fn age(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// Subtracts field by field. A borrowed month is as long as that of the earlier time, as in `PostgreSQL`.
+/// Computes `end - start` separately for the months, the days and the time of day. If the days are negative, it borrows the
+/// length of `start`'s month, as `PostgreSQL` does.
 fn between(start: NaiveDateTime, end: NaiveDateTime) -> IntervalMonthDayNano {
     let nanoseconds = (end.time() - start.time()).num_nanoseconds().unwrap_or_default();
     let days = end.day() as i32 - start.day() as i32 - i32::from(nanoseconds < 0);

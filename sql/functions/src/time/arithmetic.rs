@@ -1,4 +1,4 @@
-//! `date_diff`, `date_sub`, `date_add`, `time_bucket`, and intervals from numbers.
+//! Date and time arithmetic: `date_diff`, `date_sub`, `date_add`, `time_bucket`, and functions that build intervals from numbers.
 
 use arrow::array::{ArrayRef, Int64Array, IntervalMonthDayNanoArray, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, IntervalMonthDayNano, TimeUnit};
@@ -73,12 +73,14 @@ const JUSTIFY_HOURS: Function = Function::new(
 )
 .kernel(justify_hours);
 
-/// The difference of two timestamps as days and a time of day. `date_part` would count all of it in each unit.
+/// Converts a duration to an interval of days and a time of day. `date_part` then returns one component of it, rather than the
+/// total length in the requested unit.
 pub(crate) fn justified(duration: Expr) -> Expr {
     JUSTIFY_HOURS.call(vec![duration])
 }
 
-/// Truncates the operand of a cast to a coarser timestamp, which would round a time before 1970 up. Returns whether it did.
+/// Truncates the operand if `expr` casts a timestamp to a coarser unit, because the cast alone would round a time before 1970 up.
+/// Returns whether `expr` was changed.
 pub(crate) fn round_down(expr: &mut Expr, schema: &DFSchema) -> bool {
     let (Expr::Cast(Cast { expr: time, field }) | Expr::TryCast(TryCast { expr: time, field })) = expr else { return false };
     let DataType::Timestamp(unit, _) = field.data_type() else { return false };
@@ -89,7 +91,7 @@ pub(crate) fn round_down(expr: &mut Expr, schema: &DFSchema) -> bool {
     is_coarser
 }
 
-/// The unit that is a call's first argument. `None` for NULL.
+/// Parses the call's first argument, which must be a constant, as a time unit. Returns `None` if the argument is NULL.
 fn constant_unit(call: &Call<'_>) -> Result<Option<Unit>> {
     match (call.text(0), call.args[0].as_literal()) {
         (Some(name), _) => Unit::parse(call.name, name).map(Some),
@@ -101,11 +103,11 @@ fn constant_unit(call: &Call<'_>) -> Result<Option<Unit>> {
 fn boundaries(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     let Some(unit) = constant_unit(&call)? else { return becomes(lit(ScalarValue::Null)) };
     let difference = ordinal(unit, call.take(2), &call.types[2])? - ordinal(unit, call.take(1), &call.types[1])?;
-    // DuckDB counts weeks as seven days, from whichever day they start.
+    // DuckDB counts periods of seven days, not boundaries of calendar weeks.
     becomes(if let Unit::Days(days @ 2..) = unit { difference / lit(days) } else { difference })
 }
 
-/// The number of the unit in which a time lies; for weeks that of the day.
+/// Builds an expression that counts the whole units from a fixed origin to `time`. If the unit is a week, it counts days.
 fn ordinal(unit: Unit, time: Expr, data_type: &DataType) -> Result<Expr> {
     let part = |name: &str, time: Expr| cast(date_part(lit(name), time), DataType::Int64);
     let is_time_of_day = matches!(data_type, DataType::Time32(_) | DataType::Time64(_));
@@ -120,7 +122,8 @@ fn ordinal(unit: Unit, time: Expr, data_type: &DataType) -> Result<Expr> {
             if tick_ns >= unit_ns {
                 return Ok(scaled(ticks(time, data_type), tick_ns / unit_ns));
             }
-            // These units are the same in any zone, and `date_trunc` takes all years only without one.
+            // Drop the zone: it does not affect these units, and `date_trunc` supports the full range of years only without a
+            // zone.
             let time = match data_type {
                 DataType::Timestamp(unit, Some(_)) => cast(time, DataType::Timestamp(*unit, None)),
                 _ => time,
@@ -143,7 +146,8 @@ fn later(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     becomes(sum(call.take(2), &call.types[2], TO_INTERVAL.call(vec![call.take(1), call.take(0)])))
 }
 
-/// Arrow's sum fails if it is a local time that is skipped or repeated.
+/// Builds `time + interval`. For a zone whose offset can change it calls `add_in_zone`, because Arrow's addition fails if the
+/// result is a local time that daylight saving skips or repeats.
 fn sum(time: Expr, data_type: &DataType, interval: Expr) -> Expr {
     match data_type {
         DataType::Timestamp(_, Some(zone)) if !is_fixed(zone) => ADD.call(vec![time, interval]),
@@ -186,7 +190,7 @@ fn complete_units(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// A month from January 31 is complete on the last day of February.
+/// Returns the number of complete months from `start` to `end`. A month from January 31 is complete on the last day of February.
 fn complete_months(start: NaiveDateTime, end: NaiveDateTime) -> i64 {
     let months = (end.year() - start.year()) * 12 + end.month() as i32 - start.month() as i32;
     let is_complete = start.checked_add_months(Months::new(months as u32)).is_some_and(|then| then <= end);

@@ -1,8 +1,12 @@
-//! `RANGE` frames over timestamps whose bounds `DataFusion` cannot compute.
+//! Evaluates the `RANGE` window frames over timestamps that `DataFusion` computes incorrectly:
 //!
-//! It extends a frame to the edge of its partition if a bound is a skipped or repeated local time, or lies beyond 2262. It also
-//! knows only the zone of the key's type, and never moves a bound back: a month before 29 March 01:00 is earlier than a month before
-//! 28 March 20:00. Such a call becomes one of [`CalendarFrame`], which finds each row's frame by itself.
+//! - It extends a frame to the edge of the partition if a bound is a skipped or repeated local time, or is later than what
+//!   nanosecond timestamps can represent (the year 2262).
+//! - It uses the time zone of the sort key's type, and ignores the session's zone.
+//! - It assumes that a bound never moves backwards. But a month before 29 March 01:00 is earlier than a month before 28 March
+//!   20:00.
+//!
+//! An affected window call is replaced by [`CalendarFrame`], which computes each row's frame independently.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,10 +32,12 @@ use super::zone::clock::{add_interval, has_days, is_fixed, zone_of};
 use super::zone::rewrite_expressions;
 use crate::forms::plain;
 
-/// Nanoseconds end in 2262. An offset of more days than this would overflow for ordinary keys.
+/// Largest frame offset, in days, that is left to `DataFusion` for nanosecond timestamps. They end in the year 2262, so a larger
+/// offset could overflow for ordinary values.
 const MAX_NANOSECOND_DAYS: i64 = 36_500;
 
-/// Takes over the `RANGE` frames that need a calendar. Later rules no longer see their aggregates.
+/// An optimizer rule that replaces window calls whose `RANGE` frames need calendar arithmetic. The replacement hides the original
+/// aggregate from later rules.
 #[derive(Debug)]
 pub struct CalendarFrames;
 
@@ -58,24 +64,26 @@ impl OptimizerRule for CalendarFrames {
     }
 }
 
-/// A function over a frame. Its arguments are those of the function, then the `FILTER`, and then the key.
+/// A window function that evaluates another function over a `RANGE` frame, using calendar arithmetic. Its arguments are the inner
+/// function's arguments, the `FILTER` condition, and the sort key.
 ///
-/// Other nodes cannot look it up by name. `has_private_options` of `flightcache_operators` keeps its statement on one node.
+/// Other nodes cannot look this function up by name, so `has_private_options` in `flightcache_operators` keeps the statement on
+/// one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct CalendarFrame {
     function: WindowFunctionDefinition,
     is_distinct: bool,
     result: FieldRef,
-    /// The key's type, with the zone in which days are counted.
+    /// The type of the sort key, with the time zone in which days are counted.
     key: DataType,
     order: SortOptions,
-    /// The start and the end each have an offset, and the sign with which it is added. `None` is unbounded.
+    /// The start and the end of the frame, each as an offset from the current row and a sign of 1 or -1. `None` means unbounded.
     bounds: [Option<(IntervalMonthDayNano, i32)>; 2],
     signature: Signature,
 }
 
 impl CalendarFrame {
-    /// `None` if `DataFusion` computes the call correctly.
+    /// Creates the replacement for a window call. Returns `None` if `DataFusion` computes the expression correctly.
     fn of(expr: &Expr, input: &DFSchema, session_zone: Option<&str>) -> Option<Self> {
         let Expr::WindowFunction(call) = expr else { return None };
         let frame = &call.params.window_frame;
@@ -118,13 +126,15 @@ impl CalendarFrame {
         call.fun = WindowFunctionDefinition::WindowUDF(Arc::new(WindowUDF::new_from_impl(self)));
     }
 
-    /// The rows of each row's frame. The frame of a NULL key has its peers, and goes further only where it is unbounded.
+    /// Returns the range of rows in each row's frame. The frame of a row with a NULL key contains all rows with NULL keys, and
+    /// extends further only on an unbounded side.
     fn frames(&self, keys: &ArrayRef) -> Result<Vec<Range<usize>>> {
         let zone = zone_of(&self.key)?;
         let times = Moments::new(keys)?;
         let forwards = if self.order.descending { -1 } else { 1 };
         let of_null = if self.order.nulls_first { i128::MIN } else { i128::MAX };
-        // Ranks ascend in any order of the keys. A bound beyond the calendar lies between all times and NULL.
+        // Map the keys to integers that ascend for either sort direction. A bound outside the supported range of dates is placed
+        // between all valid times and NULL.
         let rank = |row, (offset, sign)| {
             let bound = |time| add_interval(zone, time, offset, sign).unwrap_or(i128::from(sign) * (i128::MAX - 1));
             times.instant_ns(row).map_or(of_null, |time| forwards * bound(time))
@@ -205,7 +215,8 @@ impl PartitionEvaluator for Evaluator {
                     if frame.is_empty() {
                         return aggregate.default_value(result_type);
                     }
-                    // A bound steps back where the clocks change, and at the end of a shorter month.
+                    // Restart the accumulator if the frame skipped ahead or moved backwards. A bound can move backwards at a
+                    // daylight saving change, and at the end of a shorter month.
                     if !held.contains(&frame.start) || frame.end < held.end {
                         accumulator = begin()?;
                         held = frame.start..frame.start;

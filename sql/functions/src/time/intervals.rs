@@ -39,7 +39,7 @@ fn scale(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// Plans a product or a quotient of an interval and a number. `None` for other operands.
+/// Plans the multiplication or division of an interval by a number. Returns `None` for other operand types.
 pub(crate) fn scaled(RawBinaryExpr { op, left, right }: &RawBinaryExpr, schema: &DFSchema) -> Option<Expr> {
     let is_span = |of: &DataType| matches!(of, DataType::Interval(_) | DataType::Duration(_));
     let mut operands = [(left, left.get_type(schema).ok()?), (right, right.get_type(schema).ok()?)];
@@ -55,7 +55,7 @@ pub(crate) fn scaled(RawBinaryExpr { op, left, right }: &RawBinaryExpr, schema: 
     Some(SCALE.call(if *op == BinaryOperator::Multiply { vec![span, number, lit(1.0)] } else { vec![span, lit(1.0), number] }))
 }
 
-/// Makes `INTERVAL (text)` a cast.
+/// Rewrites `INTERVAL (text)` to `CAST(text AS INTERVAL)`.
 pub(crate) fn cast_text(expr: &mut SqlExpr) {
     if let SqlExpr::Interval(SqlInterval { value, leading_field: None, .. }) = expr
         && matches!(**value, SqlExpr::Nested(_))
@@ -65,7 +65,8 @@ pub(crate) fn cast_text(expr: &mut SqlExpr) {
     }
 }
 
-/// Makes `INTERVAL (n) DAY` a multiple of one day. As in `DuckDB`, only seconds and smaller units keep a fraction.
+/// Rewrites `INTERVAL (n) DAY` to `n * INTERVAL '1' DAY`, and likewise for other units. As in `DuckDB`, `n` is truncated to an
+/// integer unless the unit is a second or smaller.
 pub(crate) fn multiply_unit(expr: &mut SqlExpr) {
     use DateTimeField as Unit;
     let SqlExpr::Interval(SqlInterval { value, leading_field: Some(unit), last_field: None, .. }) = expr else { return };

@@ -1,4 +1,4 @@
-//! Parts of dates, and arithmetic on them.
+//! Date and time functions: extracting fields, arithmetic, series and time zones.
 
 pub(crate) mod age;
 pub(crate) mod arithmetic;

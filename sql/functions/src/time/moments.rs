@@ -1,4 +1,4 @@
-//! Dates, times and timestamps of any unit and zone, read row by row.
+//! Row-by-row access to arrays of dates, times and timestamps, in any unit and time zone.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::arguments::{Integers, cast};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Moment<'a> {
-    /// What a clock in its zone shows. A time of day is on 1970-01-01.
+    /// The local date and time in the value's zone. A value of type `TIME` has the date 1970-01-01.
     pub(crate) local: NaiveDateTime,
     pub(crate) offset_seconds: i32,
     pub(crate) zone: Option<&'a str>,
@@ -25,7 +25,7 @@ pub(crate) struct Moments {
     zone: Option<(Arc<str>, Tz)>,
 }
 
-/// The nanoseconds that 1 stands for in a date, a time or a timestamp.
+/// Returns the length in nanoseconds of the unit in which a date, time, timestamp or duration type is stored.
 pub(super) fn tick_ns(data_type: &DataType) -> Result<i64> {
     match data_type {
         DataType::Date32 => Ok(DAY_NS),
@@ -54,7 +54,7 @@ impl Moments {
         Ok(Self { ticks, tick_ns: tick_ns(array.data_type())?, zone })
     }
 
-    /// Nanoseconds since 1970 in UTC.
+    /// Returns a row's value in nanoseconds since the Unix epoch, or `None` for NULL.
     pub(crate) fn instant_ns(&self, row: usize) -> Option<i128> {
         self.ticks.get(row).map(|ticks| i128::from(ticks) * i128::from(self.tick_ns))
     }

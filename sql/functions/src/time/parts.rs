@@ -1,4 +1,5 @@
-//! `year`, `dayname`, `epoch_ms` and their kin. Nearly all are rewritten to `date_part`, which scans evaluate and prune by.
+//! Functions that extract a part of a date or time, such as `year`, `dayname` and `epoch_ms`. Nearly all are rewritten to
+//! `date_part`, which scans can evaluate and use for pruning.
 
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ const OF_TIME: &[Form] = &[Of(&[Moment], BigInt), Of(&[Time], BigInt), Of(&[Inte
 const COUNT: &[Form] = &[Of(&[Moment], BigInt), Of(&[Time], BigInt)];
 const NAME: &[Form] = &[Of(&[Moment], Text)];
 
-/// The functions whose names `date_part` and `EXTRACT` take too.
+/// The functions that return a numeric part of a date or time. `date_part` and `EXTRACT` also accept their names as fields.
 pub(crate) const NUMBERS: &[Function] = &[
     Function::new(&["year"], "date", "The year.", OF_DATE_OR_INTERVAL).rewrite(same_part),
     Function::new(&["quarter"], "date", "The quarter, from 1 to 4.", OF_DATE).rewrite(same_part),
@@ -97,7 +98,8 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     Function::new(&["epoch_ns"], "time", "Nanoseconds since 1970.", COUNT).rewrite(|call| count(1, call)),
 ];
 
-/// Passes only the day of a call's first argument. A scan can then group by days, and the kernel sees each day once.
+/// Casts a call's first argument from a timestamp to a date. A scan can then group by the date, so that the function is evaluated
+/// only once for each day.
 pub(crate) fn by_day(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     if matches!(call.types[0], DataType::Timestamp(..)) {
         call.args[0] = cast(call.take(0), DataType::Date32);
@@ -109,13 +111,14 @@ fn same_part(call: Call<'_>) -> Result<ExprSimplifyResult> {
     becomes(part(call.name, call))
 }
 
-/// `date_part` drops an interval's fraction of a second, unless it has less than two seconds.
+/// Rewrites `millisecond` or `microsecond` to `date_part`, unless the argument is an interval. `date_part` loses the fractional
+/// seconds of an interval that has two seconds or more.
 fn part_of_point(call: Call<'_>) -> Result<ExprSimplifyResult> {
     if matches!(call.types[0], DataType::Interval(_) | DataType::Duration(_)) { call.keep() } else { same_part(call) }
 }
 
 fn within_minute(arguments: &Arguments, unit_ns: i64) -> Result<ArrayRef> {
-    // Constant folding asks this before the rewrite, and leaves the call if it fails.
+    // Constant folding calls this kernel before the rewrite. After an error it keeps the call, which is then rewritten.
     if !matches!(arguments.array(0).data_type(), DataType::Interval(_) | DataType::Duration(_)) {
         return internal_err!("a part of a time was not rewritten");
     }
@@ -129,7 +132,7 @@ fn part(name: &str, mut call: Call<'_>) -> Expr {
     date_part(lit(name), if matches!(call.types[0], DataType::Duration(_)) { super::arithmetic::justified(time) } else { time })
 }
 
-/// The number of a century or a millennium, of which the first begins in the year 1.
+/// Builds an expression for the century or millennium of a date, where `years` is 100 or 1,000. Counting starts in the year 1.
 fn era(years: i32, call: Call<'_>) -> Expr {
     (part("year", call) + lit(years - 1)) / lit(years)
 }
@@ -139,13 +142,13 @@ fn named(number: Expr, first: i32, names: &[&str]) -> Expr {
     Expr::Case(Case::new(Some(Box::new(number)), branches.collect(), None))
 }
 
-/// What a date or a time is stored as.
+/// Casts a date or time to its underlying integer, as a `BIGINT`.
 pub(super) fn ticks(time: Expr, data_type: &DataType) -> Expr {
     let is_narrow = matches!(data_type, DataType::Date32 | DataType::Time32(_));
     cast(if is_narrow { cast(time, DataType::Int32) } else { time }, DataType::Int64)
 }
 
-/// The time since 1970 in a unit, rounded to the nearest.
+/// Rewrites a call to compute the time since the Unix epoch in units of `unit_ns` nanoseconds, rounded to the nearest unit.
 fn count(unit_ns: i64, mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     let tick_ns = tick_ns(&call.types[0])?;
     let ticks = ticks(call.take(0), &call.types[0]);
@@ -156,7 +159,7 @@ fn count(unit_ns: i64, mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     becomes(scaled(ticks, tick_ns / unit_ns))
 }
 
-/// A product that fails where it leaves 64 bits: it is computed as a decimal.
+/// Builds `count * factor`. The product is computed as a decimal, so that overflowing 64 bits is an error.
 pub(super) fn scaled(count: Expr, factor: i64) -> Expr {
     const WIDE: DataType = DataType::Decimal128(19, 0);
     if factor == 1 {

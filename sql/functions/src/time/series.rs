@@ -1,7 +1,8 @@
-//! `generate_series` and `range`, as lists and as rows.
+//! Implements `generate_series` and `range`, both as list functions and as table functions.
 //!
-//! Each time of a series is the one before it plus the step, as `+` computes it. In `FROM`, the dialect unnests a list, so the
-//! arguments may be any expressions. [`StreamSeries`] then avoids the list where `DataFusion`'s generator gives the same rows.
+//! Each timestamp of a series is the previous one plus the step, as `+` computes it. In `FROM`, a call is planned as the `UNNEST`
+//! of a list, so the arguments may be any expressions. [`StreamSeries`] then avoids building the list where `DataFusion`'s
+//! streaming generator gives the same rows.
 
 use std::sync::Arc;
 
@@ -109,7 +110,7 @@ fn series(arguments: &Arguments) -> Result<ArrayRef> {
     lists.finish(item, Int64Array::from)
 }
 
-/// `one` is the count that stores the default step.
+/// Builds a series of decimals for each row. `one` is the default step: the number 1 as an unscaled decimal value.
 fn decimal_series(arguments: &Arguments, one: i128) -> Result<ArrayRef> {
     let item = arguments.array(0).data_type();
     let mut lists = Lists { function: arguments.name, values: Vec::new(), lengths: Vec::new() };
@@ -124,16 +125,17 @@ fn decimal_series(arguments: &Arguments, one: i128) -> Result<ArrayRef> {
     lists.finish(item, |counts| Decimal128Array::from(counts).with_data_type(item.clone()))
 }
 
-/// Builds a list for each row, of integers or of the counts that store decimals and times.
+/// A builder of one series for each row. Decimals and times are stored as their underlying integers.
 struct Lists<T> {
     function: &'static str,
     values: Vec<T>,
-    /// `None` for a NULL list.
+    /// The length of each row's list, or `None` if the list is NULL.
     lengths: Vec<Option<usize>>,
 }
 
 impl<T: Into<i128> + TryFrom<i128>> Lists<T> {
-    /// `next` returns `None` beyond the calendar, where the series ends.
+    /// Appends the series from `start` to `stop`, or NULL if an argument is `None`. `next` computes the following value, and ends
+    /// the series by returning `None` outside the supported range of dates.
     fn push(&mut self, start: Option<T>, stop: Option<T>, next: Option<impl Fn(i128) -> Option<i128>>) -> Result<()> {
         let (Some(mut value), Some(stop), Some(next)) = (start.map(T::into), stop.map(T::into), next) else {
             self.lengths.push(None);
@@ -147,7 +149,7 @@ impl<T: Into<i128> + TryFrom<i128>> Lists<T> {
         let direction = first_step.signum();
         let last = if includes_stop(function) { stop } else { stop - direction };
         let too_long = || resources_datafusion_err!("the list of {function} is too long: give it constant bounds in FROM");
-        // Lists have 32-bit offsets. The estimate is exact unless steps differ in their length.
+        // Check that the list fits 32-bit offsets. The estimate is exact unless the steps vary in length, as months do.
         let before = self.values.len();
         let estimate = last.checked_sub(value).and_then(|span| span.checked_div(first_step)).ok_or_else(too_long)?;
         let estimate = estimate.saturating_add(1).max(0);
@@ -174,8 +176,8 @@ impl<T: Into<i128> + TryFrom<i128>> Lists<T> {
     }
 }
 
-/// Makes a constant series in `FROM` a scan of `DataFusion`'s generator, which needs no memory for its rows. It runs after
-/// types are coerced and the session's zone is applied.
+/// An analyzer rule that replaces a series with constant arguments in `FROM` by `DataFusion`'s streaming generator, which does
+/// not hold all rows in memory. It runs after type coercion, and after the session's time zone is applied.
 #[derive(Debug)]
 pub struct StreamSeries;
 
@@ -197,7 +199,7 @@ impl AnalyzerRule for StreamSeries {
     }
 }
 
-/// The series that a node unnests, if its arguments are constant and no change of the clocks can affect it.
+/// Returns the arguments of the series that `node` unnests, if they are constant and daylight saving cannot affect the series.
 fn constant_series(node: &LogicalPlan, config: &ConfigOptions) -> Option<GenSeriesArgs> {
     use ScalarValue::{Int64, IntervalMonthDayNano as Step, TimestampNanosecond as Time};
     let LogicalPlan::Unnest(unnest) = node else { return None };
@@ -206,7 +208,7 @@ fn constant_series(node: &LogicalPlan, config: &ConfigOptions) -> Option<GenSeri
     let Expr::ScalarFunction(call) = &*list.expr else { return None };
     let name = ["generate_series", "range"].into_iter().find(|name| call.name().strip_prefix('_') == Some(name))?;
     let include_end = includes_stop(name);
-    // The context has no clock, so `now()` stays in the plan.
+    // This context has no query start time, so `now()` is not folded into a constant.
     let simplifier = ExprSimplifier::new(SimplifyContext::builder().with_config_options(Arc::new(config.clone())).build());
     let constant = |argument: &Expr| simplifier.simplify(argument.clone()).ok()?.as_literal().cloned();
     let integers = |start, end, step| (step != 0).then_some(GenSeriesArgs::Int64Args { start, end, step, include_end, name });

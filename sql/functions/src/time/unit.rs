@@ -9,7 +9,7 @@ pub(super) const DAY_NS: i64 = 86_400 * SECOND_NS;
 pub(super) enum Unit {
     Months(i64),
     Days(i64),
-    /// With the name that `date_trunc` has for it.
+    /// A unit shorter than a day: its length in nanoseconds, and its name in `date_trunc`.
     Nanoseconds(i64, &'static str),
 }
 

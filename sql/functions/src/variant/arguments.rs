@@ -1,4 +1,4 @@
-//! Variants as the arguments of scalar, aggregate and window functions. A function that is not named here refuses them.
+//! Rewrites VARIANT arguments of scalar, aggregate and window functions. A function that is not listed here rejects them.
 
 use datafusion::common::{Result, not_impl_err};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
@@ -10,12 +10,13 @@ use super::calls::{as_call, extraction, is_function, json_steps, merged, normali
 use super::expressions::{Rewriter, make, refuse};
 use crate::json;
 
-/// The scalar functions that move values without a look at them. `corrected` is a stand-in.
+/// The scalar functions that accept a VARIANT unchanged, mostly because they pass values on without inspecting them. `corrected`
+/// is the internal wrapper that preserves the name of a rewritten expression.
 const MOVING: &str = "array_any_value array_append array_concat array_dims array_element array_length array_ndims array_pop_back \
     array_pop_front array_prepend array_repeat array_reverse array_slice arrow_field arrow_metadata arrow_typeof cardinality \
     corrected empty flatten get_field map map_entries map_extract map_keys map_values named_struct struct typeof _field_of_items \
     _pg_convert _pg_to_json _to_json json_array json_object";
-/// The aggregate and window functions that so treat their first argument.
+/// The aggregate and window functions that return values of their first argument without inspecting them.
 const CHOOSING: &str = "any_value arbitrary arg_max arg_max_null arg_min arg_min_null array_agg first first_value lag \
     last last_value lead list nth_value";
 const COMPARING: &str = "approx_distinct approx_count_distinct count max min";
@@ -24,13 +25,13 @@ fn is_among(name: &str, names: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
-/// Whether an aggregate function takes a variant.
+/// Returns whether the aggregate function `name` accepts a VARIANT argument.
 pub(super) fn takes_variants(name: &str) -> bool {
     is_among(name, CHOOSING) || is_among(name, COMPARING)
 }
 
 impl Rewriter<'_> {
-    /// Returns what replaces the call, if anything does.
+    /// Rewrites the VARIANT arguments of a scalar function call in place. Returns `Some` if the whole call must be replaced.
     pub(super) fn scalar_call(&self, ScalarFunction { func, args }: &mut ScalarFunction) -> Result<Option<Expr>> {
         let name = func.name();
         match (name, &mut args[..]) {
@@ -57,7 +58,8 @@ impl Rewriter<'_> {
             ("coalesce" | "nvl" | "make_array", values) | ("if", [_, values @ ..]) => {
                 return self.unify(values.iter_mut()).map(|()| None);
             }
-            // The `PostgreSQL` port casts by way of JSON what it takes for a struct, as it does a variant that has lost its mark.
+            // The PostgreSQL dialect casts structs through JSON, and mistakes a variant that has lost its metadata for a struct.
+            // Replace that conversion with a cast of the variant.
             ("_pg_convert", [value, wanted, ..]) if self.is_variant(value) => {
                 let cast = Cast::new_from_field(Box::new(std::mem::take(value)), wanted.to_field(self.schema)?.1);
                 return self.rewrite(Expr::Cast(cast)).map(Some);

@@ -1,4 +1,4 @@
-//! The functions of variants. Each is an [`Extraction`] that its constant arguments state.
+//! The SQL functions for VARIANT values. Each performs an [`Extraction`] that is defined by its constant arguments.
 
 use std::sync::{Arc, LazyLock};
 
@@ -26,7 +26,7 @@ use crate::type_names::type_name;
 
 const TYPE_OF: &str = "variant_typeof";
 
-/// Each has a name, its parameters and a description.
+/// The name, the parameters and the description of each VARIANT function.
 const DESCRIPTIONS: [[&str; 3]; 6] = [
     [EXTRACT_FUNCTION, "variant, 'extraction'", "A part of a variant, as a type."],
     ["variant_extract", "variant, 'key' or position", "A member of an object, or an item of an array, which begins at 1."],
@@ -47,7 +47,7 @@ pub(crate) fn is_function(name: &str) -> bool {
     DESCRIPTIONS.iter().any(|[known, ..]| *known == name)
 }
 
-/// Whether an expression calls one of the functions, or makes a `jsonb`, which is compared by a key as a variant is.
+/// Returns whether an expression calls a VARIANT function or produces `jsonb`. Both types must be compared by a sort key.
 pub(super) fn has_call(expr: &Expr) -> Result<bool> {
     expr.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_function(call.name()) || call.name() == "_jsonb")))
 }
@@ -57,30 +57,30 @@ pub(super) fn extraction(steps: Vec<Step>, target: Target) -> Result<Extraction>
         .ok_or_else(|| plan_datafusion_err!("a path or a type of a VARIANT is too long").because(Cause::StatementLimit))
 }
 
-/// A call of [`EXTRACT_FUNCTION`].
+/// Builds a call of [`EXTRACT_FUNCTION`] that extracts `part` from `variant`.
 pub(super) fn call(variant: Expr, part: &Extraction) -> Expr {
     Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(&FUNCTIONS[0]), vec![variant, lit(part.to_string())]))
 }
 
-/// The variant and the extraction of a call of [`EXTRACT_FUNCTION`].
+/// Returns the variant and the extraction if `expr` is a call of [`EXTRACT_FUNCTION`].
 pub(super) fn as_call(expr: &Expr) -> Option<(&Expr, Extraction)> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
     let [variant, text] = &args[..] else { return None };
     Some((variant, Extraction::parse(text.as_literal().filter(|_| func.name() == EXTRACT_FUNCTION)?.try_as_str()??)?))
 }
 
-/// One call that does what `inner` does, and then `part`; `None` if there is none.
+/// Merges the extraction call `inner` and a following extraction `part` into one call. Returns `None` if they cannot be merged.
 pub(super) fn merged(inner: &Expr, part: &Extraction) -> Option<Expr> {
     let (variant, first) = as_call(inner)?;
     Some(call(variant.clone(), &first.then(part)?))
 }
 
-/// Like [`call`], merged with the call that makes the variant.
+/// Builds an extraction like [`call`]. If `variant` is itself an extraction, the two are merged where possible.
 pub(super) fn merged_call(variant: Expr, part: &Extraction) -> Expr {
     merged(&variant, part).unwrap_or_else(|| call(variant, part))
 }
 
-/// A key, or a position that counts from 1.
+/// Converts a constant subscript to a path step: an object key, or a 1-based array position.
 pub(super) fn subscript(constant: Option<&ScalarValue>) -> Result<Step> {
     let position = constant.filter(|value| value.data_type().is_integer()).and_then(|value| value.cast_to(&DataType::Int64).ok());
     match (constant.and_then(|key| key.try_as_str()?), position) {
@@ -91,7 +91,8 @@ pub(super) fn subscript(constant: Option<&ScalarValue>) -> Result<Step> {
     }
 }
 
-/// The steps of a constant JSON path, whose positions count from 0. `None` for a pointer, in which a step may be either kind.
+/// Converts a constant JSON path, whose indexes are 0-based, to the steps of a variant path. Returns `None` for a JSON pointer,
+/// in which a step could be either a key or an index.
 pub(super) fn json_steps(path: &ScalarValue) -> Option<Vec<Step>> {
     if path.try_as_str().flatten().is_some_and(|text| text.starts_with('/')) {
         return None;
@@ -103,18 +104,20 @@ pub(super) fn json_steps(path: &ScalarValue) -> Option<Vec<Step>> {
     json::path::steps(path).ok()?.into_iter().map(step).collect()
 }
 
-/// What a call of one of the functions is in terms of [`EXTRACT_FUNCTION`]. `in_zone` applies the session's time zone to a cast.
+/// Rewrites a call of the VARIANT function `name` to a call of [`EXTRACT_FUNCTION`]. `in_zone` applies the session's time zone to
+/// a cast.
 pub(super) fn normalized(name: &str, mut args: Vec<Expr>, in_zone: impl Fn(Target) -> Target) -> Result<Expr> {
     let mut part = stated(name, &args.iter().skip(1).map(Expr::as_literal).collect::<Vec<_>>())?;
     if name != EXTRACT_FUNCTION {
         part = extraction(part.steps().to_vec(), in_zone(part.target().clone()))?;
     }
     let result = merged_call(args.swap_remove(0), &part);
-    // The extraction is NULL for NULL, as all are, so that it can move below an outer join.
+    // Every extraction returns NULL for NULL, so that it can be pushed below an outer join. `variant_typeof` therefore handles
+    // NULL outside the extraction.
     Ok(if name == TYPE_OF { coalesce(vec![result, lit("VARIANT_NULL")]) } else { result })
 }
 
-/// The extraction that a function's arguments after the variant state.
+/// Returns the extraction that the VARIANT function `name` performs. `constants` are the arguments that follow the variant.
 fn stated(name: &str, constants: &[Option<&ScalarValue>]) -> Result<Extraction> {
     let text = |at: usize| constants.get(at).copied().flatten().and_then(|value| value.try_as_str()?);
     let stated = match (name, constants) {
@@ -139,7 +142,7 @@ fn stated(name: &str, constants: &[Option<&ScalarValue>]) -> Result<Extraction> 
     })
 }
 
-/// Values in a type that a variant is shredded as. They stand for variants where they meet one.
+/// Casts ordinary values to a type that a shredded variant can have, so that they can be compared or combined with variants.
 fn as_shredded(values: ArrayRef) -> Result<ArrayRef> {
     use DataType as T;
     let to = match plain(values.data_type()) {
@@ -154,7 +157,7 @@ fn as_shredded(values: ArrayRef) -> Result<ArrayRef> {
     if to == *values.data_type() { Ok(values) } else { cast(&values, &to) }
 }
 
-/// Variants, or values that are not nested, as JSON in an array of type `Utf8`.
+/// Encodes variants or non-nested values as JSON, and returns a `Utf8` array.
 pub(crate) fn scalars_as_json(values: &ArrayRef) -> Result<ArrayRef> {
     if matches!(values.data_type(), DataType::Interval(_) | DataType::Duration(_)) {
         return plan_err!("an interval cannot be written as JSON: cast it to text").because(Cause::CannotCast);
@@ -177,7 +180,7 @@ impl ScalarUDFImpl for VariantFunction {
         self.name
     }
 
-    /// An extraction is named as it is written: `v.a[1]`.
+    /// Returns the name of the result column. An extraction is named by its path syntax, such as `v.a[1]`.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let names: Vec<String> = args.iter().map(|arg| arg.schema_name().to_string()).collect();
         Ok(match args.get(1).and_then(|text| text.as_literal()?.try_as_str()?) {
@@ -199,7 +202,8 @@ impl ScalarUDFImpl for VariantFunction {
             return plan_err!("{} takes a VARIANT", self.name).because(Cause::UnknownFunction);
         };
         let given = variant.data_type();
-        // A plain value is taken for a variant only where it meets one. So a text with JSON in it is not misread as a string.
+        // Only the planner's internal calls and `to_json` accept an ordinary value as a variant. Otherwise, text that contains
+        // JSON would silently be treated as a variant string.
         if !(has_variant_layout(given)
             || given.is_null()
             || self.name == "to_json"
@@ -221,7 +225,7 @@ impl ScalarUDFImpl for VariantFunction {
         self.name == EXTRACT_FUNCTION
     }
 
-    /// Calls meet when the optimizer merges a subquery or a view with its reader.
+    /// Merges nested extractions, which arise when the optimizer inlines a subquery or a view.
     fn simplify(&self, args: Vec<Expr>, _: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let part = stated(self.name, &args.iter().skip(1).map(Expr::as_literal).collect::<Vec<_>>())?;
         let merged = args.first().filter(|_| self.name == EXTRACT_FUNCTION).and_then(|inner| merged(inner, &part));

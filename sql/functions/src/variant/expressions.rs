@@ -24,7 +24,8 @@ pub(super) fn refuse<T>(what: impl Display) -> Result<T> {
     plan_err!("{what} does not take a VARIANT: cast its value first, as in v.price::DOUBLE").because(Cause::UnknownFunction)
 }
 
-/// A number with a fraction is a decimal to `DuckDB`, which compares it so with a variant. The planner has made it a double.
+/// Converts a floating-point literal to a decimal, if it fits. `DuckDB` compares a literal such as `1.5` with a variant as a
+/// decimal, but the planner has parsed it as a double.
 pub(super) fn exact_number(expr: Expr) -> Expr {
     let Expr::Literal(ScalarValue::Float64(Some(number)), _) = expr else { return expr };
     let text = number.to_string();
@@ -33,7 +34,7 @@ pub(super) fn exact_number(expr: Expr) -> Expr {
     digits.map_or(expr, |digits| lit(ScalarValue::Decimal128(Some(digits), text.len() as u8, scale as i8)))
 }
 
-/// Rewrites the uses of variants in a filter over one table, in UTC.
+/// Rewrites the uses of variants in a filter over one table. Casts use the time zone UTC.
 pub fn rewrite_variants(filter: Expr, table: &DFSchema) -> Result<Expr> {
     let mut types = VariantTypes::default();
     types.add(table.fields());
@@ -46,11 +47,11 @@ pub fn rewrite_variants(filter: Expr, table: &DFSchema) -> Result<Expr> {
 pub(super) struct Rewriter<'a> {
     pub(super) schema: &'a DFSchema,
     pub(super) types: &'a VariantTypes,
-    /// The session's time zone, unless that is UTC.
+    /// The session's time zone, or `None` for UTC.
     pub(super) zone: Option<&'a str>,
 }
 
-/// Replaces a value by what `target` makes of it as a variant.
+/// Wraps `expr` in an extraction that treats the whole value as a variant, and converts it to `target`.
 pub(super) fn make(expr: &mut Expr, target: Target) -> Result<()> {
     *expr = merged_call(std::mem::take(expr).unalias(), &extraction(Vec::new(), target)?);
     Ok(())
@@ -64,12 +65,12 @@ impl Rewriter<'_> {
             Ok(Transformed::yes(expr))
         });
         let expr = rewritten?.data;
-        // A lambda's variables have the types of a list's items, which may have changed.
+        // Resolve lambda variables again, because the rewrite may have changed the type of the list items that they refer to.
         let has_lambda = expr.exists_dyn(|expr| Ok(matches!(expr, Expr::Lambda(_))))?;
         Ok(if has_lambda { expr.resolve_lambda_variables(self.schema)?.data } else { expr })
     }
 
-    /// The field of an expression that is nested.
+    /// Returns the field of `expr` if its type is nested, such as a struct or a list.
     fn field(&self, expr: &Expr) -> Option<FieldRef> {
         let may_be = !matches!(expr, Expr::BinaryExpr(binary) if binary.op != Operator::StringConcat);
         (may_be && expr.get_type(self.schema).ok()?.is_nested()).then(|| Some(expr.to_field(self.schema).ok()?.1))?
@@ -88,13 +89,13 @@ impl Rewriter<'_> {
         may_be && expr.to_field(self.schema).is_ok_and(|(_, field)| Mark::of(&field) == Some(Mark::Jsonb))
     }
 
-    /// Whether equal values of an expression may differ in their bytes.
+    /// Returns whether `expr` must be compared by a sort key, because equal values may have different bytes.
     pub(super) fn needs_key(&self, expr: &Expr) -> bool {
         self.holds_variant(expr) || self.is_jsonb(expr)
     }
 
     fn restore_marks(&self, expr: &mut Expr) -> Result<()> {
-        // The node above an aggregate or a window restores the marks of their results.
+        // Aggregate and window calls are skipped. The parent plan node restores the VARIANT metadata of their results.
         let is_value = matches!(
             expr,
             Expr::Column(_) | Expr::ScalarFunction(_) | Expr::HigherOrderFunction(_) | Expr::Case(_) | Expr::ScalarSubquery(_)
@@ -109,12 +110,13 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// Makes a key of a value by which rows are sorted, grouped or told apart.
+    /// Replaces a variant or `jsonb` expression by its sort key, for use in sorting, grouping or `DISTINCT`.
     pub(super) fn key(&self, expr: &mut Expr) -> Result<()> {
         self.compare(&mut [expr])
     }
 
-    /// If a variant is among the operands of a comparison, all compare as variants. A path keeps its values beside constants.
+    /// Replaces all operands of a comparison by sort keys, if any operand is a variant or `jsonb`. Where possible, a variant path
+    /// that is compared only with constants uses its typed values instead, so that statistics can prune.
     pub(super) fn compare(&self, operands: &mut [&mut Expr]) -> Result<()> {
         let is_text = |operand: &Expr| operand.get_type(self.schema).is_ok_and(|of| plain(&of).is_string() || of.is_null());
         if operands.iter().any(|operand| self.is_jsonb(operand)) && operands.iter().all(|operand| is_text(operand)) {
@@ -153,7 +155,7 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// If a variant is among the values that one expression chooses from, all become variants of one type.
+    /// Converts all `values`, such as the branches of a `CASE`, to the same VARIANT type if any of them is a variant.
     pub(super) fn unify<'e>(&self, values: impl Iterator<Item = &'e mut Expr>) -> Result<()> {
         let mut values: Vec<_> = values.collect();
         if values.iter().any(|value| self.is_variant(value)) {
@@ -178,19 +180,20 @@ impl Rewriter<'_> {
         if self.is_variant(expr) { make(expr, self.in_zone(Target::cast(CastType::Flat(to)))) } else { Ok(()) }
     }
 
-    /// Rewrites an expression whose operands are rewritten already.
+    /// Rewrites the use of variants in one expression node. Its operands must have been rewritten already.
     fn rewrite_one(&self, expr: &mut Expr) -> Result<()> {
         use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
         let is_try = matches!(expr, Expr::TryCast(_));
         match expr {
             Expr::Alias(_) | Expr::HigherOrderFunction(_) | Expr::Lambda(_) | Expr::Unnest(_) => return Ok(()),
-            // Coercion casts between the types of variants, and a plan may be analysed twice.
+            // Keep a cast from one VARIANT type to another. Type coercion adds such casts, and a plan may be analysed twice.
             Expr::Cast(Cast { field, .. }) if holds_variant(&self.types.restored(field)) => return Ok(()),
             Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) if self.is_variant(value) => {
                 let Some(to) = CastType::of(field) else {
                     return plan_err!("a VARIANT cannot be cast to {}", type_name(field.data_type())).because(Cause::CannotCast);
                 };
-                // The cast stays to give the result its label or its mark. All types of text are alike.
+                // Keep the outer cast only if it must set the result's time zone or extension type. All string types count as
+                // equal.
                 let result = to.field("");
                 let is_alike = result.data_type() == field.data_type() || field.data_type().is_string();
                 let is_done = is_alike && result.extension_type_name() == field.extension_type_name();

@@ -1,4 +1,5 @@
-//! A variant is a struct whose field has a mark. Most of `DataFusion`'s functions keep only the type of what they pass on.
+//! Restores the field metadata that marks a struct as a VARIANT. Most of `DataFusion`'s functions preserve the data type of a
+//! value, but drop this *mark*.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -7,11 +8,11 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use flightcache_piece::{children, map_children};
 use flightcache_variant::{as_variant, has_variant_layout, is_variant, unshredded_type};
 
-/// The types of a statement's variants. By these a variant is known after a function has dropped its mark.
+/// The Arrow types of the variants in a statement. They identify a variant after a function has dropped its field metadata.
 #[derive(Default)]
 pub(super) struct VariantTypes {
     marked: HashSet<DataType>,
-    /// The types of the tables' structs that are no variants.
+    /// The types of ordinary structs in the statement's tables that have the same layout as a variant.
     plain: HashSet<DataType>,
 }
 
@@ -32,7 +33,7 @@ impl VariantTypes {
         !self.marked.is_empty()
     }
 
-    /// The field with the marks that it has lost.
+    /// Returns `field` with the VARIANT metadata restored on it and on its nested fields.
     pub(super) fn restored(&self, field: &FieldRef) -> FieldRef {
         let data_type = field.data_type();
         if is_variant(field) || !data_type.is_nested() {

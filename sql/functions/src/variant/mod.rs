@@ -1,13 +1,14 @@
-//! VARIANT in SQL. Each use of a variant becomes one call `_variant(variant, 'extraction')`, which a scan takes as a path.
+//! SQL support for VARIANT. Each use of a variant becomes one call of `_variant(variant, 'extraction')`, which can be pushed down
+//! into a scan as a path.
 //!
 //! ```text
 //!  v.a.b::BIGINT > 5 --planner.rs--> CAST(_variant(_variant(v, '.a'), '.b') AS BIGINT) > 5
 //!                    --plans.rs, expressions.rs--> _variant(v, '.a.b::BIGINT') > 5
 //! ```
 //!
-//! The planner keeps the calls apart, so that `v.a.b` is still a function of the group `v.a`. `calls.rs` has the functions
-//! themselves. To `DataFusion` a variant is a struct, whose bytes it would compare. So each use is rewritten, known to be
-//! harmless, or refused.
+//! The planner emits one call for each step, so that `v.a.b` is valid after `GROUP BY v.a`. `calls.rs` defines the functions.
+//! `DataFusion` sees a variant as a struct, and would compare its bytes. Each use is therefore rewritten, known to be safe, or
+//! rejected.
 
 mod arguments;
 mod calls;

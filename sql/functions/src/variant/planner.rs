@@ -1,7 +1,7 @@
-//! What has to be settled while SQL is planned, since the planner asks for its type: paths, and the operands of operators.
+//! Plans VARIANT paths and operators. These cannot wait for the analyzer, because the SQL planner needs their types.
 //!
-//! Most functions drop the mark of a variant, which `plans.rs` restores later. So here a struct that is laid out as a variant is
-//! taken for one wherever a struct would be an error.
+//! Most functions drop the metadata that marks a variant, and `plans.rs` restores it only later. This module therefore treats a
+//! struct with a variant's layout as a variant wherever a struct would be an error.
 
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, TableReference, plan_err};
@@ -16,22 +16,24 @@ use super::arguments::takes_variants;
 use super::calls::{as_call, call, extraction, subscript};
 use super::expressions::{exact_number, refuse};
 
-/// An operator that marks its left operand as cast to JSON. The cast itself is one to text, whose result differs for a variant.
+/// An internal operator that records that its left operand is being cast to JSON. That cast is planned as a cast to text, which
+/// alone would give a different result for a variant.
 pub(crate) const AS_JSON: &str = "<json>";
 
-/// No variant that can be read nests deeper, and the time to plan a path grows with the cube of its steps.
+/// Maximum number of steps in a VARIANT path. No readable variant is nested more deeply, and planning time is cubic in the number
+/// of steps.
 const MAX_STEPS: usize = 128;
 
 #[derive(Debug)]
 pub struct VariantPlanner;
 
-/// The field of an expression that is a struct. It is cheap for the long chains of operators that other expressions may be.
+/// Returns the field of `expr` if it is a struct. It skips operators without computing their type, which is slow for long chains.
 fn struct_field(expr: &Expr, schema: &DFSchema) -> Option<FieldRef> {
     let may_be = !matches!(expr, Expr::BinaryExpr(_) | Expr::Literal(..) | Expr::Cast(_) | Expr::TryCast(_));
     (may_be && matches!(expr.get_type(schema), Ok(DataType::Struct(_)))).then(|| Some(expr.to_field(schema).ok()?.1))?
 }
 
-/// Whether a name after a field is the key of a variant.
+/// Returns whether `field.name` looks up a key in a variant, rather than a member of an ordinary struct.
 fn has_key(field: &Field, name: Option<&str>) -> bool {
     let is_own = matches!((field.data_type(), name), (DataType::Struct(fields), Some(name)) if fields.find(name).is_some());
     is_variant(field) || has_variant_layout(field.data_type()) && !is_own
@@ -91,7 +93,7 @@ impl ExprPlanner for VariantPlanner {
         if has_key(&field, name) {
             return part(access.expr, subscript(constant)?).map(PlannerResult::Planned);
         }
-        // A name after a subscript arrives as it was written. It finds a struct's field in any letter case, as other names do.
+        // A name after a subscript has not been normalised. Match it to a struct field case-insensitively, like other names.
         if let (DataType::Struct(fields), Some(name)) = (field.data_type(), name.map(str::to_lowercase))
             && let [only] = fields.iter().filter(|field| field.name().to_lowercase() == name).collect::<Vec<_>>()[..]
         {
@@ -133,7 +135,8 @@ impl ExprPlanner for VariantPlanner {
         Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
     }
 
-    /// `DataFusion`'s own error would show the struct.
+    /// Rejects a VARIANT path as the argument of an aggregate that does not support it. `DataFusion`'s own error would show the
+    /// variant's internal struct.
     fn plan_aggregate(&self, aggregate: RawAggregateExpr) -> Result<PlannerResult<RawAggregateExpr>> {
         let is_path = |arg| as_call(arg).is_some_and(|(_, part)| *part.target() == Target::VARIANT);
         if aggregate.args.iter().any(is_path) && !takes_variants(aggregate.func.name()) {

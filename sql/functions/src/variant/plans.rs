@@ -1,4 +1,4 @@
-//! The analyzer rule that rewrites a statement's variants, from its tables upwards. It also gives each `jsonb` its sort key.
+//! The analyzer rule that rewrites the uses of variants in a plan, bottom-up. It also makes `jsonb` values compare by sort keys.
 
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ fn rewrite(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
         }
         P::Join(join) => {
             join.on.iter_mut().try_for_each(|(left, right)| rewriter.compare(&mut [left, right]))?;
-            // `USING` takes only columns.
+            // `USING` supports only plain columns as join keys, so switch to `ON`.
             if join.on.iter().any(|(left, _)| matches!(left, Expr::ScalarFunction(_))) {
                 join.join_constraint = JoinConstraint::On;
             }
@@ -114,7 +114,7 @@ fn with_expressions(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<Logica
     Ok(rewritten?.data)
 }
 
-/// Marks the items of a list of `jsonb` again, after they are unnested.
+/// Restores the `jsonb` metadata on the columns that result from unnesting a list of `jsonb`.
 fn with_jsonb_items(unnest: Unnest) -> Result<LogicalPlan> {
     let holds_jsonb = |at: &usize| match unnest.input.schema().field(*at).data_type() {
         DataType::List(item) => Mark::of(item) == Some(Mark::Jsonb) && unnest.list_type_columns.iter().any(|list| list.0 == *at),
@@ -136,7 +136,8 @@ fn columns(schema: &DFSchema) -> Vec<Expr> {
     schema.columns().into_iter().map(Expr::Column).collect()
 }
 
-/// Groups by the variants' sort keys, since equal values may have different bytes. The first variant of a group stands for it.
+/// Rewrites an aggregate to group by the sort keys of variants, because equal variants may have different bytes. Each group
+/// returns its first variant.
 fn grouped_by_keys(aggregate: &Aggregate, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
     let mut keys = aggregate.group_expr.clone();
     let mut calls = aggregate.aggr_expr.clone();
@@ -153,7 +154,8 @@ fn grouped_by_keys(aggregate: &Aggregate, rewriter: &Rewriter<'_>) -> Result<Log
     Projection::try_new(columns(&aggregate.schema), Arc::new(LogicalPlan::Aggregate(grouped))).map(LogicalPlan::Projection)
 }
 
-/// Unshreds a column of a union that is a variant in any input, unless all inputs shred it alike.
+/// Converts a column of a union to an unshredded variant if it is a variant in any input, unless all inputs have the same
+/// shredded type.
 fn unify(union: Union, types: &VariantTypes) -> Result<LogicalPlan> {
     let differs = |at: usize| {
         let fields: Vec<_> = union.inputs.iter().map(|input| &input.schema().fields()[at]).collect();
@@ -184,9 +186,10 @@ fn unify(union: Union, types: &VariantTypes) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Union(Union { inputs, schema: Arc::new(schema) }))
 }
 
-/// The rows of a `DESCRIBE` that has variants. `DataFusion` would show how they are stored.
+/// Builds the result of `DESCRIBE` for a table with variants, or returns `None` if it has none. `DataFusion` would show the
+/// storage struct instead of `VARIANT`.
 fn described(table: &DescribeTable) -> Option<LogicalPlan> {
-    /// No column has this type, so its text can be replaced.
+    /// A type that no real column has, so that its printed name can safely be replaced by `VARIANT`.
     const PLACEHOLDER: DataType = DataType::FixedSizeBinary(-1);
     fn shown(field: &Field) -> Field {
         if is_variant(field) {

@@ -1,4 +1,4 @@
-//! Casts between instants and local times, dates or text, in a given zone.
+//! Casts that depend on a time zone: between instants (timestamps with a zone) and local times, dates or text.
 
 use std::sync::{Arc, LazyLock};
 
@@ -34,7 +34,8 @@ pub(crate) static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     Arc::new(CastInZone { signature: Signature::any(4, Volatility::Immutable), documentation }.into())
 });
 
-/// The type is given as text: literals that differ only in their zone count as equal, and the optimizer would merge their calls.
+/// Builds a call of `cast_in_zone`. The target type is passed as a string rather than as a typed literal, because literals that
+/// differ only in their zone compare as equal, and the optimizer would merge the calls.
 pub(super) fn call(value: Expr, to: &DataType, zone: &str, is_try: bool) -> Expr {
     FUNCTION.call(vec![value, lit(to.to_string()), lit(zone), lit(is_try)])
 }
@@ -48,7 +49,7 @@ pub(super) fn is_instant(data_type: &DataType) -> bool {
     matches!(plain(data_type), DataType::Timestamp(_, Some(_)))
 }
 
-/// Whether a type is a date, or a timestamp without a zone.
+/// Returns whether a type is a date, or a timestamp without a time zone.
 pub(super) fn is_local(data_type: &DataType) -> bool {
     matches!(plain(data_type), DataType::Timestamp(_, None) | DataType::Date32 | DataType::Date64)
 }
@@ -59,17 +60,17 @@ pub(super) fn depends_on_zone(from: &DataType, to: &DataType) -> bool {
         || (is_instant(to) && shows_local_time(from))
 }
 
-/// Casts values as a session in a zone does. `None` if no zone matters between the two types.
+/// Casts `values` using the time zone `zone`. Returns `None` if a cast between the two types does not depend on a time zone.
 pub fn cast_in_zone(values: &ArrayRef, to: &DataType, zone: &str) -> Result<Option<ArrayRef>> {
     depends_on_zone(values.data_type(), to).then(|| convert(values, to, zone, false)).transpose()
 }
 
-/// With `is_try`, a value that cannot be converted becomes NULL.
+/// Casts `values` using the time zone `zone_name`. If `is_try` is set, a value that cannot be converted becomes NULL.
 pub(super) fn convert(values: &ArrayRef, to: &DataType, zone_name: &str, is_try: bool) -> Result<ArrayRef> {
     let zone = parse_zone(zone_name)?;
     let from = plain(values.data_type());
     let rows = 0..values.len();
-    // The type in which the result is counted. Arrow casts from there.
+    // The result is first computed in this timestamp type, and Arrow then casts it to the target type.
     let counted = match (plain(to), from) {
         (to @ DataType::Timestamp(..), _) => to.clone(),
         (_, DataType::Timestamp(unit, _)) => DataType::Timestamp(*unit, None),
@@ -106,7 +107,7 @@ pub(super) fn convert(values: &ArrayRef, to: &DataType, zone_name: &str, is_try:
     cast(&cast(&counts?, &counted)?, to)
 }
 
-/// The local time in a text, and the offset or zone that follows it.
+/// Parses a timestamp into its local time and, if the text has one, its offset or time zone.
 pub(super) fn parse(text: &str) -> Option<(NaiveDateTime, Option<Tz>)> {
     const DATE_BYTES: usize = "2031-04-05".len();
     let text = text.trim();
@@ -124,7 +125,7 @@ pub(super) fn parse(text: &str) -> Option<(NaiveDateTime, Option<Tz>)> {
     }
 }
 
-/// An instant as `PostgreSQL` writes it: `2031-04-05 12:00:00.5+05:45`.
+/// Formats a timestamp with its offset as `PostgreSQL` does: `2031-04-05 12:00:00.5+05:45`.
 fn text(moment: Moment<'_>) -> String {
     let fraction = format!(".{:09}", moment.local.nanosecond());
     let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
@@ -145,7 +146,7 @@ impl ScalarUDFImpl for CastInZone {
         NAME
     }
 
-    /// Like a cast, it has the name of its operand.
+    /// Names the result column after the operand, as an ordinary cast does.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         Ok(args.first().map(|value| value.schema_name().to_string()).unwrap_or_default())
     }
@@ -181,14 +182,14 @@ impl ScalarUDFImpl for CastInZone {
         })
     }
 
-    /// Turns a comparison with a constant into a range of the operand, by which scans prune.
+    /// Converts a comparison of this cast with a constant into a range of the cast's operand, which scans can use for pruning.
     fn preimage(&self, args: &[Expr], constant: &Expr, context: &SimplifyContext) -> Result<PreimageResult> {
         let ([value, to, Expr::Literal(ScalarValue::Utf8(Some(zone)), _), _], Some(constant)) = (args, constant.as_literal())
         else {
             return Ok(PreimageResult::None);
         };
         let from = context.get_data_type(value)?;
-        // The simplifier would drop a cast of the operand, and round the ends of the range.
+        // Skip an operand that is itself a cast: the simplifier would remove that cast, and round the ends of the range.
         let is_comparable = named_type(to.as_literal())? == constant.data_type() && !matches!(value, Expr::Cast(_));
         Ok(match range(&from, constant, parse_zone(zone)?).filter(|_| is_comparable) {
             Some(range) => PreimageResult::Range { expr: value.clone(), interval: Box::new(range) },
@@ -197,7 +198,8 @@ impl ScalarUDFImpl for CastInZone {
     }
 }
 
-/// The first value of a type that is cast to `result` or more, and the first that is cast to more. `None` near a change of the offset.
+/// Returns the half-open range of values of type `from` that a cast in `zone` maps to `result`. Returns `None` near a change of
+/// the zone's UTC offset.
 fn range(from: &DataType, result: &ScalarValue, zone: Tz) -> Option<Interval> {
     let to = result.data_type();
     if !(is_instant(from) && is_local(&to) || is_local(from) && is_instant(&to)) {
@@ -215,7 +217,8 @@ fn range(from: &DataType, result: &ScalarValue, zone: Tz) -> Option<Interval> {
     Interval::try_new(bound(start_ns)?, bound(start_ns + i128::from(tick_ns(&to).ok()?))?).ok()
 }
 
-/// The unit in which a value becomes an instant without losing a digit. Microseconds reach beyond 2262.
+/// Returns the time unit for casting `from` to a timestamp with a zone without losing precision. Microseconds are preferred,
+/// because nanosecond timestamps end in the year 2262.
 pub(super) fn unit_for(from: &DataType) -> TimeUnit {
     match plain(from) {
         DataType::Timestamp(unit, _) => TimeUnit::Microsecond.max(*unit),

@@ -1,4 +1,5 @@
-//! The offsets of a zone, and the functions that depend on them. Operators, series and frames all use [`add_interval`].
+//! The UTC offsets of time zones, and the functions that depend on them. Operators, series and window frames all add intervals
+//! with [`add_interval`].
 
 use arrow::array::timezone::Tz;
 use arrow::array::{ArrayRef, AsArray as _, Int64Array};
@@ -20,7 +21,7 @@ use crate::function::{Call, Function, becomes};
 const DAY: TimeDelta = TimeDelta::days(1);
 const OFFSET: Form = Of(&[Timestamp], Gives::BigInt);
 
-/// `date_part` and `EXTRACT` take their names too.
+/// The functions that return a timestamp's UTC offset. `date_part` and `EXTRACT` also accept their names as fields.
 pub(crate) const PARTS: &[Function] = &[
     Function::new(
         &["timezone"],
@@ -42,7 +43,7 @@ pub(crate) const ADD: Function = Function::new(
 )
 .kernel(add);
 
-/// Whether a zone's offset never changes.
+/// Returns whether `zone` is UTC or a numeric offset, and so never changes its offset.
 pub(crate) fn is_fixed(zone: &str) -> bool {
     zone == "UTC" || zone.starts_with(['+', '-'])
 }
@@ -51,8 +52,8 @@ pub(super) fn offset_at(zone: Tz, utc: NaiveDateTime) -> TimeDelta {
     TimeDelta::seconds(zone.offset_from_utc_datetime(&utc).fix().local_minus_utc().into())
 }
 
-/// The instant of a local time. A skipped time has the offset before the change. A repeated one has the offset after it, unless the other
-/// is `preferred`.
+/// Converts a local time in `zone` to UTC. A time that a daylight saving change skips uses the offset before the change. A time
+/// that occurs twice uses the offset after the change, unless `preferred` is the earlier offset.
 pub(super) fn to_utc(zone: Tz, local: NaiveDateTime, preferred: Option<TimeDelta>) -> Option<NaiveDateTime> {
     let offset =
         match zone.offset_from_local_datetime(&local).map(|offset| TimeDelta::seconds(offset.fix().local_minus_utc().into())) {
@@ -63,7 +64,8 @@ pub(super) fn to_utc(zone: Tz, local: NaiveDateTime, preferred: Option<TimeDelta
     local.checked_sub_signed(offset)
 }
 
-/// Whether an instant is so far from any change of the offset that instants and local times around it have the same order.
+/// Returns whether `utc` is far enough from any change of the zone's offset that the conversion to local time preserves order
+/// around it.
 pub(super) fn is_steady(zone: Tz, utc: NaiveDateTime) -> bool {
     let change = |within| {
         Some((offset_at(zone, utc.checked_add_signed(within)?) - offset_at(zone, utc.checked_sub_signed(within)?)).abs())
@@ -81,7 +83,7 @@ pub(super) fn from_nanoseconds(time_ns: i128) -> Option<NaiveDateTime> {
     Some(DateTime::from_timestamp(seconds, time_ns.rem_euclid(SECOND_NS.into()) as u32)?.naive_utc())
 }
 
-/// A time in units of `tick_ns`, rounded down.
+/// Returns the time since the Unix epoch in units of `tick_ns` nanoseconds, rounded down. Returns `None` on overflow.
 pub(super) fn ticks(time: NaiveDateTime, tick_ns: i64) -> Option<i64> {
     nanoseconds(time).div_euclid(tick_ns.into()).try_into().ok()
 }
@@ -101,7 +103,7 @@ fn at_zone(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
 
 fn offset_part(arguments: &Arguments) -> Result<ArrayRef> {
     if arguments.count() > 1 {
-        // Constant folding then leaves the call to its rewrite.
+        // After this error, constant folding keeps the call, which `at_zone` then rewrites.
         return plan_err!("a time zone must be a constant, such as 'UTC'");
     }
     let times = Moments::new(arguments.array(0))?;
@@ -128,20 +130,21 @@ fn add(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// The zone in a type, if it has one.
+/// Returns the time zone of a timestamp type, or `None` if the type has no zone.
 pub(crate) fn zone_of(data_type: &DataType) -> Result<Option<Tz>> {
     if let DataType::Timestamp(_, Some(zone)) = data_type { parse_zone(zone).map(Some) } else { Ok(None) }
 }
 
-/// Whether an interval has days or months, whose length depends on the calendar.
+/// Returns whether an interval has days or months, whose length depends on the calendar.
 pub(crate) fn has_days(interval: IntervalMonthDayNano) -> bool {
     interval.months != 0 || interval.days != 0
 }
 
-/// Adds an interval with a `sign` of 1 or -1 to nanoseconds since 1970. `None` beyond the calendar.
+/// Adds `interval`, multiplied by a `sign` of 1 or -1, to a time in nanoseconds since the Unix epoch. Returns `None` if the
+/// result is outside the supported range of dates.
 ///
-/// Months and then days move the local time, and the rest is elapsed time. As in `DuckDB`, whole days that end in a repeated
-/// hour keep the offset that they began with.
+/// The months and then the days are added to the local time, and the rest is added as elapsed time. As in `DuckDB`, if adding
+/// whole days lands in an hour that occurs twice, the result keeps the original UTC offset.
 pub(crate) fn add_interval(zone: Option<Tz>, mut time_ns: i128, interval: IntervalMonthDayNano, sign: i32) -> Option<i128> {
     if has_days(interval) {
         let utc = from_nanoseconds(time_ns)?;

@@ -1,6 +1,8 @@
-//! Sums and casts of timestamps in a statement without a session zone, where a timestamp's own label is its zone.
+//! Rewrites timestamp arithmetic and casts when the session has no time zone. The zone in a timestamp's Arrow type, its *label*,
+//! then applies.
 //!
-//! Arrow fails for a local time that is skipped or repeated, and its cast to a timestamp without a zone always gives UTC.
+//! Arrow's own kernels fail for a local time that daylight saving skips or repeats, and always return UTC when they cast to a
+//! timestamp without a zone.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{Column, DFSchema};
@@ -13,8 +15,11 @@ use super::clock::{ADD, is_fixed};
 use super::rule::calendar_sum;
 use crate::forms::plain;
 
-/// Rewrites one expression, whose operands are rewritten already. Its columns come from `inputs`, as far as those are known.
-/// They are `None` once types are coerced, since a cast may then be no `AT TIME ZONE`.
+/// Rewrites a cast or an interval addition to use the zone in the timestamp's type. Returns `None` if no rewrite is needed. The
+/// operands must have been rewritten already.
+///
+/// `inputs` are the plans that produce the expression's columns, as far as they are known. Pass `None` after type coercion,
+/// because its casts cannot be distinguished from `AT TIME ZONE`.
 pub(crate) fn rewrite(expr: &Expr, schema: &DFSchema, inputs: Option<&[&LogicalPlan]>) -> Option<Expr> {
     let (value, to, is_try) = match expr {
         Expr::Cast(Cast { expr, field }) => (expr, field.data_type(), false),
@@ -42,7 +47,7 @@ fn label(time: &Expr, schema: &DFSchema) -> Option<String> {
     if let DataType::Timestamp(_, zone) = plain(&time.get_type(schema).ok()?) { zone.as_deref().map(str::to_owned) } else { None }
 }
 
-/// Whether a timestamp has its label from `instant AT TIME ZONE 'z'`. It then stands for the local time in that zone.
+/// Returns whether a timestamp got its zone from `instant AT TIME ZONE 'z'`, and so represents the local time in that zone.
 fn is_converted(mut time: &Expr, schema: &DFSchema, inputs: &[&LogicalPlan]) -> bool {
     let is_zoned = |operand: &&Expr| operand.get_type(schema).is_ok_and(|of| is_instant(&of));
     loop {

@@ -1,7 +1,8 @@
-//! A session's time zone, as in `DuckDB` and `PostgreSQL`.
+//! Implements the session time zone, as in `DuckDB` and `PostgreSQL`.
 //!
-//! Arrow takes the zone from a timestamp's type, and fails for a local time that is skipped or repeated. With a zone set, that label means
-//! nothing: a timestamp with any zone is an *instant*, and the session's zone decides its local time.
+//! Arrow uses the zone in a timestamp's type, called its *label* here, and fails for a local time that daylight saving skips or
+//! repeats. Once the session has a zone, the label is ignored: a timestamp with any label is an *instant*, and the session's zone
+//! determines its local time.
 //!
 //! - `rule.rs`: the analyzer rule that applies the session's zone wherever a zone matters. Columns keep their types, so they prune as before.
 //! - `labels.rs`: what that rule does without a session zone.
@@ -33,11 +34,12 @@ pub use self::rule::TimeZones;
 pub(crate) use self::rule::rewrite_expressions;
 use crate::arrows::call;
 
-/// UTC, in which `to_timestamp` keeps its type. A plan in this zone shows which columns come from `now()` and `TIMESTAMPTZ`.
-/// [`zone_name`] never returns it.
+/// A special spelling of UTC as the session time zone, under which `to_timestamp` keeps its return type. Planning in this zone
+/// reveals which columns come from `now()` and `TIMESTAMPTZ`. [`zone_name`] never returns this spelling.
 pub const DECLARED_INSTANTS: &str = "+00:00";
 
-/// The canonical name of a zone: one of the time zone database in any letter case, or an offset east of UTC such as `+05:30` or `-8`.
+/// Returns the canonical name of a time zone. `text` is an IANA name in any letter case, or an offset east of UTC such as
+/// `+05:30` or `-8`.
 pub fn zone_name(text: &str) -> Result<Arc<str>> {
     let offset = || {
         let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -61,7 +63,8 @@ fn parse_zone(text: &str) -> Result<Tz> {
     text.parse().or_else(|_| Ok(zone_name(text)?.parse()?))
 }
 
-/// Has a copy of a session plan its statement in a zone. The session must have the rule [`TimeZones`].
+/// Sets the time zone in which a statement is planned. `state` must be the statement's own copy of a session that has the rule
+/// [`TimeZones`].
 pub fn set_time_zone(state: &mut SessionState, zone: &str) -> Result<()> {
     state.config_mut().options_mut().execution.time_zone = Some(zone.to_owned());
     let functions = state.scalar_functions().values().filter(|function| zone != DECLARED_INSTANTS || function.name() == "now");
@@ -75,7 +78,8 @@ pub fn set_time_zone(state: &mut SessionState, zone: &str) -> Result<()> {
     state.register_expr_planner(Arc::new(InstantDifferences(zone.into())))
 }
 
-/// Makes `AT TIME ZONE` a call of `timezone`. The planner would make it a cast, which only changes the label of an instant.
+/// Rewrites `AT TIME ZONE` to a call of `timezone`. The planner would use a cast, which only changes the zone in the timestamp's
+/// type.
 fn at_time_zone(statement: &mut Statement) -> Result<()> {
     match statement {
         Statement::Explain(explain) => return at_time_zone(&mut explain.statement),
@@ -92,7 +96,8 @@ fn at_time_zone(statement: &mut Statement) -> Result<()> {
     Ok(())
 }
 
-/// Gives two instants one label before they are subtracted. The planner refuses different labels.
+/// A planner extension that casts two timestamps to the same zone before they are subtracted. `DataFusion` rejects a subtraction
+/// of timestamps whose zones differ.
 #[derive(Debug)]
 struct InstantDifferences(Arc<str>);
 

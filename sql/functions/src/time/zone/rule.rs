@@ -1,7 +1,8 @@
-//! The analyzer rule that applies a session's zone. It runs twice.
+//! The analyzer rule that applies the session's time zone. It runs twice:
 //!
-//! 1. Before constants are evaluated, it rewrites what was written, and makes instants of the local times, dates and texts that meet an instant.
-//! 2. After types are coerced, it rewrites the casts that coercion has added, and labels the instants of the result with the zone.
+//! 1. Before constant folding, it rewrites the user's expressions. It also casts local times, dates and strings to instants
+//!    (timestamps with a zone) where they are combined with an instant.
+//! 2. After type coercion, it rewrites the casts that coercion has added, and gives the result's instants the session's zone.
 
 use std::sync::Arc;
 
@@ -26,14 +27,15 @@ use super::labels;
 use crate::forms::plain;
 use flightcache_frontend::stand_in::stand_in;
 
-/// Functions whose arguments meet in one type.
+/// Functions whose arguments are all coerced to a common type.
 const CHOICES: [&str; 6] = ["coalesce", "nvl", "nullif", "least", "greatest", "make_array"];
-/// Functions of several times, whose other arguments may be text.
+/// Functions that take several timestamps. Their first argument may be a string that is not a timestamp, such as a unit.
 const SPANS: [&str; 5] = ["date_diff", "date_sub", "age", "date_bin", "time_bucket"];
-/// The codes with which a pattern reads an instant rather than a local time.
+/// The format codes that make a pattern parse an absolute point in time rather than a local time.
 const OFFSET_CODES: [&str; 8] = ["%z", "%:z", "%#z", "%Z", "%+", "%s", "TZH", "OF"];
 
-/// Has a plan follow `datafusion.execution.time_zone`, or else the labels of its timestamps. It runs before and after coercion.
+/// An analyzer rule that applies `datafusion.execution.time_zone` to a plan. If that is not set, it applies the zones in the
+/// timestamps' types. It runs both before and after type coercion.
 #[derive(Debug)]
 pub struct TimeZones {
     pub is_coerced: bool,
@@ -64,7 +66,8 @@ impl AnalyzerRule for TimeZones {
     }
 }
 
-/// Without a session zone, rewrites the casts that coercion has added, and those that depend on where a column comes from.
+/// Applies the zones in the timestamps' types when the session has no zone. It rewrites the casts that coercion has added, and
+/// the casts whose meaning depends on whether a column comes from `AT TIME ZONE`.
 fn follow_labels(plan: LogicalPlan, is_coerced: bool) -> Result<LogicalPlan> {
     let has_label = |of: &DataType| matches!(plain(of), DataType::Timestamp(_, Some(label)) if &**label != "UTC");
     let plan = plan.transform_up_with_subqueries_dyn(|node| {
@@ -81,14 +84,14 @@ fn follow_labels(plan: LogicalPlan, is_coerced: bool) -> Result<LogicalPlan> {
     Ok(plan?.data)
 }
 
-/// Rewrites the expressions of a node from their leaves up, and keeps the names of its columns.
+/// Rewrites the expressions of a plan node bottom-up, and preserves the node's column names.
 pub(crate) fn rewrite_expressions(
     node: LogicalPlan,
     rewrite: &dyn Fn(Expr) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     node.map_expressions_dyn(|expr| {
-        // The name of an aggregate spells out its `FILTER` and its order.
+        // Save the name, because that of an aggregate includes its `FILTER` and `ORDER BY`, which may be rewritten.
         let name = (!matches!(expr, Expr::GroupingSet(_))).then(|| names.save(&expr));
         let rewritten = expr.transform_up_dyn(rewrite)?;
         Ok(match name {
@@ -98,7 +101,8 @@ pub(crate) fn rewrite_expressions(
     })
 }
 
-/// Makes a column of a union an instant if it is one in any input. The second run rewrites the casts.
+/// Casts a column of a union to a timestamp with a zone in all inputs, if any input has such a type. The rule's second run
+/// applies the session's zone to these casts.
 fn unify_inputs(mut union: Union, zone: &Arc<str>) -> Result<Transformed<LogicalPlan>> {
     let with_type = |schema: &DFSchema, column: usize, to: &DataType| {
         let mut fields: Vec<_> = schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
@@ -122,7 +126,7 @@ fn unify_inputs(mut union: Union, zone: &Arc<str>) -> Result<Transformed<Logical
 }
 
 fn label_result(plan: LogicalPlan, zone: &Arc<str>) -> Result<LogicalPlan> {
-    // Long lists of `VALUES` are evaluated from their analysed plan.
+    // Add no projection over `VALUES`, because long lists are evaluated directly from the analysed plan.
     if matches!(plan, LogicalPlan::Values(_) | LogicalPlan::Ddl(_)) {
         return Ok(plan);
     }
@@ -132,7 +136,7 @@ fn label_result(plan: LogicalPlan, zone: &Arc<str>) -> Result<LogicalPlan> {
         let mut expr = Expr::Column(column.clone());
         let is_relabelled = relabel(&mut expr, zone, plan.schema());
         is_changed |= is_relabelled;
-        // An alias would keep the table in a name such as `max(t.at)`.
+        // Do not alias a column such as `max(t.at)`, because the table qualifier would then remain in its final name.
         columns.push(if is_relabelled && !column.name.contains('.') {
             expr.alias_qualified(column.relation, column.name)
         } else {
@@ -142,7 +146,7 @@ fn label_result(plan: LogicalPlan, zone: &Arc<str>) -> Result<LogicalPlan> {
     if is_changed { Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection) } else { Ok(plan) }
 }
 
-/// Gives an instant another label. Returns whether it did.
+/// Casts `expr` to the time zone `zone`, if it is a timestamp with a different zone. Returns whether `expr` was changed.
 pub(super) fn relabel(expr: &mut Expr, zone: &Arc<str>, schema: &DFSchema) -> bool {
     let Ok(DataType::Timestamp(unit, Some(label))) = expr.get_type(schema) else { return false };
     if label != *zone {
@@ -158,7 +162,7 @@ struct Rewriter<'a> {
 }
 
 impl Rewriter<'_> {
-    /// Rewrites one expression, whose operands are rewritten already. It keeps its name.
+    /// Applies the session's zone to one expression, and preserves its name. The operands must have been rewritten already.
     fn rewrite(&self, mut expr: Expr) -> Result<Transformed<Expr>> {
         let is_unified = !self.is_coerced && self.unify_operands(&mut expr);
         let rewritten = match &expr {
@@ -172,7 +176,7 @@ impl Rewriter<'_> {
         Ok(rewritten.map_or(Transformed::new_transformed(expr, is_unified), Transformed::yes))
     }
 
-    /// Null if the type is not known before coercion.
+    /// Returns the type of `expr`, or `DataType::Null` if the type cannot be determined before coercion.
     fn type_of(&self, expr: &Expr) -> DataType {
         expr.get_type(self.schema).unwrap_or(DataType::Null)
     }
@@ -183,11 +187,11 @@ impl Rewriter<'_> {
             return is_rewritten.then(|| casts::call(value.clone(), to, self.zone, is_try));
         };
         let from = self.type_of(value);
-        // Arrow would shift a text with an offset to UTC.
+        // A cast from text is always rewritten, because Arrow would convert a text with an offset to UTC.
         if !depends_on_zone(&from, to) && !from.is_string() {
             return None;
         }
-        // Nanoseconds end in 2262.
+        // Nanosecond timestamps end in the year 2262, so use microseconds for a literal that is out of their range.
         let micros = DataType::Timestamp(TimeUnit::Microsecond, label.clone());
         let fits = |to| {
             value
@@ -198,7 +202,8 @@ impl Rewriter<'_> {
         Some(casts::call(value.clone(), if is_far { &micros } else { to }, self.zone, is_try))
     }
 
-    /// An instant plus or minus an interval that may have days or months.
+    /// Rewrites `timestamp + interval` or `timestamp - interval` to count days and months in the session's zone. Returns `None`
+    /// if the result does not depend on the zone.
     fn sum(&self, binary: &BinaryExpr) -> Option<Expr> {
         let (time, interval) = calendar_sum(binary, self.schema)?;
         let data_type = Some(self.type_of(time)).filter(is_instant)?;
@@ -207,7 +212,8 @@ impl Rewriter<'_> {
         Some(cast(ADD.call(vec![time, interval]), data_type))
     }
 
-    /// A function of times reads the zone from its arguments' labels.
+    /// Casts the timestamp arguments of a date or time function to the session's zone, because the function takes the zone from
+    /// its argument types. Returns `None` if no rewrite is needed.
     fn call(&self, written: &Expr, call: &ScalarFunction) -> Result<Option<Expr>> {
         let name = call.name();
         let is_of_times = call.func.documentation().is_some_and(|about| about.doc_section == DOC_SECTION_DATETIME)
@@ -217,11 +223,11 @@ impl Rewriter<'_> {
         if !is_of_times || !call.args.iter().any(|arg| is_instant(&self.type_of(arg))) {
             return Ok(None);
         }
-        // As in `DuckDB` and `PostgreSQL`, buckets have a fixed width and count from an instant.
+        // Use UTC for buckets. As in DuckDB and PostgreSQL, they have a fixed width and an absolute origin.
         let zone = if matches!(name, "date_bin" | "time_bucket") { "UTC".into() } else { Arc::clone(self.zone) };
         let mut args = call.args.clone();
         let is_relabelled = args.iter_mut().fold(false, |is_changed, arg| relabel(arg, &zone, self.schema) | is_changed);
-        // An hour need not begin when one of UTC does.
+        // In a zone such as +05:30, hours do not begin on UTC's hour boundaries, so truncate in local time first.
         let unit = args.first().and_then(|unit| Unit::parse(name, unit.as_literal()?.try_as_str()??).ok());
         if name == "date_diff" && !self.is_coerced && matches!(unit, Some(Unit::Nanoseconds(_, "hour"))) {
             for time in &mut args[1..] {
@@ -239,7 +245,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// `to_timestamp` and its kin, by their versions without a zone: other nodes have only those.
+    /// Rewrites a call of a `to_timestamp` function to its version without a time zone, followed by a cast that applies the zone.
+    /// Other nodes of the cluster have only the version without a zone.
     fn read_instant(&self, written: &Expr, call: &ScalarFunction) -> Result<Option<Expr>> {
         let to = self.type_of(written);
         let without_zone = call.func.inner().with_updated_config(&ConfigOptions::default());
@@ -284,7 +291,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// If one operand is an instant, makes all instants. They get the label of a column, which then needs no cast.
+    /// Casts all operands to timestamps with a zone if any operand has such a type, and returns whether one has. The zone of a
+    /// column is preferred, so that the column needs no cast.
     fn unify(&self, operands: Vec<&mut Expr>, reads_text: bool) -> bool {
         let types: Vec<_> = operands.iter().map(|operand| self.type_of(operand)).collect();
         let labels = operands.iter().zip(&types).filter_map(|(operand, data_type)| match data_type {
@@ -305,12 +313,13 @@ impl Rewriter<'_> {
     }
 }
 
-/// The operands of a timestamp with a zone plus or minus an interval that may have days or months. The interval has the sign.
+/// Matches a timestamp with a zone plus or minus an interval that may have days or months. Returns the timestamp and the
+/// interval, which is negated for a subtraction.
 pub(super) fn calendar_sum<'a>(BinaryExpr { left, op, right }: &'a BinaryExpr, schema: &DFSchema) -> Option<(&'a Expr, Expr)> {
     if !matches!(op, Operator::Plus | Operator::Minus) {
         return None;
     }
-    // The right operand is asked first, as the left one may be a long chain.
+    // Check the right operand first, because the left one may be a long chain of operators whose type is slow to compute.
     let (time, interval) = match right.get_type(schema).ok()? {
         DataType::Interval(_) if is_instant(&left.get_type(schema).ok()?) => (left, right),
         of if is_instant(&of) && matches!(left.get_type(schema), Ok(DataType::Interval(_))) => (right, left),
