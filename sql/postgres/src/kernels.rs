@@ -1,4 +1,5 @@
-//! The functions that plans call where the engine's own give other results. They are hidden, and all nodes have them.
+//! Internal SQL functions that give `PostgreSQL`'s results where `DataFusion`'s functions differ. They are hidden from users, and
+//! registered on every node.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -23,14 +24,15 @@ use crate::values::{self, Column, IntervalStyle, Numbers, Value};
 
 type Compute = dyn Fn(&[ArrayRef], &[FieldRef]) -> Result<ArrayRef> + Send + Sync;
 
-/// `(value, NULL of the wanted type, zone[, reading])`: converts a value by way of its text. See [`first_argument`].
+/// The SQL function `_pg_convert(value, NULL of the target type, zone[, reading])`, which casts a value by formatting and parsing
+/// it. [`first_argument`] explains the last argument.
 pub(crate) static CONVERT: LazyLock<ScalarUDF> = LazyLock::new(|| function("_pg_convert", None, Volatility::Immutable, convert));
-/// `(value, NULL of JSON, zone[, reading])`
+/// The SQL function `_pg_to_json(value, NULL::json, zone[, reading])`, which encodes a value as `PostgreSQL`'s `to_json` does.
 pub(crate) static TO_JSON: LazyLock<ScalarUDF> = LazyLock::new(|| function("_pg_to_json", None, Volatility::Immutable, to_json));
-/// `(interval, factor, divisor)`
+/// The SQL function `_pg_scale(interval, factor, divisor)`, which multiplies an interval by `factor / divisor`.
 pub(crate) static SCALE: LazyLock<ScalarUDF> =
     LazyLock::new(|| function("_pg_scale", Some(INTERVAL), Volatility::Immutable, scale));
-/// `(double)`: to the nearest whole number, and halves to the even one.
+/// The SQL function `_pg_round(double)`, which rounds to the nearest integer, with ties to even.
 pub(crate) static ROUND: LazyLock<ScalarUDF> = LazyLock::new(|| {
     function("_pg_round", Some(DataType::Float64), Volatility::Immutable, |arguments, _| {
         Ok(Arc::new(
@@ -38,7 +40,7 @@ pub(crate) static ROUND: LazyLock<ScalarUDF> = LazyLock::new(|| {
         ))
     })
 });
-/// `(regproc)`: its OID, as text.
+/// The SQL function `_pg_function_oid(regproc)`, which returns a function's OID as text.
 pub(crate) static FUNCTION_OID: LazyLock<ScalarUDF> = LazyLock::new(|| {
     text_function("_pg_function_oid", Volatility::Immutable, |name| Ok(name[0].map(|name| oid_of_function(name).to_string())))
 });
@@ -68,7 +70,8 @@ const TEXT_FUNCTIONS: [(&str, OfTexts); 13] = [
     }),
 ];
 
-/// `text::bit(64)::bigint`, which pads the digits with zeros on the right, or cuts them off there.
+/// Implements `text::bit(64)::bigint` for hexadecimal text such as `x1f`. The digits are padded with zeros or truncated on the
+/// right.
 fn bit64(text: &str) -> Result<String> {
     let digits = text.strip_prefix(['x', 'X']).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
     let bits = digits.and_then(|digits| u64::from_str_radix(&format!("{digits:0<16.16}"), 16).ok());
@@ -76,7 +79,7 @@ fn bit64(text: &str) -> Result<String> {
     Ok(bits.ok_or_else(invalid).because(Cause::InvalidText)?.cast_signed().to_string())
 }
 
-/// Adds the functions to a session.
+/// Registers the internal functions of the `PostgreSQL` dialect in a session.
 pub fn register(state: &mut SessionState) -> Result<()> {
     let of_texts = TEXT_FUNCTIONS.map(|(name, compute)| text_function(name, Volatility::Immutable, compute));
     let lists = [
@@ -108,7 +111,7 @@ pub fn register(state: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// A function that takes one or more values of any types as text, and returns text.
+/// Creates a SQL function that casts its one or more arguments to text, and calls `compute` for each row to produce text.
 pub fn text_function(
     name: &'static str,
     volatility: Volatility,
@@ -121,7 +124,8 @@ pub fn text_function(
 
 type ListOfTexts<Kept> = fn(&[Option<&str>], &mut Kept) -> Result<Option<Vec<Option<String>>>>;
 
-/// The same, with an array of text as its result. `compute` may keep something from row to row.
+/// Creates a SQL function that casts its arguments to text, and returns a list of strings. `compute` may keep state of type
+/// `Kept` between the rows of a batch.
 fn list_function<Kept: Default + 'static>(name: &'static str, compute: ListOfTexts<Kept>) -> ScalarUDF {
     function(name, Some(DataType::new_list(DataType::Utf8, true)), Volatility::Immutable, move |arguments, _| {
         let mut kept = Kept::default();
@@ -169,7 +173,7 @@ fn function(
 struct Kernel {
     name: &'static str,
     signature: Signature,
-    /// `None`: what its second argument is.
+    /// The return type, or `None` if the function returns the type of its second argument.
     returns: Option<DataType>,
     compute: Arc<Compute>,
 }
@@ -222,10 +226,11 @@ impl ScalarUDFImpl for Kernel {
     }
 }
 
-/// Returns the first argument, with its instants in the zone that the third argument names, and that zone.
+/// Returns the first argument as a column, and the time zone that the third argument names. The column formats its timestamps in
+/// that zone.
 ///
-/// A fourth argument is an interval style, or else the name of the value's type. The plan has to name the type `uuid`, because
-/// the optimizer and other nodes keep only the bytes of a computed UUID.
+/// The optional fourth argument is an interval style, or the name of the value's type. The plan must name the type `uuid`
+/// explicitly, because the optimizer and other nodes drop the metadata of a computed UUID.
 fn first_argument(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<(Column, Arc<str>)> {
     let text = |argument: &ArrayRef| ScalarValue::try_from_array(argument, 0).map(|value| value.to_string());
     let zone: Arc<str> = text(&arguments[2])?.into();
@@ -243,7 +248,7 @@ fn convert(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
     let from = Type::of_field(&fields[0]);
     let to = Type::of_field(&fields[1]);
     let texts = (0..arguments[0].len()).map(|row| match column.value(row) {
-        // So many digits of a float count.
+        // A cast to `numeric` keeps 6 significant digits of a `real`, and 15 of a double.
         Value::Float4(number) if to.scalar == Scalar::Numeric => Some(format!("{number:.5e}")),
         Value::Float8(number) if to.scalar == Scalar::Numeric => Some(format!("{number:.14e}")),
         value => value.text(from).map(|text| String::from_utf8_lossy(&text).into_owned()),
@@ -259,7 +264,7 @@ fn convert(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
     ScalarValue::iter_to_array(texts.map(parse).collect::<Result<Vec<_>>>()?)
 }
 
-/// Arrow's cast of text to decimals reads no exponent.
+/// Rewrites a number such as `1.5e3` in plain digits, because Arrow's cast from text to decimal does not accept an exponent.
 fn without_exponent(text: String, zone: &Arc<str>) -> String {
     let plain = match values::parse(&text, Scalar::Numeric.into(), zone) {
         Ok(ScalarValue::Decimal128(Some(digits), _, scale)) => Value::Numeric(arrow::datatypes::i256::from_i128(digits), scale),
@@ -295,7 +300,7 @@ fn scale(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
     Ok(Arc::new(scaled.collect::<Result<IntervalMonthDayNanoArray>>()?))
 }
 
-/// `format` with `%s`, `%I`, `%L` and `%%`.
+/// Implements `PostgreSQL`'s `format`, with the specifiers `%s`, `%I`, `%L` and `%%`.
 fn format(arguments: &[Option<&str>]) -> Result<Option<String>> {
     let Some(mut rest) = arguments[0] else { return Ok(None) };
     let mut arguments = arguments[1..].iter();
@@ -315,7 +320,7 @@ fn format(arguments: &[Option<&str>]) -> Result<Option<String>> {
     Ok(Some(text + rest))
 }
 
-/// The engine's lacks the padding, and a line break after each 76 characters.
+/// Converts `DataFusion`'s Base64 output to `PostgreSQL`'s, by adding the padding and a line break after every 76 characters.
 fn base64(unpadded: &str) -> String {
     let mut bytes = unpadded.as_bytes().to_vec();
     bytes.resize(bytes.len().next_multiple_of(4), b'=');
@@ -335,7 +340,7 @@ fn type_oid(name: &str) -> Option<String> {
     oid.or_else(|| name.parse().ok()).map(|oid| oid.to_string())
 }
 
-/// In the first unit of which it is fewer than 10,240.
+/// Implements `pg_size_pretty`, which formats a size in the smallest unit that gives a number below 10,240.
 fn size_pretty(bytes: i64) -> String {
     let units = ["bytes", "kB", "MB", "GB", "TB", "PB"].into_iter().zip(0..);
     let mut sizes = units.map(|(unit, power)| ((bytes as f64 / 1024_f64.powi(power)).round(), unit));

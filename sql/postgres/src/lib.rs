@@ -1,11 +1,12 @@
-//! What makes the engine look like `PostgreSQL` 15 to its clients. It knows nothing of the protocol, and reads no table.
+//! Makes the query engine behave like `PostgreSQL` 15. This crate does not implement the wire protocol, and reads no tables.
 //!
 //! ```text
 //!  syntax tree --syntax/--> tree with hooks --DataFusion's planner, which calls planner/--> plan, which may call kernels.rs
 //!  Arrow array --values/--> text, binary or JSON            text --values/--> constant
 //! ```
 //!
-//! All differences are settled while a statement is planned. So a plan needs no dialect, and views of both dialects mix.
+//! All differences between the dialects are resolved during planning. A plan is therefore independent of its dialect, and one
+//! statement can use views of both dialects.
 //!
 //! Reading order: [`Type`], [`values`], [`use_dialect`], [`catalog`].
 //!
@@ -35,13 +36,14 @@ pub use self::syntax::{SCHEMA_SEPARATOR, Scope};
 pub use self::types::{Scalar, Type};
 pub use self::values::IntervalStyle;
 
-/// The release whose behaviour is followed.
+/// The version of `PostgreSQL` whose behaviour this crate emulates.
 pub const VERSION: &str = "15.0";
 
-/// The time that `pg_postmaster_start_time` returns. A server forces it when it opens its port.
+/// The time that `pg_postmaster_start_time` returns. The server initialises it when it opens its `PostgreSQL` port.
 pub static STARTED: LazyLock<DateTime<Utc>> = LazyLock::new(Utc::now);
 
-/// Has a copy of a session plan its statement as `PostgreSQL` reads it. The session must have a time zone, and the functions of [`register`].
+/// Configures a statement's own copy of a session to plan in the `PostgreSQL` dialect. The session must have a time zone, and the
+/// functions that [`register`] adds.
 pub fn use_dialect(state: &mut SessionState, scope: Scope, interval_style: IntervalStyle) -> Result<()> {
     let options = state.config_mut().options_mut();
     options.sql_parser.dialect = Dialect::PostgreSQL;
@@ -52,7 +54,7 @@ pub fn use_dialect(state: &mut SessionState, scope: Scope, interval_style: Inter
     state.register_expr_planner(Arc::new(planner::Planner { zone, interval_style }))
 }
 
-/// Gives a session of [`use_dialect`] another scope.
+/// Changes the database and the search path of a session that was configured with [`use_dialect`].
 pub fn set_scope(config: &mut SessionConfig, scope: Scope) {
     config.set_extension(Arc::new(DialectRewrite(Box::new(move |statement, state| syntax::rewrite(statement, state, &scope)))));
 }

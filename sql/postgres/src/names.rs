@@ -1,4 +1,4 @@
-//! Names and strings as SQL spells them.
+//! Quotes and parses SQL identifiers, string literals and time zone names.
 
 use flightcache_proto::text::quote_identifier;
 
@@ -12,7 +12,7 @@ pub(crate) const RESERVED: &str = "all analyse analyze and any array as asc asym
     real references returning right row select session_user setof similar smallint some substring symmetric table tablesample then time \
     timestamp to trailing treat trim true union unique user using values varchar variadic verbose when where window with";
 
-/// A name, in double quotes if it needs them.
+/// Returns `name` as a SQL identifier, in double quotes if it needs them.
 pub fn quote_name(name: &str) -> String {
     let is_plain = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.chars().all(|character| matches!(character, 'a'..='z' | '0'..='9' | '_'))
@@ -24,7 +24,8 @@ pub fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// The names in `public, "Sales"` or `public."Orders"`. Those without quotes are in lower case.
+/// Splits a list of identifiers such as `public, "Sales"` or `public."Orders"` at `separator`. Unquoted names are converted to
+/// lower case.
 pub fn split_names(text: &str, separator: char) -> Vec<String> {
     let mut names = Vec::new();
     let mut name = String::new();
@@ -44,7 +45,8 @@ pub fn split_names(text: &str, separator: char) -> Vec<String> {
     names
 }
 
-/// The offset east of UTC of a zone such as `UTC+3`, `-05:30` or `<+02>-02`. Those count west.
+/// Converts a POSIX time zone such as `UTC+3`, `-05:30` or `<+02>-02` to an offset east of UTC. This flips the sign, because
+/// POSIX offsets count westwards.
 pub fn offset_of_posix_zone(zone: &str) -> Option<String> {
     let west = zone.rsplit_once('>').map_or_else(|| zone.trim_start_matches(char::is_alphabetic), |(_, offset)| offset);
     let digits = west.trim_start_matches(['+', '-']);

@@ -1,10 +1,11 @@
-//! `PostgreSQL`'s patterns, in the syntax of the engine's (`PostgreSQL`'s manual, section 9.7).
+//! Translates `PostgreSQL`'s `LIKE`, `SIMILAR TO` and regular expression patterns (section 9.7 of its manual) to `DataFusion`'s
+//! syntax.
 
 use datafusion::common::{Result, exec_datafusion_err};
 use flightcache_frontend::error::{Because as _, Cause};
 use regex::{Regex, RegexBuilder};
 
-/// A pattern of `LIKE`, with a backslash in place of another escape character.
+/// Rewrites a `LIKE` pattern that uses the escape character `escape` to use a backslash instead.
 pub(crate) fn like((pattern, escape): (&str, &str)) -> String {
     let mut converted = String::new();
     let mut characters = pattern.chars();
@@ -16,13 +17,14 @@ pub(crate) fn like((pattern, escape): (&str, &str)) -> String {
     converted
 }
 
-/// A regular expression. Its `.` matches a line break too.
+/// Translates a `PostgreSQL` regular expression to the syntax of the `regex` crate. As in `PostgreSQL`, `.` also matches a line
+/// break.
 pub(crate) fn regex(pattern: &str) -> String {
     let dot = if pattern.contains('.') { "(?s)" } else { "" };
     dot.to_owned() + &convert(pattern, |_| None)
 }
 
-/// The regular expression for a pattern of `SIMILAR TO`.
+/// Translates a `SIMILAR TO` pattern to a regular expression.
 pub(crate) fn similar(pattern: &str) -> String {
     let special = |character| match character {
         '%' => Some(".*"),
@@ -35,7 +37,8 @@ pub(crate) fn similar(pattern: &str) -> String {
     format!("(?s)^(?:{})$", convert(pattern, special))
 }
 
-/// `special` replaces characters that are neither escaped nor in brackets.
+/// Translates a pattern's escapes and bracket expressions to the syntax of the `regex` crate. `special` may return a replacement
+/// for a character that is neither escaped nor in brackets.
 fn convert(pattern: &str, special: impl Fn(char) -> Option<&'static str>) -> String {
     let mut converted = String::new();
     let mut rest = pattern;
@@ -70,13 +73,14 @@ fn convert(pattern: &str, special: impl Fn(char) -> Option<&'static str>) -> Str
     converted
 }
 
-/// The third argument of `regexp_replace`.
+/// Translates the replacement string of `PostgreSQL`'s `regexp_replace` to the syntax of the `regex` crate.
 pub(crate) fn replacement(text: &str) -> String {
     let mut converted = String::new();
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         match (character, characters.next_if(|next| character == '\\' && matches!(next, '1'..='9' | '&' | '\\'))) {
-            // A group that does not exist is empty. It parts the backslash from a digit, which the engine would take for a group.
+            // `${none}` refers to no group, and so expands to nothing. It separates the backslash from a following digit, which
+            // DataFusion would read as a group reference.
             (_, Some('\\')) | ('\\', None) => converted.push_str(r"\${none}"),
             (_, Some(group)) => converted.extend(['$', '{', if group == '&' { '0' } else { group }, '}']),
             ('$', None) => converted.push_str("$$"),
@@ -86,10 +90,11 @@ pub(crate) fn replacement(text: &str) -> String {
     converted
 }
 
-/// The groups of one match, or the whole match if the pattern has none.
+/// The capture groups of one match, or the whole match if the pattern has no groups.
 type Groups = Vec<Option<String>>;
 
-/// `regexp_match(text, converted pattern[, flags])`. `last` keeps the compiled pattern.
+/// Implements `regexp_match(text, pattern[, flags])` for a pattern that is already translated. `last` caches the compiled
+/// pattern.
 pub(crate) fn groups(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)>) -> Result<Option<Groups>> {
     if arguments.get(2).copied().flatten().is_some_and(|flags| flags.contains('g')) {
         return Err(exec_datafusion_err!("regexp_match does not take the flag g: use regexp_matches"));
@@ -97,7 +102,7 @@ pub(crate) fn groups(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)
     Ok(matches(arguments, last)?.pop())
 }
 
-/// `regexp_matches`: the first match, or all of them with the flag `g`.
+/// Implements `regexp_matches`, which returns the first match, or all matches with the flag `g`.
 pub(crate) fn matches(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)>) -> Result<Vec<Groups>> {
     let (text, pattern, flags) = match *arguments {
         [Some(text), Some(pattern)] => (text, pattern, ""),

@@ -1,4 +1,4 @@
-//! `PostgreSQL`'s types, and the one that each Arrow type is sent as.
+//! `PostgreSQL`'s data types, and their mapping to and from Arrow types.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -9,12 +9,13 @@ use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, ExactNumberInfo, T
 use flightcache_frontend::schema::{JSON, UUID};
 
 const EXTENSION_KEY: &str = "ARROW:extension:name";
-/// What `numeric` without a scale becomes where the value is not known: as many places as a quotient has.
+/// The Arrow type for a `numeric` without a declared scale, unless the value is a literal. It has the same scale as a decimal
+/// quotient.
 pub(crate) const ANY_NUMERIC: DataType = DataType::Decimal128(38, 12);
 pub(crate) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 pub(crate) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
 
-/// A type that is no array. The discriminant is its OID.
+/// A `PostgreSQL` type that is not an array. The discriminant is the type's OID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scalar {
     Bool = 16,
@@ -41,13 +42,13 @@ pub enum Scalar {
     Jsonb = 3802,
 }
 
-/// What `pg_type` says of a type.
+/// The properties of a type that `pg_type` lists.
 pub(crate) struct Entry {
     pub(crate) scalar: Scalar,
     pub(crate) name: &'static str,
     sql_name: &'static str,
     pub(crate) array_oid: u32,
-    /// -1 if it varies.
+    /// Size of a value in bytes, or -1 for a variable-length type.
     bytes: i16,
     pub(crate) category: char,
 }
@@ -81,7 +82,7 @@ static TYPES: [Entry; 22] = [
     entry(Scalar::Jsonb, "jsonb", "jsonb", 3807, -1, 'U'),
 ];
 
-/// It displays as `format_type` writes it.
+/// A `PostgreSQL` scalar or array type. `Display` prints the name that `format_type` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Type {
     pub scalar: Scalar,
@@ -103,7 +104,8 @@ impl Type {
         Self::all().find(|known| known.oid() == oid)
     }
 
-    /// The type of a column. A list of lists need not be rectangular as an array has to be, so it is JSON.
+    /// Returns the `PostgreSQL` type of an Arrow field. A list of lists maps to `json`, because a `PostgreSQL` array must be
+    /// rectangular.
     pub fn of_field(field: &Field) -> Self {
         Self::of_arrow(field.data_type(), field.extension_type_name())
     }
@@ -139,7 +141,8 @@ impl Type {
         scalar.into()
     }
 
-    /// The type that SQL names, whatever its modifiers. `None` for one that only the engine has, or nobody.
+    /// Converts a parsed SQL type, ignoring modifiers such as the length. Returns `None` if it is not a supported `PostgreSQL`
+    /// type.
     pub fn of_sql(data_type: &ast::DataType) -> Option<Self> {
         use ast::DataType as T;
         let scalar = match data_type {
@@ -169,7 +172,7 @@ impl Type {
         Some(scalar.into())
     }
 
-    /// By its name in `pg_type`, or as it displays.
+    /// Looks up a type by its name in `pg_type`, such as `int4`, or by its SQL name, such as `integer`.
     pub(crate) fn of_name(name: &str) -> Option<Self> {
         let name = match name {
             "int" => "int4",
@@ -189,12 +192,12 @@ impl Type {
         if self.is_array { self.entry().array_oid } else { self.scalar as u32 }
     }
 
-    /// Its name in `pg_type`.
+    /// Returns the type's name in `pg_type`.
     pub fn name(self) -> String {
         format!("{}{}", if self.is_array { "_" } else { "" }, self.entry().name)
     }
 
-    /// The size of a value; -1 if that varies.
+    /// Returns the size of a value in bytes, or -1 for a variable-length type.
     pub fn bytes(self) -> i16 {
         if self.is_array { -1 } else { self.entry().bytes }
     }
@@ -207,7 +210,7 @@ impl Type {
         !self.is_array && self.entry().category == 'N'
     }
 
-    /// The precision and scale of a `numeric` column, packed as in `atttypmod`. -1 for other columns.
+    /// Returns the precision and scale of a `numeric` column, packed as in `atttypmod`. Returns -1 for other columns.
     pub fn modifier(data_type: &DataType) -> i32 {
         use DataType as T;
         match *data_type {
@@ -223,12 +226,12 @@ impl Type {
         }
     }
 
-    /// The precision and scale in a [`Self::modifier`].
+    /// Unpacks the precision and scale from a [`Self::modifier`]. Returns `None` unless the type is a `numeric` that has them.
     pub(crate) fn digits(self, modifier: i32) -> Option<(i32, i32)> {
         (self.scalar == Scalar::Numeric && modifier >= 4).then(|| ((modifier - 4) >> 16, (modifier - 4) & 0xffff))
     }
 
-    /// The field that holds its values.
+    /// Returns an unnamed Arrow field for values of this type. `zone` is the time zone for a `timestamptz`.
     pub(crate) fn field(self, zone: &Arc<str>) -> Field {
         if self.is_array {
             return Field::new_list("", Self::from(self.scalar).field(zone).with_name(Field::LIST_FIELD_DEFAULT_NAME), true);

@@ -1,6 +1,6 @@
-//! The names that one caller sees in one database, and their OIDs.
+//! The schemas, tables and views that one user can see in one database, and their OIDs.
 //!
-//! An OID is a hash of the name, so that all nodes and connections agree on it without a record.
+//! An OID is a hash of the name, so that all nodes and connections agree on it without storing it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use crate::kernels::text_function;
 use crate::names::{quote_name, split_names};
 use crate::syntax::Scope;
 
-/// The function through which statements ask a listing.
+/// The name of the internal SQL function that looks up names and OIDs in the user's catalog.
 pub const LOOKUP: &str = "_pg_lookup";
-/// Lower OIDs are the system's.
+/// The lowest OID for user objects. `PostgreSQL` reserves lower OIDs for system objects.
 const FIRST_OID: u32 = 16_384;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct Listing {
     pub settings: BTreeMap<String, String>,
     pub(super) schemas: BTreeMap<String, u32>,
     pub relations: Vec<Relation>,
-    /// The place of each relation.
+    /// Maps the OID of each relation to its index in `relations`.
     by_oid: HashMap<u32, usize>,
     search_path: Vec<String>,
 }
@@ -37,13 +37,13 @@ pub struct Relation {
     pub(super) oid: u32,
     pub schema: String,
     pub name: String,
-    /// A view's query.
+    /// The query of a view, or `None` for a table.
     pub(super) definition: Option<String>,
-    /// Its name alone finds it.
+    /// Whether the unqualified name resolves to this relation through the search path.
     is_visible: bool,
 }
 
-/// FNV-1a, within the positive 32-bit integers that some clients read an OID as.
+/// Derives an OID from the FNV-1a hash of `name`. The result fits a positive `i32`, because some clients read OIDs as signed.
 #[doc(hidden)]
 pub fn oid_of(name: &str) -> u32 {
     let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -51,7 +51,8 @@ pub fn oid_of(name: &str) -> u32 {
 }
 
 impl Listing {
-    /// `names` has the tables of each schema, and for each view its query.
+    /// Creates a listing, and assigns the OIDs. `names` maps each schema to its relations, and each relation to its query if it
+    /// is a view.
     pub fn new(scope: &Scope, names: &BTreeMap<String, BTreeMap<String, Option<String>>>) -> Self {
         let mut taken = HashSet::new();
         let mut unique_oid = |name: &str| (oid_of(name)..u32::MAX).find(|oid| taken.insert(*oid)).unwrap_or_default();
@@ -83,18 +84,18 @@ impl Listing {
         }
     }
 
-    /// Whether a name without a schema finds a relation.
+    /// Returns whether the unqualified `name` resolves to a relation on the search path.
     pub(crate) fn finds(&self, name: &str) -> bool {
         self.relations.iter().any(|relation| relation.is_visible && relation.name == name)
     }
 
-    /// Whether a statement may call [`LOOKUP`].
+    /// Returns whether the statement `sql` may call [`LOOKUP`], judging by the words that it contains.
     pub fn is_asked_by(sql: &str) -> bool {
         let has = |word: &str| sql.as_bytes().windows(word.len()).any(|window| window.eq_ignore_ascii_case(word.as_bytes()));
         ["regclass", "regnamespace", "pg_table_is_visible", "pg_get_viewdef", "_privilege"].into_iter().any(has)
     }
 
-    /// The function [`LOOKUP`]`(question, name or OID)`.
+    /// Creates the SQL function [`LOOKUP`] for this listing. Its arguments are the kind of lookup, and a name or an OID.
     pub fn lookup(self: Arc<Self>) -> ScalarUDF {
         text_function(LOOKUP, Volatility::Immutable, move |arguments| match arguments {
             [Some(question), Some(key)] => self.answer(question, key),
@@ -123,7 +124,7 @@ impl Listing {
         let own = oid_of_table(parts.join(".").trim_start_matches("pg_catalog."));
         Ok(match (question, relation) {
             ("visible", _) => relation.map(|relation| relation.is_visible.to_string()),
-            // `pg_dump` cuts off the last character unseen.
+            // End the definition with a semicolon, because `pg_dump` removes the last character without checking it.
             ("definition", _) => relation
                 .and_then(|relation| relation.definition.as_ref())
                 .map(|query| if query.is_empty() { String::new() } else { format!("{query};") }),

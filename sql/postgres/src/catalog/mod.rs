@@ -1,11 +1,12 @@
-//! The tables of `pg_catalog` and `information_schema`, made from a [`Listing`] of what one caller may read.
+//! The tables of `pg_catalog` and `information_schema`, built from a [`Listing`] of the relations that one user may read.
 //!
-//! Three files have the columns, as `table table: column column;`. The tables of `empty.txt` and `other.txt` never have rows.
-//! `other.txt` has the rest of `pg_catalog`, whose names a user's table may have too.
+//! Three text files define the columns, in the form `table table: column column;`. The tables of `filled.txt` have rows, and
+//! those of `empty.txt` and `other.txt` never do. `other.txt` holds the rest of `pg_catalog`, whose tables a user's table of the
+//! same name may shadow.
 //!
-//! A column is text, unless its name ends in `#` (an integer or an OID), `%` (a float), `?` (a boolean), `@` (a time), `&` (a
-//! `regproc`) or `[]` (an array). `=value` gives what rows have unless `rows.rs` says otherwise. Without that, the numbers of
-//! `pg_catalog` are 0, its booleans false, and all else is NULL.
+//! A column is text, unless its name ends in `#` (an integer or an OID), `%` (a float), `?` (a boolean), `@` (a timestamp), `&`
+//! (a `regproc`) or `[]` (an array). `=value` sets a default, which `rows.rs` may override. Without one, the numbers of
+//! `pg_catalog` are 0, its booleans are false, and everything else is NULL.
 
 mod listing;
 mod rows;
@@ -22,21 +23,22 @@ pub use self::listing::{LOOKUP, Listing, Relation, oid_of};
 pub const PG_CATALOG: &str = "pg_catalog";
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
 pub(crate) const RECEIVE_FUNCTIONS: &str = "pg_receive_functions";
-/// The key in a field's metadata that marks a `regproc`: a function's name, which is an OID where it meets a number.
+/// The metadata key that marks a field as a `regproc`. Such a value is a function name, which is converted to an OID when it is
+/// compared with a number.
 pub(crate) const REGPROC: &str = "flightcache.regproc";
 const FIRST_CATALOG_OID: usize = 12_000;
 
-/// The columns of a row that differ from their defaults.
+/// A row of a catalog table, as pairs of column name and value. Omitted columns get their defaults.
 type Row = Vec<(&'static str, String)>;
 
 #[derive(Debug)]
 pub struct Table {
-    /// Those of the information schema have its name before theirs.
+    /// The table's name. Tables of the information schema have the prefix `information_schema.`.
     pub name: &'static str,
     pub schema: SchemaRef,
-    /// A user's table of this name comes first, as earlier releases found that one.
+    /// Whether a user's table with the same name takes precedence over this table, for compatibility with earlier releases.
     pub(crate) yields_to_users: bool,
-    /// `None` for a table that never has rows.
+    /// The default value of each column, or `None` for a table that is always empty.
     defaults: Option<Vec<Option<&'static str>>>,
 }
 
@@ -54,7 +56,8 @@ pub fn table(name: &str) -> Option<&'static Table> {
     TABLES.iter().find(|table| table.name == name)
 }
 
-/// The OID of one of the catalog's own tables. `pg_dump` knows three of them by heart.
+/// Returns the OID of a system catalog table. Three tables have the same OIDs as in `PostgreSQL`, because `pg_dump` hard-codes
+/// them.
 pub(crate) fn oid_of_table(name: &str) -> Option<usize> {
     match name {
         "pg_type" => Some(1_247),
@@ -71,8 +74,8 @@ pub(crate) fn oid_of_function(text: &str) -> u32 {
     name.parse().unwrap_or_else(|_| if name == "-" { 0 } else { oid_of(name) })
 }
 
-/// Whether a statement may name a table that yields to a user's. The dialect then needs a [`Listing`] as an extension of the
-/// session's configuration, and leaves the name to the user's tables without one.
+/// Returns whether `sql` may refer to a catalog table that a user's table can shadow. If so, the caller should add a [`Listing`]
+/// to the session's configuration as an extension. Without it, the name is resolved only among the user's tables.
 pub fn may_be_hidden_in(sql: &str) -> bool {
     let words = sql.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
     words

@@ -16,7 +16,8 @@ macro_rules! row {
 }
 
 impl Table {
-    /// For a table that has a row for each column of a relation: its columns that identify the relation.
+    /// Returns the columns that identify a relation, if this catalog table describes columns, as `pg_attribute` does. The result
+    /// is empty for other tables.
     pub fn relation_keys(&self) -> &'static [&'static str] {
         match self.name {
             "pg_attribute" => &["attrelid"],
@@ -26,7 +27,8 @@ impl Table {
         }
     }
 
-    /// All rows. A table with [`Self::relation_keys`] has only those, in one row for each relation.
+    /// Returns the rows of this catalog table. A table with [`Self::relation_keys`] instead gets one row for each relation, in
+    /// which only those key columns are filled in.
     pub fn rows(&self, listing: &Listing) -> Result<RecordBatch> {
         let user = listing.settings.get("session_authorization").map_or("", String::as_str);
         let relations = listing.relations.iter();
@@ -76,7 +78,7 @@ impl Table {
         self.batch(&rows)
     }
 
-    /// The rows of a table with [`Self::relation_keys`], for one relation.
+    /// Returns the rows that describe the columns of `relation`. This applies to catalog tables with [`Self::relation_keys`].
     pub fn columns_of(&self, listing: &Listing, relation: &Relation, schema: &Schema) -> Result<RecordBatch> {
         let rows = schema.fields().iter().zip(1..).filter_map(|(field, position)| {
             let own = match self.name {
@@ -96,7 +98,7 @@ fn keys(listing: &Listing, relation: &Relation) -> Row {
     [of_table, row![object_catalog: listing.database, object_schema: schema, object_name: name]].concat()
 }
 
-/// `None` for a column that is no array.
+/// Returns a column's row in `information_schema.element_types`, or `None` if the column is not an array.
 fn element_type(field: &Field, position: usize, database: &str) -> Option<Row> {
     let item = Type::from(Some(Type::of_field(field)).filter(|of_type| of_type.is_array)?.scalar);
     let id = format!("a{position}");

@@ -1,4 +1,5 @@
-//! Functions whose results have other types than the engine's. That decides what follows: `sum(bigint) / 2` has a fraction.
+//! Adapts the functions whose return types differ between `PostgreSQL` and `DataFusion`. The type affects later operations:
+//! `sum(bigint)` is a `numeric`, so `sum(bigint) / 2` keeps its fraction.
 
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
@@ -19,16 +20,17 @@ use crate::kernels::{ROUND, SCALE};
 use crate::names::offset_of_posix_zone;
 use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 
-/// The functions that get a hook.
+/// The functions whose calls are wrapped in a planner hook, which adapts their argument and return types to `PostgreSQL`'s.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
     ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count \
     regexp_instr width_bucket _pg_overlaps array_agg first_value last_value nth_value age";
 
-/// The functions that get a hook only because they pass on values, which would otherwise lose the mark of JSON or of a UUID.
+/// The functions that return values of their arguments. Their calls are wrapped in a planner hook only to restore the field
+/// metadata that marks JSON or a UUID.
 pub(crate) const PASSING: &str = "min max any_value first last arg_min arg_max min_by max_by mode quantile_disc list if ifnull \
     unnest array_append array_prepend array_cat list_compact list_remove_all list_replace_all";
 
-/// The functions whose arguments meet in one type.
+/// The functions whose arguments are all coerced to a common type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
 
 impl Place<'_> {
@@ -37,7 +39,7 @@ impl Place<'_> {
             Expr::AggregateFunction(call) => (call.func.name(), &mut call.params.args),
             Expr::WindowFunction(call) => (call.fun.name(), &mut call.params.args),
             Expr::ScalarFunction(call) => return self.scalar_call(call.clone()),
-            // The planner names a call by an alias so.
+            // The planner wraps a call in an alias if the function was called by an alternative name.
             Expr::Alias(alias) => return self.call(std::mem::take(&mut alias.expr)),
             // A list of quantiles has become one call for each fraction.
             Expr::Case(_) => {
@@ -108,7 +110,7 @@ impl Place<'_> {
                 func.call(args)
             }
             ("_pg_overlaps", _) => func.call(self.periods(args)?),
-            // All rows of the catalog are new, so tools that ask for the age of a transaction read them again.
+            // Report every catalog row as new, so that tools that check the age of its transaction read it again.
             ("age", [_, transaction]) if transaction.is_integer() => cast(args.swap_remove(1) * lit(0), DataType::Int32),
             ("timezone", [_, time]) => {
                 if *time == DataType::Date32 || text(&args[1]).is_some() {
@@ -121,12 +123,12 @@ impl Place<'_> {
             }
             ("date_trunc", [_, DataType::Date32 | DataType::Date64]) => {
                 args[1] = cast(std::mem::take(&mut args[1]), TIMESTAMP);
-                // In UTC only the type changes, by casts that scans compute.
+                // In UTC, the value stays the same and only its type changes, so use casts that scans can evaluate.
                 let local = if &**self.zone == "UTC" { cast(func.call(args), DataType::Int64) } else { func.call(args) };
                 cast(local, Type::from(Scalar::Timestamptz).field(self.zone).data_type().clone())
             }
             ("date_part", [_, _]) => double(self.part(&func, args)),
-            // `extract` has a third argument, as it returns `numeric`.
+            // A dummy third argument marks a call of `extract`, which returns `numeric` rather than a double.
             ("date_part", [_, _, _]) => {
                 args.pop();
                 let part = self.part(&func, args);
@@ -148,7 +150,8 @@ impl Place<'_> {
         })
     }
 
-    /// The engine's seconds have no fraction.
+    /// Builds a call of `date_part` with `PostgreSQL`'s results. For example, seconds include their fraction, which `DataFusion`
+    /// omits.
     fn part(&self, date_part: &datafusion::logical_expr::ScalarUDF, mut args: Vec<Expr>) -> Expr {
         let mut time = args.swap_remove(1);
         let Some(name) = text(&args[0]).map(str::to_ascii_lowercase) else { return date_part.call(vec![args.remove(0), time]) };
@@ -160,7 +163,7 @@ impl Place<'_> {
         match name.trim_end_matches('s') {
             "second" | "sec" => cast(of("microsecond", time), DataType::Float64) / lit(1e6),
             "millisecond" | "msec" => cast(of("microsecond", time), DataType::Float64) / lit(1e3),
-            // A year has 365.25 days here, and 12 months of 30 days in the engine.
+            // A year has 365.25 days in PostgreSQL, but 12 months of 30 days in DataFusion.
             "epoch" if is_interval => {
                 of("epoch", time.clone()) + floor(cast(of("year", time), DataType::Float64)) * lit(5.25 * 86_400.0)
             }
@@ -169,7 +172,7 @@ impl Place<'_> {
     }
 }
 
-/// The sum or the count of what an average is taken of.
+/// Returns a copy of the `avg` call that computes `sum` instead, or `count` if `is_sum` is false.
 fn with_function(average: &Expr, is_sum: bool) -> Expr {
     let function = if is_sum { sum_udaf() } else { count_udaf() };
     let mut call = average.clone();
@@ -181,7 +184,8 @@ fn with_function(average: &Expr, is_sum: bool) -> Expr {
     call
 }
 
-/// After `AT TIME ZONE`, an abbreviation has no daylight saving, even if a zone of that name has.
+/// Returns the fixed UTC offset of a time zone abbreviation or a POSIX zone. In `AT TIME ZONE`, an abbreviation such as `CET` has
+/// no daylight saving, even if the zone with the same name does.
 fn fixed_offset(zone: &str) -> Option<String> {
     offset_of_abbreviation(zone).map(str::to_owned).or_else(|| offset_of_posix_zone(zone))
 }

@@ -1,4 +1,4 @@
-//! Casts, written or implied.
+//! Plans explicit and implicit casts with `PostgreSQL`'s semantics.
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue, plan_err};
@@ -29,13 +29,13 @@ impl Place<'_> {
         let native = |expr| cast(expr, field.data_type().clone());
         let from = self.data_type(&expr);
         let from_type = self.field(&expr).map(|field| Type::of_field(&field));
-        // The engine neither reads nor writes these items as `PostgreSQL` does.
+        // DataFusion neither parses nor formats UUIDs and intervals in arrays as PostgreSQL does.
         let has_own_text = to.scalar == Scalar::Uuid
             || to.scalar != Scalar::Bytea && from_type.is_some_and(|from| matches!(from.scalar, Scalar::Uuid | Scalar::Interval));
         Ok(match (expr, to.scalar) {
             (Expr::Literal(ScalarValue::Null, _), _) => self.null(to)?,
             (expr, _) if to.is_number() && self.is_regproc(&expr) => native(FUNCTION_OID.call(vec![expr])),
-            // No decimal is NaN or infinite.
+            // Keep NaN and infinity as doubles, because an Arrow decimal cannot represent them.
             (Expr::Literal(ScalarValue::Float64(Some(number)), _), Scalar::Numeric) if !number.is_finite() => lit(number),
             (Expr::Literal(ScalarValue::Int64(Some(number)), _), Scalar::Int4) if !to.is_array => {
                 i32::try_from(number).map_or_else(|_| native(lit(number)), lit)
@@ -63,7 +63,7 @@ impl Place<'_> {
             (_, Scalar::Date | Scalar::Time | Scalar::Timestamp | Scalar::Timestamptz) if from.is_numeric() => {
                 return plan_err!("cannot cast a number to {to}: use to_timestamp").because(Cause::CannotCast);
             }
-            // The engine would take the date in UTC of a text with an offset.
+            // Cast through a timestamp, because DataFusion would convert a text with an offset to UTC before taking the date.
             (expr, Scalar::Date) if from.is_string() && !to.is_array => native(cast(expr, TIMESTAMP)),
             (
                 expr,
@@ -79,15 +79,15 @@ impl Place<'_> {
         })
     }
 
-    /// Returns the arguments of a kernel that converts a value by way of its text.
+    /// Builds the arguments of `_pg_convert` or `_pg_to_json`, which convert `value` to the type `to` by formatting it as text.
     pub(super) fn conversion(&self, value: Expr, to: Type) -> Result<Vec<Expr>> {
         let style = (self.interval_style == IntervalStyle::Iso8601).then(|| IntervalStyle::ISO_8601.to_owned());
         let reading = self.uuid_type(&value).map(Type::name).or(style);
         Ok([value, self.null(to)?, lit(&**self.zone)].into_iter().chain(reading.map(lit)).collect())
     }
 
-    /// Whether an expression is a variant, or JSON that is taken from one and cast to JSON. A later rule folds such casts into
-    /// one path.
+    /// Returns whether `expr` is a variant or, if `to` is `json`, JSON that was extracted from a variant. A later rule merges
+    /// casts of such expressions into one variant path.
     pub(super) fn is_of_variant(&self, expr: &Expr, to: Type) -> bool {
         let is_json = to == Scalar::Json.into();
         match expr {
@@ -104,14 +104,16 @@ impl Place<'_> {
             && self.field(expr).is_some_and(|field| field.metadata().contains_key(REGPROC))
     }
 
-    /// Reads a string constant as the type of the operand that it meets, and a `regproc` beside an integer as its OID.
+    /// Casts `operand` to the type of `other` if it is a string literal, and to an OID if it is a `regproc` and `other` is an
+    /// integer.
     pub(super) fn read_as(&self, operand: &mut Expr, other: &Expr) -> Result<()> {
         if self.is_regproc(operand) && self.data_type(other).is_integer() {
             *operand = self.cast(std::mem::take(operand), Scalar::Oid.into())?;
         }
         let Some(field) = text(operand).and_then(|_| self.field(other)) else { return Ok(()) };
         let of_type = Type::of_field(&field);
-        // The engine compares nanoseconds with all digits of a text.
+        // Leave a literal with more than six fractional digits to DataFusion, which compares it with nanoseconds without
+        // rounding.
         let has_nanoseconds =
             matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _) | DataType::Time64(TimeUnit::Nanosecond));
         let has_long_fraction = text(operand)
@@ -123,14 +125,15 @@ impl Place<'_> {
         Ok(())
     }
 
-    /// Beside a float, a decimal is a double. The engine would make the float a decimal.
+    /// Applies `PostgreSQL`'s implicit casts to operands that need a common type. String literals take the type of the other
+    /// operands. If there is a float, decimals become doubles, whereas `DataFusion` would cast the float to a decimal.
     pub(super) fn meet(&self, operands: &mut [&mut Expr]) -> Result<()> {
         let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
         let typed = types.iter().position(|data_type| !data_type.is_null() && !data_type.is_string());
         if let Some(typed) = typed.filter(|_| types.iter().any(DataType::is_string)).map(|at| operands[at].clone()) {
             operands.iter_mut().try_for_each(|operand| self.read_as(operand, &typed))?;
         }
-        // The engine finds no common type for 16 bytes and a NULL or a parameter.
+        // DataFusion finds no common type for a UUID and an untyped NULL or parameter, so cast those explicitly.
         if types.contains(&DataType::Null) && operands.iter().any(|value| self.uuid_type(value) == Some(Scalar::Uuid.into())) {
             for (operand, _) in operands.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_null()) {
                 **operand = self.cast(std::mem::take(operand), Scalar::Uuid.into())?;
@@ -144,7 +147,8 @@ impl Place<'_> {
         Ok(())
     }
 
-    /// Values that get one common type are `real` beside a `real`. No operator decides that, so they do not become doubles.
+    /// Casts decimal operands to `real` if another operand is a `real` and none is a double. `PostgreSQL` does this in constructs
+    /// such as `CASE`, whereas its operators promote both operands to doubles.
     fn meet_as_reals(&self, operands: &mut [&mut Expr]) {
         let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
         if types.contains(&DataType::Float32) && !types.contains(&DataType::Float64) {
@@ -154,7 +158,8 @@ impl Place<'_> {
         }
     }
 
-    /// Beside an interval, a difference of times keeps its days.
+    /// Coerces the possible results of an expression such as `CASE` to a common type. If one is an interval, each difference of
+    /// timestamps becomes an interval with its whole days in the day field.
     fn meet_in_result(&self, operands: &mut [&mut Expr]) -> Result<()> {
         self.meet_as_reals(operands);
         self.meet(operands)?;
@@ -172,7 +177,7 @@ impl Place<'_> {
     pub(super) fn unify(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::InList(list) => {
-                // Several constants are an array of the common type. Any other item is compared by itself.
+                // PostgreSQL coerces two or more constants in the list to a common type, and compares any other item separately.
                 let mut constants: Vec<_> = list.list.iter_mut().filter(|item| !item.any_column_refs()).collect();
                 if constants.len() > 1 {
                     constants.push(&mut list.expr);
@@ -184,7 +189,7 @@ impl Place<'_> {
             Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
             Expr::ScalarFunction(call) => {
                 self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?;
-                // The engine would round text to the places of a decimal beside it.
+                // DataFusion would round a text argument to the scale of the decimal argument.
                 if call.args.iter().any(|value| self.data_type(value).is_decimal()) {
                     for text in call.args.iter_mut().filter(|value| self.data_type(value).is_string()) {
                         *text = self.cast(std::mem::take(text), Scalar::Numeric.into())?;
@@ -204,7 +209,7 @@ impl Place<'_> {
         Ok(expr)
     }
 
-    /// An argument of `generate_series`, in the types that the engine's takes. `start` is the first.
+    /// Casts an argument of `generate_series` to a type that the engine's version accepts. `start` is the call's first argument.
     pub(super) fn bound(&self, mut expr: Expr, start: &Expr) -> Result<Expr> {
         if self.data_type(start).is_temporal() && text(&expr).is_some_and(|text| !self.is_point_in_time(text)) {
             return self.cast(expr, Scalar::Interval.into());
@@ -222,7 +227,8 @@ impl Place<'_> {
         values::parse(text, Scalar::Date.into(), self.zone).is_ok()
     }
 
-    /// What the functions of `syntax/functions.rs` need of an argument.
+    /// Applies the conversion named `form`, such as `json` or `index`, to `expr`. The rewrites in `syntax/functions.rs` request
+    /// these conversions, which depend on the argument's type.
     pub(super) fn form(&self, expr: Expr, form: &str) -> Result<Expr> {
         let from = self.data_type(&expr);
         Ok(match form {
@@ -230,25 +236,25 @@ impl Place<'_> {
             "json array" => self.json_array(expr)?,
             "row" => self.row(expr),
             "document" => self.document(expr)?,
-            // Unlike a cast, the output of a boolean is `t`.
+            // PostgreSQL's output format for a boolean is `t` or `f`, whereas a cast to text gives `true` or `false`.
             "output" if from == DataType::Boolean => left(cast(expr, DataType::Utf8), lit(1)),
             "output" => self.cast(expr, Scalar::Text.into())?,
             "items" if self.uuid_type(&expr).is_some() => self.cast(expr, Type { scalar: Scalar::Text, is_array: true })?,
-            // The engine counts a negative index from the end.
+            // Clamp a negative index to 0, because DataFusion would count it from the end of the list.
             "index" if from.is_signed_integer() && !matches!(expr, Expr::Literal(ScalarValue::Int64(Some(0..)), _)) => {
                 greatest(vec![cast(expr, DataType::Int64), lit(0_i64)])
             }
             "type name" => {
                 let name = Type::of_field(&expr.to_field(self.schema)?.1).to_string();
                 let name = lit(if self.mark(&expr) == Some(Mark::Jsonb) { "jsonb" } else { &name });
-                // An aggregate stays in the statement, which then has one row for each group.
+                // Keep an aggregate argument in the plan, so that the statement still returns one row for each group.
                 if find_aggregate_exprs([&expr]).is_empty() {
                     name
                 } else {
                     when(expr.is_null(), name.clone()).otherwise(name)?
                 }
             }
-            // What is rounded to the places of a `numeric`.
+            // The operand of a cast to `numeric(p, s)` becomes a decimal first, and is then rounded to the scale.
             "digits" if from.is_floating() || text(&expr).is_some() => self.cast(expr, Scalar::Numeric.into())?,
             _ => expr,
         })

@@ -1,6 +1,6 @@
-//! The operators of `json` and `jsonb`, and the [`Mark`] by which a text is known as either.
+//! Plans the operators of `json` and `jsonb`, and maintains the [`Mark`] that identifies a text field as one of these types.
 //!
-//! Both are sent as `json`. The analyzer's rule for variants makes `jsonb` compare, sort, group and join by its value.
+//! Both types are sent to clients as `json`. The analyzer rule for variants makes `jsonb` compare, sort, group and join by value.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ impl Place<'_> {
         self.field(expr).and_then(|field| Mark::of(&field))
     }
 
-    /// The text of a value that is taken for JSON. Lists, structs, maps and variants are.
+    /// Converts a list, a struct, a map or a variant to JSON text, so that JSON operators apply to it. Other values are
+    /// unchanged.
     pub(super) fn document(&self, expr: Expr) -> Result<Expr> {
         if self.data_type(&expr).is_nested() { self.to_json(expr) } else { Ok(expr) }
     }
@@ -41,20 +42,20 @@ impl Place<'_> {
     }
 
     pub(super) fn to_json(&self, expr: Expr) -> Result<Expr> {
-        // A constant list loses the mark of its items.
+        // Join the items directly, because a constant list loses the metadata that marks its items as JSON.
         if matches!(self.data_type(&expr), DataType::List(item) if Mark::of(&item).is_some()) {
             return call("_json_join", vec![expr, lit("[|,|,|]")]);
         }
         let value = match (self.row(expr), Scalar::Json.into()) {
             (variant, json) if self.is_of_variant(&variant, json) => return self.cast(variant, json),
-            // The kernel cannot tell JSON from text on another node, where a call's result has no mark.
+            // Do not pass JSON to `_pg_to_json`. On another node, a call's result has no metadata, and would be quoted as text.
             (json, _) if self.mark(&json).is_some() => return marked(json, Mark::Json),
             (value, _) => value,
         };
         Ok(TO_JSON.call(self.conversion(value, Scalar::Json.into())?))
     }
 
-    /// The struct that `ROW(…)` or the name of a table stands for. Other expressions stay.
+    /// Converts `ROW(…)`, or a table name that is used as a value, to a struct. Other expressions are unchanged.
     pub(super) fn row(&self, expr: Expr) -> Expr {
         let expr = expr.unalias();
         let members: Vec<(String, Expr)> = match &expr {
@@ -78,25 +79,25 @@ impl Place<'_> {
         cast(named_struct(members.into_iter().flat_map(|(name, value)| [lit(name), value]).collect()), with_marks)
     }
 
-    /// `json_agg`, of the list that `array_agg` has made.
+    /// Builds the result of `json_agg` from the list that `array_agg` returns.
     pub(super) fn json_array(&self, list: Expr) -> Result<Expr> {
         let has_rows = matches!(self.data_type(&list), DataType::List(item) if item.data_type().is_nested());
         let items = call("_json_items", vec![self.to_json(self.keep_mark(list)?)?])?;
         call("_json_join", vec![items, lit(if has_rows { "[|, \n |, \n |]" } else { "[|, |, |]" })])
     }
 
-    /// `->`, or with `is_text` `->>`.
+    /// Plans `json -> step`, or `json ->> step` if `is_text` is set.
     pub(super) fn arrow(&self, json: Expr, step: Expr, is_text: bool) -> Result<Expr> {
         let mut json = self.document(json)?;
         let is_jsonb = self.mark(&json) == Some(Mark::Jsonb);
-        // A path into a variant is read without the rest of the document.
+        // Remove a variant's cast to `jsonb`, so that only the path is read and not the whole document.
         if let Expr::ScalarFunction(jsonb) = &mut json
             && jsonb.name() == "_jsonb"
             && jsonb.args.iter().any(|inner| self.is_of_variant(inner, Scalar::Json.into()))
         {
             json = jsonb.args.remove(0);
         }
-        // The kernels would read such a key as a path.
+        // Escape a key that is empty or starts with `$` or `/`, because the JSON functions would parse it as a path.
         let is_odd =
             |key: &&str| is_jsonb && (key.is_empty() || key.starts_with(['$', '/']) && !key[1..].starts_with(['.', '[']));
         let pointer = text(&step).filter(is_odd).map(|key| format!("/{}", key.replace('~', "~0").replace('/', "~1")));
@@ -110,7 +111,8 @@ impl Place<'_> {
         if is_jsonb { marked(part, Mark::Jsonb) } else { Ok(part) }
     }
 
-    /// Plans an operator of `jsonb`. `json` has none in `PostgreSQL`, and gets them here rather than those of text.
+    /// Plans an operator of `jsonb`, or returns `None` to leave it to the caller. `PostgreSQL` lacks these operators for `json`.
+    /// Here, `json` uses them too, rather than the operators of text.
     pub(super) fn json_operator(&self, op: &Op, left: &mut Expr, right: &mut Expr) -> Result<Option<Expr>> {
         let jsonb = |operand: &mut Expr| self.cast_to_jsonb(std::mem::take(operand));
         let marks = || [&*left, &*right].map(|operand| self.mark(operand));
@@ -138,7 +140,7 @@ impl Place<'_> {
                     call("_jsonb_delete", vec![jsonb(left)?, when(key.clone().is_not_null(), make_array(vec![key])).end()?])
                 }
             },
-            // Beside a constant, only `jsonb` is merged. Beside text, both are text.
+            // `||` merges two JSON values, or a `jsonb` and a constant. In all other cases it concatenates text.
             Op::StringConcat => match marks() {
                 [Some(_), Some(_)] => call("_jsonb_concat", vec![jsonb(left)?, jsonb(right)?]),
                 [Some(Mark::Jsonb), None] | [None, Some(Mark::Jsonb)] if is_constant(left) || is_constant(right) => {
@@ -147,7 +149,7 @@ impl Place<'_> {
                 _ => return Ok(None),
             },
             Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq => {
-                // The equality of a column's text prunes row groups.
+                // A `json` column is tested for equality as text, so that the filter can prune row groups.
                 let is_pruning = |operand: &Expr| matches!(op, Op::Eq | Op::NotEq) && matches!(operand, Expr::Column(_));
                 let is_json = |operand: &Expr| !is_pruning(operand) && self.mark(operand) == Some(Mark::Json);
                 if is_json(right) && self.may_be_json(left) {
@@ -170,7 +172,8 @@ impl Place<'_> {
         text(expr).map_or_else(|| self.mark(expr).is_some(), |text| values::parse(text, Scalar::Json.into(), self.zone).is_ok())
     }
 
-    /// Restores the mark of JSON or of a UUID that `CASE`, `coalesce`, `array_agg` and their like drop from the values that they pass on.
+    /// Restores the field metadata that marks JSON or a UUID on the result of `CASE`, `coalesce`, `array_agg` and similar
+    /// expressions, which drop it.
     pub(super) fn keep_mark(&self, expr: Expr) -> Result<Expr> {
         let (name, values): (_, Vec<&Expr>) = match &expr {
             Expr::Alias(alias) if matches!(*alias.expr, Expr::AggregateFunction(_)) => return self.keep_mark(expr.unalias()),

@@ -1,4 +1,4 @@
-//! Sorts and compares `json` by its value, as `jsonb` is. `PostgreSQL` refuses to, and the order of the text would put 10
+//! Sorts and compares `json` by value, like `jsonb`. `PostgreSQL` rejects these operations, and comparing the text would put 10
 //! before 9.
 //!
 //! The planner has no hook for sort keys, so they are rewritten in the finished plan.
@@ -23,7 +23,8 @@ use crate::values::IntervalStyle;
 /// Separates a sort key from its JSON. Valid JSON never contains this character.
 const SEPARATOR: &str = "\u{1}";
 
-/// Casts each `json` that a plan sorts or tests to `jsonb`. `json.rs` has done so for the operators `=` and `<`.
+/// Casts each `json` value that the plan sorts or compares to `jsonb`. `json.rs` has already done so for operators such as `=`
+/// and `<`.
 pub(crate) fn compare_json_by_value(plan: LogicalPlan) -> Result<LogicalPlan> {
     let zone = Arc::from("UTC");
     let rewritten = plan.transform_up_with_subqueries_dyn(|mut node| {
@@ -69,17 +70,17 @@ pub(super) fn without_sort_key(text: Expr) -> Expr {
 }
 
 impl Place<'_> {
-    /// Returns the operands by whose values an expression sorts, or which it tests against other JSON.
+    /// Returns the sort keys of `expr`, or the operand that `expr` compares with other JSON values.
     fn compared<'e>(&self, expr: &'e mut Expr) -> Vec<&'e mut Expr> {
         let is_json = |other: &Expr| self.data_type(other).is_null() || self.may_be_json(other);
         let (value, is_tested) = match expr {
             Expr::WindowFunction(call) => return call.params.order_by.iter_mut().map(|key| &mut key.expr).collect(),
-            // With `DISTINCT`, the engine sorts only by the argument itself.
+            // Skip aggregates with `DISTINCT`, for which DataFusion can sort only by the argument itself.
             Expr::AggregateFunction(call) if !call.params.distinct => {
                 return call.params.order_by.iter_mut().map(|key| &mut key.expr).collect();
             }
             Expr::Between(range) if self.is_json(&range.expr) => (&mut *range.expr, is_json(&range.low) && is_json(&range.high)),
-            // The equality of a column's text prunes row groups.
+            // A `json` column is tested for equality as text, so that the filter can prune row groups.
             Expr::InList(list) if list.expr.try_as_col().is_none() && self.is_json(&list.expr) => {
                 (&mut *list.expr, list.list.iter().all(is_json))
             }
@@ -105,7 +106,8 @@ impl Place<'_> {
         self.data_type(expr).is_string() && self.mark(expr) == Some(Mark::Json)
     }
 
-    /// Casts the values that are `json` to `jsonb`, and returns whether there were any. Invalid JSON of a file counts as a string.
+    /// Casts each `json` expression in `values` to `jsonb`, and returns whether there were any. Invalid JSON in a file is treated
+    /// as a JSON string.
     fn by_value(&self, values: Vec<&mut Expr>) -> Result<bool> {
         let mut is_changed = false;
         for value in values.into_iter().filter(|value| self.is_json(value)) {

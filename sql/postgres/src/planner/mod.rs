@@ -1,7 +1,8 @@
-//! The differences that depend on the types of operands.
+//! Implements the `PostgreSQL` semantics that depend on the types of operands.
 //!
-//! The planner asks its extensions about each binary operator, and only there with the schema at hand. So `syntax/` writes casts and calls
-//! as operators of its own, the *hooks*: `x::int` reaches [`Planner`] as `x <cast> 'int4'`, and leaves as the cast that `x`'s type needs.
+//! `DataFusion`'s planner passes the schema to its extensions only for binary operators. `syntax/` therefore encodes casts and
+//! calls as custom binary operators, called *hooks*. For example, `x::int` reaches [`Planner`] as `x <cast> 'int4'`, which is
+//! replaced by the right cast for the type of `x`.
 
 mod calls;
 mod casts;
@@ -27,19 +28,19 @@ use crate::kernels::SCALE;
 use crate::types::Type;
 use crate::values::IntervalStyle;
 
-/// The right operand names the type.
+/// An internal operator that casts its left operand to the type that its right operand names.
 pub(crate) const CAST: &str = "<cast>";
-/// The left operand is a call, as the engine would make it.
+/// An internal operator that adapts the function call in its left operand to `PostgreSQL`'s argument and return types.
 pub(crate) const CALL: &str = "<call>";
-/// The operands of the left expression meet in one type.
+/// An internal operator that wraps an expression such as `CASE` or `IN`, and coerces that expression's operands to a common type.
 pub(crate) const UNIFY: &str = "<unify>";
-/// The left operand gets the form that the right one names.
+/// An internal operator that converts its left operand in the way that its right operand names, such as `'json'`.
 pub(crate) const AS: &str = "<as>";
-/// An argument of `generate_series`, and its first one.
+/// An internal operator that coerces an argument of `generate_series`. Its right operand is the call's first argument.
 pub(crate) const BOUND: &str = "<bound>";
-/// `= ANY (array)`
+/// The internal operator for `value = ANY (array)`.
 pub(crate) const AMONG: &str = "<among>";
-/// JSON's `->` and `->>`.
+/// The internal operator for JSON's `->`. `LONG_ARROW` is the operator for `->>`.
 pub(crate) const ARROW: &str = "<arrow>";
 pub(crate) const LONG_ARROW: &str = "<long arrow>";
 
@@ -49,7 +50,7 @@ pub(crate) struct Planner {
     pub(crate) interval_style: IntervalStyle,
 }
 
-/// Where an expression is planned.
+/// The context in which an expression is planned: the input schema and the session's settings.
 struct Place<'a> {
     schema: &'a DFSchema,
     zone: &'a Arc<str>,
@@ -74,7 +75,7 @@ impl ExprPlanner for Planner {
     }
 }
 
-/// Makes the changes for which the planner has no hook.
+/// Applies the `PostgreSQL` rewrites that must run on the finished plan, because the planner has no extension point for them.
 pub(crate) fn rewrite_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
     subqueries::keep_types_of_subqueries(json_order::compare_json_by_value(plan)?)
 }
@@ -84,7 +85,8 @@ impl Place<'_> {
         expr.to_field(self.schema).ok().map(|(_, field)| field)
     }
 
-    /// `Null` if it is not known. Then the planner has its own say.
+    /// Returns the type of `expr`, without dictionary encoding. Returns `Null` if the type is unknown, which leaves the
+    /// expression to `DataFusion`'s planner.
     fn data_type(&self, expr: &Expr) -> DataType {
         match expr.get_type(self.schema) {
             Ok(DataType::Dictionary(_, values)) => *values,
@@ -102,7 +104,8 @@ impl Place<'_> {
     }
 }
 
-/// A string constant. It has no type of its own, and is read as what it meets.
+/// Returns the value of `expr` if it is an untyped string literal. `PostgreSQL` infers the type of such a literal from its
+/// context.
 fn text(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Literal(ScalarValue::Utf8(Some(text)), None) => Some(text),
@@ -110,7 +113,8 @@ fn text(expr: &Expr) -> Option<&str> {
     }
 }
 
-/// A difference of two times as days and a time of day. Scans compute differences only without this.
+/// Converts a difference of timestamps to an interval of days and a time of day. Scans cannot evaluate this conversion, so it
+/// prevents pushdown of the difference.
 fn as_interval(duration: Expr) -> Expr {
     SCALE.call(vec![duration, lit(1.0), lit(1.0)])
 }

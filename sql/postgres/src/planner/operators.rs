@@ -1,4 +1,4 @@
-//! Comparisons and arithmetic.
+//! Plans comparison and arithmetic operators with `PostgreSQL`'s type rules.
 
 use arrow::array::Array as _;
 use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType};
@@ -52,13 +52,14 @@ impl Place<'_> {
                     return Ok(PlannerResult::Planned(SCALE.call(vec![left, factor, divisor])));
                 }
                 self.meet_in_arithmetic(&mut left, &mut right)?;
-                // An unsigned 64-bit integer is a `numeric`, so its quotients have the places of a decimal's.
+                // An unsigned 64-bit integer is presented as `numeric`, so it uses decimal division rather than integer division.
                 let types = [&left, &right].map(|operand| self.data_type(operand));
                 let are_exact = types.iter().all(|of| of.is_integer() || of.is_decimal());
                 if op == Op::Divide && types.contains(&DataType::UInt64) && are_exact && Marker::of(&left).is_none() {
                     Marker::Dividend.put(&mut left);
                 }
-                // A product of two quotients has 24 places, which would leave only 14 of 38 digits before the point.
+                // Widen the operands: a product of two quotients has a scale of 24, which leaves only 14 of 38 digits before the
+                // point.
                 if let (Op::Multiply, [DataType::Decimal128(_, 12), DataType::Decimal128(_, 12)]) = (&op, &types) {
                     left = cast(left, DataType::Decimal256(38, 12));
                     right = cast(right, DataType::Decimal256(38, 12));
@@ -67,7 +68,8 @@ impl Place<'_> {
             Op::Plus | Op::Minus => {
                 let types = [&left, &right].map(|operand| self.data_type(operand));
                 for (operand, other) in [&mut left, &mut right].into_iter().zip(types.iter().rev()) {
-                    // Only a difference takes a second point in time.
+                    // A string literal is parsed as an interval, unless this is a subtraction and the literal is a date or a
+                    // timestamp.
                     let is_point = |text| op == Op::Minus && self.is_point_in_time(text);
                     if other.is_temporal() && text(operand).is_some_and(|text| !is_point(text)) {
                         *operand = self.cast(std::mem::take(operand), Scalar::Interval.into())?;
@@ -97,14 +99,14 @@ impl Place<'_> {
         Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
     }
 
-    /// Only two `real`s give a `real`.
+    /// Coerces the operands of an arithmetic operator. As in `PostgreSQL`, the result is `real` only if both operands are `real`.
     fn meet_in_arithmetic(&self, left: &mut Expr, right: &mut Expr) -> Result<()> {
         self.meet(&mut [left, right])?;
         let types = [&*left, &*right].map(|operand| self.data_type(operand));
         if types.contains(&DataType::Float32) && types.iter().any(DataType::is_integer) {
             *right = cast(std::mem::take(right), DataType::Float64);
         }
-        // The engine first casts decimals of two widths to one type, and fails if that would have too many digits.
+        // DataFusion casts a 128-bit and a 256-bit decimal to a common type, and fails if that needs too many digits.
         for (operand, at) in [(left, 0), (right, 1)] {
             if let (&DataType::Decimal128(digits, scale), &DataType::Decimal256(wide_digits, wide_scale)) =
                 (&types[at], &types[1 - at])
@@ -116,7 +118,7 @@ impl Place<'_> {
         Ok(())
     }
 
-    /// `value = ANY (array)`. With a constant array that is `IN`, which prunes row groups.
+    /// Plans `value = ANY (array)`. A constant array becomes an `IN` list, which can prune row groups.
     pub(super) fn among(&self, mut value: Expr, mut array: Expr) -> Result<Expr> {
         let item = self.field(&value).map_or(Scalar::Text, |field| Type::of_field(&field).scalar);
         if text(&array).is_some() || matches!(array, Expr::Placeholder(_) | Expr::Literal(ScalarValue::Null, _)) {
@@ -138,7 +140,7 @@ impl Place<'_> {
                 if let DataType::List(item) = self.data_type(&array) {
                     self.read_as(&mut value, &self.null(Type::of_field(&item))?)?;
                 }
-                // A NULL item may be the value.
+                // If the value is not found and the array contains a NULL, the result is NULL rather than false.
                 let null = if is_of_uuids { self.null(Scalar::Uuid.into())? } else { lit(ScalarValue::Null) };
                 let has_null = datafusion::functions_nested::expr_fn::array_position(array.clone(), null, lit(1)).is_not_null();
                 return Ok(array_has(array, value).or(has_null.and(self.null(Scalar::Bool.into())?)));

@@ -1,4 +1,4 @@
-//! `(start, end) OVERLAPS (start, end)`
+//! Implements `(start, end) OVERLAPS (start, end)`.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use super::{Place, text};
 use crate::types::Scalar;
 
 impl Place<'_> {
-    /// Gives the four points of two periods one type. An end may be an interval, which counts from its start.
+    /// Casts the four endpoints of an `OVERLAPS` to a common type. If the end of a period is an interval, it is added to the
+    /// start.
     pub(super) fn periods(&self, mut points: Vec<Expr>) -> Result<Vec<Expr>> {
         let types: Vec<DataType> = points.iter().map(|point| self.data_type(point)).collect();
         let common = match () {
@@ -31,7 +32,7 @@ impl Place<'_> {
     }
 }
 
-/// Points of one type may still differ in their unit, and 64 bits of the finest do not hold them all.
+/// Converts times or timestamps to nanoseconds, so that different units can be compared. The results may exceed 64 bits.
 fn nanoseconds(points: &ArrayRef) -> Result<Vec<Option<i128>>> {
     let tick_ns = match points.data_type() {
         DataType::Dictionary(_, values) => return nanoseconds(&arrow::compute::cast(points, values)?),
@@ -47,8 +48,10 @@ fn nanoseconds(points: &ArrayRef) -> Result<Vec<Option<i128>>> {
     Ok(ticks.as_primitive::<Int64Type>().iter().map(|ticks| Some(i128::from(ticks?) * tick_ns)).collect())
 }
 
-/// A period has its start but not its end, unless the two are equal. Its points may be in either order. If one is NULL, the
-/// other is the start, and the result is NULL where it depends on the end.
+/// Evaluates `OVERLAPS` for the four endpoints of two periods.
+///
+/// A period includes its start and excludes its end, unless the two are equal. Its endpoints may be in either order. If one
+/// endpoint is NULL, the other is the start, and the result is NULL where it depends on the end.
 pub(crate) fn overlaps(points: &[ArrayRef], _: &[FieldRef]) -> Result<ArrayRef> {
     let counts = points.iter().map(nanoseconds).collect::<Result<Vec<_>>>()?;
     let [a, b, c, d] = &counts[..] else { return plan_err!("OVERLAPS takes two pairs") };

@@ -17,7 +17,8 @@ use flightcache_functions::json::Mark;
 use super::json::marked;
 use crate::types::{Scalar, Type};
 
-/// Casts each selected scalar subquery of those types to its own type.
+/// Wraps each scalar subquery of type `uuid`, `json` or `jsonb` in a select list in a cast, so that later rewrites preserve its
+/// type.
 pub(crate) fn keep_types_of_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
     let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
         if !matches!(node, LogicalPlan::Projection(_)) {
@@ -35,7 +36,7 @@ pub(crate) fn keep_types_of_subqueries(plan: LogicalPlan) -> Result<LogicalPlan>
     Ok(rewritten?.data)
 }
 
-/// Returns `None` unless the expression is a scalar subquery of those types.
+/// Casts a scalar subquery of type `uuid`, `json` or `jsonb` to its own type. Returns `None` for any other expression.
 fn with_own_type(expr: &Expr) -> Result<Option<Expr>> {
     let Expr::ScalarSubquery(query) = expr else { return Ok(None) };
     let Some(field) = query.subquery.schema().fields().first() else { return Ok(None) };

@@ -1,4 +1,5 @@
-//! The names of columns without an alias: `count` for `count(*)`, `day` for `day::text`, and `?column?` for `1 + 1`.
+//! Names unaliased result columns as `PostgreSQL` does: `count` for `count(*)`, `day` for `day::text`, and `?column?` for
+//! `1 + 1`.
 
 use std::collections::HashSet;
 
@@ -10,10 +11,10 @@ use flightcache_dialect::nodes::{for_own_expressions, normalized, quoted, take_e
 
 use crate::types::Type;
 
-/// Gives each computed column its name as an alias.
+/// Adds an alias to each unnamed computed column, with the name that `PostgreSQL` would give it.
 ///
-/// The planner would put an alias in place of a column of that name in `HAVING` and in computed sort keys. There, and where a name is
-/// repeated, the alias gets a suffix that the result's schema leaves out.
+/// An alias gets a unique suffix if the name is repeated, or if it would shadow an input column in `HAVING` or in a computed sort
+/// key. The suffix is later removed from the result's schema.
 pub(super) fn name(select: &mut Select, order_by: &mut Option<OrderBy>) {
     let is_computed = |item: &SelectItem| matches!(item, SelectItem::UnnamedExpr(expr) if column(expr).is_none());
     if !select.projection.iter().any(is_computed) {
@@ -28,7 +29,7 @@ pub(super) fn name(select: &mut Select, order_by: &mut Option<OrderBy>) {
     for (at, item) in select.projection.iter_mut().enumerate().filter(|(_, item)| is_computed(item)) {
         let name = of_item(item).unwrap_or_else(|| "?column?".to_owned());
         let alias = if taken.insert(name.clone()) { name.clone() } else { format!("{name}{AGAIN}{at}") };
-        // A bare sort key means the first column of that name.
+        // A sort key that is a bare name refers to the first result column with that name.
         if named.insert(name.clone()) {
             for key in sort_keys(order_by).filter(|key| matches!(key, Expr::Identifier(key) if normalized(key) == name)) {
                 *key = Expr::Identifier(quoted(&alias));
@@ -61,7 +62,7 @@ fn column(expr: &Expr) -> Option<String> {
     }
 }
 
-/// A name that a cast passes on.
+/// Returns the column name that an expression keeps even inside a cast, such as the name of a column or a function.
 fn own_name(expr: &Expr) -> Option<String> {
     let name = match expr {
         Expr::Identifier(name) => return Some(normalized(name)),
@@ -100,11 +101,11 @@ fn own_name(expr: &Expr) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// The name of what has none of its own.
+/// Returns the fallback column name for an unnamed expression: the target type of a cast, `interval` or `case`.
 fn kind(expr: &Expr) -> Option<String> {
     match expr {
         Expr::Nested(inner) => kind(inner),
-        // The door puts parameters in brackets, with their types.
+        // The server substitutes a parameter as a cast of a value in double parentheses. That cast must not name the column.
         Expr::Cast { expr, .. } if matches!(&**expr, Expr::Nested(inner) if matches!(**inner, Expr::Nested(_))) => None,
         Expr::Cast { data_type, .. } | Expr::TypedString(TypedString { data_type, .. }) => Some(
             Type::of_sql(data_type).map_or_else(|| data_type.to_string().to_lowercase(), |known| known.entry().name.to_owned()),

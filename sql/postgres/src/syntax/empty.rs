@@ -1,11 +1,13 @@
-//! Tools ask the catalog for indexes, keys, policies and domains, with SQL and functions that the engine lacks. There are no such things
-//! here, so those parts of a statement are never evaluated, and need no plan.
+//! Removes the parts of catalog queries that can never return rows.
 //!
-//! 1. A `SELECT` has no rows if it needs a row of a table that is always empty, and has no aggregate that would make one.
-//! 2. A common table expression without rows is such a table too.
+//! Tools query the catalog for indexes, keys, policies and domains, with SQL that the engine does not support. No such objects
+//! exist here, so those parts of a statement need not be planned. The rules are:
+//!
+//! 1. A `SELECT` is empty if it needs a row from a table that is always empty, unless an aggregate produces a row.
+//! 2. An empty common table expression counts as such a table too.
 //! 3. No type is a domain or a composite, so `CASE WHEN t.typtype = 'd'` never takes that branch.
 //!
-//! The rows and the names of the columns stay what they were. A column that can have no value loses its type.
+//! The result's rows and column names are unchanged. A column that can have no value loses its type.
 
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
@@ -17,18 +19,20 @@ use flightcache_dialect::nodes::{for_own_expressions, is_wildcard, normalized, q
 use super::columns;
 use super::tables::catalog_table;
 
-/// The condition that [`simplify`] leaves. Its brackets tell it from a user's `WHERE false`.
+/// Returns the condition `((false))`, with which [`simplify`] marks an empty `SELECT`. The parentheses distinguish it from a
+/// user's `WHERE false`.
 fn never() -> Expr {
     Expr::Nested(Box::new(Expr::Nested(Box::new(Expr::value(Value::Boolean(false))))))
 }
 
-/// Simplifies a query whose own `SELECT`s are simplified already.
+/// Finds a query's empty common table expressions, and simplifies the parts that read them. Each `SELECT` in the query must have
+/// been simplified already.
 pub(super) fn simplify_query(query: &mut Query, state: &SessionState) {
     let mut empty = Vec::new();
     let is_recursive = query.with.as_ref().is_some_and(|with| with.recursive);
     for table in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
         let name = normalized(&table.alias.name);
-        // A recursion that starts without rows reads none of its own.
+        // If the base case of a recursive query is empty, its reference to itself is empty too.
         let starts_empty = is_recursive && matches!(&*table.query.body, SetExpr::SetOperation { left, .. } if is_empty(left));
         if table.query.with.is_none() {
             empty.extend(starts_empty.then(|| name.clone()));
@@ -56,7 +60,8 @@ fn simplify_body(body: &mut SetExpr, state: &SessionState, empty: &[String]) {
     }
 }
 
-/// `empty` names the common table expressions without rows.
+/// Replaces a `SELECT` that cannot return rows by a trivial one with the same column names. `empty` lists the common table
+/// expressions that are known to be empty.
 pub(super) fn simplify(select: &mut Select, state: &SessionState, empty: &[String]) {
     skip_other_kinds_of_types(select);
     let lacks_rows = select.from.iter().any(|tables| is_join_empty(tables, empty));
@@ -77,7 +82,7 @@ pub(super) fn simplify(select: &mut Select, state: &SessionState, empty: &[Strin
     (select.distinct, select.having, select.qualify) = (None, None, None);
 }
 
-/// Whether [`simplify`] has left a query without rows.
+/// Returns whether [`simplify`] has marked the query as empty.
 fn is_empty(body: &SetExpr) -> bool {
     match body {
         SetExpr::Select(select) => {
@@ -117,7 +122,7 @@ fn is_table_empty(table: &TableFactor, empty: &[String]) -> bool {
     }
 }
 
-/// Whether it may have a row although its tables have none.
+/// Returns whether a `SELECT` may return a row for empty input, as an aggregate without `GROUP BY` does.
 fn may_have_total(select: &mut Select, state: &SessionState) -> bool {
     if let GroupByExpr::Expressions(keys, modifiers) = &select.group_by
         && !keys.is_empty()

@@ -1,4 +1,4 @@
-//! Gives expressions their [hooks](crate::planner), and spells operators as the engine does.
+//! Wraps expressions in [planner hooks](crate::planner), and rewrites `PostgreSQL`'s operators to the engine's syntax.
 
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator as Op, CastKind, CharacterLength, DataType, ExactNumberInfo, Expr, Function, FunctionArg,
@@ -35,7 +35,8 @@ fn not(expr: Expr) -> Expr {
     nested(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) })
 }
 
-/// A small whole number is an `integer`, and to the engine a `bigint`. That matters where it decides the type of a result.
+/// Casts an integer literal that fits 32 bits to `integer`, which is its type in `PostgreSQL`. `DataFusion` would use `bigint`,
+/// and so give the result a different type.
 pub(super) fn narrow(expr: &mut Expr) {
     let mut number = &*expr;
     while let Expr::Nested(inner) | Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner } = number {
@@ -46,8 +47,8 @@ pub(super) fn narrow(expr: &mut Expr) {
     }
 }
 
-/// Casts the constants in a column of `VALUES` to `uuid`, `json` or `jsonb`, if another cell has that cast. The planner refuses
-/// a column in which only some cells have a mark.
+/// Casts the literals in a column of `VALUES` to `uuid`, `json` or `jsonb`, if another row has that cast. The planner rejects a
+/// column in which only some values have the type's metadata.
 pub(super) fn share_marked_types(values: &mut Values) {
     fn bare(expr: &Expr) -> &Expr {
         if let Expr::Nested(inner) = expr { bare(inner) } else { expr }
@@ -66,7 +67,8 @@ pub(super) fn share_marked_types(values: &mut Values) {
     }
 }
 
-/// The planner takes only constants as the bounds of a frame.
+/// Turns the interval casts in a window frame back into `INTERVAL` literals, because the planner accepts only literals as frame
+/// bounds.
 pub(super) fn unhook_frame(window: &mut WindowSpec) {
     let bounds =
         window.window_frame.iter_mut().flat_map(|frame| std::iter::once(&mut frame.start_bound).chain(&mut frame.end_bound));
@@ -96,7 +98,7 @@ fn in_form(form: &str, expr: &mut Expr) {
     *expr = hook(take_expr(expr), AS, string(form));
 }
 
-/// Its operands are rewritten already.
+/// Rewrites one `PostgreSQL` expression for the engine's planner. Its operands must have been rewritten already.
 pub(super) fn rewrite(expr: &mut Expr) {
     match expr {
         Expr::Value(value) => match &value.value {
@@ -140,7 +142,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
                 }
             }
         }
-        // Text is ordered by its code points.
+        // Drop these collations, because text is always ordered by code point.
         Expr::Collate { expr: inner, collation }
             if ["default", "\"default\"", "\"C\"", "\"POSIX\""]
                 .contains(&collation.to_string().trim_start_matches("pg_catalog.")) =>
@@ -237,13 +239,14 @@ pub(super) fn rewrite(expr: &mut Expr) {
     }
 }
 
-/// `None` for a type that only the engine has. `inner` is then left as it is.
+/// Builds a cast of `inner` with `PostgreSQL`'s semantics. Returns `None`, and leaves `inner` unchanged, if `data_type` is not a
+/// supported `PostgreSQL` type.
 fn cast(inner: &mut Expr, data_type: &DataType) -> Option<Expr> {
     let to = Type::of_sql(data_type)?;
     let is_bits = |expr: &Expr| matches!(expr, Expr::Cast { data_type: DataType::Bit(_), .. });
     let inner = match take_expr(inner) {
         Expr::Nested(mut bits) if is_bits(&bits) => return cast(&mut bits, data_type),
-        // No type holds bits, but Malloy reads a hash as a number this way.
+        // Bit strings are not supported in general, but Malloy converts a hash to a number with `::bit(64)::bigint`.
         Expr::Cast { expr, data_type: DataType::Bit(Some(64)), .. } if to == Scalar::Int8.into() => call("_pg_bit64", [*expr]),
         inner => inner,
     };
@@ -305,7 +308,8 @@ fn function(expr: &mut Expr) {
             rename(function, "_pg_regexp_matches");
             pass_through("unnest", expr);
         }
-        // The engine's fifth argument is the flags, which are text.
+        // The fifth argument is an integer in PostgreSQL. If it is a string, this is DataFusion's form, which has the flags
+        // there.
         ("regexp_instr", all @ [_, _, _, _, _, ..]) if all.len() > 6 || !super::functions::is_pattern(all[4]) => {
             let defaults = [string(""), Expr::value(Value::Number("0".to_owned(), false))].into_iter().skip(all.len() - 5);
             let all = all.iter_mut().map(|argument| take_expr(argument)).chain(defaults).collect();

@@ -1,4 +1,4 @@
-//! Functions that stand for expressions.
+//! Expands `PostgreSQL` functions into equivalent SQL expressions, like macros.
 
 use std::ops::ControlFlow;
 
@@ -17,12 +17,13 @@ use super::Scope;
 use super::expressions::string;
 use super::tables::strip_catalog;
 
-/// Any number of arguments.
+/// The argument count that marks a function as accepting any number of arguments.
 const ANY: usize = usize::MAX;
 
-/// Names, the number of arguments, and the expression. `$last` is the last argument. `_pg_lookup` asks the caller's catalog.
+/// The functions that are expanded like macros. Each entry has the names, the number of arguments, and a SQL template. In a
+/// template, `$last` is the last argument, and `_pg_lookup` searches the user's catalog.
 const FUNCTIONS: &[(&str, usize, &str)] = &[
-    // The connection
+    // Information about the connection and the server
     ("current_database current_catalog", 0, "$database"),
     ("current_schema", 0, "$schemas[1]"),
     ("current_schemas", 1, "CASE WHEN $1 THEN array_prepend('pg_catalog', $schemas) ELSE $schemas END"),
@@ -38,7 +39,7 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("txid_current pg_current_xact_id", 0, "extract(epoch FROM now())::int8"),
     ("pg_is_in_recovery pg_is_wal_replay_paused pg_is_other_temp_schema", ANY, "false"),
     ("pg_my_temp_schema", 0, "0"),
-    // No lock can be held.
+    // The server has no locks, so there is nothing to release or wait for.
     ("pg_advisory_unlock_all", 0, "''"),
     ("pg_blocking_pids", 1, "'{}'::int[]"),
     // The catalog shows what the caller may read, and nothing has a comment, a default or a known size.
@@ -47,13 +48,13 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("has_column_privilege has_schema_privilege has_database_privilege", ANY, "$last ~* 'select|usage|connect'"),
     ("pg_has_role", 2, "$1::text IN ('10', current_user)"),
     ("pg_has_role", 3, "$1::text IN ('10', current_user) AND $2::text IN ('10', current_user)"),
-    // Without these rights on a schema, a dump would revoke them from `public` where it is restored.
+    // Report these default privileges for a schema. Otherwise, restoring a dump would revoke them from `public`.
     (
         "acldefault",
         2,
         "CASE WHEN $1 = 'n' THEN ARRAY[format('%I=UC/%I', user, user), format('=U/%I', user)] ELSE '{}'::text[] END",
     ),
-    // No privilege is listed, so it has no rows.
+    // The catalog lists no privileges, so `aclexplode` returns no rows.
     (
         "aclexplode",
         1,
@@ -107,23 +108,25 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("localtimestamp", 0, "now()::timestamp"),
     ("localtime", 0, "now()::time"),
     ("transaction_timestamp", 0, "now()"),
-    // With `now()` as an argument, no rule takes these for constants of the text.
+    // The argument `now()` keeps the optimizer from treating these calls as constants that depend only on the statement's text.
     ("statement_timestamp", 0, "_pg_time(now(), 'statement')::timestamptz"),
     ("clock_timestamp", 0, "_pg_time(now(), 'clock')::timestamptz"),
     ("date_trunc", 3, "date_trunc($1, $2::timestamptz AT TIME ZONE $3) AT TIME ZONE $3"),
 ];
 
-/// The engine's functions of these names mean something else.
+/// Functions that are rejected because `DataFusion`'s function of the same name behaves differently, each with an alternative to
+/// suggest.
 const REFUSED: [(&str, &str); 1] = [("array_dims", "array_length")];
 
-/// The path of `json #> path` as a JSON pointer.
+/// A SQL template that converts the path array of `json #> path` to a JSON pointer.
 const JSON_PATH: &str =
     "list_to_string(list_transform($2::text[], step -> '/' || replace(replace(step, '~', '~0'), '/', '~1')), '')";
 
-/// The most items of an array that `ANY` and `ALL` are spelled out for.
+/// Maximum length of an array for which `ANY` and `ALL` are expanded into individual comparisons.
 const MAX_SPELLED_ITEMS: usize = 100;
 
-/// The types that are the OID of something, each with the expressions for that OID and for its name.
+/// The OID alias types, such as `regclass`. Each entry has the type's name, and the SQL templates for an object's OID and for its
+/// name.
 const REFERENCES: [(&str, &str, &str); 4] = [
     ("regclass", "_pg_lookup('relation', $1)::int8", "_pg_lookup('relation name', $1)"),
     ("regnamespace", "_pg_lookup('schema', $1)::int8", "_pg_lookup('schema name', $1)"),
@@ -131,13 +134,14 @@ const REFERENCES: [(&str, &str, &str); 4] = [
     ("regtype", "_pg_regtype($1)::int8", "_pg_format_type(_pg_regtype($1))"),
 ];
 
-/// The functions without brackets that the parser takes for columns.
+/// Returns whether `name` is a function that is called without parentheses, and that the parser mistakes for a column.
 pub(super) fn is_keyword(name: &Ident) -> bool {
     name.quote_style.is_none()
         && ["current_schema", "current_role"].iter().any(|keyword| name.value.eq_ignore_ascii_case(keyword))
 }
 
-/// The result is in brackets, so that the walk visits all of it.
+/// Replaces a `PostgreSQL` function, cast or operator by its SQL template, if it has one. The replacement is wrapped in
+/// parentheses, so that the tree visitor also visits its root.
 pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
     let find = |name: &str, count: usize| {
         FUNCTIONS.iter().find(|(names, takes, _)| [count, ANY].contains(takes) && names.split(' ').any(|known| known == name))
@@ -190,7 +194,7 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             (Some(left), Some(right)) => ("_pg_overlaps($1, $2, $3, $4)", left.into_iter().chain(right).collect()),
             _ => return plan_err!("OVERLAPS takes two pairs, as in (start, end) OVERLAPS (start, length)"),
         },
-        // pg_dump tells array types by their first character.
+        // pg_dump recognises array types by `typname[0]`, the first character of the name.
         Expr::CompoundFieldAccess { root, access_chain } if is_first_of_type_name(root, access_chain) => {
             ("left($1, 1)", vec![&mut **root])
         }
@@ -205,7 +209,7 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
     Ok(())
 }
 
-/// The items of `(a, b)` or `ROW(a, b)`.
+/// Returns the two items of `(a, b)` or `ROW(a, b)`.
 fn pair(row: &mut Expr) -> Option<[&mut Expr; 2]> {
     let items = match row {
         Expr::Tuple(items) => items.iter_mut().collect(),
@@ -215,7 +219,7 @@ fn pair(row: &mut Expr) -> Option<[&mut Expr; 2]> {
     items.try_into().ok()
 }
 
-/// The sum of each argument times its unit. An argument has its unit by its position or by its name.
+/// Expands `make_interval` into the sum of each argument times its unit. The argument's position or name determines the unit.
 fn make_interval(arguments: &mut [FunctionArg], scope: &Scope) -> Result<Expr> {
     const UNITS: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
     let mut unused = UNITS.to_vec();
@@ -244,7 +248,8 @@ fn make_interval(arguments: &mut [FunctionArg], scope: &Scope) -> Result<Expr> {
     filled(&terms.join(" + "), &counts, scope)
 }
 
-/// `x > ANY (ARRAY[1, 2])` is `x > 1 OR x > 2`. The engine's overlooks NULL items, and has no `LIKE ANY`.
+/// Expands `ANY` and `ALL` over an array literal: `x > ANY (ARRAY[1, 2])` becomes `x > 1 OR x > 2`. `DataFusion`'s own `ANY`
+/// ignores NULL items, and does not support `LIKE`.
 pub(super) fn spell_out(expr: &mut Expr) {
     fn items(array: &Expr) -> Option<Vec<Expr>> {
         match array {
@@ -298,7 +303,7 @@ fn reference(data_type: &DataType) -> Option<(&'static str, &'static str, &'stat
     REFERENCES.into_iter().find(|(known, ..)| *known == name)
 }
 
-/// For `x::regclass`, the expression for its name, and `x`.
+/// Matches a cast to an OID alias type, such as `x::regclass`. Returns the SQL template for the object's name, and `x`.
 fn named_reference(expr: &mut Expr) -> Option<(&'static str, &mut Expr)> {
     match expr {
         Expr::Nested(inner) => named_reference(inner),
@@ -307,7 +312,7 @@ fn named_reference(expr: &mut Expr) -> Option<(&'static str, &mut Expr)> {
     }
 }
 
-/// A reference is shown as its name.
+/// Casts an expression such as `x::regclass` to text, so that it shows the object's name rather than its OID.
 pub(super) fn show_name(expr: &mut Expr) {
     if named_reference(expr).is_some() {
         *expr = Expr::Cast {
@@ -343,9 +348,9 @@ fn filled(template: &str, arguments: &[Expr], scope: &Scope) -> Result<Expr> {
     Ok(Expr::Nested(Box::new(expr)))
 }
 
-/// `ARRAY(query)`
+/// Expands `ARRAY(query)` into an expression that collects the query's rows in a list.
 fn array_of(query: &mut Query, scope: &Scope) -> Result<Expr> {
-    // A subquery cannot unnest a column of the outer query. This form needs none.
+    // A subquery cannot unnest a column of the outer query, so rewrite `SELECT item FROM unnest(list)` to `list_transform`.
     if let SetExpr::Select(select) = &*query.body
         && let ([SelectItem::UnnamedExpr(item)], [TableWithJoins { relation, .. }]) = (&select.projection[..], &select.from[..])
         && let TableFactor::Table { name, args: Some(list), alias: Some(alias), .. } = relation

@@ -1,4 +1,4 @@
-//! The functions of `json` and `jsonb`, as calls of the kernels that both dialects share.
+//! Rewrites `PostgreSQL`'s `json` and `jsonb` functions to the internal JSON functions that both SQL dialects share.
 
 use std::ops::ControlFlow;
 
@@ -20,7 +20,7 @@ fn in_form(form: &str, expr: Expr) -> Expr {
     hook(expr, AS, string(form))
 }
 
-/// `row_to_json(t.*)` is `row_to_json(t)`.
+/// Rewrites an argument `t.*` of a JSON function to `t`, so that `row_to_json(t.*)` becomes `row_to_json(t)`.
 pub(super) fn name_rows(function: &mut Function) {
     let FunctionArguments::List(list) = &mut function.args else { return };
     for argument in &mut list.args {
@@ -33,7 +33,7 @@ pub(super) fn name_rows(function: &mut Function) {
     }
 }
 
-/// `(SELECT t FROM (…) AS t)` is the row of `t`. Malloy nests totals that way.
+/// Makes `(SELECT t FROM (…) AS t)` return the whole row of `t` as a struct. Malloy generates this form for nested totals.
 pub(super) fn select_row(expr: &mut Expr) {
     if let Expr::Subquery(query) = expr
         && let SetExpr::Select(select) = &mut *query.body
@@ -99,7 +99,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     Ok(())
 }
 
-/// `array_agg(item)`, with the `DISTINCT`, `ORDER BY`, `FILTER` and `OVER` of another aggregate.
+/// Builds `array_agg(item)`, with the `DISTINCT`, `ORDER BY`, `FILTER` and `OVER` clauses of `aggregate`.
 fn collected(aggregate: &mut Function, item: Expr) -> Expr {
     if let FunctionArguments::List(list) = &mut aggregate.args {
         list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(item))];
@@ -107,14 +107,15 @@ fn collected(aggregate: &mut Function, item: Expr) -> Expr {
     Expr::Function(Function { name: vec![Ident::new("array_agg")].into(), ..aggregate.clone() })
 }
 
-/// The list of the rows that a function returns.
+/// Builds an expression that returns the rows of the JSON table function `name` as a list.
 pub(super) fn rows(name: &str, values: Vec<Expr>) -> Result<Expr> {
     let Ok([json]) = <[Expr; 1]>::try_from(values) else { return plan_err!("{name} takes one argument") };
     let json = if name.starts_with("jsonb") { cast_to(json, Scalar::Jsonb) } else { in_form("document", json) };
     Ok(call(JSON_ROWS, [json, string(name)]))
 }
 
-/// The column of `jsonb_array_elements(…) AS e` is `value`, but `e` alone means it too. It gets the name that the query uses.
+/// Names the single column of each JSON table function in `FROM`. In `PostgreSQL`, both `value` and `e` refer to the column of
+/// `jsonb_array_elements(…) AS e`, so the column gets whichever name the query uses.
 pub(super) fn name_columns(select: &mut Select) {
     for item in 0..select.from.len() {
         for at in 0..=select.from[item].joins.len() {

@@ -1,4 +1,4 @@
-//! `regexp_matches`, which returns a row for each match, in places other than a select list.
+//! Rewrites `regexp_matches`, which returns a row for each match, in scalar subqueries and in `FROM`.
 
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, SelectItem, SetExpr, TableFactor, Value};
 use flightcache_dialect::nodes::{call, call_of, take_expr};
@@ -6,8 +6,8 @@ use flightcache_dialect::nodes::{call, call_of, take_expr};
 use super::functions::arguments;
 use super::tables::strip_catalog;
 
-/// Turns `(SELECT (regexp_matches(s, p))[1])`, as Tableau writes it, into a call of `regexp_match`. A subquery cannot unnest a
-/// column of the outer query, but without the flag `g` it has one row or none, and so the value of that call.
+/// Rewrites `(SELECT (regexp_matches(s, p))[1])`, which Tableau generates, to use `regexp_match`, because a subquery cannot
+/// unnest a column of the outer query. Without the flag `g` there is at most one match, so the result is the same.
 pub(super) fn in_subquery(expr: &mut Expr) {
     let Expr::Subquery(query) = expr else { return };
     let SetExpr::Select(select) = &mut *query.body else { return };

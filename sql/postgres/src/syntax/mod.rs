@@ -1,9 +1,10 @@
-//! One walk over a statement's syntax tree, before that of [`flightcache_dialect`]. Each rewrite keeps the statement's meaning. What has
-//! no equivalent stays as it is, and the planner refuses it.
+//! Rewrites a `PostgreSQL` statement in one pass over its syntax tree, before the pass of [`flightcache_dialect`]. Each rewrite
+//! preserves the statement's meaning. Syntax that has no equivalent is left unchanged, and the planner rejects it.
 //!
-//! 1. On the way down, columns get their names (`columns.rs`), and functions that stand for expressions are expanded (`functions.rs`).
-//! 2. On the way up, tables are qualified (`tables.rs`), expressions get their hooks (`expressions.rs`), and queries of the catalog's empty
-//!    tables become empty (`empty.rs`). The catalog's other tables get `xmin` and `tableoid` (`system_columns.rs`).
+//! 1. On the way down, it names result columns (`columns.rs`), and expands macro-like functions (`functions.rs`).
+//! 2. On the way up, it qualifies table names (`tables.rs`), wraps expressions in planner hooks (`expressions.rs`), and
+//!    simplifies queries of empty catalog tables (`empty.rs`). It also provides `xmin` and `tableoid` for the other catalog
+//!    tables (`system_columns.rs`).
 
 mod columns;
 mod empty;
@@ -25,22 +26,23 @@ use datafusion::sql::sqlparser::ast::{
 use flightcache_dialect::nodes::normalized;
 use flightcache_dialect::walk::visit_mut;
 
-/// Between the schemas of a search path, where that stands for a table's schema.
+/// The separator between schema names, when a whole search path is used as the schema of an unqualified table.
 pub const SCHEMA_SEPARATOR: &str = ", ";
 
-/// Where a connection's names are looked up.
+/// The database and the search path in which a connection resolves table names.
 #[derive(Clone, Debug)]
 pub struct Scope {
     pub database: String,
     pub search_path: Vec<String>,
-    /// The planner's own defaults find the same tables.
+    /// Whether the planner's default catalog and schema resolve to the same tables, so that bare names need not be qualified.
     pub is_default: bool,
 }
 
 struct Rewriter<'a> {
     state: &'a SessionState,
     scope: &'a Scope,
-    /// For each query around the node, its common table expressions, and how many of them the node sees.
+    /// For each enclosing query, the names of its common table expressions, and how many of them are in scope at the current
+    /// node.
     common_tables: Vec<(Vec<String>, usize)>,
 }
 
@@ -79,7 +81,8 @@ impl VisitorMut for Rewriter<'_> {
         ControlFlow::Continue(())
     }
 
-    /// The first queries within a query are its common table expressions, in order.
+    /// Finishes rewriting a query, and brings the parent's next common table expression into scope. This works because the
+    /// visitor reaches a query's common table expressions first, and in order.
     fn post_visit_query(&mut self, query: &mut Query) -> Flow {
         self.common_tables.pop();
         if let Some((_, visible)) = self.common_tables.last_mut() {
@@ -135,7 +138,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         if let Expr::Function(call) = expr {
-            // Each arrow that remains is JSON's.
+            // Convert lambdas first, so that every remaining `->` is the JSON operator.
             flightcache_functions::make_lambdas(call);
             json::name_rows(call);
         }

@@ -1,4 +1,5 @@
-//! `xmin` and `tableoid` of the catalog's tables. They are constants in the statement, since `*` must leave them out.
+//! Provides the system columns `xmin` and `tableoid` for catalog tables. References to them are replaced by constants, because
+//! real columns would appear in `SELECT *`.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +12,7 @@ use flightcache_dialect::walk::visit_expressions_mut;
 use super::tables::catalog_table;
 use crate::catalog::{Table, oid_of_table};
 
-/// The catalog's tables in `FROM`, by their aliases. A table of another kind is `None`.
+/// The alias and the definition of each table in `FROM`. An entry is `None` if the table is not a system catalog table.
 type Tables = Vec<Option<(Ident, &'static Table)>>;
 
 pub(super) fn in_select(select: &mut Select) {
@@ -27,7 +28,7 @@ pub(super) fn in_select(select: &mut Select) {
         }
     }
     for_own_expressions(select, |expr| replace(expr, &tables));
-    // Subqueries reach these tables by their aliases.
+    // Also replace qualified references, such as `c.xmin`, inside subqueries.
     let _ = visit_expressions_mut(select, |expr| {
         if matches!(expr, Expr::CompoundIdentifier(_)) {
             replace(expr, &tables);
@@ -41,7 +42,7 @@ pub(super) fn in_sort_keys(query: &mut Query) {
         (&*query.body, &mut query.order_by)
     {
         let tables = tables(select);
-        // A bare name may be a column of the result.
+        // Skip a sort key that is a bare name, because it may refer to a result column.
         for key in keys.iter_mut().filter(|key| !matches!(key.expr, Expr::Identifier(_))) {
             for_own_expressions(&mut key.expr, |expr| replace(expr, &tables));
         }
@@ -63,7 +64,7 @@ fn replace(expr: &mut Expr, tables: &Tables) {
     }
 }
 
-/// The name and the value of a system column.
+/// Returns the column's name and an expression for its value, if `expr` refers to `xmin` or `tableoid` of a catalog table.
 fn value(expr: &Expr, tables: &Tables) -> Option<(Ident, Expr)> {
     let (column, (alias, table)) = match (expr, &tables[..]) {
         (Expr::Identifier(column), [Some(only)]) => (column, only),
@@ -77,7 +78,7 @@ fn value(expr: &Expr, tables: &Tables) -> Option<(Ident, Expr)> {
         "tableoid" => oid_of_table(table.name)?,
         _ => return None,
     };
-    // An outer join may have found no row. Only then is the first column NULL.
+    // The value must be NULL if an outer join found no row. That is the only case in which the table's first column is NULL.
     let first = Expr::CompoundIdentifier(vec![alias.clone(), quoted(table.schema.fields().first()?.name())]);
     let number = Expr::value(Value::Number(number.to_string(), false));
     Some((column.clone(), call("nvl2", [first, number, Expr::value(Value::Null)])))

@@ -1,4 +1,4 @@
-//! The names of tables, and functions in their place.
+//! Qualifies table names, and rewrites function calls in `FROM`.
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
@@ -19,14 +19,14 @@ fn parts(name: &ObjectName) -> Vec<String> {
     name.0.iter().filter_map(|part| part.as_ident().map(normalized)).collect()
 }
 
-/// All functions are in `pg_catalog`.
+/// Removes the prefix `pg_catalog.` from a function name. All functions count as members of that schema.
 pub(super) fn strip_catalog(name: &mut ObjectName) {
     if name.0.len() == 2 && parts(name).first().is_some_and(|schema| schema == PG_CATALOG) {
         name.0.remove(0);
     }
 }
 
-/// The catalog's table that a qualified name stands for.
+/// Returns the system catalog table for a name of the form `pg_catalog.table`.
 pub(super) fn catalog_table(name: &ObjectName) -> Option<&'static catalog::Table> {
     match &parts(name)[..] {
         [schema, table] if schema == PG_CATALOG => catalog::table(table),
@@ -34,12 +34,13 @@ pub(super) fn catalog_table(name: &ObjectName) -> Option<&'static catalog::Table
     }
 }
 
-/// The tables in `FROM`, with those that are joined.
+/// Returns all tables in the `FROM` clause, including joined tables.
 pub(super) fn of_select(select: &Select) -> impl Iterator<Item = &TableFactor> {
     select.from.iter().flat_map(|tables| std::iter::once(&tables.relation).chain(tables.joins.iter().map(|join| &join.relation)))
 }
 
-/// `pg_proc` lists no functions. Those that `pg_type.typreceive` names are in a table of their own, as Npgsql tells arrays by them.
+/// Redirects a join of `pg_proc` on `pg_type.typreceive` to a separate table that lists the receive functions. `pg_proc` itself
+/// is empty, but Npgsql needs these functions to recognise array types.
 pub(super) fn join_receive_functions(join: &mut Join) {
     use JoinOperator::{Inner, Left, LeftOuter};
     if let TableFactor::Table { name, .. } = &mut join.relation
@@ -51,7 +52,7 @@ pub(super) fn join_receive_functions(join: &mut Join) {
     }
 }
 
-/// A function in `FROM` sees the tables before it, with or without the word `LATERAL`.
+/// Removes `LATERAL` from a function call in `FROM`. The function can refer to earlier tables with or without that keyword.
 pub(super) fn drop_lateral(table: &mut TableFactor) {
     let TableFactor::Function { lateral: _, name, args, with_ordinality, alias } = table else { return };
     *table = TableFactor::Table {
@@ -73,7 +74,8 @@ fn alias_of(name: Ident) -> TableAlias {
 }
 
 impl Rewriter<'_> {
-    /// Makes a name independent of the connection. A table of the catalog becomes `pg_catalog."its name"`.
+    /// Qualifies a table name, so that it no longer depends on the connection's database and search path. A system catalog table
+    /// becomes `pg_catalog."its name"`.
     pub(super) fn qualify(&self, name: &mut ObjectName) {
         let scope = self.scope;
         let parts = parts(name);
@@ -99,7 +101,7 @@ impl Rewriter<'_> {
         name.0.splice(0..0, ObjectName::from(before.iter().map(|part| quoted(part)).collect::<Vec<_>>()).0);
     }
 
-    /// A function of one value is a table of one row.
+    /// Rewrites a scalar function call in `FROM` to a subquery that returns one row.
     pub(super) fn select_scalar(&self, table: &mut TableFactor) -> Result<()> {
         let TableFactor::Table { name, args: Some(list), alias, with_ordinality: false, .. } = table else { return Ok(()) };
         strip_catalog(name);
@@ -141,7 +143,8 @@ impl Rewriter<'_> {
                 let array_exprs = match function.as_str() {
                     "pg_get_keywords" | "pg_show_all_settings" | "pg_available_extension_versions" | "pg_options_to_table"
                     | "aclexplode"
-                        // The catalog's options and privileges are all NULL. A constant may have some.
+                        // Option and privilege columns in the catalog are always NULL, and so yield no rows. A constant argument
+                        // could yield some.
                         if values.iter_mut().all(|value| has_column(value)) =>
                     {
                         alias.get_or_insert_with(|| alias_of(quoted(&function)));
@@ -149,7 +152,7 @@ impl Rewriter<'_> {
                         *args = None;
                         return;
                     }
-                    // The URLs are read from the syntax tree, so their array loses its hook.
+                    // Remove the planner hook around the array, because the URLs are read directly from the syntax tree.
                     "read_parquet" | "parquet_scan" => {
                         if let Some(urls) = values.first_mut()
                             && let Expr::Nested(hooked) = urls
@@ -200,7 +203,8 @@ fn has_column(expr: &mut Expr) -> bool {
     has_column
 }
 
-/// The column of a function is named as its table is.
+/// Names the column of a table function after the table's alias, or after `function` if there is no alias. An explicit column
+/// name is kept.
 pub(super) fn name_column(alias: &mut Option<TableAlias>, function: &str) {
     let alias = alias.get_or_insert_with(|| alias_of(Ident::new(function)));
     if alias.columns.is_empty() {

@@ -1,4 +1,4 @@
-//! The binary format. Numbers are big-endian, and times count from the year 2000.
+//! `PostgreSQL`'s binary wire format. Numbers are big-endian, and dates and timestamps count from 2000-01-01.
 
 use flightcache_proto::Error;
 use flightcache_proto::cause::{Cause, Result};
@@ -7,9 +7,9 @@ use super::text::write_array;
 use super::{DAY_S, Interval, IntervalStyle, Value};
 use crate::types::{Scalar, Type};
 
-/// From 1970 to 2000.
+/// Number of days from the Unix epoch to `PostgreSQL`'s epoch, 2000-01-01.
 const EPOCH_DAYS: i64 = 10_957;
-/// What the sign of a `numeric` may say besides positive and negative.
+/// The special values of a binary `numeric`'s sign field, each with the text of the value that it encodes.
 const NOT_FINITE: [(u16, &str); 3] = [(0xc000, "NaN"), (0xd000, "Infinity"), (0xf000, "-Infinity")];
 const NEGATIVE: u16 = 0x4000;
 
@@ -78,8 +78,8 @@ impl Value<'_> {
     }
 }
 
-/// Appends the `numeric` whose text is `out[start..]`. It has digits of base 10,000, after their count, the power of the first, the sign, and
-/// the decimal places.
+/// Appends the binary encoding of the `numeric` whose text is in `out[start..]`. The encoding has a header followed by
+/// base-10,000 digits. The header holds the number of digits, the weight of the first digit, the sign and the scale.
 fn append_numeric(start: usize, out: &mut Vec<u8>) -> Option<()> {
     let end = out.len();
     if let Some((sign, _)) = NOT_FINITE.iter().find(|(_, name)| *name.as_bytes() == out[start..]) {
@@ -111,7 +111,7 @@ fn append_numeric(start: usize, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// The text of a parameter that was sent in the binary format.
+/// Converts a parameter from `PostgreSQL`'s binary format to its text format.
 pub fn text_of_binary(sent_as: Type, bytes: &[u8]) -> Result<Vec<u8>> {
     let text = if sent_as.is_array { read_array(sent_as.scalar, bytes) } else { read_scalar(sent_as.scalar, bytes) };
     text.ok_or_else(|| Error::invalid(format!("incorrect binary data format for type {sent_as}")).because(Cause::InvalidBinary))
@@ -161,7 +161,7 @@ fn take_int4(bytes: &mut &[u8]) -> Option<i32> {
     Some(i32::from_be_bytes(*first))
 }
 
-/// An array of one dimension.
+/// Converts a one-dimensional array from the binary format to the text format. Returns `None` for any other input.
 fn read_array(scalar: Scalar, mut bytes: &[u8]) -> Option<Vec<u8>> {
     let [dimensions, _has_null, oid] = [(); 3].map(|()| take_int4(&mut bytes));
     let count = match dimensions? {
@@ -185,7 +185,7 @@ fn read_array(scalar: Scalar, mut bytes: &[u8]) -> Option<Vec<u8>> {
     (left == 0).then_some(text)
 }
 
-/// As digits and an exponent, which is short whatever the header says.
+/// Converts a binary `numeric` to text with an exponent. This keeps the text short even if the header has a huge weight or scale.
 fn read_numeric(bytes: &[u8]) -> Option<String> {
     let words: Vec<u16> = bytes.chunks(2).map(|word| word.try_into().ok().map(u16::from_be_bytes)).collect::<Option<_>>()?;
     let (&[count, weight, sign, places], groups) = words.split_first_chunk()?;

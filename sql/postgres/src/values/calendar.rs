@@ -1,4 +1,5 @@
-//! Dates and times as ISO 8601 text. The calendar is the proleptic Gregorian one, which repeats after 400 years. So `chrono` serves for any year.
+//! Parses and formats dates and times as ISO 8601 text. The proleptic Gregorian calendar repeats every 400 years, so dates are
+//! shifted by whole cycles to support years outside `chrono`'s range.
 
 use arrow::array::timezone::Tz;
 use chrono::{DateTime, Datelike as _, NaiveDate, Offset as _, TimeDelta, TimeZone as _};
@@ -9,12 +10,13 @@ use super::{DAY_NS, DAY_S, SECOND_NS};
 const CYCLE_YEARS: i64 = 400;
 const CYCLE_DAYS: i64 = 146_097;
 
-/// Seconds east of UTC.
+/// Returns the offset of `zone` at the Unix time `seconds`, in seconds east of UTC.
 pub(super) fn offset_at(zone: Tz, seconds: i64) -> i32 {
     DateTime::from_timestamp(seconds, 0).map_or(0, |at| zone.offset_from_utc_datetime(&at.naive_utc()).fix().local_minus_utc())
 }
 
-/// A repeated local time has the offset after the change, and a skipped one that before it.
+/// Returns the offset of `zone` at a local time, in seconds east of UTC. A time that a daylight saving change repeats uses the
+/// offset after the change, and a skipped time uses the offset before it.
 fn offset_of_local(zone: Tz, seconds: i64) -> i32 {
     let local =
         DateTime::from_timestamp(seconds, 0).and_then(|local| zone.offset_from_local_datetime(&local.naive_utc()).latest());
@@ -28,7 +30,8 @@ pub(super) fn write_padded(out: &mut Vec<u8>, value: u64, width: usize) {
     out.extend_from_slice(digits.as_bytes());
 }
 
-/// Returns the era, which follows all else: there is no year 0.
+/// Appends a date, given in days since 1970. Returns the era suffix, which the caller must append after any time and offset. The
+/// suffix is empty except for years BC, which start at 1 because there is no year 0.
 pub(super) fn write_date(out: &mut Vec<u8>, days: i64) -> &'static [u8] {
     let date = NaiveDate::default() + TimeDelta::days(days.rem_euclid(CYCLE_DAYS));
     let year = i64::from(date.year()) + days.div_euclid(CYCLE_DAYS) * CYCLE_YEARS;
@@ -39,7 +42,7 @@ pub(super) fn write_date(out: &mut Vec<u8>, days: i64) -> &'static [u8] {
     if year > 0 { b"" } else { b" BC" }
 }
 
-/// The hours may be more than 24.
+/// Appends a time as `HH:MM:SS`, with a fraction if it has one. The hours may exceed 24.
 pub(super) fn write_time(out: &mut Vec<u8>, nanoseconds: u64) {
     let seconds = nanoseconds / SECOND_NS as u64;
     write_padded(out, seconds / 3_600, 2);
@@ -53,7 +56,8 @@ pub(super) fn write_time(out: &mut Vec<u8>, nanoseconds: u64) {
     }
 }
 
-/// JSON has a `T` before the time, and an offset's minutes even if they are 0.
+/// Appends a timestamp, with its UTC offset if it has one. If `is_json` is set, a `T` precedes the time, and the offset includes
+/// its minutes even if they are zero.
 pub(super) fn write_timestamp(out: &mut Vec<u8>, seconds: i64, nanoseconds: u32, offset: Option<i32>, is_json: bool) {
     let local = seconds.saturating_add(offset.unwrap_or(0).into());
     let era = write_date(out, local.div_euclid(DAY_S));
@@ -71,18 +75,18 @@ pub(super) fn write_timestamp(out: &mut Vec<u8>, seconds: i64, nanoseconds: u32,
     out.extend_from_slice(era);
 }
 
-/// What a text says of a point in time.
+/// The date, time and zone that were parsed from a text. Each part is optional.
 pub(super) struct Moment {
-    /// Since 1970.
+    /// The date, in days since 1970-01-01.
     pub(super) days: Option<i64>,
-    /// Since midnight.
+    /// The time of day, in nanoseconds since midnight.
     pub(super) nanoseconds: Option<i64>,
     offset: Option<i32>,
     zone: Option<Tz>,
 }
 
 impl Moment {
-    /// Reads `[2024-02-29][ |T][13:05[:07[.5]]][ ][Z|+01[:00]|CET|Europe/Paris][ BC]`.
+    /// Parses text of the form `[2024-02-29][ |T][13:05[:07[.5]]][ ][Z|+01[:00]|CET|Europe/Paris][ BC]`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let text = if text == "epoch" { "1970-01-01Z" } else { text };
         let before_era = text.strip_suffix(" BC");
@@ -123,7 +127,8 @@ impl Moment {
         Some(moment)
     }
 
-    /// Microseconds since 1970, rounded. With a zone, those of an instant, which is in that zone unless the text has its own.
+    /// Returns the time since 1970, rounded to microseconds. If `zone` is given, the time is converted to UTC from the text's own
+    /// zone, or from `zone` if the text has none.
     pub(super) fn microseconds(&self, zone: Option<Tz>) -> Option<i64> {
         let local = self.days?.checked_mul(DAY_NS / 1_000)?.checked_add((self.nanoseconds.unwrap_or(0) + 500) / 1_000)?;
         let offset =
@@ -138,7 +143,7 @@ fn take_digits<'a>(text: &mut &'a str) -> &'a str {
     digits
 }
 
-/// The nanoseconds in `hours:minutes[:seconds[.fraction]]`.
+/// Parses `hours:minutes[:seconds[.fraction]]` into nanoseconds.
 pub(super) fn parse_clock(text: &str) -> Option<i64> {
     let (hours, rest) = text.split_once(':')?;
     let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));

@@ -1,4 +1,4 @@
-//! Constants from their text, as `PostgreSQL`'s input functions read them. Dates are those of ISO 8601 only.
+//! Parses values from text, as `PostgreSQL`'s input functions do. Dates must be in ISO 8601 format.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use super::Interval;
 use super::calendar::Moment;
 use crate::types::{Scalar, Type};
 
-/// Reads a value. A `numeric` gets the precision and scale of its digits, or is a float if it is not finite.
+/// Parses `text` as a value of `of_type`. A `numeric` gets the precision and scale of its digits, or becomes a float if it is not
+/// finite.
 pub(crate) fn parse(text: &str, of_type: Type, zone: &Arc<str>) -> Result<ScalarValue> {
     let parsed =
         if of_type.is_array { return parse_array(text, of_type, zone) } else { parse_scalar(text, of_type.scalar, zone)? };
@@ -100,7 +101,7 @@ fn parse_hex(text: &str) -> Option<Vec<u8>> {
     digits.chunks(2).map(|pair| Some(pair[0] << 4 | pair.get(1)?)).collect()
 }
 
-/// `\x00ff`, or bytes among which `\377` is octal.
+/// Parses a `bytea` in the hex format (`\x00ff`), or in the escape format, in which `\377` is an octal byte.
 fn parse_bytes(text: &str) -> Option<Vec<u8>> {
     if let Some(hex) = text.strip_prefix("\\x") {
         return parse_hex(&hex.replace(' ', ""));

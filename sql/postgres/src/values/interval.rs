@@ -1,4 +1,4 @@
-//! Intervals: their text in each supported `IntervalStyle`, and what is read as one.
+//! Parses intervals, and formats them in each supported `IntervalStyle`.
 
 use std::io::Write as _;
 
@@ -11,10 +11,10 @@ use super::{DAY_NS, SECOND_NS};
 /// The value of the setting `IntervalStyle`, which decides how intervals are written as text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IntervalStyle {
-    /// `1 year 2 mons 3 days 04:05:06`
+    /// `PostgreSQL`'s default style, such as `1 year 2 mons 3 days 04:05:06`.
     #[default]
     Postgres,
-    /// `P1Y2M3DT4H5M6S`
+    /// An ISO 8601 duration, such as `P1Y2M3DT4H5M6S`.
     Iso8601,
 }
 
@@ -39,7 +39,8 @@ impl Interval {
         Some(IntervalMonthDayNano::new(self.months.try_into().ok()?, self.days.try_into().ok()?, self.nanoseconds))
     }
 
-    /// A part that follows a negative one has its sign, as in `-1 days +02:00:00`.
+    /// Appends the interval in `PostgreSQL`'s default style. A positive part after a negative part has an explicit plus, as in
+    /// `-1 days +02:00:00`.
     pub(super) fn write(self, out: &mut Vec<u8>) {
         let start = out.len();
         let mut sign = "";
@@ -77,7 +78,8 @@ impl Interval {
         }
     }
 
-    /// Reads `1 year 2 mons -3 days 04:05:06`, `@ 1.5 hours ago`, `90s`, `1-2`, `3 04:05:06` and `P1Y2M3DT4H`.
+    /// Parses an interval such as `1 year 2 mons -3 days 04:05:06`, `@ 1.5 hours ago`, `90s`, `1-2`, `3 04:05:06` or
+    /// `P1Y2M3DT4H`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         if let Some(period) = text.strip_prefix('p') {

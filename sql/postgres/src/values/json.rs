@@ -1,15 +1,15 @@
-//! Values as JSON, as `to_json` writes them.
+//! Encodes values as JSON, as `PostgreSQL`'s `to_json` does.
 
 use super::{Value, calendar};
 
-/// The largest integer up to which a double holds each one.
+/// The limit up to which a double represents every integer exactly.
 const MAX_SAFE_INTEGER: u64 = 1 << 53;
 
-/// How numbers are written.
+/// How numbers are written in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Numbers {
     Plain,
-    /// Decimals and large integers are strings. Many parsers would round them to doubles.
+    /// Writes decimals and large integers as strings, because many JSON parsers would round them to doubles.
     Quoted,
 }
 
@@ -18,9 +18,10 @@ impl Value<'_> {
         let separate = |at: usize, out: &mut Vec<u8>| out.extend((at > 0).then_some(b','));
         let is_bare = match self {
             Self::Text(text) => return write_string(text, out),
-            // A file may declare anything as JSON.
+            // A file can declare any text to be JSON, so write invalid JSON as a string.
             Self::Json(text) if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() => return write_string(text, out),
-            // Outside its strings a line break means nothing, and it would end a line of JSON.
+            // Remove line breaks. In valid JSON they are only whitespace, and they would split a record of newline-delimited
+            // JSON.
             Self::Json(text) if numbers == Numbers::Quoted => {
                 return out.extend(text.bytes().filter(|byte| !b"\n\r".contains(byte)));
             }
@@ -63,7 +64,7 @@ impl Value<'_> {
         if is_bare { self.write_plain(out) } else { self.write_quoted(out) }
     }
 
-    /// Appends a value's JSON, but a string without its quotes and escapes.
+    /// Appends the value as it appears in JSON, except that a string is neither quoted nor escaped.
     pub fn write_plain(self, out: &mut Vec<u8>) {
         match self {
             Self::Bool(value) => out.extend_from_slice(if value { b"true" } else { b"false" }),

@@ -1,4 +1,5 @@
-//! Values in `PostgreSQL`'s formats (its manual's chapters *Data Types* and *Frontend/Backend Protocol*).
+//! Converts values to and from `PostgreSQL`'s formats. See the chapters *Data Types* and *Frontend/Backend Protocol* of its
+//! manual.
 //!
 //! ```text
 //!  array --Column--> Value --+-- text.rs --> text --input.rs, interval.rs--> constant
@@ -44,7 +45,7 @@ pub enum Value<'a> {
     Int(i64),
     Float4(f32),
     Float8(f64),
-    /// Digits, and their scale.
+    /// A decimal, as its unscaled value and its scale.
     Numeric(i256, i8),
     Text(&'a str),
     Json(&'a str),
@@ -54,26 +55,27 @@ pub enum Value<'a> {
     Date(i64),
     /// Nanoseconds since midnight.
     Time(i64),
-    /// Seconds since 1970 and nanoseconds. An instant has the offset that it is shown at, in seconds.
+    /// Seconds since 1970, nanoseconds within the second, and for a `timestamptz` the UTC offset to display, in seconds.
     Timestamp(i64, u32, Option<i32>),
-    /// A date or timestamp before or after all others. The largest number stands for it, as in the files of `DuckDB`.
+    /// The date or timestamp `infinity` or `-infinity`. It is stored as the largest integer or its negation, as in files that
+    /// `DuckDB` writes.
     Infinite {
         is_negative: bool,
     },
     Interval(Interval, IntervalStyle),
-    /// The items from one row up to another.
+    /// A list, as the column that holds its items, and its start and exclusive end in that column.
     List(&'a Column, usize, usize),
-    /// The keys and values from one row up to another.
+    /// A map, as the columns that hold its keys and values, and its start and exclusive end in those columns.
     Map(&'a [Column; 2], usize, usize),
     Struct(&'a [(String, Column)], usize),
 }
 
-/// An array whose values can be read one by one.
+/// An Arrow array that is prepared for reading row by row as `PostgreSQL` values.
 pub struct Column {
     nulls: Option<NullBuffer>,
     values: Values,
     interval_style: IntervalStyle,
-    /// Digits below a microsecond were dropped.
+    /// Whether truncating the column's times to microseconds lost any non-zero digits.
     pub is_truncated: bool,
 }
 
@@ -89,9 +91,9 @@ enum Values {
     Json(LargeStringArray),
     Bytes(LargeBinaryArray),
     Uuid(LargeBinaryArray),
-    /// With the units of a day.
+    /// Dates, and the number of stored units per day.
     Date(ScalarBuffer<i64>, i64),
-    /// These three have the nanoseconds of a unit.
+    /// Times of day, and the number of nanoseconds per stored unit. `Duration` and `Timestamp` have the same second field.
     Time(ScalarBuffer<i64>, i64),
     Duration(ScalarBuffer<i64>, i64),
     Timestamp(ScalarBuffer<i64>, i64, Option<Tz>),
@@ -99,12 +101,13 @@ enum Values {
     List(OffsetBuffer<i64>, Box<Column>),
     Map(OffsetBuffer<i32>, Box<[Column; 2]>),
     Struct(Vec<(String, Column)>),
-    /// For each row, its member and its row in that.
+    /// For each row of a union, the index of its child column and the offset in that column. The second field holds the children.
     Union(Vec<(usize, usize)>, Vec<Column>),
 }
 
 impl Column {
-    /// Instants are shown in `zone`, or else in their own.
+    /// Prepares an Arrow array for reading. Timestamps with a time zone are shown in `zone`, or in their own zone if it is
+    /// `None`.
     pub fn new(field: &Field, array: &ArrayRef, zone: Option<Tz>) -> Result<Self, ArrowError> {
         use DataType as T;
         if is_variant(field) {
@@ -192,7 +195,8 @@ impl Column {
         }
     }
 
-    /// Drops the digits below a microsecond, which `PostgreSQL`'s times lack. JSON keeps them.
+    /// Truncates times to microseconds, which is `PostgreSQL`'s precision. Nested values that are sent as JSON keep their
+    /// nanoseconds.
     #[must_use]
     pub fn in_microseconds(mut self) -> Self {
         let nulls = self.nulls.clone();

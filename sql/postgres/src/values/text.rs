@@ -1,4 +1,4 @@
-//! The text format, with `DateStyle = ISO` and `bytea_output = hex`.
+//! `PostgreSQL`'s text format for values, with `DateStyle = ISO` and `bytea_output = hex`.
 
 use std::fmt::LowerExp;
 use std::io::Write as _;
@@ -7,7 +7,7 @@ use super::{IntervalStyle, Numbers, Value, calendar};
 use crate::types::{Scalar, Type};
 
 impl Value<'_> {
-    /// Appends the text of a value that is sent as this type. NULL has none.
+    /// Appends the value in the text format of the type `sent_as`. Appends nothing for NULL.
     pub fn write_text(self, sent_as: Type, out: &mut Vec<u8>) {
         match self {
             Self::Null => {}
@@ -61,7 +61,7 @@ impl Value<'_> {
     }
 }
 
-/// `{1,NULL,"a b"}`
+/// Appends an array in `PostgreSQL`'s text format, such as `{1,NULL,"a b"}`.
 pub(super) fn write_array(items: impl Iterator<Item = Option<Vec<u8>>>, out: &mut Vec<u8>) {
     out.push(b'{');
     for (at, item) in items.enumerate() {
@@ -83,7 +83,8 @@ pub(super) fn write_array(items: impl Iterator<Item = Option<Vec<u8>>>, out: &mu
     out.push(b'}');
 }
 
-/// The shortest digits that give the float back. They have an exponent below 0.0001, and from `plain_below` on.
+/// Appends the shortest decimal text that parses back to the same float. It uses an exponent if the magnitude is below 0.0001, or
+/// at least `plain_below`.
 fn write_float<F: ryu::Float + LowerExp + Into<f64>>(out: &mut Vec<u8>, value: F, plain_below: f64) {
     let wide: f64 = value.into();
     if wide == 0.0 || (1e-4..plain_below).contains(&wide.abs()) {
