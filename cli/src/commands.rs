@@ -23,9 +23,9 @@ Ctrl-C cancels the statement that runs, or clears what is typed.";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ShellCommand {
-    /// A statement that describes or lists tables.
+    /// Runs this SQL statement, which describes or lists tables.
     Ask(String),
-    /// Sets the format, or prints it.
+    /// Sets the output format, or prints the current format if `None`.
     Format(Option<Format>),
     /// Switches between the table and the vertical format.
     Toggle,
@@ -34,7 +34,7 @@ pub(crate) enum ShellCommand {
 }
 
 impl ShellCommand {
-    /// Reads a command, which begins with its backslash.
+    /// Parses a shell command, including its leading backslash.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let (name, argument) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         Ok(match (name, argument.trim()) {
@@ -59,7 +59,7 @@ impl ShellCommand {
         })
     }
 
-    /// [`ShellCommand::Quit`] does nothing here.
+    /// Executes the command. [`ShellCommand::Quit`] does nothing, because the caller handles it.
     pub(crate) async fn run(&self, client: &Client, target: &mut Target) -> Result<()> {
         match self {
             Self::Ask(statement) => output::sql(client, statement, target, Layout::AllRows).await,
@@ -79,8 +79,8 @@ impl ShellCommand {
     }
 }
 
-/// The statement that lists tables. A pattern has the wildcards `*` and `?`, and matches a name with or without its schema and
-/// catalog.
+/// Builds the SQL statement for `\dt`, which lists tables. `pattern` may use the wildcards `*` and `?`, and may include a schema
+/// and a catalog.
 fn tables(pattern: &str) -> String {
     let mut like = String::new();
     for character in pattern.chars() {

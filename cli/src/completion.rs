@@ -1,4 +1,4 @@
-//! Tab in the shell. It completes a word as far as its candidates agree, and lists them below the line.
+//! Tab completion for the SQL shell. It extends a word to the common prefix of its candidates, and lists them below the line.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -21,35 +21,36 @@ const KEYWORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COPY|COUNT|CREATE EXT
                         DROP TABLE|EXPLAIN|FROM|GROUP BY|HAVING|IN|INNER JOIN|INSERT INTO|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|\
                         LOCATION|NOT|OR|ORDER BY|REFRESH TABLE|SELECT|SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|\
                         UNION ALL|VERSION AS OF|WHERE|WITH";
-/// Without quotes, these words are values or begin an expression, even if a column has their name.
+/// Words that SQL parses as a value or as the start of an expression. A column with such a name must be quoted.
 const EXPRESSION_WORDS: &str = "all|case|current_catalog|current_date|current_role|current_schema|current_time|\
                                 current_timestamp|current_user|distinct|false|interval|localtime|localtimestamp|not|null|\
                                 session_user|true";
 const BEFORE_TABLES: [&str; 7] = ["from", "join", "into", "table", "view", "describe", "\\d"];
 const TABLES: &str =
     "SELECT table_catalog, table_schema, table_name FROM information_schema.tables WHERE table_schema <> 'information_schema'";
-/// Tab waits this long for columns. Later ones are there for the next Tab.
+/// Maximum time that Tab waits for column names from the server. Names that arrive later are cached for the next Tab.
 const COLUMNS_WAIT: Duration = Duration::from_secs(1);
 const LISTED_LINES: usize = 8;
 
-/// Clones share their state.
+/// Completes table names, column names and keywords in the shell. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Completion {
     client: Client,
-    /// The editor and the tasks that ask the server share this lock. Nobody waits while holding it.
+    /// The cached names, shared by the editor and the tasks that query the server. The lock is never held while waiting.
     known: Arc<Mutex<Known>>,
-    /// Interrupts the editor, so that the shell shows new warnings.
+    /// Set to interrupt the line editor, so that the shell can show new warnings.
     pub(crate) has_warnings: Arc<AtomicBool>,
 }
 
-/// Names are spelled as a statement needs them, such as `shop."Orders"`.
+/// The names and warnings that completion has fetched from the server. Names are quoted as SQL needs them, such as
+/// `shop."Orders"`.
 #[derive(Default)]
 struct Known {
     tables: BTreeSet<String>,
-    /// A table has an entry from the moment its columns are asked for.
+    /// The column names of each table. An empty entry is inserted when they are requested, so that they are requested only once.
     columns: HashMap<String, Vec<String>>,
     warnings: BTreeSet<String>,
-    /// The line that the last Tab left, and the list to show below it.
+    /// The input line after the last Tab, and the list of candidates to show below it.
     listed: (String, String),
 }
 
@@ -68,7 +69,8 @@ impl Completion {
         std::mem::take(&mut self.known().warnings)
     }
 
-    /// Lists the tables, and opens none. The server's own come first, since no catalog delays them.
+    /// Fetches the table names for completion, without opening any table. The server's own tables are fetched first, because
+    /// external catalogs may be slow.
     pub(crate) async fn learn_tables(self, warns: bool) -> Result<()> {
         self.known().columns.clear();
         let mut warnings = BTreeSet::new();
@@ -87,7 +89,8 @@ impl Completion {
         Ok(())
     }
 
-    /// Returns the names that the first `parts` columns of a result make up, and its warnings.
+    /// Runs `query`, and joins the first `parts` columns of each row into a qualified name. Returns the names and the query's
+    /// warnings.
     async fn names(&self, query: &str, parts: usize) -> Result<(Vec<String>, Vec<String>)> {
         let mut rows = Rows::served(self.client.sql(query), Progress::start(false, false)).await?;
         let mut names = Vec::new();
@@ -96,7 +99,7 @@ impl Completion {
             Ok(())
         };
         each_row(&mut rows, u64::MAX, push).await?;
-        // A completed name is written to the terminal.
+        // Drop names with control characters, because a completion is written to the terminal unescaped.
         names.retain(|name| !name.contains(is_unprintable));
         Ok((names, rows.warnings()))
     }
@@ -117,12 +120,12 @@ impl Completion {
                 this.known().columns.insert(table, columns);
             }));
         }
-        // The editor runs in `block_in_place`, where waiting is allowed.
+        // The editor runs inside `block_in_place`, so blocking is allowed here.
         drop(tokio::runtime::Handle::current().block_on(tokio::time::timeout(COLUMNS_WAIT, futures::future::join_all(tasks))));
         tables.iter().filter_map(|table| self.known().columns.get(table).cloned()).flatten().collect()
     }
 
-    /// Returns what the word at `word` may become: columns, then tables, then keywords.
+    /// Returns the completions for the byte range `word` of `line`: columns first, then tables, then keywords.
     fn candidates(&self, line: &str, word: Range<usize>) -> Vec<String> {
         let before = line[..word.start].split_whitespace().next_back().unwrap_or_default().to_lowercase();
         let typed = &line[word];
@@ -131,7 +134,7 @@ impl Completion {
         let mut found = Vec::new();
         let wants_table = BEFORE_TABLES.contains(&before.as_str());
         if !wants_table {
-            // A column may follow any alias.
+            // Keep a qualifier such as `t.`, and offer all columns after it.
             let alias = typed.rfind('.').map_or("", |dot| &typed[..=dot]);
             let columns: BTreeSet<String> = self.columns(line).iter().map(|column| format!("{alias}{column}")).collect();
             found.extend(columns.into_iter().filter(|column| fits(column)));
@@ -152,8 +155,8 @@ impl Completion {
 }
 
 impl Completer for Completion {
-    /// Always one suggestion, which the editor takes without a menu. A menu would stay while more is typed, and take the Enter
-    /// that ends a statement.
+    /// Returns exactly one suggestion, which the editor applies without opening a menu. A menu would stay open during further
+    /// typing, and would swallow the Enter that ends the statement.
     fn complete(&mut self, line: &str, end: usize) -> Vec<Suggestion> {
         let word = words(&line[..end]).pop().filter(|word| word.end == end).unwrap_or(end..end);
         let found = self.candidates(line, word.clone());
@@ -168,7 +171,7 @@ impl Completer for Completion {
     }
 }
 
-/// The list is a hint that cannot be accepted. The editor erases it when the line changes.
+/// Shows the list of candidates as a hint that cannot be accepted. The editor erases it when the line changes.
 impl Hinter for Completion {
     fn handle(&mut self, line: &str, _: usize, _: &dyn History, _: bool, _: &str) -> String {
         let mut known = self.known();
@@ -187,7 +190,7 @@ impl Hinter for Completion {
     }
 }
 
-/// Quotes a name that a statement would otherwise read as something else.
+/// Quotes `name` if it is a reserved word, or is not a plain SQL identifier.
 fn spelled(name: &str) -> String {
     let keyword = ALL_KEYWORDS.binary_search(&name.to_uppercase().as_str()).map(|at| ALL_KEYWORDS_INDEX[at]);
     let is_reserved = keyword.is_ok_and(|keyword| RESERVED_FOR_COLUMN_ALIAS.contains(&keyword))
@@ -210,7 +213,7 @@ fn list(found: &[String]) -> String {
     }
 }
 
-/// Finds the names in a line, each with its dots and quotes.
+/// Returns the byte range of each name in `line`, including its dots and quotes.
 fn words(line: &str) -> Vec<Range<usize>> {
     let mut words: Vec<Range<usize>> = Vec::new();
     let mut is_quoted = false;
@@ -224,7 +227,7 @@ fn words(line: &str) -> Vec<Range<usize>> {
     words
 }
 
-/// Names are compared without their case and quotes.
+/// Normalises a name for comparison, by converting it to lower case and removing its quotes.
 fn plain(name: &str) -> String {
     name.to_lowercase().replace('"', "")
 }

@@ -1,4 +1,4 @@
-//! Scratch datasets in `flightcache stats`.
+//! Prints the list of scratch datasets for `flightcache stats`.
 
 use bytesize::ByteSize;
 use flightcache::Result;
@@ -9,7 +9,7 @@ use crate::list::time;
 use crate::table::table;
 use crate::terminal::print_line;
 
-/// Prints nothing if there are none.
+/// Prints a table of the scratch datasets, or nothing if there are none.
 pub(crate) fn print(scratch: Option<&ScratchStats>) -> Result<()> {
     let Some(scratch) = scratch.filter(|scratch| !scratch.datasets.is_empty()) else { return Ok(()) };
     let mut rows = table(&["dataset", "owner", "health", "expires", "redundancy", "rows", "size", "stored"], 4);

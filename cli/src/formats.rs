@@ -1,4 +1,5 @@
-//! Rows as CSV, JSON, Arrow and Parquet. Columns keep the names that programs get.
+//! Writes results as CSV, JSON, Arrow and Parquet. These formats use the schema's column names, not the headings shown in a
+//! terminal.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -34,7 +35,7 @@ pub(crate) async fn write_csv(rows: &mut Rows, out: impl Write + Send, guards_fo
         header.push(field.as_ref().clone().with_name(name));
     }
     let mut writer = csv::WriterBuilder::new().with_header(true).build(out);
-    // The first batch gives the header, which is there without rows, too.
+    // Write an empty batch first, so that the header is written even if the result has no rows.
     writer.write(&RecordBatch::new_empty(Arc::new(Schema::new(header)))).map_err(failed)?;
     while let Some(batch) = rows.next().await? {
         let mut batch = variants::as_json(&batch)?;
@@ -105,7 +106,8 @@ async fn write_batches(rows: &mut Rows, schema: &SchemaRef, mut writer: impl Rec
     writer.close().map_err(failed)
 }
 
-/// A heading belongs to one statement. In a file it would head the column in every later table.
+/// Removes the display headings from a schema's field metadata. A heading applies to one statement, but in a file it would label
+/// the column in every later query.
 fn without_headings(schema: &Schema) -> SchemaRef {
     let plain = |field: &FieldRef| {
         let mut field = field.as_ref().clone();
@@ -115,8 +117,8 @@ fn without_headings(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(schema.fields().iter().map(plain).collect::<Vec<_>>(), schema.metadata().clone()))
 }
 
-/// Readers of JSON and Parquet find a column by its name, and would lose the second of two. So it gets a number, as in `DuckDB`:
-/// `id_1`.
+/// Makes duplicate column names unique by adding a number, as `DuckDB` does: `id_1`. JSON and Parquet readers find columns by
+/// name, and would lose a duplicate.
 fn with_distinct_names(schema: &Schema) -> SchemaRef {
     let mut taken: HashSet<String> = schema.fields().iter().map(|field| field.name().clone()).collect();
     let mut seen = HashSet::new();

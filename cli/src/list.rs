@@ -1,4 +1,4 @@
-//! `flightcache ls`.
+//! Implements `flightcache ls`.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(crate) async fn run(client: &Client, url: Option<&str>, target: &Target) -> 
         let batches = futures::stream::iter([Ok(first)]).chain(pages).map(move |page| batch(&page?, has_datasets)).boxed();
         return output::put(Rows::Listed(batch(&[], has_datasets)?.schema(), batches), target, Layout::AllRows).await;
     }
-    // Lines, as a table would wait for the last page, and wrap the URLs that are to be copied.
+    // Print plain lines. A table would have to wait for the last page, and would wrap URLs that users want to copy.
     while let Some(page) = pages.try_next().await? {
         page.iter().try_for_each(|entry| print_line(&line(entry)))?;
     }
@@ -36,7 +36,7 @@ pub(crate) async fn as_json(client: &Client, url: Option<&str>) -> Result<()> {
     print_json(&client.ls(url).await?.try_concat().await?)
 }
 
-/// Milliseconds since 1970, for people.
+/// Formats milliseconds since the Unix epoch as a readable UTC time.
 pub(crate) fn time(at_ms: i64) -> String {
     timestamp_ms_to_datetime(at_ms).map(|at| at.format("%Y-%m-%d %H:%M:%SZ").to_string()).unwrap_or_default()
 }

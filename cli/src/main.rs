@@ -1,4 +1,4 @@
-//! `flightcache`: look at a cache and read and write through it from a terminal, or start one.
+//! The `flightcache` command-line tool, which starts a server, inspects its cache, and reads and writes data through it.
 
 mod commands;
 mod completion;
@@ -45,7 +45,7 @@ use flightcache_server::settings::Flags;
 use crate::output::{Format, Target};
 use crate::terminal::{print_error, print_exact, print_json, print_line, print_note};
 
-/// As shells say it of a program that Ctrl-C ended.
+/// The conventional exit code of a program that was interrupted by Ctrl-C.
 const INTERRUPTED: i32 = 130;
 
 const SQL_EXAMPLES: &str = r#"Examples:
@@ -125,7 +125,7 @@ enum Command {
     Get {
         #[command(flatten)]
         scan: ScanArgs,
-        /// Read only the rows with these numbers, in this order, such as 7,0,3. They count through all files.
+        /// Read only the rows with these numbers, in this order, such as 7,0,3. Rows are numbered from 0 across all files.
         #[arg(long, value_delimiter = ',')]
         rows: Option<Vec<u64>>,
         /// Do not add what is read to the cache.
@@ -164,7 +164,7 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Print the created tables, views, grants and warm rules, as SQL. The sql command restores them from it.
+    /// Print the created tables, views, grants and warm rules as a SQL script. To restore them, run it with the sql command.
     Dump,
     /// List the sources and tables that you may read, or the prefixes, objects and datasets at a URL.
     Ls {
@@ -195,7 +195,7 @@ enum Command {
     },
     /// Load a table into the cache. With --follow, keep it cached as it changes.
     Warm(Box<warm::WarmArgs>),
-    /// Have all nodes see what was written to a table, a partition or an object. Unchanged files stay cached.
+    /// Make changes to a table, a partition or an object visible on all nodes. Unchanged files stay cached.
     Refresh {
         /// A table's name, or the URL of a table, a partition or an object.
         url: String,
@@ -204,7 +204,7 @@ enum Command {
     Evict {
         #[command(flatten)]
         table: TableArgs,
-        /// Also erase its bytes from the cache files of all nodes. A node that is down does so when it returns.
+        /// Also erase the data from the cache files of all nodes. A node that is down erases it when it returns.
         #[arg(long)]
         erase: bool,
         /// Print JSON.
@@ -295,7 +295,7 @@ struct TableArgs {
 }
 
 impl TableArgs {
-    /// The text that names the table in a request.
+    /// Returns the table's name or URL for a request, including the version or timestamp if one was given.
     fn text(self) -> String {
         match (self.version, self.timestamp) {
             (Some(version), _) => at_version(&self.url, &version),
@@ -326,10 +326,11 @@ impl ScanArgs {
     }
 }
 
-/// What says how to reach a server is nothing that one is told.
+/// The global flags that configure a client's connection. `serve` and `check` reject them.
 const OF_CLIENTS: [&str; 6] = ["server", "token_file", "ca", "certificate", "key", "plaintext"];
 
-/// Help is made from doc comments, where backticks mark code. A shell would run what is pasted with them, so they are removed.
+/// Removes the backticks from all help texts, which are generated from doc comments. If a user pasted text with backticks, the
+/// shell would execute it.
 fn described(command: clap::Command) -> clap::Command {
     let plain = |text: Option<&StyledStr>| Resettable::from(text.map(|text| StyledStr::from(text.to_string().replace('`', ""))));
     let [about, long_about] = [command.get_about(), command.get_long_about()].map(plain);
@@ -344,7 +345,7 @@ fn main() -> ExitCode {
         Ok(matches) => matches,
         Err(error) => match problem_of_check(&error) {
             Some(problem) => return flightcache_server::check::fail(&[problem]),
-            // The message quotes an argument, which may have come from a listing.
+            // Escape the message, because it quotes an argument with control characters, perhaps copied from a listing.
             None if error.use_stderr() && std::env::args_os().any(|given| given.to_string_lossy().contains(is_unprintable)) => {
                 print_note(error.to_string().trim_end());
                 return ExitCode::from(2);
@@ -369,7 +370,7 @@ fn main() -> ExitCode {
             return flightcache_server::program::run(flags);
         }
         Command::Completions { shell } => {
-            // It panics where it cannot write.
+            // Generate into a buffer, because `clap_complete` panics if a write fails.
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut described(Cli::command()), "flightcache", &mut script);
             print_exact(String::from_utf8_lossy(&script).trim_end())
@@ -388,7 +389,8 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// A value of a flag or variable that does not parse is a problem of the configuration, if that is being checked.
+/// Returns the line that `flightcache check` reports for an invalid value of a flag or an environment variable. Returns `None`
+/// for other errors and other commands.
 fn problem_of_check(error: &clap::Error) -> Option<String> {
     use clap::error::ErrorKind::{InvalidValue, ValueValidation};
 
@@ -397,12 +399,12 @@ fn problem_of_check(error: &clap::Error) -> Option<String> {
     }
     let matches = Cli::command().ignore_errors(true).try_get_matches().ok()?;
     let text = error.to_string();
-    // Hints on usage follow the first paragraph.
+    // Keep only the first paragraph of clap's message. The rest is usage hints.
     let cause = text.split("\n\n").next()?.trim_start_matches("error: ").split_whitespace().collect::<Vec<_>>().join(" ");
     (matches.subcommand_name() == Some("check")).then(|| format!("settings: {cause}"))
 }
 
-/// Adds what to do about it.
+/// Appends a suggested fix to a connection or authentication error.
 fn advise(error: Error, server: &str) -> Error {
     let advice = if error.is_unreached() {
         format!("is there a server at {server}? `flightcache serve --source URL` starts one here, --server names another")
@@ -424,7 +426,7 @@ async fn run(cli: Cli) -> Result<()> {
     if is_shell {
         return done.await.map_err(|error| advise(error, &server));
     }
-    // What is dropped leaves no temporary files behind.
+    // On Ctrl-C, drop the command's future before exiting, so that its temporary files are deleted.
     let done = tokio::select! {
         done = done => Some(done),
         () = interrupted() => None,
@@ -432,12 +434,12 @@ async fn run(cli: Cli) -> Result<()> {
     done.unwrap_or_else(|| std::process::exit(INTERRUPTED)).map_err(|error| advise(error, &server))
 }
 
-/// Returns at Ctrl-C. A second later the program ends, whatever it waits for.
+/// Completes when Ctrl-C is pressed. One second later it forces the process to exit, even if the command is blocked.
 async fn interrupted() {
     let (sender, pressed) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
         if tokio::signal::ctrl_c().await.is_ok() {
-            // Nobody listens: it ends already.
+            // If the receiver is gone, the program is already exiting.
             let _ = sender.send(());
             tokio::time::sleep(Duration::from_secs(1)).await;
             std::process::exit(INTERRUPTED);
@@ -455,7 +457,7 @@ fn printing_warnings(client: &Client) -> Client {
 
 async fn command(client: &Client, command: Command) -> Result<()> {
     match command {
-        // They need no server, and are done.
+        // These commands need no connection, and `main` has already handled them.
         Command::Serve(_) | Command::Check { .. } | Command::Completions { .. } | Command::Man { .. } | Command::Token { .. } => {
             Ok(())
         }

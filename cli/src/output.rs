@@ -1,4 +1,4 @@
-//! Where the rows of `get`, `sql` and `ls` go, and in which format.
+//! Chooses the destination and the format for the results of `get`, `sql` and `ls`.
 
 use std::fs::Permissions;
 use std::io::{self, IsTerminal as _, Write};
@@ -33,32 +33,32 @@ pub(crate) enum Format {
     Parquet,
 }
 
-/// How the formats for people show a result.
+/// How the human-readable formats (table and vertical) present a result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Layout {
-    /// A terminal gets only the first rows.
+    /// Shows only the first rows if the output is a terminal.
     FirstRows,
     AllRows,
-    /// The last column has the lines of a plan or a definition, which a table's cells would cut.
+    /// Prints the last column as plain lines. This is for query plans and definitions, which a table cell would truncate.
     Lines,
 }
 
-/// Where an answer goes, and as what.
+/// The destination and the format of a command's output.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Target {
     pub(crate) format: Format,
     path: Option<PathBuf>,
-    /// It is there, and is a device such as `/dev/null`, or a pipe.
+    /// Whether the output path is an existing device or pipe, such as `/dev/null`, rather than a regular file.
     is_device: bool,
-    /// A CSV file gets text as it is, even if a spreadsheet would run it.
+    /// Whether to write text to a CSV file unchanged, even if a spreadsheet would run it as a formula.
     is_exact: bool,
-    /// Standard output is redirected to a file whose name chose the format.
+    /// Whether standard output is redirected to a file whose extension determined the format.
     is_named: bool,
     pub(crate) is_shell: bool,
 }
 
 impl Target {
-    /// Standard output or a file, in a format that may follow from the file's extension.
+    /// Creates a target that writes to `path`, or to standard output. If `format` is `None`, the file's extension determines it.
     pub(crate) fn new(format: Option<Format>, path: Option<PathBuf>, is_exact: bool) -> Result<Self> {
         let is_device = path.as_ref().is_some_and(|path| std::fs::metadata(path).is_ok_and(|existing| !existing.is_file()));
         let redirected = std::fs::read_link(STDOUT_LINK).ok().filter(|file| path.is_none() && format.is_none() && file.is_file());
@@ -75,7 +75,7 @@ impl Target {
                 print_note(&format!("warning: the .{other} file gets a text table: add --format csv, or another format"));
                 Format::Table
             }
-            // All rows are read, whoever takes them.
+            // A device such as `/dev/null` needs no extension. It gets all rows as Arrow.
             (None, _) if is_device => Format::Arrow,
             (None, _) => match &path {
                 None => Format::Table,
@@ -94,17 +94,17 @@ impl Target {
         self.path.is_some()
     }
 
-    /// Whether it is a table on standard output.
+    /// Returns whether the output is a text table on standard output.
     pub(crate) fn is_shown(&self) -> bool {
         self.format == Format::Table && !self.is_file()
     }
 
-    /// Whether it is text for people on a terminal. No other output is ever cut.
+    /// Returns whether the output is human-readable text on a terminal. Only such output is ever truncated.
     fn is_fitted(&self) -> bool {
         matches!(self.format, Format::Table | Format::Vertical) && !self.is_file() && io::stdout().is_terminal()
     }
 
-    /// A pipe gets no progress, since its reader may write to the same terminal.
+    /// Starts the progress line. It is hidden if the output is a pipe, whose reader may write to the same terminal.
     fn progress(&self) -> Progress {
         let is_to_file = if self.is_file() { !self.is_device } else { Path::new(STDOUT_LINK).is_file() };
         Progress::start(is_to_file || io::stdout().is_terminal(), !is_to_file)
@@ -114,7 +114,7 @@ impl Target {
 pub(crate) async fn get(client: &Client, mut request: ScanRequest, transfer: Transfer, target: &Target) -> Result<()> {
     let layout = if target.is_fitted() && request.limit.is_none() { Layout::FirstRows } else { Layout::AllRows };
     if layout == Layout::FirstRows {
-        // One more than is shown tells whether there is more.
+        // Request one extra row, to find out whether the result is truncated.
         request.limit = Some(TABLE_ROWS + 1);
     }
     let mut scan = client.scan(request.url.clone());
@@ -171,14 +171,14 @@ pub(crate) async fn put(rows: Rows, target: &Target, layout: Layout) -> Result<(
         let is_terminal = check(device.is_terminal())?;
         return write(rows, target, data_writer(device, is_terminal), layout).await;
     }
-    // A file that is there already is replaced where it lies, not the link that leads to it.
+    // Resolve symbolic links, so that an existing file is replaced rather than the link to it.
     let (path, existing) = match std::fs::metadata(path) {
         Ok(existing) => (path.canonicalize().map_err(failed)?, Some(existing.permissions())),
         Err(_) => (path.clone(), None),
     };
-    // A read that fails must not leave a file that looks whole.
+    // Write to a temporary file and rename it, so that a failed read leaves no partial file that looks complete.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // A new one gets what the umask leaves, as any other.
+    // An existing file keeps its permissions. A new file gets the default ones, subject to the umask.
     let permissions = existing.clone().unwrap_or(Permissions::from_mode(0o666));
     let file = tempfile::Builder::new().permissions(permissions).tempfile_in(directory).map_err(failed)?;
     write(rows, target, io::BufWriter::new(file.reopen().map_err(failed)?), layout).await?;
@@ -207,7 +207,7 @@ async fn write(mut rows: Rows, target: &Target, mut out: impl Write + Send, layo
         Format::Table if target.is_fitted() => cut = write_table(&mut rows, &mut out, limit).await?,
         Format::Table => write_whole_table(&mut rows, &mut out).await?,
         Format::Vertical => cut.rows = write_vertical(&mut rows, &mut out, limit).await?,
-        // Pipes and devices lead to programs.
+        // Escape formulas only in files. Pipes and devices are read by programs, which need the exact text.
         Format::Csv => formats::write_csv(&mut rows, &mut out, is_file && !target.is_device && !target.is_exact).await?,
         Format::Json => formats::write_json(&mut rows, &mut out).await?,
         Format::Arrow => formats::write_arrow(&mut rows, &mut out, is_file).await?,

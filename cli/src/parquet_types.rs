@@ -1,4 +1,5 @@
-//! Intervals in Parquet output. The Parquet library writes days and milliseconds, and no interval that has months too.
+//! Converts intervals for Parquet output. The `parquet` crate can write intervals of days and milliseconds, but not those that
+//! also have months.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use flightcache::{Error, Result};
 
 const NANOS_A_MILLISECOND: i64 = 1_000_000;
 
-/// The schema with its interval columns as days and milliseconds.
+/// Returns the schema with each month-day-nanosecond interval column changed to an interval of days and milliseconds.
 pub(crate) fn writable_schema(schema: &Schema) -> SchemaRef {
     let writable = |field: &FieldRef| match field.data_type() {
         DataType::Interval(IntervalUnit::MonthDayNano) => {
@@ -22,7 +23,7 @@ pub(crate) fn writable_schema(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(schema.fields().iter().map(writable).collect::<Vec<_>>(), schema.metadata().clone()))
 }
 
-/// A batch in its [`writable_schema`]. An interval that would lose something is an error.
+/// Converts a batch to its [`writable_schema`]. Fails if days and milliseconds cannot represent an interval exactly.
 pub(crate) fn writable(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let column = |(array, field): (&ArrayRef, &FieldRef)| -> Result<ArrayRef> {
         let Some(intervals) = array.as_primitive_opt::<IntervalMonthDayNanoType>() else { return Ok(Arc::clone(array)) };

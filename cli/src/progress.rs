@@ -5,15 +5,17 @@ use std::time::{Duration, Instant};
 
 use crate::terminal::counted;
 
-/// A quick statement shows no progress.
+/// Delay before the progress line first appears, so that fast statements show none.
 const FIRST_DRAW: Duration = Duration::from_millis(500);
 const BETWEEN_DRAWS: Duration = Duration::from_millis(100);
 
-/// Dropping it erases the line, so an error or Ctrl-C leaves no trace. A bar of `indicatif` would: it fills its line, so the
-/// echo of Ctrl-C moves the cursor to the next one.
+/// The progress line of a running statement. Dropping it erases the line, also after an error or Ctrl-C.
+///
+/// An `indicatif` bar would be left on the screen: it fills the whole line, so the echo of Ctrl-C moves the cursor to the next
+/// line.
 pub(crate) struct Progress {
     started: Instant,
-    /// `None` if the line is never shown.
+    /// When to redraw the progress line, or `None` if it is disabled.
     next_draw: Option<Instant>,
     is_drawn: bool,
     shares_terminal: bool,
@@ -27,7 +29,7 @@ impl Progress {
         Self { started, next_draw: is_shown.then_some(started + FIRST_DRAW), is_drawn: false, shares_terminal, rows: 0 }
     }
 
-    /// Keeps the line up to date until `work` is done.
+    /// Awaits `work`, and redraws the progress line periodically in the meantime.
     pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         while let Some(next_draw) = self.next_draw {
@@ -44,7 +46,8 @@ impl Progress {
         work.await
     }
 
-    /// Counts a batch's rows. The line makes way for whatever is printed next: rows on a terminal, or notes after the last batch.
+    /// Adds a batch's rows to the count, where `None` means the end of the result. It erases the progress line if rows or final
+    /// messages are about to be printed to the terminal.
     pub(crate) fn count(&mut self, rows: Option<usize>) {
         self.rows += rows.unwrap_or(0) as u64;
         if rows.is_none() || self.shares_terminal {

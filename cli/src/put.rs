@@ -1,4 +1,4 @@
-//! `flightcache put` and `flightcache rm`.
+//! Implements `flightcache put` and `flightcache rm`.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ const SHOWN_COLUMNS: usize = 100;
 
 #[derive(Args)]
 pub(crate) struct PutArgs {
-    /// Parquet, CSV, JSON or Arrow, also in gzip, zstd or ZIP. A path, a URL in a source of the server, or - for standard input.
+    /// The input: a path, a URL in one of the server's sources, or - for standard input. It may be Parquet, CSV, JSON or Arrow,
+    /// optionally compressed with gzip, zstd or ZIP.
     file: std::path::PathBuf,
     /// `scratch://NAME`, or an object under a writable prefix. To append in the object store, give a prefix that ends in /.
     url: String,
@@ -54,7 +55,7 @@ pub(crate) async fn put(client: &Client, args: PutArgs) -> Result<()> {
     if is_json { print_json(&written) } else { print_line(&printable(&summary(&written))) }
 }
 
-/// Returns the schema of text too.
+/// Uploads the input. Returns the server's acknowledgement and, for CSV or JSON, the inferred schema.
 async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<(Written, Option<SchemaRef>)> {
     let PutArgs { file, url, mode, ttl, redundancy, token, input, .. } = args;
     let send = |mut put: PutBuilder| {
@@ -76,7 +77,7 @@ async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<(Wri
         }
         Some(from) if input.is_scan(&from)? => {
             let mut rows = client.scan(from).send().await?;
-            // The put only gets a channel, so that the scan's warnings can be read afterwards.
+            // Forward the batches through a channel, to keep ownership of the scan and read its warnings afterwards.
             let (sender, batches) = futures::channel::mpsc::channel(0);
             let put = send(client.put_stream(url, rows.schema(), batches));
             let (_, written) = futures::join!(rows.by_ref().map(Ok).forward(sender), put);
@@ -99,7 +100,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::invalid(format!("the input cannot be read: {e}")))?
 }
 
-/// `None` for a new table, and for one that the caller may only write. The put itself says what is wrong with a URL.
+/// Returns the schema of the table at `url`, without the partition keys in the URL. Returns `None` if the table is new, if the
+/// user may not read it, or if the URL is invalid, which the write then reports.
 async fn existing_schema(client: &Client, url: &str) -> Result<Option<SchemaRef>> {
     use ErrorKind::{Denied, InvalidRequest, NotFound, Unsupported};
 
@@ -118,7 +120,8 @@ async fn existing_schema(client: &Client, url: &str) -> Result<Option<SchemaRef>
     Ok(None)
 }
 
-/// The table that a prefix such as `t/year=2026/` is a partition of, and the keys. Other URLs are their own table.
+/// Splits a partition's URL, such as `t/year=2026/`, into the table's URL and the names of the partition keys. Any other URL is
+/// returned unchanged, with no keys.
 fn partitioned_table(mut url: &str) -> (&str, Vec<&str>) {
     let mut keys = Vec::new();
     while !url.starts_with(SCRATCH_ROOT)
@@ -131,7 +134,7 @@ fn partitioned_table(mut url: &str) -> (&str, Vec<&str>) {
     (url, keys)
 }
 
-/// Shows what was made of text, so that a wrong guess is seen.
+/// Formats the inferred column names and types, so that the user can spot a wrong guess.
 fn columns(schema: &Schema) -> String {
     let shown = schema.fields().iter().take(SHOWN_COLUMNS);
     let mut parts: Vec<String> = shown.map(|field| format!("{:?} {}", field.name(), field.data_type())).collect();

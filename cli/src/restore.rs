@@ -14,7 +14,7 @@ use crate::shell::take;
 use crate::statements::Step;
 use crate::terminal::print_note;
 
-/// So many characters of a statement name it in the list.
+/// Maximum number of characters that are shown of each statement that was not restored.
 const EXCERPT_CHARS: usize = 100;
 
 pub(crate) async fn replay(client: &Client, steps: &[Step], target: &mut Target) -> Result<()> {
@@ -22,14 +22,14 @@ pub(crate) async fn replay(client: &Client, steps: &[Step], target: &mut Target)
     let dependencies = Dependencies::of_all(&Settings::default().sql(), &texts)?;
     let mut order: Vec<_> = steps.iter().zip(&texts).zip(&dependencies).collect();
     if dependencies.iter().all(Option::is_some) {
-        // A dump has its tables by name, but the location of one may be the name of another.
+        // Create the tables at URLs first. A dump is sorted by name, but one table's location may be the name of another.
         order.sort_by_key(|(_, dependencies)| dependencies.as_ref().is_some_and(|dependencies| !dependencies.is_at_url));
     }
     let mut restored = Restored::default();
     let mut left_out = Vec::new();
     let mut stop = None;
     for ((step, text), dependencies) in order {
-        // Nobody knows what a statement needs that a user has added, so it runs only if all before it have.
+        // A statement that a user added to the dump has unknown dependencies, so it runs only if all earlier ones succeeded.
         if stop.is_none() && dependencies.is_none() && !left_out.is_empty() {
             stop = Some(Error::invalid("the replay stopped at a statement that is no definition"));
         }
@@ -67,7 +67,7 @@ pub(crate) async fn replay(client: &Client, steps: &[Step], target: &mut Target)
     })
 }
 
-/// The beginning of a statement in one line, without the comments above it.
+/// Returns the beginning of a statement on one line, without its leading comments.
 fn excerpt(statement: &str) -> String {
     let lines = statement.lines().map(str::trim).skip_while(|line| line.is_empty() || line.starts_with("--"));
     printable(&lines.collect::<Vec<_>>().join(" ")).chars().take(EXCERPT_CHARS).collect()

@@ -1,4 +1,4 @@
-//! Rows on their way to the output.
+//! The stream of record batches that a command prints, with its progress and warnings.
 
 use std::io::IsTerminal as _;
 
@@ -13,7 +13,7 @@ use crate::progress::Progress;
 use crate::terminal::print_note;
 
 pub(crate) enum Rows {
-    /// The response to a scan or a statement, and its warnings that were printed.
+    /// The result of a scan or a statement, its progress line, and the warnings that have already been printed.
     Served(ScanStream, Progress, Vec<String>),
     Listed(SchemaRef, BoxStream<'static, Result<RecordBatch>>),
 }
@@ -35,11 +35,11 @@ impl Rows {
     pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>> {
         match self {
             Self::Served(stream, progress, _) => {
-                // Ctrl-C is noticed only at a yield, and batches may be ready for seconds on end.
+                // Yield so that Ctrl-C is noticed. Batches may otherwise arrive for seconds without the task ever yielding.
                 tokio::task::yield_now().await;
                 let batch = progress.during(stream.try_next()).await?;
                 progress.count(batch.as_ref().map(RecordBatch::num_rows));
-                // A reader such as `head` may end the program before the last row.
+                // Print warnings now, because a reader such as `head` may end the program before the last row.
                 if !std::io::stdout().is_terminal() {
                     self.warn();
                 }
@@ -56,7 +56,7 @@ impl Rows {
         warnings.map(|warning| format!("warning: {}", printable(&warning))).collect()
     }
 
-    /// Prints the warnings that are new.
+    /// Prints the warnings that have not been printed yet.
     pub(crate) fn warn(&mut self) {
         let warnings = self.warnings();
         let Self::Served(_, progress, printed) = self else { return };

@@ -1,4 +1,4 @@
-//! Rows as a table that fits a terminal.
+//! Prints a result as a table that is truncated to fit the terminal.
 
 use std::io::Write;
 
@@ -13,14 +13,14 @@ use crate::rows_text::{each_row, escaped};
 use crate::table::{table, terminal_width};
 use crate::terminal::finish;
 
-/// Rows a table shows when no limit is given.
+/// Number of rows that a terminal shows if no limit is given.
 pub(crate) const TABLE_ROWS: u64 = 100;
-/// Characters a table cell shows, or more if there is room.
+/// Number of characters after which a cell is truncated, unless the terminal has room for more.
 const CELL_CHARS: usize = 40;
-/// Characters between two columns.
+/// Width of the gap between two columns, in characters.
 const PADDING_CHARS: usize = 3;
 
-/// The parts of a result that a terminal was not shown.
+/// Records which rows, columns and values were omitted or truncated to fit the terminal.
 #[derive(Default)]
 pub(crate) struct Cut {
     pub(crate) rows: bool,
@@ -72,7 +72,7 @@ pub(crate) fn type_name(field: &Field) -> String {
     if is_variant(field) { "VARIANT".to_owned() } else { field.data_type().to_string() }
 }
 
-/// A column's name, or what the statement says of one that has none.
+/// Returns a column's heading: its name, or for an unaliased expression the original SQL, truncated to `cell_chars` characters.
 pub(crate) fn heading(field: &Field, cell_chars: usize) -> String {
     field.metadata().get(HEADING_METADATA).map_or_else(|| escaped(field.name(), ""), |typed| short(typed, cell_chars))
 }

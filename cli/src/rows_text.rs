@@ -1,4 +1,5 @@
-//! Rows as text in which no column or value is cut. They are written as they arrive, so memory does not grow with their number.
+//! Prints a result as text without truncating columns or values. Rows are streamed, so memory use does not grow with their
+//! number.
 
 use std::io::{self, Write};
 
@@ -13,10 +14,10 @@ use crate::rows_table::{heading, type_name};
 use crate::terminal::finish;
 use crate::variants;
 
-/// A table's rows are aligned a page at a time. A later page may widen a column.
+/// Maximum number of rows that are buffered as one page to compute the column widths. A later page may widen a column.
 const PAGE_ROWS: usize = 10_000;
 const PAGE_BYTES: usize = 16 << 20;
-/// A longer value sticks out of its column, or every row would be padded to its length.
+/// Maximum width to which a column is padded. A longer value overflows its column, so that it does not widen every row.
 const MAX_COLUMN_WIDTH: usize = 1000;
 
 /// Calls `write` with the values of each row, up to `limit` rows. Returns whether there were more.
@@ -54,7 +55,7 @@ pub(crate) async fn write_vertical(rows: &mut Rows, mut out: impl Write + Send, 
     finish(if number == 0 { writeln!(out, "(0 rows)") } else { Ok(()) }).map(|()| has_more)
 }
 
-/// Writes a table that looks like a terminal's, with one line for each row.
+/// Writes all rows as an untruncated text table, with one line for each row.
 pub(crate) async fn write_whole_table(rows: &mut Rows, out: impl Write + Send) -> Result<()> {
     let fields = rows.schema().fields().to_vec();
     let names = fields.iter().map(|field| heading(field, usize::MAX)).collect();
@@ -70,7 +71,7 @@ struct PagedTable<W> {
     widths: Vec<usize>,
     page: Vec<Vec<String>>,
     page_bytes: usize,
-    /// The first page begins with the columns' names and types.
+    /// Whether the current page begins with the column names and types, as only the first page does.
     has_header: bool,
 }
 
@@ -111,7 +112,8 @@ impl<W: Write> PagedTable<W> {
     }
 }
 
-/// Spells out the control characters that are not `kept`. Unlike [`printable`], it turns none into a space.
+/// Escapes the control characters in `text`, except tabs and line breaks that are listed in `kept`. Unlike [`printable`], it
+/// never replaces one with a space.
 pub(crate) fn escaped(text: &str, kept: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
@@ -124,7 +126,8 @@ pub(crate) fn escaped(text: &str, kept: &str) -> String {
     shown
 }
 
-/// The number of a terminal's cells that a line takes. Only the table library knows the widths beyond Latin letters.
+/// Returns the display width of `text` in terminal columns. Non-Latin text is measured by `comfy_table`, which knows Unicode
+/// widths.
 fn width(text: &str) -> usize {
     let is_latin = text.chars().all(|character| character < '\u{300}');
     if is_latin { text.chars().count() } else { comfy_table::Table::new().add_row([text]).column_max_content_widths()[0].into() }

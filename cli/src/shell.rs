@@ -1,4 +1,4 @@
-//! `flightcache sql` without a statement: a shell at a terminal, a script otherwise.
+//! Runs `flightcache sql` as an interactive shell on a terminal, or else as a script interpreter.
 
 use std::fs::OpenOptions;
 use std::io::{IsTerminal as _, Read as _};
@@ -24,18 +24,18 @@ use crate::restore;
 use crate::statements::{Step, has_words, split};
 use crate::terminal::{print_error, print_exact, print_line, print_note};
 
-/// Words that stand for commands at a terminal, if nothing else is typed.
+/// Words that the interactive shell accepts in place of backslash commands, if they are the whole input.
 const COMMAND_WORDS: [(&str, &str); 3] = [("help", "\\?"), ("exit", "\\q"), ("quit", "\\q")];
-/// The server may find new tables, so Tab's names are listed again after this time.
+/// Time after which the table names for completion are fetched again, because the server may have discovered new tables.
 const NAMES_TTL: Duration = Duration::from_mins(1);
 
-/// Whether someone sits at a terminal. The line editor reads standard input, asks on standard output where the cursor is, and
-/// draws on standard error.
+/// Returns whether all three standard streams are terminals. The line editor needs them all: it reads standard input, queries the
+/// cursor position on standard output, and draws on standard error.
 pub(crate) fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
 }
 
-/// The session changes when `SET` is planned, so its stream is not read.
+/// Switches the session to the `PostgreSQL` dialect. `SET` takes effect during planning, so its result stream need not be read.
 pub(crate) async fn use_postgres(client: &Client) -> Result<()> {
     client.sql("SET dialect = 'postgres'").await.map(drop).map_err(|error| match error.kind {
         ErrorKind::Unsupported => Error::new(error.kind, "this server has no choice of dialect: upgrade it, or use psql"),
@@ -43,7 +43,7 @@ pub(crate) async fn use_postgres(client: &Client) -> Result<()> {
     })
 }
 
-/// Runs the statements of a file, of standard input, or of whoever sits at the terminal.
+/// Runs the statements in `file` or on standard input, or starts the interactive shell on a terminal.
 pub(crate) async fn run(client: &Client, file: Option<&Path>, target: Target) -> Result<()> {
     let text = match file {
         Some(path) => std::fs::read(path).and_then(saved::text).map_err(|e| format!("cannot read {}: {e}", path.display())),
@@ -57,8 +57,8 @@ pub(crate) async fn run(client: &Client, file: Option<&Path>, target: Target) ->
     script(client, &text.map_err(Error::invalid)?, target).await
 }
 
-/// Runs the statements and commands of a text one by one, up to the first error unless the text is a dump. The last statement
-/// needs no semicolon.
+/// Runs the statements and backslash commands of a script in order. It stops at the first error, unless the script is a dump. The
+/// last statement needs no semicolon.
 pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> Result<()> {
     let dump = as_dump(text)?;
     let (mut steps, rest) = split(dump.as_deref().unwrap_or(text));
@@ -71,7 +71,7 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
         return Err(Error::invalid("--output takes the answer of one statement, and here are several"));
     }
     if dump.is_some() {
-        // A dump names the dialect of each view that is not in ours.
+        // Use a new session, because a dump assumes the default dialect. A view in another dialect states its own.
         return restore::replay(&client.new_session(), &steps, &mut target).await;
     }
     for step in &steps {
@@ -82,7 +82,7 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
     Ok(())
 }
 
-/// Prints the script that restores the created definitions. Only a terminal gets its control characters escaped.
+/// Prints a SQL script that recreates the server's created definitions. Control characters are escaped only on a terminal.
 pub(crate) async fn dump(client: &Client) -> Result<()> {
     let print = if std::io::stdout().is_terminal() { print_line } else { print_exact };
     for part in client.dump().await? {
@@ -94,7 +94,7 @@ pub(crate) async fn dump(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Runs one step. Breaks at `\q`.
+/// Runs one statement or backslash command. Returns `Break` for `\q`.
 pub(crate) async fn take(client: &Client, step: &Step, target: &mut Target) -> Result<ControlFlow<()>> {
     match step {
         Step::Statement(statement) => output::sql(client, statement, target, Layout::FirstRows).await?,
@@ -106,7 +106,7 @@ pub(crate) async fn take(client: &Client, step: &Step, target: &mut Target) -> R
     Ok(ControlFlow::Continue(()))
 }
 
-/// The steps of what was typed, and the statement that has no semicolon yet.
+/// Splits interactive input into complete statements and commands, and a remainder that has no semicolon yet.
 fn typed_steps(text: &str) -> (Vec<Step>, String) {
     let word = text.trim().trim_end_matches(';');
     split(COMMAND_WORDS.iter().find(|(known, _)| *known == word).map_or(text, |(_, command)| command))
@@ -115,7 +115,7 @@ fn typed_steps(text: &str) -> (Vec<Step>, String) {
 async fn converse(client: &Client, mut target: Target) -> Result<()> {
     target.is_shell = true;
     let completion = Completion::new(client.new_session());
-    // It may take the server a while.
+    // Fetch the table names in the background, because listing them may be slow.
     tokio::spawn(completion.clone().learn_tables(true));
     let mut learned = Instant::now();
     let mut editor = line_editor(&completion);
@@ -137,12 +137,12 @@ async fn converse(client: &Client, mut target: Target) -> Result<()> {
             Ok(_) => continue,
             Err(e) => return Err(Error::internal(format!("the terminal: {e}"))),
         };
-        // At once, as a terminal may be closed at any time. A history that cannot be kept ends no shell.
+        // Save the history now, because the terminal may be closed at any time. A failure to save it is not fatal.
         drop(editor.sync_history());
         let (steps, rest) = typed_steps(&text);
         for step in &steps {
             let started = Instant::now();
-            // Dropping an answer cancels its statement.
+            // On Ctrl-C, dropping the result stream cancels the statement on the server.
             let ended = tokio::select! {
                 ended = take(client, step, &mut target) => ended,
                 Ok(()) = tokio::signal::ctrl_c() => Err(Error::new(ErrorKind::Cancelled, "cancelled")),
@@ -184,18 +184,18 @@ fn line_editor(completion: &Completion) -> Reedline {
         .with_menu(ReedlineMenu::EngineCompleter(Box::new(menu)))
         .with_edit_mode(Box::new(Emacs::new(keys)))
         .with_ansi_colors(false)
-        // Tabs in what is pasted are no requests to complete.
+        // A tab in pasted text must not trigger completion.
         .use_bracketed_paste(true)
 }
 
-/// What was typed, in a file that nobody else reads.
+/// Opens the shell's history file. A new file is readable only by its owner.
 fn open_history() -> Option<FileBackedHistory> {
     let path = std::env::home_dir()?.join(".flightcache_history");
     OpenOptions::new().create(true).append(true).mode(0o600).open(&path).ok()?;
     FileBackedHistory::with_file(HISTORY_SIZE, path).ok()
 }
 
-/// Has Enter begin another line until the last statement has its semicolon, or a command is typed.
+/// Makes Enter continue on a new line until the input ends with a semicolon or a backslash command.
 struct UntilSemicolon;
 
 impl Validator for UntilSemicolon {

@@ -1,4 +1,4 @@
-//! What servers tell of themselves, for people.
+//! Prints statistics, cluster state and object details in human-readable form.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::table::table;
 use crate::terminal::print_line;
 use crate::{datasets, table_info};
 
-/// Of a node's id, what tables show where many are side by side.
+/// Number of leading characters of a node's or statement's id that are shown where space is short.
 const SHORT_ID_CHARS: usize = 8;
 
 pub(crate) fn info(objects: &[ObjectInfo]) -> Result<()> {
@@ -85,7 +85,7 @@ pub(crate) fn stats(stats: &WithSavings<Stats>) -> Result<()> {
     datasets::print(stats.scratch.as_ref())
 }
 
-/// A column a server, and one of their sums.
+/// Prints the statistics of a cluster, with one column for each node and one for the totals.
 pub(crate) fn cluster_stats(nodes: &[(Node, Result<WithSavings<Stats>>)]) -> Result<()> {
     let answered = || nodes.iter().filter_map(|(node, stats)| Some((node, stats.as_ref().ok()?)));
     let mut all: WithSavings<Stats> =
@@ -109,7 +109,7 @@ pub(crate) fn cluster_stats(nodes: &[(Node, Result<WithSavings<Stats>>)]) -> Res
     Ok(())
 }
 
-/// A server's figures, or why there are none.
+/// A node's statistics, or the error that prevented fetching them.
 #[derive(Serialize)]
 pub(crate) struct NodeStats<'a> {
     node: &'a Node,
@@ -216,14 +216,14 @@ pub(crate) fn nodes(zones: &Zones, left_to_move: &BTreeMap<String, u64>, set_asi
     set_aside.iter().try_for_each(|(node, sickness)| print_line(&format!("node {node} {}", sickness.symptom())))
 }
 
-/// The last column is there only while something moves.
+/// Prints a table of the nodes. The column "left to move" appears only while data is moving between nodes.
 fn nodes_table(zones: &Zones, left_to_move: &BTreeMap<String, u64>, set_aside: &SetAside) -> Result<()> {
     let mut heads = vec!["node", "location", "state", "weight", "slots", "share"];
     heads.extend((!left_to_move.is_empty()).then_some("left to move"));
     let mut rows = table(&heads, 3);
     for (node, zone, owned) in zones.slots_owned() {
         let share = f64::from(owned.preferred) * 100.0 / f64::from(SLOT_COUNT);
-        // Where slots have several owners: those it is preferred for, of those it owns.
+        // If slots have several owners, show the node's preferred slots and its total as `preferred/total`.
         let slots =
             if owned.total == owned.preferred { owned.total.to_string() } else { format!("{}/{}", owned.preferred, owned.total) };
         let mut cells = vec![

@@ -1,4 +1,4 @@
-//! The sizing curve, as `stats` shows it.
+//! Prints the estimated hit rate and cost at other cache capacities, for `flightcache stats`.
 
 use bytesize::ByteSize;
 use flightcache::text::printable;
@@ -7,7 +7,8 @@ use flightcache::{Client, ErrorKind, Result};
 use crate::table::table;
 use crate::terminal::print_line;
 
-/// Prints nothing before the first read, and for a server of an earlier release.
+/// Prints the estimated hit rates at other capacities. Prints nothing if no data has been read yet, or if the server is too old
+/// to provide estimates.
 pub(crate) async fn print(client: &Client) -> Result<()> {
     let sizing = match client.sizing().await {
         Err(error) if error.kind == ErrorKind::InvalidRequest => return Ok(()),

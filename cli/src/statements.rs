@@ -1,26 +1,26 @@
-//! Where the statements and commands of a script end.
+//! Splits a script into SQL statements and backslash commands.
 
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 
-/// A part of a script.
+/// One SQL statement or backslash command of a script.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Without its semicolon.
+    /// A SQL statement, without its final semicolon.
     Statement(String),
-    /// With its backslash.
+    /// A shell command, including its leading backslash.
     Command(String),
 }
 
-/// The steps of a text, and the statement that has no semicolon yet. Semicolons and backslashes within quotes and comments mean
-/// nothing.
+/// Splits a script into complete statements and commands, and a remainder that has no semicolon yet. Semicolons and backslashes
+/// inside quotes and comments are ignored.
 ///
-/// As in `psql`, a command within a statement is no part of it: the command runs, and the statement goes on in the next line.
+/// As in `psql`, a command may interrupt a statement: the command runs, and the statement continues on the next line.
 pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
     let mut steps = Vec::new();
     let mut statement = String::new();
-    // A command is no SQL and may have an open quote, so the text after each is read anew.
+    // A command is not SQL and may contain an unmatched quote, so tokenise the remaining text again after each command.
     loop {
         let mut begin = 0;
         let mut backslash = None;
@@ -47,18 +47,17 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
     }
 }
 
-/// Returns the text with plain blanks between its tokens, and the offsets of the semicolons and backslashes outside quotes and
-/// comments.
+/// Returns the text with normalised whitespace, and the offsets of the semicolons and backslashes outside quotes and comments.
 ///
-/// A lone CR becomes LF, so that it ends a `--` comment for any server. Byte order marks, which files keep when they are joined,
-/// and the Ctrl-Z of DOS become spaces. No offset changes, and nothing within quotes.
+/// A lone CR becomes LF, so that every server version sees it as the end of a `--` comment. Byte order marks (from concatenated
+/// files) and the Ctrl-Z of DOS become spaces. Byte offsets and quoted text are unchanged.
 fn scan(text: &str) -> (String, Vec<usize>) {
     let blanked = text.split("\r\n").map(|part| part.replace('\r', "\n")).collect::<Vec<_>>().join("\r\n");
     let blanked = blanked.replace('\u{feff}', "   ").replace('\x1a', " ");
     let mut tokens = Vec::new();
-    // After an error, such as a quote that is open, nothing ends a statement. The tokens before it count.
+    // On an error such as an unclosed quote, use the tokens before it. The remaining text is an unfinished statement.
     let _ = Tokenizer::new(&GenericDialect {}, &blanked).tokenize_with_location_into_buf(&mut tokens);
-    // Lines and columns count characters, from 1.
+    // The tokenizer's lines and columns are 1-based, and count characters rather than bytes.
     let mut here = Location::new(1, 1);
     let mut characters = blanked.chars();
     let mut plain = String::with_capacity(text.len());
@@ -71,7 +70,7 @@ fn scan(text: &str) -> (String, Vec<usize>) {
             here = if character == '\n' { Location::new(here.line + 1, 1) } else { Location::new(here.line, here.column + 1) };
         }
         let end = blanked.len() - characters.as_str().len();
-        // A replaced mark is three tokens, so the original text can be cut only at other tokens.
+        // Copy only non-whitespace tokens from the original. A byte order mark became three spaces, and cannot be sliced.
         let original = text.get(begin..end).filter(|_| !matches!(token.token, Token::Whitespace(_)));
         plain.push_str(original.unwrap_or(&blanked[begin..end]));
         if matches!(token.token, Token::SemiColon | Token::Backslash) && plain[begin..].starts_with([';', '\\']) {
@@ -82,7 +81,8 @@ fn scan(text: &str) -> (String, Vec<usize>) {
     (plain, offsets)
 }
 
-/// The length of the command that a text begins with. It ends with its line, or at a semicolon or a comment outside quotes.
+/// Returns the length in bytes of the backslash command at the start of `text`. The command ends at the end of the line, or at an
+/// unquoted semicolon or comment.
 fn command_bytes(text: &str) -> usize {
     let line = text.split(['\n', '\r']).next().unwrap_or_default();
     let mut quote = None;
@@ -97,13 +97,13 @@ fn command_bytes(text: &str) -> usize {
     line.len()
 }
 
-/// Whether there is more than blanks and comments.
+/// Returns whether `text` contains anything other than whitespace and SQL comments.
 pub(crate) fn has_words(text: &str) -> bool {
     let tokens = Tokenizer::new(&GenericDialect {}, text).tokenize();
     tokens.map_or(true, |tokens| tokens.iter().any(|token| !matches!(token, Token::Whitespace(_))))
 }
 
-/// Whether a statement is `INSERT`, `COPY` or `CREATE TABLE … AS`.
+/// Returns whether a statement is `INSERT`, `COPY` or `CREATE TABLE … AS`.
 pub(crate) fn writes_rows(statement: &str) -> bool {
     use Keyword::{AS, COPY, CREATE, INSERT, OR, REPLACE, TABLE};
 
@@ -127,7 +127,7 @@ fn keywords(statement: &str) -> Vec<Keyword> {
 mod tests {
     use super::*;
 
-    /// The steps, and last what is left.
+    /// Splits a script, and returns the text of each statement or command, followed by the unfinished remainder.
     fn parts(text: &str) -> Vec<String> {
         let (steps, rest) = split(text);
         let texts = steps.into_iter().map(|(Step::Statement(text) | Step::Command(text))| text);

@@ -1,4 +1,4 @@
-//! `flightcache info` of an Iceberg or Delta table.
+//! Formats the output of `flightcache info` for an Iceberg or Delta table.
 
 use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use bytesize::ByteSize;
@@ -7,7 +7,7 @@ use flightcache::text::printable;
 
 use crate::table::table;
 
-/// The snapshot, and a row for each column.
+/// Formats a summary of the table's snapshot, followed by one row for each column.
 pub(crate) fn render(summary: &TableSummary) -> String {
     let format = match summary.format.as_str() {
         "iceberg" => "Iceberg",

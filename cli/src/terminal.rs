@@ -1,16 +1,18 @@
-//! Standard output and standard error. Text for people is always made printable; data stays exact unless a terminal gets it.
+//! Writes to standard output and standard error. Control characters are always escaped in messages, but in data only if the
+//! output is a terminal.
 
 use std::io::{self, IsTerminal as _, Write};
 
 use flightcache::text::{printable_lines, push_escaped};
 use flightcache::{Error, Result};
 
-/// Prints text for people. Of its control characters only line feeds stay, so a name or a value in it needs `printable` besides.
+/// Prints a message to standard output, replacing all control characters except line feeds. Pass any name or value in it through
+/// `printable` first, so that it cannot add lines.
 pub(crate) fn print_line(text: &str) -> Result<()> {
     print_exact(&printable_lines(text))
 }
 
-/// Prints text that this program made by itself.
+/// Prints trusted text to standard output without escaping it.
 pub(crate) fn print_exact(text: &str) -> Result<()> {
     finish(writeln!(Pipe(io::stdout()), "{text}"))
 }
@@ -30,7 +32,7 @@ pub(crate) fn print_note(text: &str) {
     eprintln!("{}", printable_lines(text));
 }
 
-/// `1 row`, `2 rows`.
+/// Formats a count with a singular or plural noun, such as `1 row` or `2 rows`.
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
@@ -39,13 +41,13 @@ pub(crate) fn finish(written: io::Result<()>) -> Result<()> {
     written.map_err(|e| Error::internal(format!("cannot write: {e}")))
 }
 
-/// A writer for data, to standard output or a device. It has to be flushed.
+/// Returns a buffered writer for result data, which escapes control characters if `is_terminal` is set. The caller must flush it.
 pub(crate) fn data_writer(out: impl Write + Send + 'static, is_terminal: bool) -> Box<dyn Write + Send> {
     let out = io::BufWriter::new(Pipe(out));
     if is_terminal { Box::new(Escaping { out, pending: Vec::new() }) } else { Box::new(out) }
 }
 
-/// A reader that has gone away, as `head` does, ends the program quietly.
+/// A writer that exits the program quietly on a broken pipe, such as when the output is piped to `head`.
 struct Pipe<W>(W);
 
 impl<W: Write> Write for Pipe<W> {
@@ -66,10 +68,10 @@ fn quietly<T>(written: io::Result<T>) -> io::Result<T> {
     })
 }
 
-/// Spells out the unprintable characters of lines of text. JSON keeps its meaning, since the spelling is JSON's.
+/// A writer that escapes unprintable characters other than line feeds. It uses JSON's escapes, so JSON output keeps its meaning.
 struct Escaping<W> {
     out: W,
-    /// The line that is not complete yet. A write may end within a character.
+    /// The current incomplete line. It is buffered because a write may end in the middle of a UTF-8 character.
     pending: Vec<u8>,
 }
 

@@ -1,4 +1,4 @@
-//! API tokens: 256 random bits, of which servers have a digest only.
+//! Generates API tokens. A token is 256 random bits, and servers store only its digest.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,7 +8,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::terminal::print_line;
 
-/// Prints a new secret, and its entry for `tokens` of an `[[access.role]]`.
+/// Prints a new token, and the line to add to `tokens` in an `[[access.role]]` section of the server's configuration.
 pub(crate) fn make(name: &str) -> Result<()> {
     let mut random = [0; 32];
     SystemRandom::new().fill(&mut random).map_err(|_| Error::internal("this system has no random numbers"))?;

@@ -1,4 +1,4 @@
-//! Who uses what, as `stats` shows it.
+//! Prints the resource usage by user and by table, for `flightcache stats`.
 
 use std::io::IsTerminal as _;
 
@@ -11,10 +11,11 @@ use crate::show::percent;
 use crate::table::table;
 use crate::terminal::print_line;
 
-/// A terminal gets this many users, and this many tables.
+/// Maximum number of users, and of tables, that are listed on a terminal.
 const SHOWN: usize = 10;
 
-/// Adds to the figures that were `printed`. A server of an earlier release knows no usage.
+/// Prints the sizing estimates and the usage report, unless `printed`, the result of printing the main statistics, is an error.
+/// The report is omitted if the server is too old to provide it.
 pub(crate) async fn print_after(printed: Result<()>, client: &Client) -> Result<()> {
     printed?;
     crate::sizing::print(client).await?;

@@ -1,4 +1,4 @@
-//! Variants in the output: JSON in the formats of text, and annotated groups in Parquet.
+//! Writes VARIANT columns: as JSON in text formats, and as groups with the VARIANT annotation in Parquet.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use parquet::schema::types::{SchemaDescriptor, Type};
 
 use crate::formats::failed;
 
-/// A batch with its variants as the text of their JSON.
+/// Returns the batch with each variant converted to JSON text.
 pub(crate) fn as_json(batch: &RecordBatch) -> Result<RecordBatch> {
     let fields = batch.schema_ref().fields();
     if !fields.iter().any(|field| holds_variant(field)) {
@@ -26,7 +26,7 @@ pub(crate) fn as_json(batch: &RecordBatch) -> Result<RecordBatch> {
     RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).map_err(failed)
 }
 
-/// Has the writer of JSON embed the value of a variant.
+/// Makes Arrow's JSON writer output a variant as its JSON value, rather than as its storage struct.
 #[derive(Debug)]
 pub(crate) struct JsonEncoders;
 
@@ -47,7 +47,8 @@ impl EncoderFactory for JsonEncoders {
     }
 }
 
-/// With the items of a list or a map, the writer passes the field of the whole.
+/// Returns whether `array` holds variants. It also searches the children of `field`, because Arrow's JSON writer passes the
+/// parent's field along with the items of a list or a map.
 fn is_of_variant(field: &Field, array: &dyn Array) -> bool {
     if field.data_type() == array.data_type() {
         return is_variant(field);
@@ -61,7 +62,7 @@ impl Encoder for Embedded {
     }
 }
 
-/// The library's Parquet schema, with its variants annotated.
+/// Converts an Arrow schema to a Parquet schema, and annotates the VARIANT columns.
 pub(crate) fn parquet_schema(schema: &Schema) -> Result<SchemaDescriptor, ParquetError> {
     let plain = ArrowSchemaConverter::new().convert(schema)?;
     let columns = plain.root_schema().get_fields().iter().zip(schema.fields());

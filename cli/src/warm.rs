@@ -1,4 +1,4 @@
-//! `flightcache warm`: loading a scan once, and the rules that keep tables warm.
+//! Implements `flightcache warm`, which loads data into the cache once, or manages the rules that keep tables cached.
 
 use std::time::Duration;
 

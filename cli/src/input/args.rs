@@ -1,4 +1,4 @@
-//! The flags that override what is guessed about an input.
+//! The flags of `flightcache put` that override the detected format, encoding and column types of the input.
 
 use arrow::array::timezone::Tz;
 use arrow::datatypes::{DataType, Decimal128Type, Field, SchemaRef, TimeUnit, validate_decimal_precision_and_scale};
@@ -17,7 +17,7 @@ pub(super) enum InputFormat {
     Parquet,
     Csv,
     Tsv,
-    /// An array of objects, or one object a line.
+    /// An array of objects, or one object on each line.
     #[value(aliases = ["jsonl", "ndjson"])]
     Json,
     /// Arrow IPC, as a file or a stream.
@@ -31,8 +31,8 @@ pub(crate) struct InputArgs {
     /// The input's format. By default, it is detected from the first bytes and the extension.
     #[arg(long, value_enum)]
     pub(super) format: Option<InputFormat>,
-    /// A column's type: text, int, float, decimal(P,S), bool, date, time, timestamp, timestamptz, or Arrow's, such as Int16. May
-    /// be repeated.
+    /// A column's type: text, int, float, decimal(P,S), bool, date, time, timestamp, timestamptz, or an Arrow type such as Int16.
+    /// May be repeated.
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type)]
     types: Vec<(String, DataType)>,
     /// Read every column without a --type as text.
@@ -48,7 +48,7 @@ pub(crate) struct InputArgs {
     /// Skip this many lines at the start, such as a title.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(super) skip_lines: u64,
-    /// How to read 01/02/2026.
+    /// Whether the day or the month comes first in a date such as 01/02/2026.
     #[arg(long, value_enum)]
     pub(super) date_order: Option<DateOrder>,
     /// The time zone to assume for a timestamptz value that has no offset, such as UTC or Europe/Zurich.
@@ -57,7 +57,7 @@ pub(crate) struct InputArgs {
     /// CSV: the character between cells, or `tab`.
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<char>,
-    /// CSV: the decimal mark. The other one separates thousands.
+    /// CSV: whether the decimal mark is a point or a comma. The other character then separates thousands.
     #[arg(long, value_enum)]
     pub(super) decimal: Option<DecimalMark>,
     /// CSV: a text that means NULL in every column. May be repeated.
@@ -75,7 +75,7 @@ pub(crate) struct InputArgs {
     /// CSV: keep the rows whose cells are all empty.
     #[arg(long)]
     pub(super) keep_empty_rows: bool,
-    /// CSV: a row may lack its last cells. They are NULL.
+    /// CSV: accept rows with too few cells, and fill the remaining columns with NULL.
     #[arg(long)]
     pub(super) short_rows: bool,
     /// The schema of the table that the input is appended to.
@@ -84,13 +84,13 @@ pub(crate) struct InputArgs {
 }
 
 impl InputArgs {
-    /// Whether a URL is read by a scan, as Parquet and tables are. Other files are downloaded.
+    /// Returns whether the input at `url` is read with a scan, as Parquet files and tables are. Other formats are downloaded.
     pub(crate) fn is_scan(&self, url: &str) -> Result<bool> {
         let is_scan = self.format.map_or_else(|| !has_data_extension(url), |format| format == InputFormat::Parquet);
         if is_scan { self.check(InputFormat::Parquet).map(|()| true).map_err(|e| super::within(url, e)) } else { Ok(false) }
     }
 
-    /// Refuses a flag that the format would ignore.
+    /// Returns an error if a flag was given that does not apply to `format`.
     pub(super) fn check(&self, format: InputFormat) -> Result<()> {
         let of_csv = [
             ("delimiter", self.delimiter.is_some()),
@@ -119,7 +119,8 @@ impl InputArgs {
         given.map_or(Ok(()), |(flag, _)| Err(Error::invalid(format!("--{flag} does not apply to the format {format:?}"))))
     }
 
-    /// The table's spelling of a name that may differ from it in case.
+    /// Returns the name of the target table's column that matches `name`, ignoring case. Returns `name` itself if there is no
+    /// match.
     pub(super) fn column_name<'a>(&'a self, name: &'a str) -> &'a str {
         self.table_field(name).map_or(name, |field| field.name())
     }
@@ -133,12 +134,12 @@ impl InputArgs {
         given.map(|(_, data_type)| data_type.clone()).or(self.all_text.then_some(DataType::Utf8))
     }
 
-    /// A column as the flags or the table declare it.
+    /// Returns the field for the column `name`, if a flag or the target table declares its type.
     pub(super) fn declared(&self, name: &str) -> Option<Field> {
         self.flagged_type(name).map(|data_type| Field::new(name, data_type, true)).or_else(|| self.table_field(name).cloned())
     }
 
-    /// How a column is read, as far as the flags say.
+    /// Returns the parsing options for the column `name` that follow from the flags and the target table.
     pub(super) fn spelling(&self, name: &str) -> Spelling {
         Spelling {
             mark: DecimalMark::Point,
@@ -148,12 +149,13 @@ impl InputArgs {
         }
     }
 
-    /// Sorts columns as the table has them. Others come last.
+    /// Returns the index of the column `name` in the target table. Returns `usize::MAX` for an unknown column, so that it sorts
+    /// last.
     pub(super) fn position(&self, name: &str) -> usize {
         self.table.as_ref().and_then(|table| column_position(table.fields(), name)).unwrap_or(usize::MAX)
     }
 
-    /// Refuses a `--type` of a column that the input lacks.
+    /// Returns an error if `--type` names a column that the input does not have.
     pub(super) fn check_types(&self, has_column: impl Fn(&str) -> bool) -> Result<()> {
         let unknown = self.types.iter().find(|(name, _)| !has_column(self.column_name(name)));
         unknown.map_or(Ok(()), |(name, _)| Err(Error::invalid(format!("--type names the column {name:?}, which is not there"))))

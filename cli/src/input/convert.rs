@@ -1,5 +1,5 @@
-//! Text as an array of a given type. Arrow's casts round, truncate and overflow silently, so each value is checked and respelled
-//! first.
+//! Converts text values to an Arrow array of a given type. Arrow's casts silently round, truncate and overflow, so each value is
+//! validated and normalised first.
 
 use std::borrow::Cow;
 use std::net::Ipv4Addr;
@@ -15,18 +15,19 @@ use super::date::{DateOrder, Moment, time_of_day};
 use super::number::{DecimalMark, Number, is_digits, is_non_finite};
 use super::{Place, at_line, quoted};
 
-/// What programs write for NULL. In a column of text these are text: NA is Namibia too.
+/// Common spellings of NULL. They do not apply in text columns, where `NA` may be the country code of Namibia.
 const NULL_WORDS: [&str; 9] = ["", "NA", "N/A", "n/a", "#N/A", "NULL", "null", "None", "\\N"];
 
-/// How a column spells its values.
+/// The options for parsing the numbers and dates of one column.
 #[derive(Clone, Copy)]
 pub(super) struct Spelling {
     pub(super) mark: DecimalMark,
-    /// Without it, only dates that mean one thing are read.
+    /// The order of day and month in dates. If it is `None`, only unambiguous dates are accepted.
     pub(super) order: Option<DateOrder>,
-    /// That of times without an offset.
+    /// The time zone to assume for timestamps that have no offset.
     pub(super) zone: Option<Tz>,
-    /// The type is a table's, and no flag names it. So no value may lose a digit, or gain a zone.
+    /// Whether to reject values that would lose a digit, or would need a guessed time zone. This is set if the column's type
+    /// comes from the target table rather than from a flag.
     pub(super) is_strict: bool,
 }
 
@@ -34,7 +35,7 @@ pub(super) fn is_null_word(text: &str) -> bool {
     text.len() <= 4 && NULL_WORDS.contains(&text)
 }
 
-/// The constant that equals `text`, unless that is empty or no word for NULL.
+/// Returns `text` as a static string if it is a non-empty spelling of NULL, such as `N/A`.
 pub(super) fn null_word(text: &str) -> Option<&'static str> {
     NULL_WORDS[1..].iter().copied().find(|word| *word == text)
 }
@@ -43,7 +44,7 @@ pub(super) fn is_text(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
 }
 
-/// `lines` has the line of each value.
+/// Parses `texts` into an array of `field`'s type. `lines` holds the input position of each value, for error messages.
 pub(super) fn convert(texts: &StringArray, lines: &[Place], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
     let data_type = field.data_type();
     let failed = |e| Error::invalid(format!("column {:?}: {e}", field.name()));
@@ -67,7 +68,7 @@ pub(super) fn convert(texts: &StringArray, lines: &[Place], field: &Field, spell
     if respelled.null_count() == texts.len() {
         return Ok(new_null_array(data_type, texts.len()));
     }
-    // A value out of range becomes NULL.
+    // The cast turns an out-of-range value into NULL, which is reported as an error below.
     let array = cast(&respelled, data_type).map_err(failed)?;
     match (0..texts.len()).find(|&row| array.is_null(row) && respelled.is_valid(row)) {
         Some(row) => Err(refuse(row)),
@@ -79,7 +80,7 @@ pub(super) fn misfit(line: Place, value: &str, field: &Field) -> Error {
     at_line(line, format!("{value} does not fit the column {:?} of type {}", field.name(), field.data_type()))
 }
 
-/// Refuses NULL in a column that is declared without.
+/// Returns an error with the input line if `array` contains a NULL but `field` is not nullable.
 pub(super) fn check_nulls(array: ArrayRef, lines: &[Place], field: &Field) -> Result<ArrayRef> {
     match array.nulls().filter(|_| !field.is_nullable()).and_then(|nulls| nulls.iter().position(|is_valid| !is_valid)) {
         Some(row) => Err(at_line(lines[row], format!("the column {:?} needs a value", field.name()))),
@@ -88,7 +89,8 @@ pub(super) fn check_nulls(array: ArrayRef, lines: &[Place], field: &Field) -> Re
 }
 
 impl Spelling {
-    /// What a value would lose in a table's column, and the flag that allows it.
+    /// Returns an error message if storing `text` in the target table's column would lose information or need a guess. The
+    /// message says how to proceed.
     fn loss(self, text: &str, field: &Field) -> Option<String> {
         let data_type = field.data_type();
         if !self.is_strict {
@@ -115,7 +117,7 @@ impl Spelling {
         Some(format!("{loss} as the table's {data_type}. --type \"{}={data_type}\" allows that", field.name()))
     }
 
-    /// The value as Arrow reads it. `None` if the type cannot hold it.
+    /// Rewrites `text` in the form that Arrow's cast parses. Returns `None` if `data_type` cannot represent the value.
     fn respell<'a>(self, text: &'a str, data_type: &DataType) -> Option<Cow<'a, str>> {
         use DataType::{Boolean, Date32, Date64, Decimal32, Decimal64, Decimal128, Decimal256, Float32, Float64, Time32, Time64};
 
@@ -138,7 +140,7 @@ impl Spelling {
                 let fits = |moment: &Moment| holds(*unit, moment.nanoseconds()) && (zone.is_some() || moment.offset.is_none());
                 let mut moment = self.moment(text).filter(fits)?;
                 if let Some(stated) = self.zone.filter(|_| zone.is_some() && moment.offset.is_none()) {
-                    // Clocks skip some times, and repeat others.
+                    // Reject a local time that a daylight saving change skips or repeats.
                     let local = moment.date.and_time(moment.time.unwrap_or_default());
                     moment.offset = Some(stated.offset_from_local_datetime(&local).single()?.fix());
                 }

@@ -1,4 +1,4 @@
-//! Dates, with or without a time: `2026-12-31`, `2026/12/31`, `31.12.2026`, `31/12/2026`, `12/31/2026 9:30`,
+//! Parses dates with an optional time, such as `2026-12-31`, `2026/12/31`, `31.12.2026`, `31/12/2026`, `12/31/2026 9:30` and
 //! `2026-12-31T09:30:00.5+01:00`.
 
 use std::fmt;
@@ -14,23 +14,24 @@ pub(super) enum DateOrder {
     Dmy,
     /// The month comes first.
     Mdy,
-    /// Values show that the month comes first. That says nothing of dates with points, which begin with the day.
+    /// The month comes first, as inferred from the data. Dates with dots, such as 31.12.2026, still begin with the day.
     #[value(skip)]
     InferredMdy,
 }
 
-/// It displays as ISO 8601.
+/// A parsed date, with an optional time and UTC offset. `Display` formats it as ISO 8601.
 #[derive(PartialEq, Eq)]
 pub(super) struct Moment {
     pub(super) date: NaiveDate,
     pub(super) time: Option<NaiveTime>,
     pub(super) offset: Option<FixedOffset>,
-    /// What stands between day and month, if the year comes last.
+    /// The separator between the day and the month, or `None` if the year comes first.
     pub(super) separator: Option<char>,
 }
 
 impl Moment {
-    /// A year has four digits. If it comes last, `order` applies.
+    /// Parses a date with an optional time. The year must have four digits. If it comes last, `order` gives the order of day and
+    /// month.
     pub(super) fn parse(text: &str, order: DateOrder) -> Option<Self> {
         let (date, rest) = text.split_once([' ', 'T']).map_or((text, None), |(date, rest)| (date, Some(rest)));
         let separator = date.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
@@ -58,14 +59,14 @@ impl Moment {
         Some(Self { date, time: Some(time_of_day(time.trim_end())?), offset, separator })
     }
 
-    /// Whether 64 bits of nanoseconds reach it, which span the years 1677 to 2262.
+    /// Returns whether the time fits a 64-bit nanosecond timestamp, which spans the years 1677 to 2262.
     pub(super) fn fits_nanoseconds(&self) -> bool {
         let local = self.date.and_time(self.time.unwrap_or_default());
         let utc = self.offset.map_or(Some(local), |offset| local.checked_sub_offset(offset));
         utc.and_then(|utc| utc.and_utc().timestamp_nanos_opt()).is_some()
     }
 
-    /// The fraction of its second.
+    /// Returns the fraction of the second, in nanoseconds.
     pub(super) fn nanoseconds(&self) -> u32 {
         self.time.map_or(0, |time| time.nanosecond())
     }
@@ -78,7 +79,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// `9:30`, `09:30:15.25`, `9:30 PM`.
+/// Parses a time of day such as `9:30`, `09:30:15.25` or `9:30 PM`.
 pub(super) fn time_of_day(text: &str) -> Option<NaiveTime> {
     let (text, half) = text.split_once(' ').unwrap_or((text, ""));
     let (hour, rest) = text.split_once(':')?;

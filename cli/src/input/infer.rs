@@ -1,10 +1,11 @@
-//! A column's type, from all of its values.
+//! Infers a column's type from all of its values.
 //!
-//! `1,024` is 1024 or 1.024, and `01/02/2026` is in February or January. So numbers and dates are read both ways:
+//! `1,024` can mean 1024 or 1.024, and `01/02/2026` can be in February or January. Each number and date is therefore parsed under
+//! both conventions, which the code calls *ways*:
 //!
-//! 1. A way is out once a value of the column does not fit it, as `0,5` does not fit a decimal point.
-//! 2. If both remain and give different values, the way that the file's other columns show counts.
-//! 3. Otherwise the column is ambiguous.
+//! 1. A convention is ruled out if any value of the column fails to parse under it. For example, `0,5` rules out a decimal point.
+//! 2. If both conventions remain and give different values, the convention of the file's other columns is used.
+//! 3. If the other columns do not settle it, the column is ambiguous.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -18,10 +19,10 @@ use super::quoted;
 
 pub(super) const MARKS: [DecimalMark; 2] = [DecimalMark::Point, DecimalMark::Comma];
 pub(super) const ORDERS: [DateOrder; 2] = [DateOrder::Dmy, DateOrder::InferredMdy];
-/// A column of more distinct fractions is not searched for two spellings of one number.
+/// Maximum number of distinct values per column that are tracked to detect version numbers, such as 1.1 and 1.10.
 const MAX_VERSIONS: usize = 256;
 
-/// The first value of some kind: its line, and its text for a message.
+/// The line number and quoted text of the first value that met some condition, for use in a warning or an error.
 #[derive(Default)]
 pub(super) struct Example(pub(super) Option<(u64, String)>);
 
@@ -33,12 +34,12 @@ impl Example {
     }
 }
 
-/// How a column's values fit two ways to read them.
+/// Records how a column's values parse under two alternative conventions, such as a decimal point and a decimal comma.
 #[derive(Default)]
 pub(super) struct Ways {
     pub(super) fitting: [u64; 2],
     pub(super) misfit: [Example; 2],
-    /// A value that fits both, with different results.
+    /// The first value that parses under both conventions, but with different results.
     pub(super) ambiguous: Example,
 }
 
@@ -55,19 +56,19 @@ impl Ways {
         self.misfit[way].0.is_none()
     }
 
-    /// The way that fits, if the other does not.
+    /// Returns the index of the convention under which all values parse, if there is exactly one.
     pub(super) fn only(&self) -> Option<usize> {
         (0..2).find(|&way| self.fits(way) && !self.fits(1 - way))
     }
 
-    /// The way that most values fit. `None` if the column is ambiguous.
+    /// Returns the index of the convention under which more values parse, or `None` if the column is ambiguous.
     pub(super) fn best(&self) -> Option<usize> {
         let is_ambiguous = self.fits(0) && self.fits(1) && self.ambiguous.0.is_some();
         (!is_ambiguous).then_some(usize::from(self.fitting[1] > self.fitting[0]))
     }
 }
 
-/// What a type has to hold of some numbers.
+/// The magnitude and precision of the numbers seen in a column, which determine the type that can hold them all.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct NumberRange {
@@ -76,7 +77,7 @@ pub(super) struct NumberRange {
     exceeds_i64: bool,
     exceeds_f64: bool,
     is_real: bool,
-    /// NaN or an infinity.
+    /// Whether any value is NaN or infinite.
     pub(super) has_non_finite: bool,
 }
 
@@ -90,7 +91,8 @@ impl NumberRange {
         self.is_real |= !number.is_integer();
     }
 
-    /// The first of `Int64`, `Float64`, a decimal and text that keeps every digit. Integers alone never become floats.
+    /// Returns the first of `Int64`, `Float64`, decimal and text that preserves every digit. A column of only integers never
+    /// becomes a float.
     pub(super) fn data_type(&self) -> DataType {
         if !self.exceeds_i64 && !self.has_non_finite {
             DataType::Int64
@@ -104,12 +106,12 @@ impl NumberRange {
     }
 }
 
-/// Whether zeros at the end of fractions mean something, as in the versions 1.1 and 1.10.
+/// Detects whether trailing zeros in a column's fractions are significant, as in the version numbers 1.1 and 1.10.
 #[derive(Default)]
 pub(super) struct TrailingZeros {
-    /// The digits of each short fraction, by its value.
+    /// Maps a number (its integer part, and its fraction in ten-thousandths) to the count of fractional digits that it first had.
     lengths: HashMap<(u16, u16), usize>,
-    /// A second spelling of a number.
+    /// The first value that differs from an earlier value only in its trailing zeros.
     pub(super) twin: Example,
     padded: Example,
     longest_padded: usize,
@@ -138,57 +140,59 @@ impl TrailingZeros {
         }
     }
 
-    /// A value whose last zero is no padding to a fixed width, as another one is shorter.
+    /// Returns a value whose trailing zero may be significant. That is the case if another value has fewer fractional digits, so
+    /// that the zeros are not padding to a fixed width.
     pub(super) fn doubtful(&self) -> Option<&Example> {
         (self.shortest? < self.longest_padded).then_some(&self.padded)
     }
 }
 
-/// `xxx-xxx` for an identifier such as `SKU-001`. `None` for a text without digits.
+/// Returns `text` with each letter and digit replaced by `x`, so `SKU-001` becomes `xxx-xxx`. Returns `None` if it has no digits.
 pub(super) fn shape(text: &str) -> Option<String> {
     text.contains(|c: char| c.is_ascii_digit()).then(|| text.replace(char::is_alphanumeric, "x"))
 }
 
-/// What the cells of one column of CSV have shown.
+/// Statistics about the cells of one CSV column, from which its type is inferred.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Evidence {
-    /// Cells that are neither empty nor a word for NULL.
+    /// Number of cells that are neither empty nor a spelling of NULL.
     pub(super) values: u64,
     pub(super) null_word: Example,
-    /// Every word for NULL that a cell has.
+    /// The spellings of NULL, such as `N/A`, that occur in the column.
     pub(super) null_words: BTreeSet<&'static str>,
-    /// A cell that equals the first one of its column.
+    /// The first cell that equals the column's header, which suggests that the header is really data.
     pub(super) repeated_name: Example,
-    /// The [`shape`] of the first value.
+    /// The [`shape`] of the first value, such as `xxx-xxx` for `SKU-001`.
     pub(super) shape: Option<String>,
     booleans: u64,
-    /// By [`MARKS`].
+    /// How the values parse as numbers, for each decimal mark in [`MARKS`].
     pub(super) numbers: Ways,
     ranges: [NumberRange; 2],
-    /// A number with marks between its thousands.
+    /// For each decimal mark, the first number that has thousands separators.
     pub(super) grouped: [Example; 2],
     pub(super) zeros: [TrailingZeros; 2],
     has_code: bool,
-    /// Such as `1E5`. That is a code, unless another value is a float beyond doubt.
+    /// Whether a value looks like `1E5`. Such a value is treated as an identifier, unless another value is clearly a float.
     has_bare_exponent: bool,
     has_float: bool,
-    /// Such as 192.168.100.200, which could have points between its thousands, and the dialling code +41.
+    /// Number of values that parse as numbers but look like IPv4 addresses (192.168.100.200) or dialling codes (+41).
     addresses: u64,
-    /// By [`ORDERS`].
+    /// How the values parse as dates, for each order of day and month in [`ORDERS`].
     pub(super) dates: Ways,
-    /// That of the first date whose order matters.
+    /// The separator, `/` or `-`, of the first date in which either the day or the month could come first.
     pub(super) separator: Option<char>,
     has_time: bool,
     has_nanoseconds: bool,
     beyond_nanoseconds: Example,
     offsets: u64,
-    /// A time with an offset after one without, or the reverse.
+    /// The first timestamp that shows that the column mixes values with and without a UTC offset.
     pub(super) mixed_offset: Example,
 }
 
 impl Evidence {
-    /// `text` is trimmed. A stated `order` is the only way to read dates.
+    /// Updates the statistics with one cell, whose `text` must be trimmed. If `order` is given, dates are parsed only in that
+    /// order.
     pub(super) fn observe(&mut self, line: u64, text: &str, order: Option<DateOrder>) {
         if is_null_word(text) {
             self.null_words.extend(null_word(text));
@@ -232,17 +236,17 @@ impl Evidence {
         }
     }
 
-    /// Whether the values are identifiers that only look like numbers.
+    /// Returns whether the values are identifiers that only look like numbers, such as `007`.
     pub(super) fn is_code(&self) -> bool {
         self.has_code || (self.has_bare_exponent && !self.has_float) || self.addresses == self.values
     }
 
-    /// A time that only microseconds reach, in a column that needs nanoseconds.
+    /// Returns a value that is out of range for nanosecond timestamps, if the column also needs nanosecond precision.
     pub(super) fn unreachable_time(&self) -> Option<&Example> {
         (self.has_nanoseconds && self.beyond_nanoseconds.0.is_some()).then_some(&self.beyond_nanoseconds)
     }
 
-    /// The type for one way to read numbers and one to read dates.
+    /// Returns the column's inferred type for a decimal mark and a date order, given as indexes into `MARKS` and `ORDERS`.
     pub(super) fn data_type(&self, mark: usize, order: usize) -> DataType {
         let unit = if self.has_nanoseconds { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
         if self.values == 0 || self.is_code() || self.zeros[mark].twin.0.is_some() || self.unreachable_time().is_some() {

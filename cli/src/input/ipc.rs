@@ -1,5 +1,7 @@
-//! Arrow IPC files and streams. The library's readers allocate whatever a damaged length says, and take a stream whose producer
-//! died between two batches for a whole one. So messages are framed here, and the library only decodes them.
+//! Reads Arrow IPC files and streams.
+//!
+//! This module splits the input into messages, and uses Arrow only to decode them. Arrow's own readers allocate as much as a
+//! corrupt length field claims, and accept a stream that was cut off between two batches as complete.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek as _, SeekFrom};
@@ -15,9 +17,9 @@ use flightcache::{Error, Result};
 
 use super::{Progress, Table, unreadable};
 
-/// Before a message: a marker, and the length of its metadata.
+/// Size of the prefix of an IPC message: the continuation marker and the length of the metadata.
 const PREFIX_BYTES: usize = 8;
-/// After a file's footer: its length, and the signature.
+/// Size of the trailer of an IPC file: the length of the footer and the magic bytes.
 const TRAILER_BYTES: usize = 10;
 
 pub(super) fn file(mut file: File, progress: &Progress) -> Result<Table> {
@@ -66,13 +68,13 @@ fn schema(schema: Option<ipc::Schema<'_>>) -> Result<SchemaRef> {
 }
 
 struct Message {
-    /// Prefix, metadata and body.
+    /// The whole message: its prefix, metadata and body.
     bytes: Buffer,
     body_start: usize,
 }
 
 impl Message {
-    /// `None` at the end marker.
+    /// Reads the next IPC message. Returns `None` at the end-of-stream marker.
     fn read(input: &mut impl Read) -> Result<Option<Self>> {
         let mut bytes = Vec::new();
         append(input, PREFIX_BYTES as u64, &mut bytes)?;
@@ -91,12 +93,13 @@ impl Message {
         root_as_message(&self.bytes[PREFIX_BYTES..self.body_start]).map_err(unreadable)
     }
 
-    /// `None` for a dictionary, which the decoder keeps.
+    /// Decodes the message into a record batch. Returns `None` for a dictionary batch, which is stored in `decoder`.
     fn decode(&self, decoder: &mut FileDecoder) -> Result<Option<RecordBatch>> {
         let metadata = self.metadata()?;
         let dictionary = metadata.header_as_dictionary_batch().and_then(|dictionary| dictionary.data());
         let batch = dictionary.or(metadata.header_as_record_batch()).ok_or_else(|| unreadable("a message holds no batch"))?;
-        // A compressed buffer begins with its full size. The process would abort if the decoder could not allocate that.
+        // A compressed buffer starts with its uncompressed size. Try that allocation first, because a failure in the decoder
+        // would abort the process.
         for buffer in batch.compression().and(batch.buffers()).into_iter().flatten().filter(|buffer| buffer.length() > 0) {
             let start = self.bytes[self.body_start..].get(buffer.offset() as usize..).and_then(<[u8]>::first_chunk);
             let size = start.map_or(0, |start| i64::from_le_bytes(*start)).max(0) as usize;
@@ -112,7 +115,8 @@ impl Message {
     }
 }
 
-/// Memory grows with the bytes that come, not with `length`.
+/// Reads exactly `length` bytes, and appends them to `bytes`. The buffer grows as data arrives, so a corrupt length cannot cause
+/// a huge allocation.
 fn append(input: &mut impl Read, length: u64, bytes: &mut Vec<u8>) -> Result<()> {
     let read = input.take(length).read_to_end(bytes).map_err(unreadable)?;
     if read as u64 == length { Ok(()) } else { Err(unreadable("the Arrow data is cut off before its end marker")) }

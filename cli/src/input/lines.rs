@@ -1,4 +1,5 @@
-//! Numbered lines of bounded length, in UTF-8, UTF-16 or a code page. They keep their ends, which are data within a quoted cell.
+//! Reads numbered lines of limited length from text in UTF-8, UTF-16 or a legacy code page. Line endings are preserved, because
+//! they are data inside a quoted CSV cell.
 
 use std::io::{BufRead, BufReader, Read};
 
@@ -8,14 +9,14 @@ use flightcache_proto::saved::{self, SavedText};
 
 use super::{InputArgs, Progress, at_line, unreadable};
 
-/// The longest line, and the longest row of several lines.
+/// Maximum size in bytes of a line, and of a row that spans several lines.
 pub(super) const MAX_LINE_BYTES: usize = 16 << 20;
-/// A part of a line ends at the first comma beyond this size.
+/// Target size of a chunk when a long line is read in chunks. A chunk ends at a comma after this many bytes.
 const PART_BYTES: usize = 64 << 10;
-/// So many bytes beyond ASCII in a row suggest another script's code page.
+/// Number of consecutive non-ASCII bytes that indicates a non-Latin code page rather than Windows-1252.
 const FOREIGN_RUN_BYTES: usize = 4;
 
-/// The encoding with a label of the WHATWG Encoding Standard, or with one of Python's and Windows' other names.
+/// Looks up an encoding by its label in the WHATWG Encoding Standard, or by a name that Python or Windows uses for it.
 pub(super) fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
     let name = name.trim().to_ascii_lowercase().replace('_', "-");
     let label = match name.as_str() {
@@ -32,7 +33,7 @@ pub(super) fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
         "cp950" => "big5",
         label => label,
     };
-    // Lines are split before they are decoded.
+    // Lines are split before they are decoded, so any encoding other than UTF-16 must be compatible with ASCII.
     let is_read = |encoding: &&'static Encoding| encoding.is_ascii_compatible() || [UTF_16LE, UTF_16BE].contains(encoding);
     let known = Encoding::for_label(label.as_bytes()).filter(is_read);
     known.ok_or(
@@ -42,13 +43,14 @@ pub(super) fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
 
 pub(super) struct Lines {
     input: Box<dyn BufRead + Send>,
-    /// If nothing states it, the first line that is not ASCII decides, and all others must agree.
+    /// The input's encoding. If it is not known at the start, it is detected from the first non-ASCII line, and all later lines
+    /// must match.
     encoding: Option<&'static Encoding>,
-    /// The line that decided for Windows-1252.
+    /// The number of the line that caused Windows-1252 to be guessed as the encoding.
     guessed_at: Option<u64>,
-    /// That of the last line read, from 1.
+    /// The 1-based number of the most recently read line.
     pub(super) number: u64,
-    /// The last part that was read did not end its line.
+    /// Whether the most recently read chunk ended in the middle of a line.
     is_within_line: bool,
 }
 
@@ -72,12 +74,13 @@ impl Lines {
         Ok(lines)
     }
 
-    /// The next line, with its LF, CRLF or CR.
+    /// Returns the next line, including its LF, CRLF or CR.
     pub(super) fn read(&mut self) -> Result<Option<String>> {
         self.read_until_comma_after(usize::MAX)
     }
 
-    /// The next line, or the next part of a long one. A part ends in a comma, which no encoding has within a character.
+    /// Returns the next line, or the next chunk of a long line. A chunk ends at a comma, because that byte is never part of a
+    /// multi-byte character.
     pub(super) fn read_part(&mut self) -> Result<Option<String>> {
         self.read_until_comma_after(PART_BYTES)
     }
@@ -121,7 +124,7 @@ impl Lines {
         }
         let encoding = self.encoding.unwrap_or(UTF_8);
         let invalid = || at_line(self.number, format!("it is not valid {}; see --encoding", encoding.name()));
-        // UTF-16 has become UTF-8 by now.
+        // UTF-16 input has already been transcoded to UTF-8.
         if is_ascii || encoding.output_encoding() == UTF_8 {
             return String::from_utf8(line).map_err(|_| invalid());
         }

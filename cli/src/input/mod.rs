@@ -1,12 +1,13 @@
-//! The input of `flightcache put`, as record batches.
+//! Reads the input of `flightcache put` as record batches.
 //!
 //! ```text
 //!  source.rs, zip.rs: the bytes -+--> parquet.rs, ipc.rs -------------------------------------------------------+--> batches
 //!                                +--> lines.rs: encodings --> csv/, json/ --> 1. infer.rs --> 2. convert.rs ----+
 //! ```
 //!
-//! Text is read twice: all values decide the types, and then they are converted. Each pass holds one batch at most. A value that
-//! would lose something is an error with its line, and a guess that may be wrong is a warning. All but [`download`] blocks.
+//! CSV and JSON are read twice: the first pass infers the types from all values, and the second converts the values. Each pass
+//! holds at most one batch in memory. A lossy conversion is an error that names the line, and an uncertain guess causes a
+//! warning. Everything except [`download`] uses blocking I/O.
 
 mod args;
 mod convert;
@@ -40,11 +41,11 @@ pub(crate) use self::progress::Progress;
 use self::source::Source;
 pub(crate) use self::source::download;
 
-/// Of text: the most columns, nested ones included.
+/// Maximum number of columns in CSV or JSON input, including nested columns.
 const MAX_COLUMNS: usize = 20_000;
-/// A batch ends when it has taken so much of its input,
+/// Number of input bytes after which a batch is complete.
 const BATCH_BYTES: usize = 2 << 20;
-/// or has so many values.
+/// Number of values after which a batch is complete.
 const BATCH_VALUES: usize = 256 << 10;
 
 /// A schema and its batches.
@@ -60,7 +61,7 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    /// `-` is standard input.
+    /// Opens the file at `path`, or standard input if the path is `-`, and detects its format.
     pub(crate) fn open(path: &Path, args: InputArgs, progress: Progress) -> Result<Self> {
         let path = Some(path).filter(|path| *path != Path::new("-"));
         let name = path.map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
@@ -68,7 +69,7 @@ impl Input {
         Self::new(name, source, args, progress)
     }
 
-    /// Reads the copy of a URL's bytes that [`download`] has made.
+    /// Opens `copy`, the temporary file in which [`download`] has stored the contents of `url`.
     pub(crate) fn downloaded(url: String, copy: File, args: InputArgs, progress: Progress) -> Result<Self> {
         let source = Source::of_file(copy).map_err(|e| within(&url, e))?;
         Self::new(url, source, args, progress)
@@ -85,7 +86,8 @@ impl Input {
         !matches!(self.format, InputFormat::Parquet | InputFormat::Arrow)
     }
 
-    /// Text takes the types of `table`, to which it is appended.
+    /// Returns a reader of the input's batches. For an append, `table` is the target's schema, whose types CSV and JSON columns
+    /// then use.
     pub(crate) fn reader(self, table: Option<SchemaRef>) -> Result<Box<dyn RecordBatchReader + Send>> {
         let Self { name, source, format, mut args, progress } = self;
         args.table = table;
@@ -106,7 +108,8 @@ impl Input {
     }
 }
 
-/// Arrow's decoders panic on some damage. That is an error of the input, and prints no backtrace.
+/// Runs `decode`, and converts a panic into an input error without printing a backtrace. Arrow's decoders panic on some corrupt
+/// data.
 fn catch_panic<T>(decode: impl FnOnce() -> Result<T>) -> Result<T> {
     thread_local!(static IS_DECODING: Cell<bool> = const { Cell::new(false) });
     static HOOK: Once = Once::new();
@@ -131,7 +134,8 @@ fn within(name: &str, cause: impl Display) -> Error {
     Error::invalid(format!("{name}: {cause}"))
 }
 
-/// Where a row of text begins. An item of a JSON array has its number too, from 1, since one line may hold them all.
+/// The position of a row in the input, for error messages. An item of a JSON array also has its 1-based index, because the whole
+/// array may be on one line.
 #[derive(Clone, Copy)]
 struct Place {
     line: u64,
@@ -155,7 +159,7 @@ fn unreadable(cause: impl Display) -> Error {
     Error::invalid(format!("cannot be read: {cause}"))
 }
 
-/// The beginning of a value, in quotes.
+/// Returns the first 60 characters of `text` in quotes, for use in a message.
 fn quoted(text: &str) -> String {
     let start: String = text.chars().take(60).collect();
     format!("{start:?}{}", if start.len() < text.len() { "…" } else { "" })

@@ -1,5 +1,5 @@
-//! Numbers as programs and spreadsheets write them: `-1234.5`, `1,234.5`, `1.234,5`, `1 234,5`, `1.2E+03`, `NaN`. They stay text,
-//! so that no digit is lost before a type is chosen.
+//! Parses numbers as programs and spreadsheets write them: `-1234.5`, `1,234.5`, `1.234,5`, `1 234,5`, `1.2E+03`, `NaN`. The
+//! digits are kept as text, so that none is lost before a type is chosen.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 use clap::ValueEnum;
 
-/// Separate thousands with either decimal mark: spaces of four widths, and apostrophes.
+/// The thousands separators that are accepted with either decimal mark: four kinds of spaces, and apostrophes.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{2009}', '\u{202f}', '\'', '\u{2019}'];
-/// With a plus sign, an integer of so many digits is taken for a telephone number.
+/// Minimum number of digits for which an integer with a plus sign is treated as a telephone number.
 const TELEPHONE_DIGITS: usize = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -20,7 +20,7 @@ pub(super) enum DecimalMark {
     Comma,
 }
 
-/// A finite number. It displays as Rust and Arrow read it.
+/// A finite number, stored as its digits. `Display` formats it in the syntax that Rust and Arrow parse.
 #[derive(PartialEq, Eq)]
 pub(super) struct Number<'a> {
     sign: &'static str,
@@ -28,7 +28,7 @@ pub(super) struct Number<'a> {
     pub(super) whole: Cow<'a, str>,
     pub(super) fraction: &'a str,
     pub(super) exponent: Option<i16>,
-    /// It has nothing but digits around an `e`, as `1e5` and the code `12E3` have.
+    /// Whether the text is only digits around an `e`, such as `1e5` or `12E3`, and so could be an identifier.
     pub(super) has_bare_exponent: bool,
 }
 
@@ -58,12 +58,12 @@ impl<'a> Number<'a> {
         self.fraction.is_empty() && self.exponent.is_none()
     }
 
-    /// Whether it had marks between its thousands.
+    /// Returns whether the number was written with thousands separators.
     pub(super) fn is_grouped(&self) -> bool {
         matches!(self.whole, Cow::Owned(_))
     }
 
-    /// Whether no program writes a number so: `007`, `+41446681800`, `12E3`.
+    /// Returns whether the text looks like an identifier rather than a number, such as `007`, `+41446681800` or `12E3`.
     pub(super) fn is_code(&self) -> bool {
         (self.whole.len() > 1 && (self.whole.starts_with('0') || self.has_bare_exponent))
             || (self.sign == "+" && self.is_integer() && self.whole.len() >= TELEPHONE_DIGITS)
@@ -73,12 +73,12 @@ impl<'a> Number<'a> {
         self.is_integer() && (self.whole.len() <= 18 || self.to_string().parse::<i64>().is_ok())
     }
 
-    /// Whether the nearest `f64` gives all its digits back.
+    /// Returns whether the number survives a round trip through `f64` with all its digits.
     pub(super) fn fits_f64(&self) -> bool {
         (self.whole.len() + self.fraction.len() <= f64::DIGITS as usize && self.exponent.is_none()) || self.fits::<f64>()
     }
 
-    /// Whether the nearest float of a type gives all its digits back.
+    /// Returns whether the number survives a round trip through the float type `F` with all its digits.
     pub(super) fn fits<F: FromStr + fmt::LowerExp>(&self) -> bool {
         let digits = [&self.whole, self.fraction].concat();
         let digits = digits.trim_matches('0');
@@ -89,7 +89,7 @@ impl<'a> Number<'a> {
         has_digits(format!("{value:e}")) || has_digits(format!("{value:.decimals$e}"))
     }
 
-    /// Without an exponent, and with `scale` decimals at most. `None` if that would round it.
+    /// Formats the number without an exponent, and with at most `scale` fractional digits. Returns `None` if that would round it.
     pub(super) fn fixed(&self, scale: usize) -> Option<String> {
         let digits = [&self.whole, self.fraction].concat();
         let point = self.whole.len() as isize + isize::from(self.exponent.unwrap_or(0));
@@ -112,7 +112,7 @@ impl fmt::Display for Number<'_> {
     }
 }
 
-/// NaN and the infinities.
+/// Returns whether `text` spells NaN or an infinity.
 pub(super) fn is_non_finite(text: &str) -> bool {
     let word = text.strip_prefix(['+', '-']).unwrap_or(text);
     ["nan", "inf", "infinity"].iter().any(|known| word.eq_ignore_ascii_case(known))
@@ -122,7 +122,8 @@ pub(super) fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The digits of `1,234,567`, or of the Indian `12,34,567`.
+/// Removes the thousands separators from `1,234,567`, or from the Indian form `12,34,567`. Returns `None` if the grouping is
+/// invalid.
 fn ungroup(whole: &str, group_mark: char) -> Option<String> {
     let mark = whole.chars().find(|c| !c.is_ascii_digit()).filter(|c| *c == group_mark || GROUP_MARKS.contains(c))?;
     let groups: Vec<&str> = whole.split(mark).collect();

@@ -1,4 +1,4 @@
-//! Parquet files.
+//! Reads Parquet files as input for `flightcache put`.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use parquet::basic::{ConvertedType, Type};
 
 use super::{BATCH_BYTES, Progress, Table, unreadable};
 
-/// Bounds the batches of a file whose dictionaries hide how large its rows are.
+/// Maximum number of rows per batch. The row size that the metadata suggests can be far too small for dictionary-encoded data.
 const MAX_PARQUET_BATCH_ROWS: i64 = 8192;
 
 pub(super) fn read(file: File, progress: &Progress) -> Result<Table> {
@@ -30,7 +30,8 @@ pub(super) fn read(file: File, progress: &Progress) -> Result<Table> {
     Ok((schema, Box::new(reader.map(move |batch| batch.inspect(|batch| bar.inc(batch.num_rows() as u64)).map_err(unreadable)))))
 }
 
-/// By itself the library reads a variant as a plain struct, which would be written as one.
+/// Marks the VARIANT columns in the reader's schema. Otherwise, the `parquet` crate reads them as plain structs, and they would
+/// be written as structs.
 fn with_variants(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata> {
     let columns = footer.schema().fields().iter().zip(footer.parquet_schema().root_schema().get_fields());
     let fields: Vec<Field> = columns.map(|(field, parquet)| mark_variants(field, parquet)).collect();
@@ -42,7 +43,8 @@ fn with_variants(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata> {
     ArrowReaderMetadata::try_new(Arc::clone(footer.metadata()), options).map_err(unreadable)
 }
 
-/// By itself the library wraps an INT96 outside the years 1677 to 2262, and drops the months of an INTERVAL.
+/// Guards against two lossy defaults of the `parquet` crate. INT96 timestamps are read as microseconds, because nanoseconds wrap
+/// around outside the years 1677 to 2262. An INTERVAL column is rejected if its months would be dropped.
 fn with_sound_types(footer: ArrowReaderMetadata, progress: &Progress) -> Result<ArrowReaderMetadata> {
     let columns = footer.parquet_schema().columns();
     let mut keys = footer.metadata().file_metadata().key_value_metadata().into_iter().flatten();

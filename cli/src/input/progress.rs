@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::unreadable;
 use crate::terminal::print_note;
 
-/// Clones share one bar.
+/// The progress bar of `flightcache put`. Clones share the same bar.
 #[derive(Clone)]
 pub(crate) struct Progress(ProgressBar);
 
@@ -23,7 +23,7 @@ impl Progress {
         self.0.finish_and_clear();
     }
 
-    /// Begins a step of so many units, or of an unknown number of bytes.
+    /// Resets the bar for a new step with `total` units of work. If `total` is `None`, it shows a spinner and a byte count.
     pub(super) fn step(&self, name: &'static str, total: Option<u64>) -> ProgressBar {
         let template =
             if total.is_some() { "{bar:40} {percent} %  {msg}  {elapsed}" } else { "{spinner} {bytes}  {msg}  {elapsed}" };
@@ -37,7 +37,8 @@ impl Progress {
         self.0.clone()
     }
 
-    /// Begins a step that reads a file from its start. Passes share the file's position, so only the latest may be read.
+    /// Rewinds `file`, and returns a reader that reports its progress as a new step. All such readers share the file's position,
+    /// so only the latest one may be used.
     pub(super) fn pass(&self, name: &'static str, mut file: &File) -> Result<Box<dyn Read + Send>> {
         file.rewind().map_err(unreadable)?;
         let bar = self.step(name, Some(file.metadata().map_err(unreadable)?.len()));

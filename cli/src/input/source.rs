@@ -1,4 +1,4 @@
-//! The bytes of a file, a pipe or a URL, unpacked, and the format that they begin with.
+//! Opens a file, a pipe or a URL, decompresses it, and detects its format.
 
 use std::fs::File;
 use std::io::{self, Cursor, IsTerminal as _, Read, Seek as _, Write as _};
@@ -11,19 +11,19 @@ use futures::TryStreamExt as _;
 use super::args::InputFormat;
 use super::{Progress, unreadable, zip};
 
-/// Enough to tell the format.
+/// Number of leading bytes that are inspected to detect the format.
 const HEAD_BYTES: u64 = 64;
 
 pub(super) struct Source {
     head: Vec<u8>,
-    /// All bytes, those of `head` too.
+    /// The whole input, including the bytes in `head`.
     stream: Box<dyn Read + Send>,
-    /// A regular file that has the same bytes.
+    /// A seekable file with the same contents as `stream`, if there is one.
     file: Option<File>,
 }
 
 impl Source {
-    /// Standard input, without a path.
+    /// Opens the file at `path`, or standard input if `path` is `None`.
     pub(super) fn open(path: Option<&Path>) -> Result<Self> {
         match path {
             None if io::stdin().is_terminal() => Err(Error::invalid("it is a terminal: pipe the rows in, or name a file")),
@@ -41,7 +41,8 @@ impl Source {
         Ok(Self { file: is_regular.then_some(file), ..source })
     }
 
-    /// Takes a file out of its archive, whose `name` then ends in that of the file, and decompresses it.
+    /// Extracts the data file if the input is a ZIP archive, and decompresses gzip or zstd. The name of an extracted file is
+    /// appended to `name`.
     pub(super) fn unpacked(self, name: &mut String, progress: &Progress) -> Result<Self> {
         let mut source = self;
         if let [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] = source.head[..] {
@@ -69,11 +70,12 @@ impl Source {
         self.head.starts_with(b"ARROW1\0\0")
     }
 
-    /// By the signature of a binary format, or else by the extension of `name`, or else by the first characters.
+    /// Detects the format from the magic bytes of a binary format, then from the extension of `name`, and last from the first
+    /// characters.
     pub(super) fn format(&self, name: &str) -> Result<InputFormat> {
         let refuse = |what: &str| Err(Error::invalid(format!("it is {what}. The formats are Parquet, CSV, JSON and Arrow")));
         match self.head[..] {
-            // Thrift follows, where a CSV header would go on with text.
+            // Also check the first byte of Thrift data, because a CSV header could start with `PAR1` too.
             [b'P', b'A', b'R', b'1', 0x15, ..] => return Ok(InputFormat::Parquet),
             [0xFF, 0xFF, 0xFF, 0xFF, ..] => return Ok(InputFormat::Arrow),
             _ if self.is_arrow_file() => return Ok(InputFormat::Arrow),
@@ -85,7 +87,7 @@ impl Source {
             }
             _ => {}
         }
-        // Without byte order marks and the zeros of UTF-16.
+        // Keep only visible ASCII, which drops byte order marks and the zero bytes of UTF-16.
         let text: Vec<u8> = self.head.iter().filter(|byte| byte.is_ascii_graphic()).map(u8::to_ascii_lowercase).collect();
         let starts_with = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start.as_bytes()));
         let name = name.to_ascii_lowercase();
@@ -101,7 +103,7 @@ impl Source {
         }
     }
 
-    /// For a format that is read once, from start to end.
+    /// Returns the input as a stream, for a format that is read once from start to end.
     pub(super) fn into_stream(self, progress: &Progress) -> Result<Box<dyn Read + Send>> {
         match &self.file {
             Some(file) => progress.pass("sending", file),
@@ -109,7 +111,8 @@ impl Source {
         }
     }
 
-    /// For a format that is read twice, or from its end. Anything but a plain file is copied to a temporary one that has no name.
+    /// Returns the input as a seekable file, for a format that is read twice or from its end. A pipe or compressed input is first
+    /// copied to an anonymous temporary file.
     pub(super) fn into_file(self, progress: &Progress) -> Result<File> {
         self.file.map_or_else(|| spool(self.stream, progress), Ok)
     }
@@ -121,7 +124,7 @@ pub(super) fn spool(stream: impl Read, progress: &Progress) -> Result<File> {
     tempfile::tempfile().and_then(|mut file| io::copy(&mut stream, &mut file).map(|_| file)).map_err(|e| not_copied(&e))
 }
 
-/// Copies a file of one of the server's sources to a temporary file that has no name.
+/// Downloads the object at `url` through the server into an anonymous temporary file.
 pub(crate) async fn download(client: &Client, url: &str, progress: &Progress) -> Result<File> {
     let (size, mut parts) = client.download(url).await?;
     let bar = progress.step("downloading", Some(size));

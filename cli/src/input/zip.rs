@@ -1,4 +1,4 @@
-//! The one data file of a ZIP archive.
+//! Extracts the single data file from a ZIP archive.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,10 +10,11 @@ use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 use super::source::spool;
 use super::{Progress, quoted, unreadable};
 
-/// An archive with more files is refused without reading the rest of its directory.
+/// Maximum number of file names in the error for an archive with several data files. The rest of its directory is not read.
 const MAX_FILES: usize = 8;
 
-/// The file's name, and a temporary copy whose size and CRC are checked.
+/// Extracts the archive's only data file to a temporary file, and verifies its size and CRC. Returns its name and the temporary
+/// file.
 pub(super) fn extract(archive: File, progress: &Progress) -> Result<(String, File)> {
     let damaged = |e| unreadable(format!("the ZIP archive is damaged or cut off: {e}"));
     let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];

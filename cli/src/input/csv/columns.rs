@@ -1,4 +1,4 @@
-//! The names, types and spellings of a CSV file's columns, with an error or a warning for whatever is in doubt.
+//! Determines the name, type and parsing options of each CSV column. An ambiguous case causes an error or a warning.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -12,23 +12,24 @@ use crate::input::number::DecimalMark;
 use crate::input::{InputArgs, Progress, at_line, quoted};
 
 const POINT: usize = DecimalMark::Point as usize;
-/// A warning names so many columns.
+/// Maximum number of column names in each list of a warning.
 const MAX_NAMED_COLUMNS: usize = 10;
 
 pub(super) struct Column {
-    /// Its position in the file.
+    /// The column's 0-based position in the file.
     pub(super) index: usize,
     pub(super) field: Field,
     pub(super) spelling: Spelling,
 }
 
-/// What holds for all columns of a file.
+/// Chooses the type of each CSV column, using the settings that apply to the whole file.
 struct Decider<'a> {
     args: &'a InputArgs,
     delimiter: char,
-    /// The decimal mark that its unambiguous columns agree on.
+    /// The decimal mark on which the file's unambiguous columns agree, as an index into `MARKS`.
     mark: Option<usize>,
-    /// The order of dates that they agree on, for each separator.
+    /// For each date separator, the order of day and month on which the file's unambiguous columns agree, as an index into
+    /// `ORDERS`.
     orders: [(char, Option<usize>); 2],
     warnings: Vec<String>,
 }
@@ -52,7 +53,7 @@ pub(super) fn decide(
     let mut names = HashSet::new();
     let mut columns = Vec::new();
     for (index, (name, evidence)) in rows.names.iter().zip(evidence).enumerate() {
-        // A delimiter at the end of each row.
+        // Skip the empty, unnamed column that a trailing delimiter on each row produces.
         if index > 0 && name.is_empty() && evidence.values == 0 && evidence.null_word.0.is_none() {
             continue;
         }
@@ -70,7 +71,7 @@ pub(super) fn decide(
     Ok(columns)
 }
 
-/// A warning for each word that is NULL in some columns and text in others.
+/// Returns a warning for each word, such as `NA`, that is read as NULL in some columns and as text in others.
 fn mixed_nulls(columns: &[Column], evidence: &[Evidence]) -> impl Iterator<Item = String> {
     let mut by_word: BTreeMap<&str, [Vec<String>; 2]> = BTreeMap::new();
     for Column { index, field, .. } in columns {
@@ -87,8 +88,8 @@ fn mixed_nulls(columns: &[Column], evidence: &[Evidence]) -> impl Iterator<Item 
     })
 }
 
-/// Refuses a first row that looks like a title, or like data. Only the first column may lack a name, as the index of pandas does.
-/// Returns a warning if only some of it looks like data.
+/// Checks that the first row is a header. Returns an error if it looks like a title or like data, and a warning if only some
+/// cells look like data. Only the first column may be unnamed, as the index column of pandas is.
 fn check_header(rows: &Rows, evidence: &[Evidence], args: &InputArgs) -> Result<Option<String>> {
     let columns = rows.names.iter().zip(evidence);
     if let Some(index) = columns.clone().skip(1).position(|(name, evidence)| name.is_empty() && evidence.values > 0) {
@@ -145,7 +146,7 @@ impl Decider<'_> {
                 .extend(example.0.iter().map(|(line, value)| format!("line {line}: {value} in the column {name:?} {what}")));
         };
         if data_type.is_numeric() && known_mark.is_none() {
-            // Where 1.234 means a thousand, the comma is the decimal mark, and so not the delimiter.
+            // Locales that write 1.234 for 1234 use a decimal comma, so their files use another delimiter, usually a semicolon.
             if self.delimiter == ';' || evidence.grouped[POINT].0.is_some() {
                 refuse(&evidence.numbers.ambiguous, "--decimal point or --decimal comma")?;
             } else if self.delimiter != ',' {

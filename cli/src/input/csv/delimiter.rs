@@ -1,4 +1,4 @@
-//! The delimiter of a CSV file. Only the first rows are looked at: a later one that does not fit is an error of its own.
+//! Detects the delimiter of a CSV file from its first rows. A later row that does not fit causes an error when it is read.
 
 use flightcache::{Error, Result};
 
@@ -6,30 +6,30 @@ use super::records::{Record, Records};
 use crate::input::lines::Lines;
 use crate::input::number::{DecimalMark, Number};
 
-/// Of equals, the last wins.
+/// The delimiters to try. If several fit equally well, the last one in this list is preferred.
 const CANDIDATES: [char; 4] = ['|', ';', ',', '\t'];
 const SAMPLE_ROWS: usize = 100;
 
 /// How well a delimiter splits the sample. Later variants are better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fit {
-    /// Each row is one cell.
+    /// The delimiter does not split the rows into columns.
     SplitsNothing,
-    /// The first row is one cell, as a title is, and most others have the same larger number.
+    /// The first row has one cell, like a title, and most other rows have the same larger number of cells.
     BelowTitle,
-    /// The first row has several cells, and so many rows agree with it.
+    /// The first row has several cells, but not all rows match it. The field counts the rows that have as many cells.
     SomeRows(usize),
     AllRows,
 }
 
-/// The delimiter that a first line such as `sep=;` tells Excel.
+/// Returns the delimiter that a first line such as `sep=;` declares, which is a convention of Excel.
 pub(super) fn stated(line: &str) -> Option<char> {
     let line = line.trim_end_matches(['\r', '\n']).replace('"', "");
     let mut rest = line.strip_prefix("sep=").or_else(|| line.strip_prefix("SEP="))?.chars();
     rest.next().filter(|delimiter| rest.all(|other| other == *delimiter))
 }
 
-/// `open` reads the file from its first row.
+/// Detects the delimiter by trying each candidate on the first rows. Each call of `open` must read the file from its first row.
 pub(super) fn detect(open: impl Fn() -> Result<Lines>, has_quotes: bool) -> Result<char> {
     let mut fits = Vec::new();
     for delimiter in CANDIDATES {
@@ -41,7 +41,7 @@ pub(super) fn detect(open: impl Fn() -> Result<Lines>, has_quotes: bool) -> Resu
             Err(Error::invalid(format!("both {other:?} and {best:?} split the rows evenly: choose with --delimiter")))
         }
         [.., (Some(fit), best)] if fit > Fit::SplitsNothing => Ok(best),
-        // One column. Its commas need quotes, unless they are within numbers.
+        // The file has one column. If its commas are all decimal marks, choose a delimiter that does not split the numbers.
         _ => Ok(if has_commas_in_numbers(open()?) { ';' } else { ',' }),
     }
 }

@@ -1,5 +1,5 @@
-//! CSV as people save it: `delimiter.rs` and `records.rs` split it, `rows.rs` finds header and rows, and `columns.rs` decides the
-//! types.
+//! Reads CSV files, including those that spreadsheets export. `delimiter.rs` and `records.rs` split the text into cells,
+//! `rows.rs` finds the header and the data rows, and `columns.rs` chooses the types.
 
 mod columns;
 mod delimiter;

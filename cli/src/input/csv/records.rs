@@ -1,5 +1,5 @@
-//! The records of CSV (RFC 4180). The `csv` crate would accept an open quote and text after a closing one, and does not tell `""`
-//! from nothing.
+//! Parses CSV records (RFC 4180). The `csv` crate is not used because it accepts an unclosed quote and text after a closing
+//! quote, and does not distinguish `""` from an empty cell.
 
 use flightcache::Result;
 
@@ -10,9 +10,9 @@ const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
 #[derive(Default)]
 pub(super) struct Record {
-    /// Where it starts.
+    /// The number of the line on which the record starts.
     pub(super) line: u64,
-    /// All cells, without their quotes.
+    /// The concatenated text of all cells, without their quotes.
     text: String,
     /// The end of each cell in `text`, and whether it had quotes.
     ends: Vec<(usize, bool)>,
@@ -47,7 +47,7 @@ impl Record {
         self.cells().skip(1).last().is_some_and(|cell| !cell.is_quoted && cell.text.trim().is_empty())
     }
 
-    /// Whether it has nothing but delimiters and spaces. DOS ends a file with Ctrl-Z.
+    /// Returns whether the record contains only delimiters and whitespace, or the Ctrl-Z with which DOS ends a file.
     pub(super) fn is_blank(&self) -> bool {
         matches!(self.text.trim(), "" | "\x1a") && self.ends.iter().all(|(_, is_quoted)| !is_quoted)
     }
@@ -60,7 +60,7 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// Replaces `record` with the next one. False at the end.
+    /// Reads the next record into `record`. Returns `false` at the end of the input.
     pub(super) fn read(&mut self, record: &mut Record) -> Result<bool> {
         let Some(mut line) = self.lines.read()? else { return Ok(false) };
         record.line = self.lines.number;
@@ -89,7 +89,8 @@ impl Records {
         }
     }
 
-    /// Appends a cell whose opening quote is before `at`. Returns where it ends in `line`, which may be a later line by then.
+    /// Appends a quoted cell to `text`, starting at the offset `at` just after its opening quote. If the cell spans lines, `line`
+    /// is replaced by the last one. Returns the offset of the cell's end in `line`.
     fn read_quoted(&mut self, line: &mut String, mut at: usize, text: &mut String) -> Result<usize> {
         let opened = self.lines.number;
         loop {

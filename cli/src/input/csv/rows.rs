@@ -1,33 +1,33 @@
-//! The header of a CSV file, and the rows that fit it.
+//! Reads the header of a CSV file, and checks each data row against it.
 
 use flightcache::{Error, Result};
 
 use super::records::{Cell, Record, Records};
 use crate::input::{InputArgs, Progress, at_line};
 
-/// What the first cell of a spreadsheet's last row says if the row is no data.
+/// Words in the first cell of the last row that suggest a spreadsheet's row of totals rather than data.
 const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Rows {
     records: Records,
     record: Record,
-    /// Empty for a column without a name.
+    /// The column names. An unnamed column has an empty string.
     pub(super) names: Vec<String>,
-    /// That of the header, or else of the first row.
+    /// The line number of the header, or of the first row if there is no header.
     pub(super) first_line: u64,
-    /// The cells of each row, which the first one shows. Either the rows or the header may end in a delimiter that the other
-    /// lacks.
+    /// The expected number of cells per row, known after the first data row. It may differ from the header's by one, if only the
+    /// header or only the rows have a trailing delimiter.
     width: Option<usize>,
     allows_short: bool,
     nulls: Vec<String>,
-    /// `record` is a row that has not been returned yet.
+    /// Whether `record` holds a data row that has not been returned yet.
     is_pending: bool,
-    /// The first row has a space after each delimiter, so spaces around cells are layout.
+    /// Whether to trim spaces around unquoted cells. This is set if the first row has a space after each delimiter.
     is_padded: bool,
     keeps_empty: bool,
     refuses_repeated_header: bool,
-    /// How many rows of empty cells were left out, and the line of the first.
+    /// The number of empty rows that were skipped, and the line number of the first.
     left_out: Option<(u64, u64)>,
     totals_line: Option<u64>,
 }
@@ -68,7 +68,7 @@ impl Rows {
         })
     }
 
-    /// Moves to the next row, and returns its line.
+    /// Advances to the next data row, and returns its line number. Returns `None` at the end of the input.
     pub(super) fn advance(&mut self) -> Result<Option<u64>> {
         while std::mem::take(&mut self.is_pending) || self.records.read(&mut self.record)? {
             let line = self.record.line;
@@ -122,7 +122,7 @@ impl Rows {
         at_line(self.record.line, cause)
     }
 
-    /// A cell of the current row. An empty one is NULL, unless it has quotes.
+    /// Returns a cell of the current row, or `None` for NULL. An empty cell is NULL unless it is quoted.
     pub(super) fn value(&self, index: usize) -> Option<&str> {
         let Cell { text, is_quoted } = (index < self.record.width()).then(|| self.record.cell(index))?;
         let text = if self.is_padded && !is_quoted { text.trim_matches(' ') } else { text };
@@ -130,12 +130,13 @@ impl Rows {
         (!is_null).then_some(text)
     }
 
-    /// The size of the current row.
+    /// Returns the size of the current row's text in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.record.bytes()
     }
 
-    /// After the last row.
+    /// Prints warnings about a guessed encoding, skipped empty rows and a row of totals. Call it after the last row has been
+    /// read.
     pub(super) fn warn(&self, progress: &Progress) {
         self.records.lines.warn_of_guess(progress);
         if let Some((count, line)) = self.left_out {
@@ -151,7 +152,7 @@ pub(super) fn positional_name(index: usize) -> String {
     format!("column_{}", index + 1)
 }
 
-/// Files keep their byte order marks when they are joined.
+/// Returns the column name in a header cell. It strips byte order marks, which concatenated files have at the start of each part.
 fn name(cell: Cell<'_>) -> &str {
     cell.text.trim_start_matches('\u{feff}').trim()
 }

@@ -1,4 +1,4 @@
-//! JSON values as arrays of given types.
+//! Converts JSON values to Arrow arrays of given types.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,10 +15,12 @@ use super::value::Value;
 use crate::input::convert::{Spelling, convert, misfit};
 use crate::input::{Place, at_line};
 
-/// The most values of one level of a batch, NULLs included. Only a long array of objects with ever different keys gets there.
+/// Maximum number of values at one nesting level of a batch, including NULLs. Only a long array of objects with many different
+/// keys reaches this limit.
 const MAX_VALUES: usize = 16 << 20;
 
-/// An array for each field, from objects and NULLs. `lines` has the line of each value.
+/// Converts JSON objects, which may be null, to one Arrow array for each of `fields`. `lines` holds the input position of each
+/// object, for error messages.
 pub(super) fn members(
     objects: Vec<Value>,
     lines: &[Place],
@@ -84,7 +86,7 @@ fn has_form(value: &Value, data_type: &DataType) -> bool {
     }
 }
 
-/// The items of all lists, or the entries of all maps, and where those of each begin.
+/// Flattens JSON arrays or objects into the offsets and the child array of an Arrow list or map.
 fn items(values: Vec<Value>, lines: &[Place], item: &Field, spelling: Spelling) -> Result<(OffsetBuffer<i32>, ArrayRef)> {
     let entry = |(key, value)| {
         let names = flightcache_piece::children(item.data_type()).iter().map(|field| field.name().clone());

@@ -1,4 +1,5 @@
-//! JSON lines or an array of objects: `rows.rs` splits, `value.rs` parses, `shape.rs` decides types, and `arrays.rs` converts.
+//! Reads newline-delimited JSON, or a JSON array of objects. `rows.rs` splits the input into objects, `value.rs` parses them,
+//! `shape.rs` infers the types, and `arrays.rs` builds the Arrow arrays.
 
 mod arrays;
 mod rows;
@@ -34,7 +35,7 @@ fn schema(rows: &mut Rows, args: &InputArgs) -> Result<Schema> {
     let initial = |key: &str| args.declared(key).map_or(Shape::Unknown, Shape::Declared);
     let mut columns = Members::default();
     let mut keys = 0;
-    // Writers leave NULLs out, so a column of the table may be in no line.
+    // Start with all columns of the target table. JSON writers often omit nulls, so a column may never appear in the input.
     for field in args.table.iter().flat_map(|table| table.fields()) {
         columns.shape(field.name(), &mut keys, || initial(field.name())).map_err(Error::invalid)?;
     }

@@ -1,4 +1,4 @@
-//! The objects of JSON lines or of a JSON array, one at a time.
+//! Reads one object at a time from newline-delimited JSON or from a JSON array.
 
 use flightcache::Result;
 
@@ -18,21 +18,21 @@ pub(super) struct Row {
 
 pub(super) struct Rows {
     pub(super) lines: Lines,
-    /// `None` for JSON lines.
+    /// The state for splitting a top-level JSON array, or `None` if the input is newline-delimited.
     array: Option<Array>,
 }
 
-/// Finds where the items of an array end, and leaves their syntax to the parser. Several arrays may follow each other.
+/// Splits a top-level JSON array into its items, without validating them. The input may contain several arrays in a row.
 #[derive(Default)]
 struct Array {
-    /// The part of a line that is being split, and the offset of its unread rest.
+    /// The chunk of input that is being split. `offset` is the position of its first unread byte.
     part: String,
     offset: usize,
     is_open: bool,
     items: u64,
 }
 
-/// Whether the first character opens an array.
+/// Returns whether the first non-blank character of the input opens a JSON array.
 pub(super) fn is_array(mut lines: Lines) -> Result<bool> {
     while let Some(part) = lines.read_part()? {
         if let Some(first) = part.chars().find(|c| !is_blank(*c)) {
@@ -42,7 +42,8 @@ pub(super) fn is_array(mut lines: Lines) -> Result<bool> {
     Ok(false)
 }
 
-/// Files keep their byte order marks when they are joined, and DOS ends them with Ctrl-Z.
+/// Returns whether `c` is whitespace, a byte order mark (which concatenated files contain), or the Ctrl-Z with which DOS ends a
+/// file.
 fn is_blank(c: char) -> bool {
     c.is_whitespace() || matches!(c, '\u{feff}' | '\x1a')
 }
@@ -52,7 +53,7 @@ impl Rows {
         Self { lines, array: is_array.then(Array::default) }
     }
 
-    /// Skips blank lines.
+    /// Returns the next JSON object, skipping blank lines. Returns `None` at the end of the input.
     pub(super) fn next(&mut self) -> Result<Option<Row>> {
         if let Some(array) = &mut self.array {
             return array.next(&mut self.lines);
@@ -93,14 +94,14 @@ impl Array {
                 break;
             }
         }
-        // A missing quote or comma makes an item long too. The parser then names that cause.
+        // A missing quote or comma can also make an item seem too long. In that case, report the parser's syntax error instead.
         if text.len() > MAX_LINE_BYTES && Value::parse(&text).err().is_none_or(|error| error.is_eof()) {
             return Err(at_line(place, format!("it is longer than {} MiB", MAX_LINE_BYTES >> 20)));
         }
         parse(&text, place).map(Some)
     }
 
-    /// Reads up to the first character of the next item.
+    /// Advances to the start of the array's next item, and returns its position. Returns `None` at the end of the input.
     fn skip_to_item(&mut self, lines: &mut Lines) -> Result<Option<Place>> {
         while self.fill(lines)? {
             let rest = self.part[self.offset..].trim_start_matches(is_blank);
@@ -120,7 +121,7 @@ impl Array {
         if self.is_open { Err(at_line(lines.number, "the array is not closed, so the input seems cut off")) } else { Ok(None) }
     }
 
-    /// Returns false at the end of the input.
+    /// Reads the next chunk of input if the current chunk is used up. Returns `false` at the end of the input.
     fn fill(&mut self, lines: &mut Lines) -> Result<bool> {
         if self.offset == self.part.len() {
             self.part = lines.read_part()?.unwrap_or_default();
@@ -139,7 +140,7 @@ fn parse(text: &str, mut place: Place) -> Result<Row> {
             let lines_before = error.line().saturating_sub(1);
             let line = text.split('\n').nth(lines_before).unwrap_or_default();
             let rest = &line[line.floor_char_boundary(error.column().saturating_sub(1))..];
-            // An item may begin anywhere in its line, so the parser's column would mislead.
+            // Omit the column for an array item, because the parser counts from the start of the item and not of the line.
             let byte = if place.item.is_some() { String::new() } else { format!(" at byte {}", error.column()) };
             let position = format!(" at line {} column {}", error.line(), error.column());
             place.line += lines_before as u64;

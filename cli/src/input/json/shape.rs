@@ -1,4 +1,4 @@
-//! The types of JSON values, merged over all lines. Strings stay text, whatever they look like.
+//! Infers Arrow types from the JSON values of all rows. A string is always text, even if it looks like a number or a date.
 
 use std::collections::HashMap;
 
@@ -9,11 +9,11 @@ use crate::input::infer::NumberRange;
 use crate::input::number::{DecimalMark, Number, is_non_finite};
 use crate::input::{MAX_COLUMNS, quoted};
 
-/// Arrow's readers refuse schemas that are much deeper.
+/// Maximum nesting depth of a JSON value. Arrow's readers reject schemas that are much deeper.
 const MAX_DEPTH: usize = 32;
 
 pub(super) enum Shape {
-    /// Only NULL so far.
+    /// Only nulls have been seen so far.
     Unknown,
     Declared(Field),
     Boolean,
@@ -23,7 +23,7 @@ pub(super) enum Shape {
     Object(Members),
 }
 
-/// The keys of objects, in the order of their first appearance.
+/// The keys seen in JSON objects, each with its inferred type, in order of first appearance.
 #[derive(Default)]
 pub(super) struct Members {
     shapes: Vec<(String, Shape)>,
@@ -31,7 +31,8 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// The shape of a key, which starts as `initial`. `keys` counts the keys at all levels.
+    /// Returns the inferred type of `key`, inserting `initial()` if the key is new. `keys` counts the distinct keys at all
+    /// nesting levels, to enforce the column limit.
     pub(super) fn shape(&mut self, key: &str, keys: &mut usize, initial: impl FnOnce() -> Shape) -> Result<&mut Shape, String> {
         let position = self.positions.get(key).copied().unwrap_or(self.shapes.len());
         if position == self.shapes.len() {
@@ -96,14 +97,14 @@ impl Shape {
             Self::Number(range) => range.data_type(),
             Self::List(item) => DataType::List(item.field(Field::LIST_FIELD_DEFAULT_NAME).into()),
             Self::Object(members) if !members.shapes.is_empty() => DataType::Struct(members.fields().into()),
-            // Parquet has no struct without fields.
+            // An object that is always empty becomes text, because Parquet cannot store a struct without fields.
             Self::Unknown | Self::Text | Self::Object(_) => DataType::Utf8,
         };
         Field::new(name, data_type, true)
     }
 }
 
-/// A value, for a message.
+/// Returns a short description of a JSON value for an error message.
 pub(super) fn described(value: &Value) -> String {
     match value {
         Value::Text(text) => format!("the string {}", quoted(text)),

@@ -1,12 +1,12 @@
-//! A line of JSON as a tree. Unlike `serde_json::Value`, it keeps the order of keys and the digits of numbers, and refuses a
-//! repeated key.
+//! Parses one JSON row into a tree. Unlike `serde_json::Value`, it preserves the order of keys and the digits of numbers, and
+//! rejects duplicate keys.
 
 use std::collections::HashSet;
 use std::fmt;
 
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-/// It displays as JSON.
+/// A parsed JSON value. `Display` formats it as JSON again.
 pub(super) enum Value {
     Null,
     Boolean(bool),
@@ -17,7 +17,8 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// Takes `NaN`, `Infinity` and `-Infinity` too, which Python writes. `serde_json` bounds the depth.
+    /// Parses JSON, and also accepts `NaN`, `Infinity` and `-Infinity`, which Python writes. `serde_json` limits the nesting
+    /// depth.
     pub(super) fn parse(line: &str) -> serde_json::Result<Self> {
         let parse = |json: &[u8]| {
             let mut deserializer = serde_json::Deserializer::from_slice(json);
@@ -27,7 +28,8 @@ impl Value {
         parse(line.as_bytes()).or_else(|_| parse(&with_zeros_for_words(line)))
     }
 
-    /// One, and one for each item of its lists: a column has no more values for it.
+    /// Returns 1 plus the number of array items at all nesting levels. This is an upper bound on the entries that the value adds
+    /// to any one Arrow column.
     pub(super) fn size(&self) -> usize {
         1 + match self {
             Self::List(items) => items.iter().map(Self::size).sum(),
@@ -54,14 +56,14 @@ impl fmt::Display for Value {
     }
 }
 
-/// `serde_json` rounds numbers before it hands them over, so their text is looked up in the line.
+/// A serde visitor that builds a `Value`. It copies each number from the source text, because `serde_json` rounds numbers.
 struct Builder<'a> {
-    /// What follows the last number.
+    /// The source text that follows the most recently visited number.
     rest: &'a str,
 }
 
 impl Builder<'_> {
-    /// The parser has accepted the line up to the end of the next number.
+    /// Takes the next number from the source text. The parser has already validated the text up to the end of that number.
     fn number(&mut self) -> Value {
         let (digits, rest) = next_number(self.rest).unwrap_or_default();
         self.rest = rest;
@@ -69,7 +71,7 @@ impl Builder<'_> {
     }
 }
 
-/// The first number outside strings, and what follows it.
+/// Returns the first number in `json` that is not inside a string, and the text after it.
 fn next_number(json: &str) -> Option<(&str, &str)> {
     let mut is_in_string = false;
     let mut is_escaped = false;
@@ -82,7 +84,7 @@ fn next_number(json: &str) -> Option<(&str, &str)> {
     Some(rest.split_at(rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count()))
 }
 
-/// A line whose non-finite numbers are zeros of the same width.
+/// Replaces each `NaN`, `Infinity` and `-Infinity` in `line` by a zero padded to the same width, so that `serde_json` accepts it.
 fn with_zeros_for_words(line: &str) -> Vec<u8> {
     let mut json = line.as_bytes().to_vec();
     let mut rest = line;
