@@ -1,4 +1,4 @@
-//! Keeps a caller's expressions from the rows that a view hides.
+//! Security barriers, which prevent a caller's expressions from being evaluated on the rows that a view hides.
 //!
 //! 1. [`with_barriers`] puts a barrier above the operators of a view that may remove rows.
 //! 2. `PushHarmlessFilters` moves the conditions that cannot fail below it. From there they reach the scans like any other.
@@ -30,14 +30,16 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_frontend::markers::Marker;
 use flightcache_macros::async_impl;
 
-/// Functions that have a result for all strings.
+/// Functions that cannot fail for any string input.
 const TOTAL_FUNCTIONS: [&str; 6] = ["character_length", "contains", "ends_with", "lower", "starts_with", "upper"];
-/// A longer pattern of `LIKE` might fail to compile, and only if a row reaches it.
+/// Maximum length of a `LIKE` pattern that may pass a barrier. A longer pattern might fail to compile, and the error would reveal
+/// that a row reached it.
 const MAX_PATTERN_BYTES: usize = 256;
 
-/// Puts barriers into a view's analysed plan. `is_exposed` says that any expression may arrive from above.
+/// Inserts barriers into a view's analysed plan. `is_exposed` is true if the optimizer may push arbitrary expressions down to
+/// this node.
 ///
-/// A view that only computes columns gets none.
+/// A view that only computes columns needs no barrier.
 pub fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan> {
     let keeps_rows = matches!(
         plan,
@@ -47,7 +49,7 @@ pub fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan>
             | LogicalPlan::Sort(_)
             | LogicalPlan::Union(_)
     );
-    // A harmless condition on a computed column turns into one on that column's expression.
+    // Pushing a harmless condition below a computed column inlines the column's expression, which may fail.
     let may_fail = |exprs: &[Expr], input: &LogicalPlan| !exprs.iter().all(|expr| is_harmless(expr, input.schema()));
     let exposes = match &plan {
         LogicalPlan::Projection(projection) => may_fail(&projection.expr, &projection.input),
@@ -57,12 +59,13 @@ pub fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan>
     };
     let exposes = exposes || (is_exposed && keeps_rows);
     let plan = plan.map_children_dyn(|input| with_barriers(input, exposes).map(Transformed::yes))?.data;
-    // Equal subqueries are computed once, and a caller's names may stand for other tables. With a barrier, none equals the view's.
+    // Equal subqueries are computed once, but the same name may refer to a different table in the caller's query. The barrier
+    // ensures that none of the caller's subqueries equals one of the view's.
     let plan = plan.map_subqueries_dyn(|subquery| subquery.map_children_dyn(|query| Ok(Transformed::yes(barrier(query)))))?.data;
     Ok(if is_exposed && !keeps_rows { barrier(plan) } else { plan })
 }
 
-/// Whether evaluating an expression tells nothing but its value: it neither fails nor varies.
+/// Returns whether an expression is safe to evaluate on hidden rows, because it cannot fail and is not volatile.
 pub fn is_harmless(expr: &Expr, schema: &DFSchema) -> bool {
     expr.exists_dyn(|part| Ok(!is_harmless_operation(part, schema).unwrap_or(false))).is_ok_and(|is_found| !is_found)
 }
@@ -109,7 +112,8 @@ fn is_harmless_operation(expr: &Expr, schema: &DFSchema) -> Result<bool> {
     })
 }
 
-/// A comparison of a timestamp's day in UTC, as bounds of that timestamp. The cast itself fails beyond the calendar.
+/// Rewrites a comparison of `CAST(timestamp AS DATE)` with a date as bounds on the timestamp, if that is in UTC or has no zone.
+/// Unlike the bounds, the cast can fail for timestamps outside the calendar's range.
 pub fn without_cast_to_day(condition: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
     let (Expr::Cast(cast), ScalarValue::Date32(Some(day))) = (&**left, right.as_literal()?) else { return None };
@@ -191,7 +195,8 @@ impl UserDefinedLogicalNodeCore for Barrier {
     }
 }
 
-/// `DataFusion`'s rule for filters, which it never shows a barrier: that rule would push any condition without columns through it.
+/// Wraps `DataFusion`'s filter pushdown so that only harmless conditions pass a barrier. The wrapped rule never sees a barrier,
+/// because it would push any condition without columns through it.
 #[derive(Debug)]
 pub(crate) struct PushHarmlessFilters(pub(crate) Arc<dyn OptimizerRule + Send + Sync>);
 

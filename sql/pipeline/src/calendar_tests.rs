@@ -1,4 +1,4 @@
-//! Series and frames in ways that `cases/` cannot show: with parameters, and as plans.
+//! Tests of series and window frames that use parameters or inspect plans, which the files in `cases/` cannot do.
 
 use arrow::util::display::array_value_to_string;
 use datafusion::common::tree_node::TreeNode as _;
@@ -32,7 +32,7 @@ async fn series_and_intervals_take_parameters() {
     let day = |days: i64| ScalarValue::TimestampMicrosecond(Some(days * 86_400_000_000), None);
     for (sql, values, right) in [
         ("SELECT sum(n) FROM generate_series($1, $2) AS s(n)", vec![2_i64.into(), 4_i32.into()], "9"),
-        // As a list, this one would be refused.
+        // This series would be rejected as too long if it were materialised as a list.
         ("SELECT n FROM generate_series(7, $1) AS s(n) LIMIT 1", vec![i64::MAX.into()], "7"),
         ("SELECT count(*) FROM generate_series($1, $2, INTERVAL '1 day')", vec![day(0), day(6)], "7"),
         ("SELECT count(*) FROM generate_series(DATE '1970-01-01', $1, $2 * INTERVAL '1 day')", vec![day(6), 2_i64.into()], "4"),

@@ -1,4 +1,5 @@
-//! The way from SQL to a plan. Every session of the server and of the Python package is built here, by one [`Profile`].
+//! The pipeline that turns SQL into a plan. Every session of the server and of the Python package is built here from a
+//! [`Profile`].
 //!
 //! ```text
 //!  text --parser--> syntax tree --rewrites--> --planner, with its hooks--> plan
@@ -34,14 +35,15 @@ use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 
 pub use self::rules::{OperatorMemory, StepBound, end_joins_with, optimize, optimize_joins, with_distinct_calls, with_predicate};
 
-/// A profile says what a session plans.
+/// The purpose of a session, which determines its planning rules and options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// The server's statements, in both dialects. `spills` is for those that do not fit memory.
+    /// Plans the server's statements, in both dialects. `spills` selects plans that spill to disk, for statements that do not fit
+    /// in memory.
     Server { is_cluster: bool, spills: bool },
     /// The statements that the Python package runs in its own process.
     Python,
-    /// The filters of scans, which are single expressions. Their planner checks their arithmetic itself.
+    /// Plans scan filters, which are single expressions. The filter planner adds its own arithmetic checks.
     Filter,
 }
 
@@ -61,7 +63,7 @@ pub fn session(profile: Profile, config: SessionConfig, runtime: Arc<RuntimeEnv>
     }
     if profile.is_server() {
         flightcache_postgres::register(&mut state)?;
-        // Plans from other nodes name it.
+        // Plans received from other nodes refer to this function by name.
         state.register_udf(field_of_items())?;
     }
     let correct_calls = flightcache_corrections::register(&mut state)?;
@@ -79,16 +81,16 @@ pub fn session(profile: Profile, config: SessionConfig, runtime: Arc<RuntimeEnv>
 fn options(profile: Profile, config: SessionConfig) -> SessionConfig {
     let mut config = without_aggregate_dynamic_filters(config);
     let options = config.options_mut();
-    // It splits the group of NaN, and allocates for its whole limit at once.
+    // Top-k aggregation splits NaN keys into several groups, and allocates memory for its whole limit at once.
     options.optimizer.enable_topk_aggregation = false;
-    // It confuses columns of the same name. `FieldsPlanner` does its job.
+    // This pushdown confuses columns that have the same name. `FieldsPlanner` replaces it.
     options.optimizer.enable_leaf_expression_pushdown = false;
-    // The logical and the physical planner differ in which `CASE` may be NULL. Operators use the physical schema only.
+    // The logical and physical planners disagree on the nullability of `CASE`. Operators use only the physical schema.
     options.execution.skip_physical_aggregate_schema_check = true;
-    // A view's or a subquery's `ORDER BY` holds for a plain query of it.
+    // A plain `SELECT` from a view or a subquery preserves the inner `ORDER BY`.
     options.sql_parser.enable_subquery_sort_elimination = false;
     if let Profile::Server { is_cluster, spills } = profile {
-        // Clients know text without views.
+        // Clients expect strings as `Utf8` rather than `Utf8View`.
         options.sql_parser.map_string_types_to_utf8view = false;
         // `JoinPlanner` chooses the build sides.
         options.optimizer.join_reordering = false;

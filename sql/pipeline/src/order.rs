@@ -1,4 +1,4 @@
-//! Every hook and rule of a session, in the order in which a statement meets it. A condition names the profiles that have it.
+//! Lists every planner hook and rule of a session in execution order. A condition after `=>` limits a step to some profiles.
 //!
 //! Five hooks hold data of one statement, so they are added to its copy of the session:
 //!
@@ -13,8 +13,8 @@
 //! The time zone also appends a rewrite to [`syntax_rewrites`], and the `PostgreSQL` dialect puts one before them. That
 //! dialect also rewrites the planner's result, so that `json` is compared by value.
 //!
-//! `DataFusion`'s rules are named by their types, so one that is renamed does not compile. `tests.rs` fails if it gains or moves
-//! one.
+//! `DataFusion`'s rules are listed by type, so an upstream rename is a compile error. `tests.rs` fails if `DataFusion` adds or
+//! reorders a rule.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ macro_rules! steps {
     };
 }
 
-/// These follow a dialect's own rewrite, and precede those of `flightcache_dialect`.
+/// Returns the syntax rewrites that run after a dialect's own rewrite and before the rewrites of `flightcache_dialect`.
 pub(crate) fn syntax_rewrites() -> SyntaxRewrites {
     SyntaxRewrites(vec![functions::bind_arrows_of_statement])
 }
@@ -48,12 +48,12 @@ pub(crate) fn relation_planners() -> Vec<Arc<dyn RelationPlanner>> {
     steps![corrections::HideDependencies,]
 }
 
-/// The first that plans an expression has the last word on it.
+/// Returns the expression planners in order of priority. The first planner that handles an expression wins.
 pub(crate) fn expression_planners(profile: Profile) -> Vec<Arc<dyn ExprPlanner>> {
     steps![
         corrections::WidenDividends,
         corrections::ChooseTypes,
-        // `DataFusion` would take a variant for a struct.
+        // This precedes `DataFusion`'s planners, which would treat a variant as a struct.
         functions::VariantPlanner,
         datafusion::functions::core::planner::CoreFunctionPlanner::default(),
         datafusion::functions_nested::planner::NestedFunctionPlanner,
@@ -69,7 +69,7 @@ pub(crate) fn expression_planners(profile: Profile) -> Vec<Arc<dyn ExprPlanner>>
     ]
 }
 
-/// The rewrites of single expressions run first, in one pass. Then each rule runs once.
+/// Builds the analyzer. It first applies all expression rewrites in one pass, and then runs each rule once.
 pub(crate) fn analyzer(profile: Profile) -> Analyzer {
     let is_statement = profile != Profile::Filter;
     let function_rewrites = steps![
@@ -79,12 +79,12 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         corrections::ChooseTypes,
     ];
     let rules = steps![
-        // Their calls are volatile, and would be numbered as draws.
+        // File functions are volatile, so `NumberDraws` would number their calls like calls of `random()` if it ran first.
         tables::rules::FileFunctions => is_statement,
         corrections::NumberDraws,
-        // It needs the expressions as they were written.
+        // This rule needs the grouping expressions as the user wrote them.
         corrections::NameGroupingKeys,
-        // The rules that settle types then see the comparisons of `IN` and `ANY` as ordinary ones.
+        // This precedes the type coercion rules, so that they see the comparisons of `IN` and `ANY` as ordinary comparisons.
         corrections::UnnestSubqueries,
         corrections::CheckWindows,
         functions::Variants,
@@ -94,17 +94,18 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         df::analyzer::type_coercion::TypeCoercion::new(),
         functions::TimeZones { is_coerced: true } => is_statement,
         checked::CheckArithmetic => is_statement,
-        // It computes constant arguments, so they must have their final meaning.
+        // This rule evaluates constant arguments, so it follows all rules that change their meaning.
         functions::StreamSeries,
     ];
     Analyzer { function_rewrites, rules }
 }
 
-/// These run in passes, until the plan stays the same. `UnnestSubqueries` has replaced three of `DataFusion`'s.
+/// Returns the logical optimizer rules, which run repeatedly until the plan stops changing. Three of `DataFusion`'s rules are
+/// omitted because `UnnestSubqueries` replaces them.
 pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<LogicalRule> {
     use logical::Around;
     let push_down_filter: LogicalRule = Arc::new(df::push_down_filter::PushDownFilter::new());
-    // A granted view's barrier is innermost, so it judges each filter in the form in which that would pass it.
+    // The barrier check for granted views is the innermost wrapper, so it sees each filter exactly as it would be pushed down.
     let push_down_filter = if profile.is_server() { Arc::new(PushHarmlessFilters(push_down_filter)) } else { push_down_filter };
     steps![
         df::optimize_unions::OptimizeUnions::new(),
@@ -130,7 +131,7 @@ pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<Lo
         df::extract_leaf_expressions::ExtractLeafExpressions::new(),
         df::extract_leaf_expressions::PushDownLeafProjections::new(),
         correct_calls,
-        // It hides the aggregates that the rule before replaces.
+        // This rule hides aggregates from the previous rule, which must replace them first.
         functions::CalendarFrames,
         corrections::ComputeSortKeys,
         optimize_projections(),
@@ -138,7 +139,7 @@ pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<Lo
     ]
 }
 
-/// In the server, each of these then runs once on a plan with joins, and walks it by itself.
+/// Returns the rules that the server runs once on an optimised plan that has joins. Each rule traverses the plan itself.
 pub(crate) fn for_joins() -> Vec<LogicalRule> {
     steps![rules::ReorderJoins, optimize_projections(),]
 }
@@ -147,7 +148,7 @@ fn optimize_projections() -> impl OptimizerRule + Send + Sync {
     logical::Around(df::optimize_projections::OptimizeProjections::new(), logical::merge_projections)
 }
 
-/// The outer planner moves accesses to fields into the scans, and the inner one makes operators.
+/// Builds the query planner. Its outer layer pushes field accesses into scans, and its inner layer creates physical operators.
 pub(crate) fn query_planner(profile: Profile) -> Arc<dyn QueryPlanner + Send + Sync> {
     Arc::new(fields::FieldsPlanner(Some(match profile {
         Profile::Server { is_cluster, .. } => Arc::new(rules::JoinPlanner { is_cluster }),
@@ -155,7 +156,7 @@ pub(crate) fn query_planner(profile: Profile) -> Arc<dyn QueryPlanner + Send + S
     })))
 }
 
-/// Each of these runs once.
+/// Returns the physical optimizer rules, each of which runs once.
 pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     use df_physical::filter_pushdown::FilterPushdown;
     use df_physical::output_requirements::OutputRequirements;
@@ -174,7 +175,7 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         fields::NumberParameters,
         fields::MergeFields,
         df_physical::window_topn::WindowTopN::new(),
-        // The next rule places sorts by the properties that are left.
+        // The next rule places sorts according to plan properties, so the incorrect properties must be removed first.
         corrections::HideFalseProperties,
         df_physical::ensure_requirements::EnsureRequirements::new(),
         df_physical::combine_partial_final_agg::CombinePartialFinalAggregate::new(),
@@ -193,11 +194,11 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         corrections::AvoidFaultyStreams,
         df_physical::sanity_checker::SanityCheckPlan::new(),
         tables::rules::AggregatePushdown,
-        // No later rule moves an expression.
+        // The barriers can be removed here, because no later rule moves an expression.
         tables::barrier::RemoveBarriers => is_server,
         tables::rules::SkipRowGroups,
         rules::FullSorts => matches!(profile, Profile::Server { spills: true, .. }),
-        // A cluster applies it later, to the plans that it does not cut into stages.
+        // A cluster applies this rule later, and only to plans that it does not split into stages.
         tables::join_filters::JoinFilters => !matches!(profile, Profile::Server { is_cluster: true, .. }),
         operators::KeepTopRows => is_server,
         operators::InsertCompactBatches => is_server,

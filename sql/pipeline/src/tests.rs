@@ -1,4 +1,5 @@
-//! The lists of `order.rs` follow `DataFusion`'s, and the rules that users add to their own sessions.
+//! Checks that the lists in `order.rs` agree with `DataFusion`'s defaults, and with the rules that users add to their own
+//! sessions.
 
 use datafusion::prelude::SessionContext;
 
@@ -15,7 +16,7 @@ fn ours(profile: Profile) -> SessionState {
     session(profile, SessionConfig::new(), Arc::default()).unwrap()
 }
 
-/// The names of a session's hooks and rules, from first to last.
+/// Returns the names of a session's hooks and rules in execution order.
 fn steps(state: &SessionState) -> Vec<String> {
     let hooks = state.expr_planners().iter().map(|planner| format!("{planner:?}"));
     let analyzer = state.analyzer().rules.iter().map(|rule| rule.name());

@@ -1,4 +1,4 @@
-//! What `expressions/` corrects.
+//! Reproduces the `DataFusion` bugs that the corrections in `expressions/` work around.
 
 use super::assert_needed;
 

@@ -1,4 +1,5 @@
-//! The faults of libraries that this project works around. Each test fails once a library has lost one, and names the code to delete.
+//! Reproduces the library bugs that this project works around. Each test fails once its bug is fixed upstream, and names the code
+//! to delete.
 //!
 //! Sessions here are plain `DataFusion`, without any of our rules. Each workaround names its upstream issues in its module's documentation.
 
@@ -15,7 +16,7 @@ use datafusion::prelude::{SessionConfig, SessionContext};
 
 use crate::Profile;
 
-/// The rows of a statement in the order of their text, as `1,NULL; 2,a`.
+/// Runs a statement and returns its rows as sorted text, such as `1,NULL; 2,a`.
 async fn rows(session: &SessionContext, sql: &str) -> Result<String> {
     let options = FormatOptions::new().with_null("NULL");
     let mut rows = Vec::new();
@@ -29,8 +30,8 @@ async fn rows(session: &SessionContext, sql: &str) -> Result<String> {
     Ok(rows.join("; "))
 }
 
-/// Each case is a correction, a statement, and its right [`rows`]. Plain `DataFusion` must return other rows, fail or panic, and a corrected
-/// session must return the right ones.
+/// Asserts that corrections are still needed. Each case has a correction's name, a statement, and the expected [`rows`]. Plain
+/// `DataFusion` must return different rows, fail or panic, and a corrected session must return the expected rows.
 async fn assert_needed(tables: &[&str], cases: &[(&str, &'static str, &str)]) {
     let plain = SessionContext::new();
     for table in tables {

@@ -1,4 +1,4 @@
-//! What `operators/` corrects.
+//! Reproduces the `DataFusion` bugs that the corrections in `operators/` work around.
 
 use super::assert_needed;
 

@@ -27,7 +27,8 @@ async fn run(session: &SessionContext, sql: &str) -> Result<Vec<RecordBatch>> {
     session.sql(sql).await?.collect().await
 }
 
-/// Each case is a workaround, an expression over `t`, and its wrong value in the first row. `error: X` stands for an error that contains X.
+/// Asserts that plain `DataFusion` still returns wrong values. Each case has a workaround's name, an expression over `t`, and the
+/// wrong value in the first row. `error: X` stands for an error that contains X.
 async fn assert_still_wrong(cases: &[(&str, &str, &str)]) {
     let session = SessionContext::new_with_config(config());
     let create = "CREATE TABLE t AS SELECT column1 AS n, 9223372036854775807 AS most, -9223372036854775808 AS least,
@@ -170,7 +171,7 @@ async fn each_value_of_values_is_an_expression() {
     assert!(bytes > 200, "A value takes only {bytes} bytes to plan. Delete statements/src/plan/folded_values.rs.");
 }
 
-/// How often the partitions of a plan yield to the runtime before they end.
+/// Runs all partitions of a plan, and counts how often they yield to the runtime.
 async fn count_yields(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> usize {
     let partitions = execute_stream_partitioned(plan, context).unwrap();
     let mut all = pin!(try_join_all(partitions.into_iter().map(common::collect)));

@@ -1,4 +1,4 @@
-//! What `DataFusion`'s own rules for subqueries get wrong or refuse. `subqueries/` can go once all of these are right.
+//! Reproduces subqueries that `DataFusion` evaluates wrongly or rejects. `subqueries/` can be deleted once all of them work.
 
 use super::assert_needed;
 

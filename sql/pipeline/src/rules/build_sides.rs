@@ -26,15 +26,19 @@ use super::repeated::RepeatedPlans;
 use super::spill::{JoinBudget, hash_table_bytes, sort_merge_join};
 use crate::barrier::BarrierPlanner;
 
-/// `ReorderJoins` has chosen an inner join's build side with key filters in mind. That stands unless the other side is this much cheaper.
+/// Factor by which the other side of an inner join must be cheaper to build before the sides are swapped. This favours the choice
+/// of `ReorderJoins`, which accounts for key filters.
 const INNER_SWAP_FACTOR: f64 = 3.0;
-/// One thread builds a table of fewer rows in a few milliseconds.
+/// Minimum number of build rows for which partitioning a join pays off. One thread builds a smaller hash table in a few
+/// milliseconds.
 const MIN_PARTITIONED_ROWS: f64 = 250_000.0;
-/// A shared table's rows become one batch, whose strings have 32-bit offsets.
+/// Maximum size of a build side that all partitions share. Its rows are concatenated into one batch, whose strings have 32-bit
+/// offsets.
 const MAX_SHARED_BYTES: f64 = (512 << 20) as f64;
-/// In a cluster, a build side of this size is always sent to all nodes.
+/// Size up to which a build side is always broadcast to all nodes of a cluster.
 const MIN_BROADCAST_BYTES: f64 = (1 << 20) as f64;
-/// A larger one is, up to this size, if the probe side that then stays in place is [`BROADCAST_FACTOR`] times as large.
+/// Size up to which a build side is broadcast if the probe side is at least [`BROADCAST_FACTOR`] times as large. The probe side
+/// then needs no shuffle.
 const MAX_BROADCAST_BYTES: f64 = (16 << 20) as f64;
 const BROADCAST_FACTOR: f64 = 8.0;
 
@@ -49,7 +53,7 @@ impl QueryPlanner for JoinPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let mut extensions: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> =
             vec![Arc::new(RepeatedPlanner::default()), Arc::new(BarrierPlanner)];
-        // Shared rows stay in one process, and in memory.
+        // Repeated subplans share their rows in the memory of one process, which rules out clusters and spilling plans.
         let may_share = !self.is_cluster && session.config_options().optimizer.prefer_hash_join;
         let repeated = if may_share { RepeatedPlans::of(plan)? } else { RepeatedPlans::default() };
         let plan = repeated.mark(plan.clone())?.data;
@@ -68,7 +72,7 @@ impl QueryPlanner for JoinPlanner {
 struct Chooser {
     is_cluster: bool,
     partitions: usize,
-    /// Of each choice so far.
+    /// Estimated size of the hash table of each join visited so far.
     table_bytes: Vec<u64>,
 }
 
@@ -102,7 +106,7 @@ impl Chooser {
 
     fn should_partition(&self, join_type: JoinType, build: &Estimate, probe: &Estimate) -> bool {
         if self.is_cluster {
-            // A join that returns build rows by themselves needs each of them on one node only.
+            // A join that emits build rows without a probe row needs each build row on exactly one node, so it cannot broadcast.
             let may_broadcast = matches!(
                 join_type,
                 JoinType::Inner | JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark
@@ -110,7 +114,8 @@ impl Chooser {
             let worthwhile = if may_broadcast { probe.bytes() / BROADCAST_FACTOR } else { 0.0 };
             return build.bytes() > worthwhile.clamp(MIN_BROADCAST_BYTES, MAX_BROADCAST_BYTES);
         }
-        // One thread builds a shared table while the others wait. Partitioning spares that, and copies each row of both sides.
+        // One thread builds a shared hash table while the others wait. Partitioning avoids the wait, but copies each row of both
+        // sides.
         let idle = build.rows * self.partitions.saturating_sub(1) as f64;
         build.bytes() > MAX_SHARED_BYTES || (build.rows > MIN_PARTITIONED_ROWS && idle > build.rows + probe.rows)
     }
@@ -122,14 +127,15 @@ fn should_swap(join: &Join, left: &Estimate, right: &Estimate) -> bool {
     !join.null_aware && cost(left) > factor * cost(right)
 }
 
-/// How the join below it runs.
+/// A logical node that records the build side and the partitioning chosen for the join below it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
 struct JoinChoice {
     join: LogicalPlan,
     /// The right input is the build side.
     is_swapped: bool,
     is_partitioned: bool,
-    /// Of the hash table with its rows. 0 if there is none, or a table below has no statistics.
+    /// Estimated size of the hash table, including its rows. It is 0 if the join has no keys, or if a table on the build side has
+    /// no statistics.
     table_bytes: u64,
     input_rows: [u64; 2],
     rows: u64,
@@ -138,7 +144,7 @@ struct JoinChoice {
 impl JoinChoice {
     fn apply(&self, plan: &Arc<dyn ExecutionPlan>, budget: JoinBudget) -> Result<Arc<dyn ExecutionPlan>> {
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-            // It drops the keys that were computed for the join.
+            // This projection drops the keys that were computed for the join, which is its input.
             let join = self.apply(projection.input(), budget)?;
             return Arc::clone(plan).replace_children(vec![join], ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute));
         }

@@ -20,11 +20,11 @@ use flightcache_datafusion::to_datafusion;
 use flightcache_proto::{Error, ErrorKind};
 use tokio_util::sync::CancellationToken;
 
-/// Has the joins of a plan fail once `ended` is cancelled.
+/// Makes the joins of a plan fail once `ended` is cancelled.
 ///
-/// Operators see that their statement has ended when they yield. A join yields between two batches. If no rows meet its condition, it makes none, and
-/// compares whole batches with all rows that it holds: for minutes. Meanwhile it computes its condition over and over, for some thousand pairs of
-/// rows at a time. So the condition looks.
+/// Operators notice cancellation only when they yield, and a join yields only between output batches. A join whose condition
+/// matches nothing produces no batches, so it can run for minutes without yielding. It does evaluate its condition for every few
+/// thousand pairs of rows, so the condition is wrapped to check for cancellation.
 pub fn end_joins_with(ended: &CancellationToken, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let until_ended = |filter: &JoinFilter| {
         let condition = UntilEnded { condition: Arc::clone(filter.expression()), ended: ended.clone() };
@@ -53,7 +53,7 @@ pub fn end_joins_with(ended: &CancellationToken, plan: Arc<dyn ExecutionPlan>) -
     .data()
 }
 
-/// A join's condition, which fails once a statement has ended.
+/// Wraps a join condition so that evaluating it fails once the statement has ended.
 #[derive(Debug)]
 struct UntilEnded {
     condition: Arc<dyn PhysicalExpr>,
@@ -103,7 +103,7 @@ impl PhysicalExpr for UntilEnded {
         }
     }
 
-    /// Other nodes get the condition alone, and have it end with their task.
+    /// Serialises only the inner condition. The receiving node wraps it again, so that it is cancelled with that node's task.
     fn try_to_proto(&self, context: &PhysicalExprEncodeCtx<'_>) -> Result<Option<PhysicalExprNode>> {
         context.encode_child(&self.condition).map(Some)
     }

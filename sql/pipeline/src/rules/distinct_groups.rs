@@ -1,5 +1,5 @@
-//! Distinct aggregates as groups, for a statement that has run out of memory. Groups can spill, and the set of one group's values
-//! cannot.
+//! Rewrites `DISTINCT` aggregates as nested `GROUP BY`s, for a statement that has run out of memory. Groups can spill to disk,
+//! but a group's set of distinct values cannot.
 //!
 //! Take `SELECT k, count(DISTINCT a), count(DISTINCT b), sum(c) … GROUP BY k`.
 //!
@@ -44,7 +44,7 @@ impl OptimizerRule for GroupDistinctValues {
     }
 }
 
-/// The call, if it ignores NULL and its state without `DISTINCT` is small.
+/// Returns the aggregate call in `expr` if the function ignores NULL and needs little state without `DISTINCT`.
 fn simple_call(expr: &Expr) -> Option<&AggregateFunction> {
     match expr {
         Expr::Alias(alias) => simple_call(&alias.expr),
@@ -82,7 +82,7 @@ fn in_two_steps(aggregate: &Aggregate, calls: &[&AggregateFunction]) -> Result<L
         }
         outer_calls.push(apply(if params.distinct { Arc::clone(func) } else { max_udaf() }, ident(value)).alias(&result));
         let result = ident(result);
-        // An aggregate without keys over no rows gives NULL here, where a count is zero.
+        // Without grouping keys, an empty input gives NULL here, but a count must be zero.
         let is_count = func.name() == "count";
         results.push(if is_count { when(result.clone().is_not_null(), result).otherwise(lit(0_i64))? } else { result });
     }

@@ -1,4 +1,4 @@
-//! Sorts that need not fit memory.
+//! Replaces top-k sorts by sorts that can spill to disk.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
-/// Has all rows sorted of which the first are wanted: a sort spills, a heap of the first rows does not.
+/// Replaces each top-k sort by a full sort and a limit, because a full sort can spill and a top-k heap cannot.
 #[derive(Debug)]
 pub(crate) struct FullSorts;
 

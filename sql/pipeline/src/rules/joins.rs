@@ -1,4 +1,4 @@
-//! Joins that let others run, and answer the same when they spill or run in stages.
+//! Rules that make joins yield to the runtime, and keep their results correct when they spill or run in distributed stages.
 //!
 //! Each rule works around a library. A test in `faults/other_crates.rs` says when to delete it. Upstream:
 //!
@@ -17,8 +17,8 @@ use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties as _, ReplaceChildrenOptions};
 
-/// Makes joins yield after some batches. By itself a plan yields where it reads, and a join may make a thousand batches of one
-/// input batch.
+/// Makes joins yield to the runtime periodically. By default a plan yields only at its scans, but a join may produce a thousand
+/// batches from one input batch.
 #[derive(Debug)]
 pub(crate) struct YieldInJoins;
 
@@ -41,8 +41,8 @@ impl PhysicalOptimizerRule for YieldInJoins {
     }
 }
 
-/// Hides limits from the planner of stages. It would move a limit on a join's left side behind the broadcast, where each node
-/// keeps other rows.
+/// Hides limits from the distributed planner. That planner would apply a limit on a join's left side after the broadcast, so each
+/// node would keep different rows.
 #[derive(Debug)]
 pub(crate) struct HideLimitsFromStages;
 
@@ -67,8 +67,8 @@ fn make_cooperative(plan: Arc<dyn ExecutionPlan>, is_chosen: fn(&dyn ExecutionPl
     .data()
 }
 
-/// Gives a nested loop join its right side as one partition, if it emits left rows by whether they matched. Once it spills, each
-/// partition knows only its own matches, and would emit the same left rows again.
+/// Merges the right input of a nested loop join into one partition, if the join tracks which left rows matched. After a spill,
+/// each partition knows only its own matches, so several partitions would emit the same left rows.
 #[derive(Debug)]
 pub(crate) struct CoalesceNestedLoopInput;
 
@@ -95,7 +95,7 @@ impl PhysicalOptimizerRule for CoalesceNestedLoopInput {
     }
 }
 
-/// Whether left rows are told once all of the right side is known.
+/// Returns whether this join type emits left rows after it has read the whole right side.
 fn tells_left_rows(join: JoinType) -> bool {
     matches!(join, JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark | JoinType::Full)
 }

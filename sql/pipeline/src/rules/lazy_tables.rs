@@ -1,5 +1,5 @@
-//! Statistics that tables load on demand: those of the columns that a statement uses, and all of a table that was opened without
-//! its objects, as Iceberg and Delta tables and directories with declared columns are.
+//! Loads table statistics on demand. Column statistics are loaded for the columns that a statement uses. Iceberg tables, Delta
+//! tables and directories with declared columns are opened without their files, so all their statistics are loaded here.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ pub(super) async fn load_columns(plan: &LogicalPlan, has_join: bool) -> Result<(
     Ok(())
 }
 
-/// Gives each scan of a table without objects those that its filters may match. The physical plan reads them, and does not
-/// ask again.
+/// Resolves the files that each scan's filters may match, for tables that were opened without their files. The physical plan
+/// reuses these file lists.
 pub(super) async fn describe(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let mut scans: Vec<TableScan> = Vec::new();
     plan.apply_with_subqueries(|node| {
@@ -64,7 +64,8 @@ pub(super) async fn describe(plan: LogicalPlan, state: &SessionState) -> Result<
     .data()
 }
 
-/// The server binds a plan to a request's tables by wrapping them anew for each scan, so the tables within are compared.
+/// Returns whether two sources refer to the same table. It also compares the inner providers, because the server creates a new
+/// source for each scan when it binds a plan to a request's tables.
 pub(super) fn is_same_table(a: &Arc<dyn TableSource>, b: &Arc<dyn TableSource>) -> bool {
     Arc::ptr_eq(a, b) || source_as_provider(a).ok().zip(source_as_provider(b).ok()).is_some_and(|(a, b)| Arc::ptr_eq(&a, &b))
 }

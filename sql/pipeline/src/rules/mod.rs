@@ -1,4 +1,4 @@
-//! The rules for whole statements, most of which only the server has. `order.rs` gives them their places.
+//! Planning rules for whole statements, most of which only the server uses. `order.rs` defines their order.
 //!
 //! ```text
 //!  analysed plan --the logical rules, to their fixed point--> --those for joins, once--> optimised plan

@@ -1,6 +1,7 @@
-//! A client's predicate within a statement, as which a scan of a granted view runs.
+//! Embeds a client's scan predicate in a SQL statement. This is needed because a scan of a granted view runs as a statement.
 //!
-//! The predicate is planned already. So it stays hidden in a call until the analyzer has corrected the functions of SQL text.
+//! The predicate is already planned, so it stays hidden in a placeholder call until the analyzer has corrected the function calls
+//! that came from SQL text.
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;

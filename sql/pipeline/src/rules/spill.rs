@@ -11,15 +11,16 @@ use datafusion::physical_plan::joins::{HashJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::prelude::SessionConfig;
 
-/// Bytes of a hash table for each row, beside the row.
+/// Overhead of a hash table for each row, in addition to the row's data.
 const HASH_ENTRY_BYTES: f64 = 32.0;
 
-/// What a hash join holds of a build side of so many rows and bytes.
+/// Estimates the memory that a hash join needs for a build side of the given size.
 pub(crate) fn hash_table_bytes(rows: f64, bytes: f64) -> f64 {
     bytes + rows * HASH_ENTRY_BYTES
 }
 
-/// The bytes that operators which cannot spill may hold in one statement. A session without this extension plans nothing to spill.
+/// Memory budget in bytes for the operators of one statement that cannot spill. Without this session extension, no join is chosen
+/// to spill in advance.
 #[derive(Debug)]
 pub struct OperatorMemory(pub f64);
 
@@ -30,7 +31,8 @@ pub(crate) struct JoinBudget {
 }
 
 impl JoinBudget {
-    /// The smallest build sides stay in memory, as many as fit together. Of 1, 2, 3 and 9 MB with 7 MB of memory, only the last spills.
+    /// Computes a threshold that keeps as many of the smallest build sides in memory as fit together. For example, with build
+    /// sides of 1, 2, 3 and 9 MB and a budget of 7 MB, only the last spills.
     pub(crate) fn new(config: &SessionConfig, build_bytes: impl IntoIterator<Item = f64>) -> Self {
         let mut left_bytes = config.get_extension::<OperatorMemory>().map_or(f64::INFINITY, |memory| memory.0);
         let mut builds: Vec<f64> = build_bytes.into_iter().collect();
@@ -44,13 +46,13 @@ impl JoinBudget {
         Self { max_build_bytes: f64::INFINITY }
     }
 
-    /// Whether a join with so large a build side has to spill.
+    /// Returns whether a join must spill if its build side needs `build_bytes`.
     pub(crate) fn spills(self, build_bytes: f64) -> bool {
         build_bytes > self.max_build_bytes
     }
 }
 
-/// A join with the same rows and columns whose inputs are sorted, and so can spill. `None` if there is no such join.
+/// Converts a hash join to an equivalent sort-merge join, which can spill. Returns `None` if there is no equivalent.
 pub(crate) fn sort_merge_join(join: &HashJoinExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     if join.null_aware || join.fetch().is_some() || *join.join_type() == JoinType::RightMark {
         return Ok(None);

@@ -1,7 +1,7 @@
-//! `count(*)` of an Iceberg or Delta table, as a constant from its metadata. A filter may name partition columns.
+//! Computes `count(*)` of an Iceberg or Delta table from its metadata. The query may filter on partition columns.
 //!
-//! The count is of the state that the statement has opened, which the key of its answer names. It is taken before that answer is
-//! looked up, and checks the rights to the table's files as a scan does.
+//! The count comes from the table snapshot that the statement opened, which is part of the result cache's key. Counting happens
+//! before the cache lookup, and checks access to the table's files as a scan does.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use flightcache_dialect::walk::PlanWalks as _;
 
 use crate::barrier::is_barrier;
 
-/// Replaces such aggregates in an optimised plan.
+/// Replaces each `count(*)` in an optimised plan by a constant, if the table's metadata has the count.
 pub(super) async fn replace(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let mut inputs = Vec::new();
     plan.apply_with_subqueries_dyn(|node| {
@@ -34,7 +34,7 @@ pub(super) async fn replace(plan: LogicalPlan, state: &SessionState) -> Result<L
     if counted.is_empty() {
         return Ok(plan);
     }
-    // On the way down, an aggregate's input is still the one that was counted.
+    // Traverse from the top, so that each aggregate's input is still the same pointer as in `counted`.
     plan.transform_down_with_subqueries(|node| {
         let found =
             only_counts(&node).and_then(|aggregate| counted.iter().find(|(input, _)| Arc::ptr_eq(input, &aggregate.input)));
@@ -46,7 +46,7 @@ pub(super) async fn replace(plan: LogicalPlan, state: &SessionState) -> Result<L
     .data()
 }
 
-/// An aggregate without groups that does nothing but count all rows.
+/// Returns the plan's aggregate if it has no grouping keys and only counts all rows.
 fn only_counts(plan: &LogicalPlan) -> Option<&Aggregate> {
     let LogicalPlan::Aggregate(aggregate) = plan else { return None };
     (aggregate.group_expr.is_empty() && aggregate.aggr_expr.iter().all(counts_all_rows)).then_some(aggregate)
@@ -66,8 +66,8 @@ fn counts_all_rows(expr: &Expr) -> bool {
     }
 }
 
-/// The scan whose rows a plan has, and the filter directly above it. A filter above a granted view's barrier must see no hidden
-/// partition, so it leaves the plan as it is.
+/// Returns the scan that produces a plan's rows, and the filter directly above the scan. Returns `None` for a filter above a
+/// granted view's barrier, because that filter must not be evaluated on hidden partitions.
 fn filtered_scan(mut plan: &LogicalPlan) -> Option<(&TableScan, Option<&Expr>)> {
     while matches!(plan, LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_)) || is_barrier(plan) {
         plan = plan.inputs().first()?;

@@ -1,7 +1,8 @@
-//! A bound on `levenshtein`, which the guard cannot replace.
+//! Limits the CPU time of `levenshtein`, which the allocation guard cannot interrupt.
 //!
-//! The guard stops a call where it allocates. `levenshtein` compares each character of one value with each of another, and allocates nothing
-//! meanwhile: for two values of a MB, that takes most of an hour. So it gets its rows in slices, and a single row of too many steps is refused.
+//! The guard can stop a call only when it allocates. `levenshtein` compares each character of one value with each character of
+//! another without allocating, which takes most of an hour for two values of 1 MB. The function therefore processes its rows in
+//! slices, and rejects any row that needs too many steps.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature};
 use flightcache_frontend::error::{Because as _, Cause};
 
-/// Pairs of bytes that one row may compare, and that a slice of several rows compares.
+/// Maximum number of byte pairs compared for one row. `SLICE_STEPS` is the corresponding budget for a slice of several rows.
 const MAX_ROW_STEPS: i64 = 1 << 29;
 const SLICE_STEPS: i64 = 1 << 24;
 
@@ -26,7 +27,7 @@ const SLICE_STEPS: i64 = 1 << 24;
 pub struct StepBound;
 
 impl StepBound {
-    /// The function that a rewritten plan means by this one's name.
+    /// Returns the bounded version of `levenshtein`, as a rewritten plan uses it. Any other function is returned unchanged.
     pub fn function(function: &Arc<ScalarUDF>) -> Arc<ScalarUDF> {
         if !is_unbounded(function) {
             return Arc::clone(function);

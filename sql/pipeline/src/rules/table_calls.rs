@@ -1,4 +1,4 @@
-//! Calls of table functions that look alike.
+//! Prevents the optimizer from confusing different calls of the same table function.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableSource};
 use flightcache_datafusion::CachedTable;
 use flightcache_dialect::walk::PlanWalks as _;
 
-/// Gives the calls of a table function names of their own, below aliases that keep the columns' names. The equality of plans
-/// takes tables by their names, so the optimizer would take `range(3)` for `range(7)`.
+/// Gives each call of a table function a unique name, below an alias that preserves the column names. Plan equality compares
+/// tables by name, so the optimizer would otherwise treat `range(3)` and `range(7)` as equal.
 ///
-/// `is_named` tells the tables that must keep their names.
+/// `is_named` returns true for the tables that must keep their names.
 pub fn with_distinct_calls(plan: LogicalPlan, is_named: fn(&dyn TableProvider) -> bool) -> Result<LogicalPlan> {
     let mut calls: Vec<Arc<dyn TableSource>> = Vec::new();
     let renamed = plan.transform_up_with_subqueries_dyn(|node| match node {

@@ -1,4 +1,4 @@
-//! Values as the text of a case. All engines' rows pass through here, so only their values can differ.
+//! Formats values as text for the `.slt` files. All engines use this code, so their results cannot differ in formatting alone.
 
 use arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch};
 use arrow::compute::cast;
@@ -21,7 +21,7 @@ pub(crate) fn of_batch(batch: &RecordBatch) -> Rows {
     (0..batch.num_rows()).map(cells).collect()
 }
 
-/// Numbers of all types look alike, floats have 12 digits, and instants are in UTC.
+/// Formats one value. All numeric types use the same format, floats have 12 digits, and instants are in UTC.
 fn cell(value: &ArrayRef) -> String {
     let all = |values: &ArrayRef| (0..values.len()).map(|at| cell(&values.slice(at, 1))).collect::<Vec<_>>().join(", ");
     let plain =

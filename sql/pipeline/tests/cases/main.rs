@@ -19,7 +19,7 @@ use self::cells::Rows;
 use self::outside::Outside;
 use self::pipeline::Pipeline;
 
-/// The values of a row stand between these.
+/// The separator between the values of a row.
 const SEPARATOR: &str = " | ";
 
 #[derive(Debug)]
@@ -55,7 +55,7 @@ fn is_equal(normalize: Normalizer, found: &[Vec<String>], expected: &[String]) -
     found.iter().map(|row| normalize(&row.join(SEPARATOR))).eq(expected.iter().map(normalize))
 }
 
-/// A reference words its errors differently, so any error of it matches.
+/// Makes a record that expects an error accept any message, because reference engines word their errors differently.
 fn without_wording(mut record: Record<DefaultColumnType>) -> Record<DefaultColumnType> {
     if let Record::Query { expected: sqllogictest::QueryExpect::Error(error), .. }
     | Record::Statement { expected: sqllogictest::StatementExpect::Error(error), .. } = &mut record

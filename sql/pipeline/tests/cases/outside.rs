@@ -1,4 +1,4 @@
-//! Another engine, behind the program `ci/sql-engine`, which describes their protocol.
+//! Runs cases on an external engine through the program `ci/sql-engine`, which documents the protocol.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -42,7 +42,7 @@ impl Outside {
 }
 
 impl Drop for Outside {
-    /// Waiting closes the program's input, at which it stops its engine.
+    /// Waits for the program to exit. Waiting closes its standard input, which makes it stop the engine.
     fn drop(&mut self) {
         let _ = self.program.wait();
     }

@@ -10,17 +10,17 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use super::values::number;
 use super::{Estimate, Values, key_domains};
 
-/// Of a predicate of which nothing is known.
+/// Selectivity assumed for a predicate that cannot be analysed.
 const DEFAULT: f64 = 0.25;
-/// Of `<` or `>` between two columns.
+/// Selectivity assumed for `<` or `>` between two columns.
 const COLUMN_COMPARISON: f64 = 0.5;
-/// Of a pattern that a string matches.
+/// Selectivity assumed for a pattern match, such as `LIKE`.
 const PATTERN: f64 = 0.1;
-/// Of an equality with a column whose distinct values were not counted, at least.
+/// Minimum selectivity of an equality on a column that has no distinct count.
 const UNCOUNTED_EQUALITY: f64 = 0.01;
 
 impl Estimate {
-    /// The fraction of the rows that a predicate is true for.
+    /// Estimates the fraction of rows for which a predicate is true.
     pub(crate) fn selectivity(&self, predicate: &Expr) -> f64 {
         self.clone().narrow(predicate)
     }
@@ -29,7 +29,7 @@ impl Estimate {
         let before = self.columns.clone();
         let fraction = self.narrow(predicate);
         for (column, before) in self.columns.iter_mut().zip(before) {
-            // What the column's own conjuncts leave is sampled by the others.
+            // Conjuncts on other columns act as a random sample of the rows that pass this column's own conjuncts.
             let own = column.domain / before.domain;
             column.sample(self.rows * own, fraction / own);
         }
@@ -72,7 +72,8 @@ impl Estimate {
         }
     }
 
-    /// Branches that all narrow one column are taken as disjoint, others as independent.
+    /// Estimates the selectivity of an `OR`. Its branches are assumed to be disjoint if they all restrict the same column, and
+    /// independent otherwise.
     fn any_of(&mut self, branches: &[&Expr]) -> f64 {
         let mut sum = 0.0;
         let mut none = 1.0;
@@ -124,11 +125,12 @@ impl Estimate {
         fraction * (1.0 - values.nulls)
     }
 
-    /// The expression equals one of `count` constants. `value` is the only one, if it is a number.
+    /// Estimates the selectivity of `expr` being equal to one of `count` constants. `value` is the constant if there is only one
+    /// and it is numeric.
     fn one_of(&mut self, expr: &Expr, count: usize, value: Option<f64>) -> f64 {
         let values = self.values(expr);
         let count = (count as f64).clamp(1.0, values.domain);
-        // Integers without a count have their range as a close bound.
+        // For integers without a distinct count, the range is a close enough bound, so no minimum is needed.
         let least = if values.is_counted || values.range.is_some() { 0.0 } else { UNCOUNTED_EQUALITY };
         let range = value.map(|value| (value, value)).or(values.range);
         self.set(
@@ -148,7 +150,7 @@ impl Estimate {
         }
     }
 
-    /// Notes the values of an expression that is a column, or a cast that keeps the column's order.
+    /// Updates a column's estimate if `expr` is that column or an order-preserving cast of it.
     fn set(&mut self, expr: &Expr, values: Values) {
         let column = match expr {
             Expr::Cast(cast) if values.range.is_some() => cast.expr.try_as_col(),
@@ -160,7 +162,7 @@ impl Estimate {
     }
 }
 
-/// Literals, and subqueries that are computed once.
+/// Returns whether an expression refers to no columns, like a literal or an uncorrelated subquery.
 fn is_constant(expr: &Expr) -> bool {
     !expr.any_column_refs()
 }

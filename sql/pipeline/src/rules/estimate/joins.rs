@@ -1,4 +1,4 @@
-//! The sizes of joins.
+//! Cardinality estimates for joins.
 //!
 //! Two rows match with the probability 1 / *domain*, where the domain is the number of values that their keys are drawn from.
 
@@ -8,11 +8,11 @@ use datafusion::logical_expr::{Expr, Join, JoinType};
 
 use super::{Estimate, MAX_ROWS, Values};
 
-/// An anti join keeps at least this fraction: a statement seldom asks for rows that cannot exist.
+/// Minimum fraction of rows that an anti join is assumed to keep, since statements seldom look for rows that cannot exist.
 const MIN_UNMATCHED: f64 = 0.1;
-/// A key with more values than this many times the shared domain was not filtered to that domain.
+/// Factor by which a key's distinct count may exceed the domain that a join's keys share, and still be assumed to lie within it.
 const CONTAINMENT_SLACK: f64 = 1.5;
-/// A column with this many distinct values for each row of its table is taken as its key.
+/// Minimum ratio of distinct values to table rows at which a column is treated as a unique key.
 pub(in crate::rules) const UNIQUE: f64 = 0.95;
 
 /// How two inputs are joined.
@@ -29,7 +29,7 @@ impl<'a> JoinClause<'a> {
     }
 }
 
-/// The domain of each of several keys that a join equates.
+/// Estimates the domain (the number of possible values) of each of the keys that a join equates.
 ///
 /// 1. Only values in all keys' ranges can match. The key with the most values there gives the shared domain.
 /// 2. A filtered key is taken to lie within the shared domain, if it fits. Otherwise it keeps its own.
@@ -41,7 +41,7 @@ pub(in crate::rules) fn key_domains(keys: &[Values]) -> Vec<f64> {
     let fraction = |key: &Values| shared.map_or(1.0, |(low, high)| key.fraction_within(low, high));
     let within = |key: &Values| key.domain * fraction(key);
     let counted = keys.iter().filter(|key| key.is_counted).map(within).fold(1.0, f64::max);
-    // Keys without a count are taken to refer to the smallest one that may be unique.
+    // Keys without a distinct count are assumed to be foreign keys to the smallest key that may be unique.
     let may_be_unique = keys.iter().filter(|key| !key.is_counted || key.domain >= UNIQUE * key.source_rows);
     let common = counted.max(may_be_unique.map(within).reduce(f64::min).unwrap_or(1.0));
     let domain = |key: &Values| {
@@ -58,7 +58,7 @@ fn shared_range(keys: &[Values]) -> Option<(f64, f64)> {
     shared.filter(|(low, high)| low <= high)
 }
 
-/// The domain of a key of several columns between two tables, given each column's domain and each table's rows.
+/// Estimates the number of possible values of a multi-column join key, given each column's domain and both tables' row counts.
 ///
 /// The columns are seldom independent: together they are the key of one table, so the domain is that table's rows. Statistics do not tell which
 /// table that is. The geometric mean errs by the same factor either way.
@@ -68,7 +68,7 @@ pub(in crate::rules) fn composite_domain(columns: &[f64], table_rows: [f64; 2]) 
 }
 
 impl Estimate {
-    /// The domain of all keys of a join with `right`. 1 if there are none.
+    /// Estimates the number of possible key combinations in a join with `right`. Returns 1 if the join has no keys.
     pub(in crate::rules) fn join_domain(&self, right: &Self, on: &[(Expr, Expr)]) -> f64 {
         let mut by_tables = BTreeMap::new();
         for (left_key, right_key) in on {
@@ -80,7 +80,7 @@ impl Estimate {
         by_tables.values().map(|(domains, rows)| composite_domain(domains, *rows)).product::<f64>().min(MAX_ROWS)
     }
 
-    /// The join's rows and columns. The caller names the columns.
+    /// Estimates the output of a join with `right`. The caller must set the schema of the result.
     pub(in crate::rules) fn join(&self, right: &Self, clause: &JoinClause<'_>) -> Self {
         let left = self;
         let domain = left.join_domain(right, clause.on);
@@ -136,7 +136,7 @@ impl Estimate {
         both
     }
 
-    /// After an inner join, both columns of a key have the values that both had.
+    /// Narrows the estimates of both columns of each inner join key to the values that they have in common.
     fn equate(&mut self, left: &Self, right: &Self, on: &[(Expr, Expr)]) {
         for (left_key, right_key) in on {
             let keys = [left.values(left_key), right.values(right_key)];

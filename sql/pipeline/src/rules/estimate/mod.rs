@@ -20,26 +20,26 @@ use datafusion::logical_expr::{Aggregate, Distinct, Expr, FetchType, LogicalPlan
 pub(super) use self::joins::{JoinClause, UNIQUE, composite_domain, key_domains};
 pub(super) use self::values::Values;
 
-/// Rows of a table without statistics. Many, so that a table that is known to be small is the build side.
+/// Row count assumed for a table without statistics. It is large, so that a table known to be small becomes the build side.
 const UNKNOWN_ROWS: f64 = 1e6;
-/// Keeps products of estimates finite.
+/// Upper limit on estimated row counts, which keeps their products finite.
 pub(super) const MAX_ROWS: f64 = 1e30;
-/// Rows that `unnest` makes of one.
+/// Number of rows that `unnest` is assumed to produce for each input row.
 const UNNESTED_ROWS: f64 = 10.0;
-/// Rows of all grouping sets, for each row of the finest one.
+/// Assumed ratio of the rows of all grouping sets to the rows of the finest set.
 const GROUPING_SETS_FACTOR: f64 = 2.0;
 
 /// The estimated output of a plan.
 #[derive(Clone, Debug)]
 pub(crate) struct Estimate {
-    /// At least 1.
+    /// Estimated number of rows, which is at least 1.
     pub(crate) rows: f64,
-    /// Every table below has a row count.
+    /// Whether every table that the plan reads has a row count in its statistics.
     pub(crate) is_known: bool,
-    /// Rows that the joins and aggregates below take in.
+    /// Total number of input rows of the plan's joins and aggregates.
     pub(super) work: f64,
     schema: DFSchemaRef,
-    /// One for each field of the schema.
+    /// The estimated values of each field of the schema.
     columns: Vec<Values>,
 }
 
@@ -76,7 +76,7 @@ impl Estimate {
                 input.rows = (input.rows * UNNESTED_ROWS).min(MAX_ROWS);
                 input.columns.clear();
             }
-            // These begin with the columns of their input.
+            // The output of these nodes begins with their input's columns, so the column estimates remain valid.
             LogicalPlan::SubqueryAlias(_) | LogicalPlan::Subquery(_) | LogicalPlan::Window(_) | LogicalPlan::Repartition(_) => {}
             LogicalPlan::Extension(_) if *schema == input.schema => {}
             _ => input.columns.clear(),
@@ -84,12 +84,12 @@ impl Estimate {
         input.with_schema(schema)
     }
 
-    /// The distinct values of an expression over the output's columns.
+    /// Estimates the number of distinct values of an expression over the output's columns.
     pub(crate) fn distinct(&self, expr: &Expr) -> f64 {
         self.values(expr).distinct.clamp(1.0, self.rows)
     }
 
-    /// The rows that grouping by these expressions returns.
+    /// Estimates the number of groups that grouping by `exprs` produces.
     pub(crate) fn groups(&self, exprs: &[Expr]) -> f64 {
         match exprs {
             [expr] => self.distinct(expr),
@@ -97,7 +97,7 @@ impl Estimate {
         }
     }
 
-    /// The size of all rows, as Arrow.
+    /// Returns the estimated size of all rows in Arrow format.
     pub(crate) fn bytes(&self) -> f64 {
         self.rows * self.row_bytes()
     }
@@ -106,7 +106,7 @@ impl Estimate {
         self.columns.iter().map(|column| column.bytes).sum()
     }
 
-    /// The columns of several plans, as in their cross product: for expressions over more than one of them.
+    /// Estimates the cross product of several plans, so that expressions spanning more than one plan can be estimated.
     pub(super) fn side_by_side<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut all = Self::of_rows(&Arc::new(DFSchema::empty()), 1.0);
         let mut fields = Vec::new();
@@ -118,7 +118,7 @@ impl Estimate {
             all.work += part.work;
             all.is_known &= part.is_known;
         }
-        // If the names conflict, none is found, and expressions get the defaults.
+        // If column names conflict, the schema stays empty, and expressions get default estimates.
         if let Ok(schema) = DFSchema::new_with_metadata(fields, std::collections::HashMap::new()) {
             all.schema = Arc::new(schema);
         }
@@ -135,7 +135,8 @@ impl Estimate {
         without_columns.with_schema(schema)
     }
 
-    /// A scan's own filters are left out: the cache's tables take them as inexact, so a `Filter` above repeats them.
+    /// Estimates a scan without its filters. Cached tables report filter pushdown as inexact, so a `Filter` above the scan
+    /// repeats them.
     fn of_scan(scan: &TableScan) -> Self {
         let schema = &scan.projected_schema;
         let Some(table) = table_statistics(scan) else { return Self::unknown(schema) };
@@ -170,7 +171,8 @@ impl Estimate {
         self.rows = rows;
     }
 
-    /// The distinct combinations of some columns. Those of one table have no more combinations than it has rows.
+    /// Estimates the number of distinct combinations of `columns`. Columns from the same table are capped at that table's row
+    /// count.
     fn combinations(&self, columns: &[Values]) -> f64 {
         let mut by_source = BTreeMap::new();
         for column in columns {
@@ -188,7 +190,7 @@ impl Estimate {
         }
     }
 
-    /// Keeps a random fraction of the rows.
+    /// Scales the estimate as if a random fraction of the rows were kept.
     fn sample(&mut self, fraction: f64) {
         for column in &mut self.columns {
             column.sample(self.rows, fraction);
@@ -196,7 +198,7 @@ impl Estimate {
         self.rows = (self.rows * fraction).max(1.0);
     }
 
-    /// Names the columns anew. Nothing is known of those that the schema has in addition.
+    /// Replaces the schema, matching columns by position. Additional columns get default estimates.
     fn with_schema(mut self, schema: &DFSchemaRef) -> Self {
         self.columns.truncate(schema.fields().len());
         let added = schema.fields().iter().skip(self.columns.len());
@@ -209,7 +211,7 @@ impl Estimate {
     }
 }
 
-/// The statistics of a scan's table, if they have a row count.
+/// Returns the statistics of a scan's table if they include a row count.
 pub(super) fn table_statistics(scan: &TableScan) -> Option<Statistics> {
     source_as_provider(&scan.source).ok()?.statistics().filter(|table| table.num_rows.get_value().is_some())
 }

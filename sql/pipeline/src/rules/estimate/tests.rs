@@ -1,7 +1,7 @@
 use super::estimate;
 use crate::rules::tests::{optimised, shop};
 
-/// Each statement's estimate is within 5 % of the rows that uniform, independent values would give.
+/// Asserts that each statement's estimate is within 5 % of the row count that uniform, independent values would give.
 async fn check(cases: &[(&str, f64)]) {
     let context = shop(1, false);
     for (sql, expected) in cases {

@@ -8,30 +8,30 @@ use flightcache_datafusion::checked::Operation;
 
 use super::Estimate;
 
-/// Bytes of a value whose type and statistics state no size.
+/// Size assumed for a value if neither its type nor the statistics give one.
 const DEFAULT_BYTES: f64 = 32.0;
-/// Bytes of a string beside its text.
+/// Bytes that a string occupies in addition to its text.
 const STRING_OVERHEAD_BYTES: f64 = 8.0;
 const DAY_SECONDS: f64 = 86_400.0;
 const YEAR_DAYS: f64 = 365.25;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::rules) struct Values {
-    /// Distinct values in the rows at hand.
+    /// Number of distinct values in the rows at this point of the plan.
     pub(in crate::rules) distinct: f64,
-    /// Distinct values that they are drawn from. A filter on another column lowers `distinct`, and leaves this.
+    /// Number of possible values that the rows are drawn from. A filter on another column lowers `distinct`, but not `domain`.
     pub(super) domain: f64,
-    /// The counts come from statistics. Otherwise they are upper bounds.
+    /// Whether `distinct` and `domain` come from statistics. Otherwise they are upper bounds.
     pub(super) is_counted: bool,
-    /// The least and the greatest value of a number, or of a point in time in days.
+    /// The minimum and maximum of a numeric or temporal column. Dates and timestamps are measured in days.
     pub(super) range: Option<(f64, f64)>,
     /// The fraction of rows that are NULL.
     pub(in crate::rules) nulls: f64,
     /// The size of one value, as Arrow.
     pub(in crate::rules) bytes: f64,
-    /// Within one [`Estimate`], columns of the same table or aggregate have the same number.
+    /// Identifies the table or aggregate that the column comes from, within one [`Estimate`].
     pub(super) source: usize,
-    /// The rows of that table before any filter.
+    /// Row count of the column's source table before any filter.
     pub(in crate::rules) source_rows: f64,
 }
 
@@ -60,7 +60,8 @@ impl Values {
         if data_type.primitive_width().is_none()
             && let Some(&bytes) = column.byte_size.get_value()
         {
-            // Parquet's size of a dictionary-encoded column is far below Arrow's. Its bounds are samples of its values.
+            // A dictionary-encoded column is much smaller in Parquet than in Arrow, so the minimum and maximum serve as samples
+            // of the string length.
             let length = |value: &ScalarValue| value.try_as_str().flatten().map_or(0.0, |text| text.len() as f64);
             let of_bounds = bounds.map_or(0.0, |(min, max)| f64::midpoint(length(min), length(max)));
             values.bytes = STRING_OVERHEAD_BYTES + of_bounds.max(bytes as f64 / rows);
@@ -68,7 +69,7 @@ impl Values {
         values
     }
 
-    /// The values of both. They are taken to share a domain, unless one is a constant that tags its rows.
+    /// Estimates the union of two columns. They are assumed to share a domain, unless one is a constant that tags its rows.
     pub(super) fn union(self, other: Self) -> Self {
         let is_tag = self.domain.min(other.domain) <= 1.0;
         let domain = if is_tag { self.domain + other.domain } else { self.domain.max(other.domain) };
@@ -83,7 +84,8 @@ impl Values {
         }
     }
 
-    /// Keeps a random fraction of `rows`. A value remains unless all its rows go.
+    /// Lowers the distinct count as if a random fraction of `rows` were kept. A value disappears only if all its rows are
+    /// dropped.
     pub(super) fn sample(&mut self, rows: f64, fraction: f64) {
         if fraction < 1.0 {
             let rows_of_value = (rows / self.distinct).max(1.0);
@@ -91,12 +93,12 @@ impl Values {
         }
     }
 
-    /// The distance between neighbouring values.
+    /// Returns the average distance between adjacent values.
     pub(super) fn step(&self) -> f64 {
         self.range.map_or(0.0, |(min, max)| (max - min) / (self.domain - 1.0).max(1.0))
     }
 
-    /// The fraction of the domain between two values, both included.
+    /// Returns the fraction of the possible values that lie in `low..=high`.
     pub(super) fn fraction_within(&self, low: f64, high: f64) -> f64 {
         let Some((min, max)) = self.range else { return 1.0 };
         let width = high.min(max) - low.max(min);
@@ -105,11 +107,11 @@ impl Values {
             (false, true) => (width + self.step()) / (max - min + self.step()),
             (false, false) => 1.0,
         };
-        // Never none: statistics may be older than the table.
+        // Assume at least one matching value, because the statistics may be stale.
         fraction.max(1.0 / self.domain).min(1.0)
     }
 
-    /// At most so many values, of a function of these.
+    /// Estimates the result of a function that maps these values to at most `distinct` values.
     fn mapped_to(self, distinct: f64, range: Option<(f64, f64)>) -> Self {
         let distinct = distinct.max(1.0);
         Self { distinct: self.distinct.min(distinct), domain: self.domain.min(distinct), is_counted: true, range, ..self }
@@ -117,7 +119,7 @@ impl Values {
 }
 
 impl Estimate {
-    /// The values of an expression over the output's columns.
+    /// Estimates the values of an expression over the output's columns.
     pub(in crate::rules) fn values(&self, expr: &Expr) -> Values {
         let known = match expr {
             Expr::Column(column) => self.schema.maybe_index_of_column(column).map(|at| self.columns[at]),
@@ -139,7 +141,7 @@ impl Estimate {
         known.unwrap_or_else(|| self.computed(expr))
     }
 
-    /// The values of `left` plus or minus a literal.
+    /// Estimates the values of `left` plus or minus a literal.
     fn shifted(&self, left: &Expr, operator: Operator, right: &Expr) -> Option<Values> {
         let shift = match operator {
             Operator::Plus => number(right.as_literal()?)?,
@@ -161,7 +163,7 @@ impl Estimate {
         })
     }
 
-    /// `date_part`, `date_trunc` and `date_bin` have as many values as their unit fits into the range.
+    /// Estimates the values of `date_part`, `date_trunc` or `date_bin` from the number of time units in the argument's range.
     fn time_buckets(&self, call: &ScalarFunction) -> Option<Values> {
         let [Expr::Literal(unit, _), time, ..] = &call.args[..] else { return None };
         let (days, parts) = match (call.name(), unit.try_as_str().flatten()) {
@@ -177,7 +179,7 @@ impl Estimate {
         })
     }
 
-    /// Any other expression has at most as many values as its arguments have combinations.
+    /// Estimates an arbitrary expression, whose distinct count is at most the number of combinations of its input columns.
     fn computed(&self, expr: &Expr) -> Values {
         let mut arguments: Vec<usize> =
             expr.column_refs().into_iter().filter_map(|column| self.schema.maybe_index_of_column(column)).collect();
@@ -198,7 +200,7 @@ impl Estimate {
     }
 }
 
-/// A unit's length in days, and how many values `date_part` has for it.
+/// Returns a time unit's length in days, and the number of distinct values that `date_part` can return for it.
 fn time_unit(name: &str) -> Option<(f64, f64)> {
     Some(match name {
         "year" => (YEAR_DAYS, 100.0),
@@ -215,7 +217,7 @@ fn time_unit(name: &str) -> Option<(f64, f64)> {
     })
 }
 
-/// A number as it is, and a point or a span of time in days. `None` for other types, and for what is not finite.
+/// Converts a number to `f64`, and a date, timestamp or interval to days. Returns `None` for other types and non-finite values.
 pub(super) fn number(value: &ScalarValue) -> Option<f64> {
     let days = |ticks: i64, per_second: f64| ticks as f64 / per_second / DAY_SECONDS;
     let number = match value {
@@ -236,6 +238,6 @@ pub(super) fn number(value: &ScalarValue) -> Option<f64> {
         },
         _ => return None,
     };
-    // Differences of such numbers are finite too.
+    // The limit ensures that the difference of two results is finite too.
     (number.abs() < 1e300).then_some(number)
 }

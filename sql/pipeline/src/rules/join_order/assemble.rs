@@ -1,4 +1,4 @@
-//! The logical plan of a tree of joins.
+//! Builds the logical plan for the chosen join tree.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(super) fn plan(graph: &JoinGraph, sizes: &Sizes, tree: &Tree) -> Result<Arc<
     }
     let mut on = Vec::new();
     for class in &graph.classes {
-        // One key for each class. With a redundant second column, the join could not use an array as its hash table.
+        // Use one key per equivalence class. With a redundant second column, the join could not use an array as its hash table.
         let left_keys = representatives(class, left.relations, sizes);
         let right_keys = representatives(class, right.relations, sizes);
         if let ([first_left, other_left @ ..], [first_right, ..]) = (&left_keys[..], &right_keys[..]) {
@@ -60,10 +60,11 @@ pub(super) fn plan(graph: &JoinGraph, sizes: &Sizes, tree: &Tree) -> Result<Arc<
     Ok(Arc::new(LogicalPlan::Join(join)))
 }
 
-/// The keys of a class that one input of a join has to compare.
+/// Returns the keys of an equivalence class that a join must compare for one of its inputs.
 ///
-/// Keys of several relations were equated by a join below, so one stands for all. It is the largest relation's, whose scan gains most from a key
-/// filter. Keys of a single relation have not been compared yet.
+/// If the keys come from several relations, a lower join has already equated them, so one key suffices. The largest relation's
+/// key is chosen, because its scan gains most from a key filter. Keys from a single relation have not been compared yet, so all
+/// are returned.
 fn representatives<'a>(class: &'a [Key], input: Set, sizes: &Sizes) -> Vec<&'a Key> {
     let keys: Vec<&Key> = class.iter().filter(|key| input & (1 << key.relation) != 0).collect();
     if keys.iter().all(|key| key.relation == keys[0].relation) {

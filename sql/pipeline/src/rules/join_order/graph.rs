@@ -1,4 +1,4 @@
-//! A tree of joins without its order.
+//! The join graph, which describes the relations and conditions of a join tree independently of the join order.
 //!
 //! Inner joins and filters commute with each other, and with a semi, anti or left join on its preserved side. So such a tree equals: the product
 //! of its inner relations, then the other joins, each after the relations that it refers to, then all conditions. Any other operator ends the tree,
@@ -12,14 +12,14 @@ use datafusion::common::{Column, DFSchema, NullEquality, TableReference};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Join, JoinType, LogicalPlan, Projection};
 
-/// Relations of a graph, one bit each.
+/// A bit set of the relations of a join graph.
 pub(super) type Set = u64;
 
 pub(super) fn is_subset(part: Set, whole: Set) -> bool {
     part & !whole == 0
 }
 
-/// The numbers of a set's relations, ascending.
+/// Returns the indexes of a set's relations in ascending order.
 pub(super) fn members(mut set: Set) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let first = (set != 0).then(|| set.trailing_zeros() as usize)?;
@@ -31,29 +31,29 @@ pub(super) fn members(mut set: Set) -> impl Iterator<Item = usize> {
 #[derive(Default)]
 pub(super) struct JoinGraph {
     pub(super) relations: Vec<Relation>,
-    /// The keys of each class are all equal.
+    /// Equivalence classes of join keys. The joins require all keys in a class to be equal.
     pub(super) classes: Vec<Vec<Key>>,
     pub(super) conditions: Vec<Condition>,
 }
 
 pub(super) struct Relation {
     pub(super) plan: Arc<LogicalPlan>,
-    /// `None` for a relation of inner joins.
+    /// The semi, anti or left join that has this relation as its right input. `None` for an inner-joined relation.
     pub(super) attachment: Option<Attachment>,
 }
 
-/// A semi, anti or left join, whose right input is the relation that has this.
+/// A semi, anti or left join. It is stored on the relation that is its right input, which is called an attached relation.
 pub(super) struct Attachment {
     pub(super) join_type: JoinType,
     pub(super) on: Vec<(Expr, Expr)>,
     pub(super) filter: Option<Expr>,
     pub(super) null_equality: NullEquality,
     pub(super) null_aware: bool,
-    /// Its left input has at least these relations, one of which is inner.
+    /// The relations that the join's left input must contain. At least one of them is inner-joined.
     pub(super) requires: Set,
 }
 
-/// An expression over one inner relation.
+/// A join key, which is an expression over a single inner-joined relation.
 pub(super) struct Key {
     pub(super) expr: Expr,
     pub(super) relation: usize,
@@ -63,17 +63,18 @@ pub(super) struct Key {
 pub(super) struct Condition {
     pub(super) expr: Expr,
     pub(super) relations: Set,
-    /// Of an equality that may be a join's key: the relations of its two operands.
+    /// The relations that each operand refers to, if the condition is an equality that can be a join key.
     pub(super) operands: Option<[Set; 2]>,
 }
 
 impl Condition {
-    /// Whether a join of `left` and `right` is the first to have all its relations.
+    /// Returns whether the join of `left` and `right` is the lowest join that has all the relations of this condition.
     pub(super) fn applies_at(&self, left: Set, right: Set) -> bool {
         is_subset(self.relations, left | right) && !is_subset(self.relations, left) && !is_subset(self.relations, right)
     }
 
-    /// Whether it is a key whose first operand is of `first`, and whose second is of `second`.
+    /// Returns whether this condition is a join key whose left operand uses only `first` and whose right operand uses only
+    /// `second`.
     pub(super) fn is_key(&self, first: Set, second: Set) -> bool {
         self.operands.is_some_and(|operands| is_subset(operands[0], first) && is_subset(operands[1], second))
     }
@@ -88,7 +89,8 @@ struct Predicates<'a> {
 }
 
 impl JoinGraph {
-    /// `None` if the plan is no tree of joins, has too many relations, or has columns that only its projections keep apart.
+    /// Builds the graph of a join tree. Returns `None` if the plan is not a join tree, has too many relations, or has column
+    /// names that would be ambiguous without its projections.
     pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
         let mut graph = Self::default();
         let mut predicates = Predicates::default();
@@ -120,7 +122,7 @@ impl JoinGraph {
         Some(graph)
     }
 
-    /// The join of a set that is one attached relation.
+    /// Returns the semi, anti or left join whose right input is `set`, if `set` is a single relation.
     pub(super) fn attachment(&self, set: Set) -> Option<&Attachment> {
         set.is_power_of_two().then(|| self.relations[set.trailing_zeros() as usize].attachment.as_ref())?
     }
@@ -148,7 +150,8 @@ impl JoinGraph {
                     filter: join.filter.clone(),
                     null_equality: join.null_equality,
                     null_aware: join.null_aware,
-                    // The first relation of its preserved side, in case it refers to none.
+                    // Default to the first relation of the preserved side, in case the join's condition refers to no relation
+                    // there.
                     requires: Set::checked_shl(1, self.relations.len() as u32)?,
                 };
                 let mut inputs = [&join.left, &join.right];
@@ -172,12 +175,13 @@ impl JoinGraph {
         (self.relations.len() < Set::BITS as usize).then(|| self.relations.push(Relation { plan: Arc::clone(plan), attachment }))
     }
 
-    /// A condition without columns applies to the first relation, which is inner.
+    /// Adds a condition. A condition without columns is assigned to the first relation, which is always inner-joined.
     fn add_condition(&mut self, expr: Expr, relations: Set, operands: Option<[Set; 2]>) {
         self.conditions.push(Condition { expr, relations: relations.max(1), operands });
     }
 
-    /// A set, and what its attached relations require. A condition on a left join's columns thus applies after that join.
+    /// Extends `set` with the relations that its semi, anti and left joins depend on. This ensures that a condition on a left
+    /// join's columns applies after that join.
     fn with_required(&self, set: Set) -> Set {
         members(set).filter_map(|at| self.relations[at].attachment.as_ref()).fold(set, |all, join| all | join.requires)
     }
@@ -197,18 +201,18 @@ impl JoinGraph {
 }
 
 impl Relation {
-    /// Semi and anti joins return no columns of their right input.
+    /// Returns whether this relation's columns are in the join's output. The right input of a semi or anti join is not.
     pub(super) fn has_output_columns(&self) -> bool {
         self.attachment.as_ref().is_none_or(|join| join.join_type == JoinType::Left)
     }
 
-    /// Whether any expression has both its columns and those of other relations in scope.
+    /// Returns whether this relation's columns share a scope with those of other relations, in the output or in a join filter.
     fn has_visible_columns(&self) -> bool {
         self.has_output_columns() || self.attachment.as_ref().is_some_and(|join| join.filter.is_some())
     }
 }
 
-/// Whether a plan is a join that may move, below any filters and selections of columns.
+/// Returns whether a plan is a join that can be reordered, looking through filters and projections that only select columns.
 fn is_join_tree(mut plan: &LogicalPlan) -> bool {
     loop {
         plan = match plan {
@@ -229,7 +233,8 @@ fn selects_columns(projection: &Projection) -> bool {
 
 fn may_move(join: &Join) -> bool {
     let mut exprs = join.on.iter().flat_map(|(left, right)| [left, right]).chain(&join.filter);
-    // An inner join's key may become a filter, so both must mean the same. They may not for NULL, NaN and negative zero.
+    // Reordering may turn an inner join's key into a filter. Keys and filters can compare NULL, NaN and negative zero
+    // differently.
     let is_plain_equality = |(left, _): &(Expr, Expr)| {
         join.null_equality == NullEquality::NullEqualsNothing
             && left.get_type(join.left.schema()).is_ok_and(|key| !key.is_floating() && !key.is_nested())
@@ -242,12 +247,12 @@ fn may_move(join: &Join) -> bool {
         }
 }
 
-/// The relation that has each column.
+/// Maps column names to the relations that they belong to.
 #[derive(Default)]
 struct Names<'a>(HashMap<&'a str, Vec<(Option<&'a TableReference>, usize)>>);
 
 impl<'a> Names<'a> {
-    /// `None` if a column could be taken for one that was added before.
+    /// Adds the columns of a relation. Returns `None` if a name would be ambiguous with an earlier column.
     fn add(&mut self, schema: &'a DFSchema, relation: usize) -> Option<()> {
         for (table, field) in schema.iter() {
             let namesakes = self.0.entry(field.name()).or_default();
@@ -259,7 +264,7 @@ impl<'a> Names<'a> {
         Some(())
     }
 
-    /// The relations that expressions refer to. `None` if a column is of none, or may be of several.
+    /// Returns the relations that `exprs` refer to, or `None` if a column is unknown or ambiguous.
     fn relations<'e>(&self, exprs: impl IntoIterator<Item = &'e Expr>) -> Option<Set> {
         let relation = |column: &Column| {
             let namesakes = self.0.get(column.name.as_str())?;

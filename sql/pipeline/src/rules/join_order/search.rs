@@ -13,27 +13,28 @@ use datafusion::common::{JoinType, Result, internal_datafusion_err};
 use super::graph::{Attachment, JoinGraph, Set, is_subset};
 use super::sizes::Sizes;
 
-/// Dynamic programming looks at 3ⁿ / 2 splits.
+/// Maximum number of trees to order by dynamic programming, which examines 3ⁿ / 2 splits for n trees.
 const MAX_EXACT_TREES: usize = 10;
 /// The cost of a row that a key filter drops at its scan, as a fraction of a row that it lets through.
 const FILTERED_ROW: f64 = 0.05;
 /// The cost of comparing two rows in a join without keys.
 const NESTED_LOOP_PAIR: f64 = 0.25;
 
-/// The cost of putting rows into a hash table.
+/// Returns the cost of inserting rows into a hash table.
 pub(in crate::rules) fn build_cost(rows: f64, row_bytes: f64) -> f64 {
     rows * (3.0 + row_bytes / 16.0)
 }
 
-/// The cost of gathering a join's output.
+/// Returns the cost of materialising a join's output.
 fn output_cost(rows: f64, row_bytes: f64) -> f64 {
     rows * (0.5 + row_bytes / 32.0)
 }
 
-/// Some relations, joined.
+/// A join tree over a subset of the relations, with its estimated size and cost.
 pub(super) struct Tree {
     pub(super) relations: Set,
-    /// Build and probe side of an inner join; preserved side and attached relation of another.
+    /// The build and probe sides of an inner join, or the preserved side and the other side of a semi, anti or left join. `None`
+    /// for a leaf.
     pub(super) inputs: Option<[Rc<Tree>; 2]>,
     neighbors: Set,
     rows: f64,
@@ -43,9 +44,9 @@ pub(super) struct Tree {
 
 #[derive(Clone, Copy)]
 struct Cost {
-    /// Of the hash tables, and all below them.
+    /// Cost of building the hash tables, including the cost of their inputs.
     builds: f64,
-    /// Of the rows that stream from a scan through all probes. The keys of a join above can filter them at the scan.
+    /// Cost of streaming rows from a scan through all probes. A key filter from a higher join can reduce it.
     stream: f64,
 }
 
@@ -61,11 +62,11 @@ enum Link<'a> {
     Keys,
     Condition,
     Product,
-    /// One of them is an attached relation.
+    /// One of the trees is the right input of this semi, anti or left join.
     Attachment(&'a Attachment),
 }
 
-/// What a greedy step minimises, given the rows of a join and of its larger input.
+/// A score that the greedy search minimises, computed from the row counts of a join and of its larger input.
 type Rank = fn(f64, f64) -> f64;
 const SMALLEST: Rank = |rows, _| rows;
 const MOST_REDUCING: Rank = |rows, input| rows / input;
@@ -104,7 +105,8 @@ impl<'a> Search<'a> {
         Tree { relations: 1 << at, inputs: None, neighbors: size.neighbors, rows, payload_bytes: size.payload_bytes, cost }
     }
 
-    /// Some pair can always be joined: two inner trees, or else the only one and the first attached relation.
+    /// Replaces the pair of trees with the lowest `rank` by their join. A joinable pair always exists: either two inner-joined
+    /// trees, or the only such tree and the first attached relation.
     fn join_best_pair(&self, trees: &mut Vec<Rc<Tree>>, rank: Rank) -> Option<()> {
         let pairs = (0..trees.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
         let linked = pairs.filter_map(|(first, second)| Some((first, second, self.link(&trees[first], &trees[second])?)));
@@ -134,7 +136,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             let mut cheapest: Option<Tree> = None;
-            // Each split once: the second part never has the set's first tree.
+            // To visit each split only once, exclude the set's first tree from the second part.
             let others = set & (set - 1);
             let mut part = others;
             while part != 0 {
@@ -161,7 +163,7 @@ impl<'a> Search<'a> {
         largest
     }
 
-    /// `None` if the two cannot be joined yet.
+    /// Returns how two trees can be joined, or `None` if other relations must be joined first.
     fn link(&self, a: &Tree, b: &Tree) -> Option<Link<'a>> {
         match (self.graph.attachment(a.relations), self.graph.attachment(b.relations)) {
             (Some(_), Some(_)) => None,
@@ -215,12 +217,12 @@ impl<'a> Search<'a> {
         // Anti and left joins return the rows that a key filter would drop.
         let passing = if join.join_type == JoinType::LeftSemi { attached.rows / domain } else { 1.0 };
         let attached_builds = hash_join_cost(attached, preserved, passing, output);
-        // `NOT IN` has an operator for one build side only.
+        // The operator for `NOT IN` can only build its hash table from the preserved side.
         if join.null_aware || preserved_builds.total() < attached_builds.total() { preserved_builds } else { attached_builds }
     }
 }
 
-/// `passing` is the fraction of the probe side whose keys the build side has.
+/// Returns the cost of a hash join. `passing` is the fraction of probe rows whose key exists on the build side.
 fn hash_join_cost(build: &Tree, probe: &Tree, passing: f64, output: f64) -> Cost {
     let passing = FILTERED_ROW + (1.0 - FILTERED_ROW) * passing.min(1.0);
     Cost {

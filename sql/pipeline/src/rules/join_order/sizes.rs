@@ -1,4 +1,4 @@
-//! The estimated rows of any set of a graph's relations, joined. They do not depend on the order of the joins.
+//! Estimates the row count of joining any subset of a graph's relations. The estimates do not depend on the join order.
 
 use std::cmp::Reverse;
 
@@ -8,16 +8,18 @@ use datafusion::logical_expr::Expr;
 use super::graph::{JoinGraph, Key, Set, is_subset, members};
 use crate::rules::estimate::{Estimate, JoinClause, MAX_ROWS, UNIQUE, composite_domain, estimate, key_domains};
 
-/// The least selectivity: its logarithm is finite.
+/// Minimum selectivity, which keeps logarithms finite.
 const MIN_FRACTION: f64 = 1e-30;
-/// A relation of whose rows other tables refer to a smaller fraction is taken to be like a calendar.
+/// If other tables refer to less than this fraction of a relation's rows, as is typical of a calendar table, the relation's other
+/// keys are estimated from only those rows.
 const MAX_REFERRED: f64 = 0.25;
 
-/// Factors are natural logarithms, so that products of many tables stay finite.
+/// The size estimates of a join graph. Factors are stored as natural logarithms, so that products over many tables stay finite.
 pub(super) struct Sizes {
     pub(super) relations: Vec<RelationSize>,
     classes: Vec<Class>,
-    /// Pairs of relations that share several classes, those with the most first; and what corrects the classes' product for them.
+    /// Pairs of relations that are joined on several keys, each with a factor that corrects for correlation between the keys.
+    /// Pairs with the most keys come first.
     composite_keys: Vec<(Set, f64)>,
     /// The relations and the selectivity of each condition.
     conditions: Vec<(Set, f64)>,
@@ -27,11 +29,11 @@ pub(super) struct RelationSize {
     pub(super) estimate: Estimate,
     /// Bytes of a row's columns that are needed above the joins.
     pub(super) payload_bytes: f64,
-    /// Relations that share a class with it.
+    /// The relations that share an equivalence class of join keys with this relation.
     pub(super) neighbors: Set,
-    /// Of an attached relation: the domain of its join's keys.
+    /// Number of possible join key values, if this relation is the right input of a semi, anti or left join.
     pub(super) key_domain: f64,
-    /// What it multiplies a set's rows by, before any condition.
+    /// Logarithm of the factor by which joining this relation multiplies the row count, before any condition applies.
     factor: f64,
 }
 
@@ -49,12 +51,12 @@ struct KeySize {
 }
 
 impl Sizes {
-    /// `output` are the columns that the tree of joins returns.
+    /// Computes the estimates for a graph. `output` lists the columns that the join tree returns.
     pub(super) fn of(graph: &JoinGraph, output: &[Column]) -> Self {
         let estimates: Vec<Estimate> = graph.relations.iter().map(|relation| estimate(&relation.plan)).collect();
         let is_visible = |at: &usize| graph.relations[*at].has_output_columns();
         let mut all = Estimate::side_by_side((0..estimates.len()).filter(is_visible).map(|at| &estimates[at]));
-        // Enough rows that no fraction of them is rounded up to one.
+        // Use a row count so large that no fraction of it is rounded up to the minimum of one row.
         all.rows = MAX_ROWS.sqrt();
         let mut classes: Vec<Class> = graph.classes.iter().map(|keys| Class::of(keys, &estimates)).collect();
         narrow_to_referred_rows(&mut classes, &estimates);
@@ -79,7 +81,7 @@ impl Sizes {
         Self { composite_keys: composite_keys(&classes, &relations), relations, classes, conditions }
     }
 
-    /// The rows of a set, in which each attached relation has those that it requires.
+    /// Estimates the row count of joining `set`, which must include all relations that its semi, anti and left joins depend on.
     pub(super) fn rows(&self, set: Set) -> f64 {
         let mut rows: f64 = members(set).map(|at| self.relations[at].factor).sum();
         rows += self.classes.iter().map(|class| class.selectivity(set)).sum::<f64>();
@@ -109,7 +111,7 @@ impl Class {
         Self { relations: keys.iter().fold(0, |all, key| all | (1 << key.relation)), keys: sizes.collect() }
     }
 
-    /// Each key in the set has to hit the value of the one with the smallest domain.
+    /// Returns the logarithm of the probability that all keys of this class in `set` equal the key with the smallest domain.
     fn selectivity(&self, set: Set) -> f64 {
         if (self.relations & set).count_ones() < 2 {
             return 0.0;
@@ -121,12 +123,13 @@ impl Class {
     }
 }
 
-/// Where other tables refer to few of a relation's rows, its other keys have only the values of those rows, and filters are taken to aim at them.
+/// Narrows key domains where other tables refer to only a few of a relation's rows. The relation's other keys are limited to the
+/// values in those rows, and filters are assumed to select among them.
 ///
-/// Example: stock refers to 5 years of a calendar of 200. Joining that calendar by week with one year of another keeps a large part of the stock,
-/// not a 200th.
+/// For example, a stock table refers to 5 years of a 200-year calendar. Joining that calendar by week with one year of a second
+/// calendar keeps a large part of the stock, not a 200th.
 fn narrow_to_referred_rows(classes: &mut [Class], estimates: &[Estimate]) {
-    // The class that refers, the relation, and its rows that are referred to.
+    // Each entry has the index of the referring key class, the relation, and the logarithm of the number of referenced rows.
     let mut referred = Vec::new();
     for (number, class) in classes.iter().enumerate() {
         let smallest = class.keys.iter().map(|key| key.domain).fold(f64::MAX, f64::min);

@@ -1,4 +1,4 @@
-//! Makes one plan of two that have the same rows and other columns.
+//! Merges two plans that return the same rows but different columns into one plan.
 //!
 //! The optimizer prunes each copy of a common table expression to the columns that its reader needs. The aggregates
 //! `sum(a)` and `max(b)` by the same keys become one aggregate with both here, if their tables, filters and joins
@@ -17,10 +17,10 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use crate::rules::lazy_tables::is_same_table;
 
-/// A plan with the columns of two. Those of the first keep their names.
+/// A plan that returns the columns of two merged plans. The first plan's columns keep their names.
 pub(super) struct Fused {
     pub(super) plan: LogicalPlan,
-    /// The names that the columns of the second have in `plan`.
+    /// Maps each column of the second plan to its name in `plan`.
     pub(super) names: Names,
 }
 
@@ -28,8 +28,8 @@ pub(super) struct Fused {
 pub(super) struct Names(HashMap<Column, Column>);
 
 impl Names {
-    /// An expression of the second plan over the fused one. A subquery is refused, since its equality goes by the names of
-    /// tables.
+    /// Rewrites an expression of the second plan to use the fused plan's columns. Returns `None` for an unknown column, and for a
+    /// subquery, because subqueries compare their tables only by name.
     pub(super) fn apply(&self, expr: &Expr) -> Option<Expr> {
         let mut is_known = true;
         let renamed = expr.clone().transform_up_dyn(|part| {
@@ -41,13 +41,14 @@ impl Names {
         Some(renamed.ok()?.data).filter(|_| is_known)
     }
 
-    /// Adds those of the second plan's expressions that the first lacks, and returns the position of each.
+    /// Appends the expressions of `second` that `first` lacks, and returns the position in `first` of every expression of
+    /// `second`.
     fn add(&self, first: &mut Vec<Expr>, second: &[Expr]) -> Option<Vec<usize>> {
         let position = |expr: &Expr| {
             let expr = self.apply(expr)?;
             let value = expr.clone().unalias();
             Some(first.iter().position(|known| known.clone().unalias() == value).unwrap_or_else(|| {
-                // One copy may compute the same column from a common subexpression, and so under the same name.
+                // Different expressions can have the same name, if one copy computes the column from a common subexpression.
                 let is_taken = first.iter().any(|known| known.qualified_name() == expr.qualified_name());
                 first.push(if is_taken { value.alias(format!("__fused_{}", first.len())) } else { expr });
                 first.len() - 1
@@ -58,8 +59,8 @@ impl Names {
 }
 
 impl Fused {
-    /// The last columns of `second` are at these positions of `plan`. Their types are compared, since constants in two time zones
-    /// are equal.
+    /// Maps the last columns of `second` to `positions` in `plan`. Returns `None` if their types differ, which can happen because
+    /// constants in different time zones compare as equal.
     fn new(
         plan: LogicalPlan,
         second: &LogicalPlan,
@@ -75,10 +76,11 @@ impl Fused {
     }
 }
 
-/// `None` if the plans may differ in their rows, or the names of their columns conflict.
+/// Merges two plans into one that has the columns of both. Returns `None` if their rows may differ or their column names
+/// conflict.
 pub(super) fn fuse(first: &LogicalPlan, second: &LogicalPlan) -> Option<Fused> {
     let all = 0..second.schema().fields().len();
-    // The equality of plans takes tables by their names, which table functions share.
+    // Plan equality compares tables only by name, and all calls of a table function have the same name.
     if first == second && sources(first).iter().zip(&sources(second)).all(|(a, b)| is_same_table(a, b)) {
         return Fused::new(first.clone(), second, all, Names::default());
     }
@@ -104,7 +106,7 @@ pub(super) fn fuse(first: &LogicalPlan, second: &LogicalPlan) -> Option<Fused> {
             let input = Arc::new(plan);
             let position = |column: &Column| input.schema().maybe_index_of_column(names.0.get(column)?);
             let positions: Vec<usize> = b.input.schema().columns().iter().map(position).collect::<Option<_>>()?;
-            // An alias puts a projection in between to rename columns of the same name.
+            // Give up if the alias inserts a projection, which it does to rename duplicate columns.
             let alias =
                 SubqueryAlias::try_new(Arc::clone(&input), a.alias.clone()).ok().filter(|new| Arc::ptr_eq(&new.input, &input))?;
             Fused::new(LogicalPlan::SubqueryAlias(alias), second, positions.into_iter(), Names::default())
@@ -121,7 +123,7 @@ pub(super) fn fuse(first: &LogicalPlan, second: &LogicalPlan) -> Option<Fused> {
             let has_same_keys = input.names.add(&mut keys, &b.group_expr)?.into_iter().eq(0..a.group_expr.len());
             let mut calls = a.aggr_expr.clone();
             let positions = input.names.add(&mut calls, &b.aggr_expr)?;
-            // Two orders in one aggregate may conflict.
+            // Aggregate calls with different `ORDER BY` clauses may conflict within one operator.
             let is_ordered =
                 |call: &Expr| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if !call.params.order_by.is_empty());
             (has_same_keys && !calls[a.aggr_expr.len()..].iter().any(is_ordered)).then_some(())?;
@@ -161,13 +163,13 @@ fn fuse_joins(a: &Join, b: &Join) -> Option<Fused> {
     b.left.schema().join(b.right.schema()).ok()?;
     let mut names = Names(left.names.0.into_iter().chain(right.names.0).collect());
     (on == a.on && b.filter.as_ref().and_then(|filter| names.apply(filter)) == a.filter).then_some(())?;
-    // A semi join returns one side, and a join above may have other columns with the names of the hidden one.
+    // A semi join returns only one side. Drop the other side's names, because a higher join may use them for different columns.
     names.0.retain(|column, _| b.schema.has_column(column));
     let schema = build_join_schema(left.plan.schema(), right.plan.schema(), &a.join_type).ok()?.into();
     Some(Fused { plan: LogicalPlan::Join(Join { left: left.plan.into(), right: right.plan.into(), schema, ..a.clone() }), names })
 }
 
-/// The expressions and the input of a projection. Any other plan is the projection of all its columns.
+/// Returns the expressions and the input of a projection. Any other plan is treated as a projection of all its columns.
 fn as_projection(plan: &LogicalPlan) -> (Vec<Expr>, &LogicalPlan) {
     match plan {
         LogicalPlan::Projection(projection) => (projection.expr.clone(), &projection.input),

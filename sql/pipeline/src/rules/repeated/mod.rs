@@ -15,11 +15,12 @@ use flightcache_corrections::mark_repeated;
 use self::fuse::fuse;
 use super::estimate::estimate;
 
-/// Less work is done again: shared rows take no filters from above.
+/// Minimum number of rows that a subplan must process to be shared. Smaller subplans are recomputed, because filters cannot be
+/// pushed into a shared subplan.
 const MIN_WORK_ROWS: f64 = 50_000.0;
-/// The keys of a join's side with so many times fewer rows are likely to spare the other side most of its work.
+/// If one side of a join is smaller by more than this factor, its key filter is expected to skip most of the other side's work.
 const NARROWING_FACTOR: f64 = 8.0;
-/// Bounds the comparisons.
+/// Maximum number of distinct subplans that are compared with each other.
 const MAX_CANDIDATES: usize = 64;
 
 /// The plans that a statement has more than once, each with the columns of all its copies.
@@ -30,7 +31,7 @@ impl RepeatedPlans {
     pub(super) fn of(plan: &LogicalPlan) -> Result<Self> {
         let mut seen: Vec<(LogicalPlan, usize)> = Vec::new();
         let visit = |node: &LogicalPlan| {
-            // Its operators run again in each iteration.
+            // The operators of a recursive query run again in each iteration, so their results cannot be shared.
             if matches!(node, LogicalPlan::RecursiveQuery(_)) || seen.len() > MAX_CANDIDATES {
                 return Ok(TreeNodeRecursion::Stop);
             }
@@ -54,7 +55,7 @@ impl RepeatedPlans {
         Ok(Self(repeated.map(|(shared, _)| shared).collect()))
     }
 
-    /// Replaces each copy by its columns of the shared plan.
+    /// Replaces each copy of a repeated subplan by a projection of the shared plan.
     pub(super) fn mark(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         if self.0.is_empty() {
             return Ok(Transformed::no(plan));
@@ -74,7 +75,7 @@ fn is_candidate(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_))
 }
 
-/// The columns of `copy` over `shared`, if that has the same rows and all these columns.
+/// Returns expressions that select the columns of `copy` from `shared`, if `shared` has the same rows and all those columns.
 fn columns_in(shared: &LogicalPlan, copy: &LogicalPlan) -> Option<Vec<Expr>> {
     let fused =
         is_candidate(copy).then(|| fuse(shared, copy))?.filter(|fused| fused.plan.schema().iter().eq(shared.schema().iter()))?;
@@ -89,14 +90,15 @@ fn is_volatile(plan: &LogicalPlan) -> bool {
     !plan.apply_with_subqueries(until_volatile).is_ok_and(|end| end != TreeNodeRecursion::Stop)
 }
 
-/// Estimates of groups are often far too high, so the size of the result does not count. Copies whose rows do not fit memory run
-/// by themselves.
+/// Returns whether `shared` does enough work to be worth sharing. A large result does not prevent sharing, because group counts
+/// are often greatly overestimated. If the rows do not fit in memory, each copy runs separately.
 fn is_worth_sharing(shared: &LogicalPlan, statement: &LogicalPlan) -> bool {
     let output = estimate(shared);
     output.is_known && output.work.max(output.rows) >= MIN_WORK_ROWS && is_computed_in_full(shared, statement)
 }
 
-/// Whether `plan` has a copy of `shared` that neither a join's keys nor a filter of ranks is likely to cut short.
+/// Returns whether `plan` has a copy of `shared` whose work is unlikely to be reduced by a join's key filter or a filter on a
+/// rank.
 fn is_computed_in_full(shared: &LogicalPlan, plan: &LogicalPlan) -> bool {
     let is_in = |plan: &LogicalPlan| is_computed_in_full(shared, plan);
     let in_inputs = match plan {
@@ -112,7 +114,8 @@ fn is_computed_in_full(shared: &LogicalPlan, plan: &LogicalPlan) -> bool {
     in_inputs || plan.apply_subqueries(until_found).is_ok_and(|end| end == TreeNodeRecursion::Stop)
 }
 
-/// The input of a window of ranks, if a filter reads one of them. `TopRowsExec` may then spare that window most rows.
+/// Returns the input of the ranking window below `filter`, if the filter uses a rank. `TopRowsExec` may then drop most rows
+/// before they reach the window.
 fn ranked_rows(filter: &Filter) -> Option<&LogicalPlan> {
     let input = if let LogicalPlan::Projection(projection) = &*filter.input { &projection.input } else { &filter.input };
     let LogicalPlan::Window(window) = &**input else { return None };

@@ -1,4 +1,4 @@
-//! The rules on tables in memory, whose statistics each test states.
+//! Tests of the rules on in-memory tables, with statistics that each test specifies.
 
 mod random_joins;
 mod repeated;
@@ -48,7 +48,7 @@ impl TableProvider for StatedTable {
     }
 }
 
-/// Statistics of columns whose values are the integers from 1 to their number of distinct values.
+/// Builds statistics for columns whose values are the integers from 1 to their distinct count.
 fn statistics(rows: usize, distinct: impl IntoIterator<Item = usize>) -> Statistics {
     let column = |distinct: usize| ColumnStatistics {
         min_value: Precision::Inexact(ScalarValue::from(1_i64)),
@@ -69,7 +69,7 @@ fn with_rules(partitions: usize, is_cluster: bool) -> SessionContext {
     crate::session(crate::Profile::Server { is_cluster, spills: false }, config, Arc::default()).unwrap().into()
 }
 
-/// A shop's tables, without rows.
+/// Creates a session with the tables of an example shop, which have statistics but no rows.
 pub(super) fn shop(partitions: usize, is_cluster: bool) -> SessionContext {
     let context = with_rules(partitions, is_cluster);
     let add = |name: &str, rows: usize, columns: &[(&str, usize)]| {

@@ -1,4 +1,4 @@
-//! Random joins return the same rows with the rules as without. Random statistics lead to any order.
+//! Checks that random joins return the same rows with and without the rules. Random statistics vary the join order.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -24,7 +24,7 @@ impl Generator {
         items[self.0.random_range(0..items.len())]
     }
 
-    /// A few rows of few values, so with duplicates, and some NULLs.
+    /// Generates a small table with duplicate values and some NULLs.
     fn table(&mut self) -> Arc<StatedTable> {
         let rows = self.0.random_range(3..8);
         let mut column = || {
@@ -107,7 +107,7 @@ fn sorted_rows(batches: &[RecordBatch]) -> Vec<Vec<Option<i64>>> {
     rows
 }
 
-/// The tables of a plan's text, in the order of its scans.
+/// Returns the names of the scanned tables, in the order in which a printed plan lists them.
 fn scans(plan: &str) -> Vec<&str> {
     plan.split("TableScan: ").skip(1).map(|scan| &scan[..2]).collect()
 }

@@ -1,4 +1,4 @@
-//! Aggregates that a statement has several times.
+//! Tests of sharing an aggregate that occurs several times in a statement.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use datafusion::physical_plan::collect;
 
 use super::{StatedTable, integers, optimised, physical, statistics, with_rules};
 
-/// The statement's first column, and for each copy of a repeated plan whether it ran.
+/// Runs a statement. Returns its first column, and whether each copy of a repeated subplan was executed.
 async fn run(sql: &str, is_cluster: bool) -> (Vec<i64>, Vec<bool>) {
     let columns = [[1, 1, 2, 3], [10, 20, 40, 5]].map(|values| Arc::new(Int64Array::from(values.to_vec())) as ArrayRef);
     let batch = RecordBatch::try_new(integers(["k", "v"]), columns.to_vec()).unwrap();

@@ -1,4 +1,4 @@
-//! The plans that statements get.
+//! Tests of the join plans that the optimizer chooses.
 
 use datafusion::common::JoinType;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
@@ -7,7 +7,8 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 
 use super::{optimised, physical, shop};
 
-/// Joins as `(build probe)`, and each table by the prefix of its columns. Types other than inner, and several keys, are named.
+/// Formats each join as `(build probe)` and each table as its column prefix. Joins that are not inner or have several keys are
+/// labelled.
 fn shape(plan: &dyn ExecutionPlan) -> String {
     match plan.children()[..] {
         [] => plan.schema().field(0).name()[..1].to_owned(),
