@@ -4,9 +4,10 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, or the host's memory if that is less. Returns
-/// `None` if `/proc` is not available.
+/// `None` if the system reports neither.
 pub fn memory_limit_bytes() -> Option<u64> {
-    limit_below(Path::new("/"))
+    // macOS has no `/proc`.
+    limit_below(Path::new("/")).or_else(flightcache_guard::host_memory_bytes)
 }
 
 fn limit_below(root: &Path) -> Option<u64> {

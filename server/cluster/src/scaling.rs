@@ -118,13 +118,9 @@ impl ScalingAdvisor {
     }
 }
 
-/// Returns the CPU time of this process, from `proc_pid_stat(5)`, or zero if the system does not report it.
+/// Returns the CPU time of this process, or zero if the system does not report it.
 pub fn cpu_time() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Skip past the second field, the process name, which may contain any character.
-    let mut fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().skip(11);
-    let mut ticks = || fields.next().and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-    Duration::from_millis((ticks() + ticks()) * 10)
+    flightcache_guard::process_cpu_time()
 }
 
 /// Returns the speed of this host's fastest network interface in bytes per second, as Linux reports it.

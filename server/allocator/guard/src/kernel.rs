@@ -36,10 +36,7 @@ mod imp {
 
         /// Returns the thread's CPU time, or zero once the thread has ended.
         pub(crate) fn read(self) -> Duration {
-            let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-            // SAFETY: `time` is valid for writing. If the call fails, it stays zero.
-            unsafe { libc::clock_gettime(self.0, &raw mut time) };
-            Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
+            crate::system::read_clock(self.0)
         }
     }
 

@@ -22,7 +22,7 @@
 //! for no job. So their holders are neither refused memory nor put to sleep, and a cancelled future holds none.
 //!
 //! Reading order: `job`, `guard`, `progress`, `armed`, `allocator`, `initializer`, `account`, `blocks`, `threads`, `watchdog`,
-//! `scheduler`, `pause`, `kernel`.
+//! `scheduler`, `pause`, `kernel`, `system`.
 //!
 //! Tests: `server/allocator/tests/guard.rs`, `server/tests/it/guard.rs`, `ci/tests/test_hostile.py`.
 
@@ -37,6 +37,7 @@ mod kernel;
 mod pause;
 mod progress;
 mod scheduler;
+mod system;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -50,6 +51,7 @@ pub use armed::{exempt, exempt_future};
 pub use guard::{Guard, open_jobs, stuck_jobs_of};
 pub use job::{Job, confine, inherit, inherit_blocking};
 pub use scheduler::{Core, Payer, Share, scheduled, set_cores};
+pub use system::{host_memory_bytes, process_cpu_time};
 pub use threads::{Purpose, Threads, before_parking};
 pub use watchdog::{limit_resident_bytes, throttle_stuck_jobs};
 

@@ -5,7 +5,7 @@ use std::sync::{LazyLock, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use crate::{account, guard, kernel, lock, pause, scheduler, threads};
+use crate::{account, guard, kernel, lock, pause, scheduler, system, threads};
 
 const TICK: Duration = Duration::from_millis(25);
 /// Number of ticks without a job after which the watchdog parks. Until then, a new job does not need to wake it.
@@ -51,7 +51,7 @@ fn watch() {
         let now = Instant::now();
         resident.look(now, || {
             let limit_bytes = lock(&RESIDENT_LIMIT).as_ref()?();
-            Some((resident_bytes()?, limit_bytes))
+            Some((system::resident_bytes()?, limit_bytes))
         });
         let guards = guard::all();
         for guard in &guards {
@@ -85,10 +85,4 @@ impl ResidentGuard {
             self.next_stop_at = Some(now + RETURN_TIME);
         }
     }
-}
-
-fn resident_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.trim().strip_suffix(" kB")?;
-    Some(kib.parse::<u64>().ok()? << 10)
 }
