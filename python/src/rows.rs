@@ -220,7 +220,8 @@ impl Rows {
 
     /// Reads them all as a ``pandas.DataFrame``.
     fn to_pandas<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        self.to_arrow(py)?.call_method0("to_pandas")
+        let table = self.to_arrow(py)?;
+        py.import("flightcache._pandas")?.call_method1("to_pandas", (table,))
     }
 
     /// Reads them all as a ``polars.DataFrame``.
