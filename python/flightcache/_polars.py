@@ -19,11 +19,16 @@ from polars.io.plugins import register_io_source
 from ._native import Cache
 from ._predicate import MIRRORED, Column, Condition, Operator, all_of, any_of, encode, known_of, negation
 from ._remote import RemoteTable
+from .errors import Changed, InvalidRequest, Unsupported
 
 _OPERATORS: dict[str, Operator] = {"Eq": "=", "NotEq": "!=", "Lt": "<", "LtEq": "<=", "Gt": ">", "GtEq": ">="}
 _BETWEEN: dict[str, tuple[Operator, Operator]] = {"Both": (">=", "<="), "Left": (">=", "<"), "Right": (">", "<="), "None": (">", "<")}
 _UNITS = {"Milliseconds": "ms", "Microseconds": "us", "Nanoseconds": "ns"}
 _NARROW_INTEGERS = (pl.Int8, pl.Int16, pl.Int32, pl.UInt8, pl.UInt16, pl.UInt32)
+# Keys in the metadata of a column that the server cannot read: the error's message, and a mark if the cause is the column's type.
+_READ_ERROR = b"flightcache.conflict"
+_UNSUPPORTED = b"flightcache.unsupported"
+_STRINGS = (pa.string(), pa.large_string(), pa.string_view())
 _PLAIN_TYPES = {
     **{f"{kind}{bits}": pa.type_for_alias(f"{kind.lower()}{bits}") for kind in ("Int", "UInt") for bits in (8, 16, 32, 64)},
     "Float32": pa.float32(),
@@ -37,7 +42,28 @@ _PLAIN_TYPES = {
 
 def scan_polars(cache: Cache, text: str) -> pl.LazyFrame:
     table = RemoteTable.open(cache, text)
-    schema = pl.DataFrame(table.schema.empty_table()).schema
+    unreadable = [field for field in table.schema if pa.types.is_null(field.type) and _READ_ERROR in (field.metadata or ())]
+    readable = [field for field in table.schema if field not in unreadable]
+    if not readable or not unreadable:
+        return _source(table, list(table.schema))
+    # To count rows, polars reads the source's narrowest column. So the source must not have the columns that cannot be read.
+    names = [field.name for field in readable + unreadable]
+    return _source(table, readable).with_columns(map(_failing_column, unreadable)).select(pl.nth(names.index(name)) for name in table.schema.names)
+
+
+def _failing_column(field: pa.Field) -> pl.Expr:
+    """Returns a column that raises the server's error if a query uses it."""
+
+    def fail(_rows: pl.Series) -> pl.Series:
+        error = Unsupported if _UNSUPPORTED in field.metadata else InvalidRequest
+        raise error(field.metadata[_READ_ERROR].decode())
+
+    return pl.first().map_batches(fail, pl.Null, is_elementwise=True).alias(field.name)
+
+
+def _source(table: RemoteTable, fields: list[pa.Field]) -> pl.LazyFrame:
+    sent = _polars_schema(pa.schema(fields))
+    schema = _polars_schema(pa.schema(map(_with_enums, fields)))
 
     def frames(columns: list[str] | None, predicate: pl.Expr | None, limit: int | None, _batch_size: int | None) -> Iterator[pl.DataFrame]:
         wanted = schema.names() if columns is None else columns
@@ -45,13 +71,54 @@ def scan_polars(cache: Cache, text: str) -> pl.LazyFrame:
         fetched = list(dict.fromkeys(wanted + ([] if predicate is None else predicate.meta.root_names()))) or schema.names()[:1]
         # polars passes both only for `head(n).filter(...)`, whose limit comes first. It keeps a limit that follows a filter to itself.
         pushed = None if predicate is None or limit is not None else _Translator(table.schema, schema).predicate_of(predicate)
+        enums = [_cast(pl.nth(number), schema[name]) for number, name in enumerate(fetched) if schema[name] != sent[name]]
         with contextlib.closing(table.batches(fetched, pushed, limit)) as batches:
             for batch in batches:
                 frame = pl.DataFrame(batch)
+                try:
+                    frame = frame.with_columns(enums) if enums else frame
+                except pl.exceptions.InvalidOperationError as error:
+                    raise Changed(f"{table.text}: its rows do not fit the enums that it was opened with: {error}") from error
                 frame = frame if predicate is None else frame.filter(predicate)
                 yield frame if fetched == wanted or not wanted else frame[wanted]
 
     return register_io_source(frames, schema=schema)
+
+
+def _polars_schema(schema: pa.Schema) -> pl.Schema:
+    return pl.DataFrame(pa.RecordBatchReader.from_batches(schema, [])).schema
+
+
+def _with_enums(field: pa.Field) -> pa.Field:
+    """Restores the dictionary type of each enum, at any depth. The server sends strings, and keeps the categories in the field's metadata."""
+    data_type = field.type
+    children = [_with_enums(data_type.field(number)) for number in range(data_type.num_fields)]
+    if pa.types.is_struct(data_type):
+        return field.with_type(pa.struct(children))
+    if pa.types.is_map(data_type):
+        return field.with_type(pa.map_(*children[0].type))
+    if pa.types.is_fixed_size_list(data_type):
+        return field.with_type(pa.list_(children[0], data_type.list_size))
+    if pa.types.is_list(data_type) or pa.types.is_large_list(data_type):
+        return field.with_type(pa.large_list(children[0]))
+    is_enum = data_type in _STRINGS and any(key.startswith(b"_PL_ENUM_VALUES") for key in field.metadata or ())
+    return field.with_type(pa.dictionary(pa.uint32(), pa.large_string())) if is_enum else field
+
+
+def _cast(values: pl.Expr, dtype: Any) -> pl.Expr:
+    """Casts each leaf by itself, as polars casts neither the keys of a map nor the values of an extension type."""
+    match dtype:
+        case pl.Struct():
+            return values.struct.with_fields(_cast(pl.field(field.name), field.dtype) for field in dtype.fields)
+        case pl.List():
+            return values.list.eval(_cast(pl.element(), dtype.inner))
+        case pl.Array():
+            return values.arr.eval(_cast(pl.element(), dtype.inner))
+        case pl.Map():
+            return _cast(values.map.entries(), pl.List(pl.Struct({"key": dtype.key, "value": dtype.value}))).list.to_map()
+        case pl.BaseExtension():
+            return _cast(values.ext.storage(), dtype.ext_storage()).ext.to(dtype)
+    return values.cast(dtype)
 
 
 class _Translator:
@@ -99,20 +166,26 @@ class _Translator:
         other = self._column(right)
         if column is None:
             return None if other is None else self._comparison(MIRRORED[operator], right, left)
+        value = _scalar(right)
+        enum = next((dtype for node in (left, right) if isinstance(dtype := self._dtype(node), pl.Enum)), None)
+        if enum is not None:
+            return None if value is None else _compare_enum(column, operator, value.as_py(), enum.categories.to_list())
         if other is not None:
             return column.compare_column(operator, other)
-        value = _scalar(right)
         return column.compare(operator, value) if value is not None and self._has_unit(left, value.type) else None
 
     def _column(self, node: Any) -> Column | None:
         match node:
-            # An enum is ordered by its categories.
-            case {"Column": str(name)} if name in self._schema and not isinstance(self._schema[name], pl.Enum):
+            case {"Column": str(name)} if name in self._schema:
                 return Column(self._arrow_schema.field(name), nan_is_greatest=True)
             # This cast changes no value.
             case {"Cast": {"expr": {"Column": str(name)} as column, "dtype": {"Literal": "Int64"}}} if self._schema.get(name) in _NARROW_INTEGERS:
                 return self._column(column)
         return None
+
+    def _dtype(self, node: Any) -> pl.DataType | None:
+        """Returns the type of a node that is a column."""
+        return self._schema.get(node["Column"]) if "Column" in node else None
 
     def _values(self, node: Any, column: Any) -> pa.Array | None:
         """The items of a literal list, which is an Arrow IPC stream: of the items, or of one row that has the list."""
@@ -127,8 +200,17 @@ class _Translator:
 
     def _has_unit(self, column: Any, value_type: pa.DataType) -> bool:
         """polars may compare times of two units in the coarser one."""
-        dtype = self._schema.get(column.get("Column"))
+        dtype = self._dtype(column)
         return not isinstance(dtype, pl.Datetime | pl.Duration) or dtype.time_unit == getattr(value_type, "unit", None)
+
+
+def _compare_enum(column: Column, operator: Operator, value: object, categories: list[str]) -> Condition | None:
+    """An enum is ordered by its categories, and the server orders strings. So a range becomes the list of its categories."""
+    if value not in categories:
+        return None
+    at = categories.index(str(value))
+    ranges = {"<": categories[:at], "<=": categories[: at + 1], ">": categories[at + 1 :], ">=": categories[at:]}
+    return column.is_in(pa.array(ranges[operator], pa.string())) if operator in ranges else column.compare(operator, pa.scalar(value))
 
 
 def _test(function: Any, column: Column, others: list[Any], values: pa.Array | None) -> Condition | None:
@@ -155,7 +237,9 @@ def _test(function: Any, column: Column, others: list[Any], values: pa.Array | N
 
 
 def _array(stream: list[int]) -> pa.Array:
-    return pa.ipc.open_stream(bytes(stream)).read_all().column(0).combine_chunks()
+    values = pa.ipc.open_stream(bytes(stream)).read_all().column(0).combine_chunks()
+    # The values of an enum are a dictionary of string views, which pyarrow cannot decode.
+    return values.dictionary.cast(pa.large_string()).take(values.indices) if pa.types.is_dictionary(values.type) else values
 
 
 def _scalar(node: Any) -> pa.Scalar | None:
