@@ -12,6 +12,7 @@
 mod channel;
 mod credentials;
 mod diagnosis;
+mod dialer;
 mod files;
 mod location;
 mod tls;
@@ -35,6 +36,9 @@ pub(crate) use self::channel::{AuthorizedChannel, CallContext, DO_EXCHANGE_PATH}
 pub use self::credentials::Credentials;
 use self::credentials::{Token, TokenFile};
 pub(crate) use self::diagnosis::explain;
+#[doc(hidden)]
+pub use self::dialer::Dialer;
+use self::dialer::DialingConnector;
 pub(crate) use self::location::Location;
 use self::tls::{TlsConnector, TlsFiles};
 use crate::health::PeerHealth;
@@ -87,6 +91,8 @@ pub struct ConnectOptions {
     pub(crate) zone: Option<String>,
     /// Without it, a client keeps a record of its own.
     pub(crate) health: Option<Arc<PeerHealth>>,
+    /// Replaces the connectors of all locations.
+    connector: Option<DialingConnector>,
 }
 
 impl ConnectOptions {
@@ -193,6 +199,21 @@ impl ConnectOptions {
         Self { health: Some(health), ..self }
     }
 
+    /// Opens all connections through `dialer`. The location to connect to must be a Unix socket.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dialer(self, dialer: Arc<dyn Dialer>) -> Self {
+        Self { connector: Some(DialingConnector { dialer, may_start: true }), ..self }
+    }
+
+    /// Returns the options for probes, which run in the background and must not start a server that the user has stopped.
+    pub(crate) fn for_probes(&self) -> Self {
+        Self {
+            connector: self.connector.clone().map(|connector| DialingConnector { may_start: false, ..connector }),
+            ..self.clone()
+        }
+    }
+
     /// For all that the server at a location says of others.
     pub(crate) fn within(&self, seed: &Location) -> Self {
         Self { is_private: matches!(seed, Location::Tls(_)), ..self.clone() }
@@ -228,7 +249,6 @@ impl ConnectOptions {
         };
         let endpoint = Endpoint::from_shared(uri)
             .map_err(|e| Error::invalid(format!("{location}: {e}")))?
-            .connect_timeout(SEED_CONNECT_TIMEOUT)
             // A server that is stopped says nothing.
             .http2_keep_alive_interval(Duration::from_secs(10))
             // One that is very busy says it late.
@@ -237,6 +257,12 @@ impl ConnectOptions {
             .initial_stream_window_size(self.unread_bytes.unwrap_or(STREAM_WINDOW_BYTES))
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(MAX_FRAME_BYTES);
+        let authorized =
+            |channel| AuthorizedChannel::new(channel, self.credentials.clone(), location.to_string(), self.zone.as_deref());
+        if let Some(connector) = &self.connector {
+            return Ok(authorized(endpoint.connect_with_connector_lazy(connector.clone())));
+        }
+        let endpoint = endpoint.connect_timeout(SEED_CONNECT_TIMEOUT);
         let channel = match location {
             Location::Tcp(_) => endpoint.connect_with_connector_lazy(tcp(timeout)),
             Location::Tls(server) => {
@@ -244,7 +270,7 @@ impl ConnectOptions {
             }
             Location::Unix(path) => endpoint.connect_with_connector_lazy(UnixConnector(path.as_path().into())),
         };
-        Ok(AuthorizedChannel::new(channel, self.credentials.clone(), location.to_string(), self.zone.as_deref()))
+        Ok(authorized(channel))
     }
 }
 

@@ -118,7 +118,7 @@ impl Routes {
         let seed = Connection::new(&location, &options, SEED_CONNECT_TIMEOUT)?;
         Ok(Self {
             zone: options.zone.clone().map(OnceLock::from).unwrap_or_default(),
-            health: options.health.clone().unwrap_or_else(|| PeerHealth::new(&options)),
+            health: options.health.clone().unwrap_or_else(|| PeerHealth::new(&options.for_probes())),
             first_in_zone: rand::random::<u16>().into(),
             options,
             is_local: matches!(location, Location::Unix(_)),
