@@ -17,6 +17,7 @@ from . import _interpreter as _interpreter
 from ._local import open as open
 from ._native import Batches, Cache, Rows, Shard, Table, connect
 from ._native import __version__ as __version__
+from ._servers import LocalServer, servers
 from .errors import (
     Cancelled,
     Changed,
@@ -44,6 +45,7 @@ __all__ = [
     "Error",
     "Internal",
     "InvalidRequest",
+    "LocalServer",
     "Moved",
     "NotFound",
     "ResourceExhausted",
@@ -54,4 +56,5 @@ __all__ = [
     "Unavailable",
     "Unsupported",
     "connect",
+    "servers",
 ]

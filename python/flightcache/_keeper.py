@@ -2,7 +2,7 @@
 
 Arguments: the server's directory, the seconds for which it may be unused, the descriptor of its locked file ``running``, and its command.
 Each client holds a shared lock of the file ``clients``, which the system releases however the client ends. The keeper holds that lock alone
-while the server stops, so a new client waits, and then starts another one.
+while the server stops, so a new client waits, and then starts another one. The keeper also stops the server when its file ``pid`` is removed.
 """
 
 import fcntl
@@ -10,6 +10,9 @@ import os
 import pathlib
 import subprocess
 import sys
+
+# Seconds for which requests in flight may go on, after the user has stopped the server.
+DRAIN_S = 5.0
 
 
 def keep(directory: pathlib.Path, idle_s: float, running: int, command: list[str]) -> None:
@@ -25,15 +28,25 @@ def keep(directory: pathlib.Path, idle_s: float, running: int, command: list[str
 def watch(server: subprocess.Popen[str], directory: pathlib.Path, idle_s: float) -> None:
     assert server.stdout is not None
     addresses = dict(word.split("=", 1) for word in server.stdout.readline().split() if "=" in word)
-    if addresses:
-        (directory / "admin").write_text(addresses["admin"])
-        (directory / "location").write_text(addresses["flight"])
+    if not addresses:
+        sys.exit(f"(the program's exit status was {server.wait()})")
+    (directory / "pid").write_text(str(server.pid))
+    (directory / "admin").write_text(addresses["admin"])
+    (directory / "location.new").write_text(addresses["flight"])
+    (directory / "location.new").rename(directory / "location")
     # The client that has started this waits for the end of its output.
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-    step_s = min(1.0, idle_s / 4)
+    step_s = min(0.25, idle_s / 4)
     unused_s = 0.0
     with (directory / "clients").open() as clients:
         while is_running(server, step_s):
+            if os.fstat(clients.fileno()).st_nlink == 0:
+                # The directory was removed. An orderly end would write into that of a successor.
+                server.kill()
+            elif not (directory / "pid").exists():
+                server.terminate()
+                if is_running(server, DRAIN_S):
+                    server.kill()
             try:
                 fcntl.flock(clients, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:

@@ -1,31 +1,33 @@
-"""A server on this host, for one user, one source and one set of credentials. ``_keeper.py`` runs it.
+"""Starts or joins a server on this host, for one user, source, set of credentials and version of the program.
 
-Its directory has the disk tier, the definitions, the log, the token, the addresses, and three files whose locks say who is there: ``starting`` is held by the
-one process that looks for the server or starts it, ``running`` by the server, and ``clients`` by all who have opened it.
+``_directory.py`` describes the server's files, ``_keeper.py`` runs it, and ``python/src/local.rs`` connects to it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import hashlib
 import json
 import os
 import pathlib
+import re
 import secrets
 import shutil
 import subprocess
 import sys
 import sysconfig
+import tempfile
 from typing import IO
 
+from . import _directory
 from ._native import Cache, connect
-from .errors import Denied, InvalidRequest, NotFound, Unsupported
+from .errors import Error, InvalidRequest, NotFound, Unsupported
 
 DISK_CAPACITY = "8GiB"
 IDLE_S = 600.0
-# Rotating credentials make a new directory each time. Only the servers that were opened last keep their disk tier.
-KEPT_DISKS = 4
 IDENTITY_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_", "GCS_", "CLOUDSDK_")
+RESTART = "import sys; sys.path.insert(0, sys.argv[1]); from flightcache._local import restart; restart(*sys.argv[2:])"
 
 # The open files `clients` of this process, by directory.
 _held: dict[pathlib.Path, IO[str]] = {}
@@ -36,29 +38,70 @@ def open(source: str | os.PathLike[str]) -> Cache:
 
     It starts the server, unless you run one already for this source and these credentials. That keeps up to 8 GiB in your cache directory, so a
     new process starts warm. It demands a token that only you can read, and ends ten minutes after the last process that opened it has exited.
+    If it ends, the connection and its pickles start it again. In SQL, a path such as ``'cities.parquet'`` is relative to the source.
 
     Raises :class:`flightcache.Unsupported` if the program ``flightcache`` is not installed.
     """
-    url = _url_of(source)
-    directory = _directory_of(url)
-    with _file(directory / "starting") as starting:
-        fcntl.flock(starting, fcntl.LOCK_EX)
-        try:
+    directory = _ensure_running(_directory.root(), _url_of(source), IDLE_S, _search_path())
+    return connect((directory / "location").read_text(), token_file=directory / "token")
+
+
+def launcher(location: str, token_file: str | os.PathLike[str]) -> dict[str, object] | None:
+    """Tells ``connect`` how to reach and restart a server, if its arguments are those of ``open``. Pickles hold these arguments."""
+    path = pathlib.Path(token_file)
+    if not (location.startswith("grpc+tcp://127.0.0.1:") and path.match(f"flightcache/servers/{'[0-9a-f]' * 32}*/token")):
+        return None
+    directory = path.absolute().parent
+    if not os.path.exists(directory / "server.toml"):
+        raise InvalidRequest(f"{directory} was removed, or belongs to another host or user: call flightcache.open again")
+    _directory.check_private(directory)
+    if (directory / "socket").exists():
+        _hold(directory)
+    url = _directory.source_of(directory)
+    cwd = "/"
+    with contextlib.suppress(OSError):
+        cwd = os.getcwd()
+    arguments = ["-I", "-S", "-c", RESTART, str(pathlib.Path(__file__).parents[1]), str(directory.parent), url, str(IDLE_S), cwd]
+    env = os.environ | {"PATH": _search_path()}
+    return {"source": url, "directory": directory, "uid": os.geteuid(), "python": sys.executable, "arguments": arguments, "env": env}
+
+
+def restart(root: str, url: str, idle_s: str, cwd: str) -> None:
+    """Runs as a process of its own, with the environment in which the connection was made. Prints the directory of the running server."""
+    # Variables may name files by relative paths.
+    with contextlib.suppress(OSError):
+        os.chdir(cwd)
+    try:
+        sys.stdout.buffer.write(bytes(_ensure_running(pathlib.Path(root), url, float(idle_s), os.environ["PATH"])))
+    except Error as error:
+        sys.exit(str(error))
+
+
+def _ensure_running(root: pathlib.Path, url: str, idle_s: float, search_path: str) -> pathlib.Path:
+    """Returns the directory of a server that is ready."""
+    program, version = _program(search_path)
+    variables = sorted(item for item in os.environ.items() if item[0].startswith(IDENTITY_VARIABLES) and not url.startswith("file://"))
+    directory = root / f"{hashlib.sha256(json.dumps([url, variables]).encode()).hexdigest()[:32]}-{version}"
+    with _directory.explaining_errors(root):
+        for folder in (root, directory):
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            _directory.check_private(folder)
+        with _directory.starting(directory), _directory.file(directory / "running") as running:
             os.utime(directory / "starting")
-            # The user may have cleared the cache directory since.
-            if directory not in _held or os.fstat(_held[directory].fileno()).st_nlink == 0:
-                _held[directory] = _file(directory / "clients")
-            fcntl.flock(_held[directory], fcntl.LOCK_SH)
-            with _file(directory / "running") as running:
-                if _try_lock(running):
-                    _start(directory, url, running)
-            if not (directory / "location").exists():
-                cause = (directory / "log").read_text(errors="replace").strip()[-2000:]
-                raise InvalidRequest(f"the server for {url} has not started: {cause}")
-            return connect((directory / "location").read_text(), token_file=directory / "token")
-        finally:
-            # Closing would not release it, if another thread has forked meanwhile.
-            fcntl.flock(starting, fcntl.LOCK_UN)
+            _hold(directory)
+            # A server that holds its lock without being ready is starting or stopping.
+            _directory.wait_until(lambda: _directory.try_lock(running) or _directory.is_ready(directory), directory)
+            if _directory.try_lock(running):
+                _start(directory, url, program, idle_s, running)
+    return directory
+
+
+def _hold(directory: pathlib.Path) -> None:
+    """Keeps the server from ending as idle, until this process exits."""
+    # The user may have cleared the cache directory since.
+    if directory not in _held or os.fstat(_held[directory].fileno()).st_nlink == 0:
+        _held[directory] = _directory.file(directory / "clients")
+    fcntl.flock(_held[directory], fcntl.LOCK_SH)
 
 
 def _url_of(source: str | os.PathLike[str]) -> str:
@@ -76,64 +119,50 @@ def _url_of(source: str | os.PathLike[str]) -> str:
     return text if text.endswith("/") else f"{text}/"
 
 
-def _directory_of(url: str) -> pathlib.Path:
-    default = "~/Library/Caches" if sys.platform == "darwin" else "~/.cache"
-    root = pathlib.Path(os.environ.get("XDG_CACHE_HOME") or default).expanduser().absolute() / "flightcache" / "servers"
-    variables = sorted(item for item in os.environ.items() if item[0].startswith(IDENTITY_VARIABLES) and not url.startswith("file://"))
-    directory = root / hashlib.sha256(json.dumps([url, variables]).encode()).hexdigest()[:32]
-    for folder in (root, directory):
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if folder.stat().st_uid != os.geteuid() or folder.stat().st_mode & 0o077:
-            raise Denied(f"{folder} is open to other users, or is not yours: remove it, or set XDG_CACHE_HOME")
-    return directory
-
-
-def _file(path: pathlib.Path, flags: int = 0) -> IO[str]:
-    return os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | flags, 0o600), "r+", encoding="utf-8")
-
-
-def _try_lock(file: IO[str]) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
-
-
-def _program() -> str:
+def _search_path() -> str:
     """The wheel's program comes first, as its folder need not be on the PATH."""
     folders = [sysconfig.get_path("scripts"), sysconfig.get_path("scripts", sysconfig.get_preferred_scheme("user")), *os.get_exec_path()]
-    if program := shutil.which("flightcache", path=os.pathsep.join(folders)):
-        return os.path.abspath(program)
-    raise Unsupported("open needs the program flightcache: pip install 'flightcache[server]', or put it on the PATH")
+    return os.pathsep.join(folders)
 
 
-def _start(directory: pathlib.Path, url: str, running: IO[str]) -> None:
-    """Returns when the server is ready, or has failed. It has written its location in the first case."""
-    command = [_program(), "serve", "--config", str(directory / "server.toml"), "--source", url, "--discover", "--log", "warn"]
+def _program(search_path: str) -> tuple[str, str]:
+    """Returns the program's path and its version."""
+    if not (program := shutil.which("flightcache", path=search_path)):
+        raise Unsupported("open needs the program flightcache: pip install 'flightcache[server]', or put it on the PATH")
+    done = subprocess.run([program, "--version"], stdin=subprocess.DEVNULL, capture_output=True, errors="replace")
+    if not (version := re.search(r"\d+\.\d+\.\d+", done.stdout)):
+        raise InvalidRequest(f"{program} prints no version, and exits with status {done.returncode}: {done.stderr.strip()}")
+    return os.path.abspath(program), version[0]
+
+
+def _start(directory: pathlib.Path, url: str, program: str, idle_s: float, running: IO[str]) -> None:
+    """Returns when the server is ready."""
+    command = [program, "serve", "--config", str(directory / "server.toml"), "--source", url, "--discover", "--log", "warn"]
     command += ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data-directory", str(directory / "data")]
     command += ["--disk", str(directory / "disk"), "--disk-capacity", DISK_CAPACITY]
     command += ["--freshness", "always"] if url.startswith("file://") else []
-    _remove_old_disks(directory.parent)
+    _directory.inherit(directory)
+    _directory.remove_old_disks(directory.parent)
     (directory / "location").unlink(missing_ok=True)
+    # Other clients may send the previous token to the previous port, so each run has a new one.
     token = f"fct_{secrets.token_urlsafe(32)}"
     digest = hashlib.sha256(token.encode()).hexdigest()
     role = f'[[access.role]]\nname = "owner"\nread = [{json.dumps(url, ensure_ascii=False)}]\nmanage = true\ntokens = {{owner = "sha256:{digest}"}}\n'
     for name, text in [("token", token), ("server.toml", f"[access]\nprivate_metrics = true\n{role}")]:
-        with _file(directory / name, os.O_TRUNC) as file:
+        with _directory.file(directory / f"{name}.new", os.O_TRUNC) as file:
             file.write(text)
-    keeper = [sys.executable, "-I", str(pathlib.Path(__file__).with_name("_keeper.py")), str(directory), str(IDLE_S), str(running.fileno())]
+        (directory / f"{name}.new").rename(directory / name)
+    keeper = [sys.executable, "-I", str(pathlib.Path(__file__).with_name("_keeper.py")), str(directory), str(idle_s), str(running.fileno())]
     env = {name: value for name, value in os.environ.items() if not name.startswith("FLIGHTCACHE_")}
-    with _file(directory / "log", os.O_TRUNC | os.O_APPEND) as log:
+    with _directory.file(directory / "log", os.O_TRUNC | os.O_APPEND) as log, _directory.socket_address(directory) as address:
+        command += ["--listen-unix", address]
         # In a session of its own, the server outlives this process's terminal and its Ctrl-C.
         subprocess.run(
             [*keeper, *command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, env=env, pass_fds=[running.fileno()], start_new_session=True
         )
-
-
-def _remove_old_disks(root: pathlib.Path) -> None:
-    opened = sorted(root.glob("*/starting"), key=os.path.getmtime, reverse=True)
-    for path in opened[KEPT_DISKS:]:
-        with _file(path) as starting, _file(path.with_name("running")) as running:
-            if _try_lock(starting) and _try_lock(running):
-                shutil.rmtree(path.with_name("disk"), ignore_errors=True)
+    if not (directory / "location").exists():
+        # A full disk keeps the cause out of the log. This write raises it.
+        with tempfile.TemporaryFile(dir=directory) as probe:
+            probe.write(os.urandom(1 << 16))
+        cause = " ".join((directory / "log").read_text(errors="replace").splitlines())[-2000:]
+        raise InvalidRequest(f"the server for {url} has not started: {cause}")

@@ -1,0 +1,153 @@
+"""The private directory of a server of :func:`flightcache.open`. Its name is ``KEY-VERSION``, or ``KEY`` if release 0.1.4 made it.
+
+It has the disk tier, the definitions, the log, the token, the socket, the addresses, and three files whose locks say who is there. ``starting`` is held by
+the one process that looks for the server, starts it or stops it, ``running`` by the server, and ``clients`` by all who have opened it. The system releases a
+lock however its holder ends. A process that holds ``starting`` waits for no lock of another directory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import json
+import os
+import pathlib
+import re
+import shutil
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from typing import IO
+
+from .errors import Corrupt, Denied, ResourceExhausted, Unavailable
+
+# Rotating credentials make a new directory each time. Only the servers that were opened last keep their disk tier.
+KEPT_DISKS = 4
+# This is the limit of macOS. Linux allows 107 bytes.
+MAX_ADDRESS_BYTES = 103
+WAIT_S = 60.0
+
+
+# Programs may catch these failures by the classes that the system gives them.
+class DirectoryFull(OSError, ResourceExhausted):
+    """The cache directory's disk is full."""
+
+
+class DirectoryDenied(PermissionError, Denied):
+    """The cache directory cannot be written."""
+
+
+@contextlib.contextmanager
+def explaining_errors(root: pathlib.Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        message = f"{error.strerror}: open keeps its servers' files in {root}; set XDG_CACHE_HOME to a folder that is writable and has room"
+        if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            raise DirectoryFull(error.errno, message) from error
+        if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
+            raise DirectoryDenied(error.errno, message) from error
+        raise
+
+
+def root() -> pathlib.Path:
+    default = "~/Library/Caches" if sys.platform == "darwin" else "~/.cache"
+    return pathlib.Path(os.environ.get("XDG_CACHE_HOME") or default).expanduser().absolute() / "flightcache" / "servers"
+
+
+def check_private(folder: pathlib.Path) -> None:
+    if folder.stat().st_uid != os.geteuid() or folder.stat().st_mode & 0o077:
+        raise Denied(f"{folder} is open to other users, or is not yours: remove it, or set XDG_CACHE_HOME")
+
+
+def file(path: pathlib.Path, flags: int = 0) -> IO[str]:
+    return os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | flags, 0o600), "r+", encoding="utf-8")
+
+
+def try_lock(file: IO[str]) -> bool:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+@contextlib.contextmanager
+def starting(directory: pathlib.Path) -> Iterator[None]:
+    with file(directory / "starting") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            yield
+        finally:
+            # Closing would not release it, if another thread has forked meanwhile.
+            fcntl.flock(lock, fcntl.LOCK_UN)
+
+
+def wait_until(condition: Callable[[], bool], directory: pathlib.Path) -> None:
+    deadline = time.monotonic() + WAIT_S
+    while not condition():
+        if time.monotonic() > deadline:
+            raise Unavailable(f"a server hangs, or runs on another host: end the process that has {directory / 'running'} open")
+        time.sleep(0.02)
+
+
+@contextlib.contextmanager
+def socket_address(directory: pathlib.Path) -> Iterator[str]:
+    """Yields a path of the server's socket that is short enough for an address. It may lead through a link in a private folder."""
+    if len(bytes(directory / "socket")) <= MAX_ADDRESS_BYTES:
+        yield str(directory / "socket")
+        return
+    # TMPDIR may be too long as well.
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        os.symlink(directory, f"{folder}/server")
+        yield f"{folder}/server/socket"
+
+
+def is_ready(directory: pathlib.Path) -> bool:
+    with socket_address(directory) as address, socket.socket(socket.AF_UNIX) as probe:
+        probe.settimeout(1)
+        return probe.connect_ex(address) == 0 and (directory / "location").exists()
+
+
+def source_of(directory: pathlib.Path) -> str:
+    path = directory / "server.toml"
+    if not (found := re.search(rb'^read = \[(".*")\]$', path.read_bytes(), re.MULTILINE)):
+        raise Corrupt(f"{path} names no source: remove its folder")
+    return str(json.loads(found[1]))
+
+
+def version_of(directory: pathlib.Path) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", directory.name.partition("-")[2])]
+
+
+def inherit(directory: pathlib.Path) -> None:
+    """Gives a new directory a copy of the previous version's definitions, and its disk tier unless that server still runs."""
+    versions = [data.parent for data in directory.parent.glob(f"{directory.name.partition('-')[0]}*/data")]
+    previous = max((other for other in versions if version_of(other) <= version_of(directory)), key=version_of, default=directory)
+    if previous == directory:
+        return
+    shutil.rmtree(directory / "data.new", ignore_errors=True)
+    (directory / "data.new").mkdir()
+    for path in filter(pathlib.Path.is_file, (previous / "data").iterdir()):
+        shutil.copy(path, directory / "data.new")
+    (directory / "data.new").rename(directory / "data")
+    with _if_stopped(previous) as is_stopped, contextlib.suppress(OSError):
+        if is_stopped:
+            (previous / "disk").rename(directory / "disk")
+
+
+def remove_old_disks(root: pathlib.Path) -> None:
+    for path in sorted(root.glob("*/starting"), key=os.path.getmtime, reverse=True)[KEPT_DISKS:]:
+        with _if_stopped(path.parent) as is_stopped:
+            if is_stopped:
+                shutil.rmtree(path.with_name("disk"), ignore_errors=True)
+
+
+@contextlib.contextmanager
+def _if_stopped(directory: pathlib.Path) -> Iterator[bool]:
+    """Yields whether no server runs there. If so, none starts until the block ends."""
+    with file(directory / "starting") as starting, file(directory / "running") as running:
+        yield try_lock(starting) and try_lock(running)

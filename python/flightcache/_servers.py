@@ -1,0 +1,47 @@
+"""Lists and stops the servers that :func:`flightcache.open` has started."""
+
+from __future__ import annotations
+
+import contextlib
+import pathlib
+import shutil
+from dataclasses import dataclass, field
+
+from . import _directory
+
+
+@dataclass(frozen=True)
+class LocalServer:
+    """A server of :func:`flightcache.open`. A Flight SQL client needs its ``location`` and ``token``, which both change at each start."""
+
+    source: str
+    version: str
+    location: str
+    token: str = field(repr=False)
+    pid: int
+    directory: pathlib.Path
+
+    def stop(self, *, remove_disk: bool = False) -> None:
+        """Stops the server or its successor, and waits for its end. ``remove_disk`` also removes its disk cache, but not its views.
+
+        Requests in flight get five seconds. A connection that is used afterwards starts the server again.
+        """
+        with contextlib.suppress(FileNotFoundError), _directory.starting(self.directory), _directory.file(self.directory / "running") as running:
+            # The keeper sends the signal, as only a parent knows that a process id has not been reused.
+            (self.directory / "pid").unlink(missing_ok=True)
+            _directory.wait_until(lambda: _directory.try_lock(running), self.directory)
+            if remove_disk:
+                shutil.rmtree(self.directory / "disk")
+
+
+def servers() -> list[LocalServer]:
+    """Returns the running servers that :func:`flightcache.open` has started for you, in any process."""
+    found = []
+    for directory in sorted(path.parent for path in _directory.root().glob("*/pid")):
+        _directory.check_private(directory)
+        # The lock keeps a new token from being paired with an old port.
+        with contextlib.suppress(FileNotFoundError), _directory.starting(directory):
+            if _directory.is_ready(directory):
+                location, token, pid = ((directory / name).read_text() for name in ("location", "token", "pid"))
+                found.append(LocalServer(_directory.source_of(directory), directory.name.partition("-")[2], location, token, int(pid), directory))
+    return found

@@ -1,0 +1,162 @@
+//! The way to a server of `flightcache.open`: the Unix socket in its private directory.
+//!
+//! Any user can bind a TCP port that the server has left, so no connection uses that port. If nothing listens on the socket, a
+//! child process runs `restart` of `_local.py`. This process cannot, because a reader may hold the GIL while it waits for rows.
+//!
+//! Tests: `python/tests/test_open_servers.py`.
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs::{File, Permissions, read_to_string};
+use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::{fmt, io};
+
+use flightcache::Credentials;
+use flightcache::connect::Dialer;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::HeaderValue;
+use pyo3::prelude::*;
+use tokio::net::UnixStream;
+
+use crate::runtime::lock;
+
+/// The result of `launcher` in `_local.py`.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Launcher {
+    source: String,
+    directory: PathBuf,
+    uid: u32,
+    python: PathBuf,
+    arguments: Vec<OsString>,
+    env: HashMap<OsString, OsString>,
+}
+
+/// A server of `open`, and its successors.
+pub(crate) struct LocalServer {
+    launcher: Launcher,
+    /// The lock guards one read or one write.
+    current: Mutex<Current>,
+}
+
+struct Current {
+    /// A successor with other credentials, or of another version, has another directory.
+    directory: PathBuf,
+    /// Each run has a new token. The client repeats a call that was refused with the previous one.
+    authorization: Option<HeaderValue>,
+    /// A shared lock of this file keeps a successor running.
+    clients: Option<File>,
+}
+
+impl LocalServer {
+    /// Returns the server of `open` that these arguments of `connect` name, if they name one.
+    pub(crate) fn find(py: Python<'_>, location: &str, token_file: Option<&Path>) -> PyResult<Option<Arc<Self>>> {
+        let Some(token_file) = token_file else { return Ok(None) };
+        let launcher: Option<Launcher> =
+            py.import("flightcache._local")?.call_method1("launcher", (location, token_file))?.extract()?;
+        Ok(launcher.map(|launcher| {
+            let directory = launcher.directory.clone();
+            let current = Mutex::new(Current { authorization: read_token(&directory).ok(), directory, clients: None });
+            Arc::new(Self { launcher, current })
+        }))
+    }
+
+    pub(crate) fn source(&self) -> &str {
+        &self.launcher.source
+    }
+
+    fn directory(&self) -> PathBuf {
+        lock(&self.current).directory.clone()
+    }
+
+    pub(crate) fn socket_location(&self) -> String {
+        format!("grpc+unix://{}", self.directory().join("socket").display())
+    }
+
+    /// Returns the TCP address of the latest run.
+    pub(crate) fn tcp_location(&self) -> Option<String> {
+        read_to_string(self.directory().join("location")).ok().filter(|location| !location.is_empty())
+    }
+
+    async fn connect(&self) -> io::Result<UnixStream> {
+        let directory = self.directory();
+        let stream = connect_socket(&directory.join("socket")).await?;
+        // Below a folder such as /tmp, anybody can recreate a directory that was removed.
+        if stream.peer_cred()?.uid() != self.launcher.uid {
+            return Err(io::Error::other(format!("the server in {} belongs to another user", directory.display())));
+        }
+        let authorization = read_token(&directory)?;
+        lock(&self.current).authorization = Some(authorization);
+        Ok(stream)
+    }
+
+    /// Blocks until a server runs. Neither Ctrl-C nor a cancelled request interrupts the start, which others may be waiting for.
+    fn restart(&self) -> io::Result<()> {
+        let Launcher { python, arguments, env, .. } = &self.launcher;
+        let output = Command::new(python).args(arguments).env_clear().envs(env).process_group(0).output()?;
+        if !output.status.success() {
+            return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
+        }
+        let directory = PathBuf::from(OsString::from_vec(output.stdout));
+        let clients = File::open(directory.join("clients"))?;
+        clients.lock_shared()?;
+        let mut current = lock(&self.current);
+        current.directory = directory;
+        current.clients = Some(clients);
+        Ok(())
+    }
+}
+
+impl Dialer for LocalServer {
+    fn dial(self: Arc<Self>, may_start: bool) -> BoxFuture<'static, io::Result<UnixStream>> {
+        async move {
+            let connected = self.connect().await;
+            if connected.is_ok() || !may_start {
+                return connected;
+            }
+            let server = Arc::clone(&self);
+            let restarted = tokio::task::spawn_blocking(move || server.restart()).await?;
+            restarted.map_err(|cause| io::Error::other(format!("the server has ended, and cannot be restarted: {cause}")))?;
+            self.connect().await
+        }
+        .boxed()
+    }
+}
+
+impl Credentials for LocalServer {
+    fn authorization(&self, _: &str) -> flightcache::Result<Option<HeaderValue>> {
+        Ok(lock(&self.current).authorization.clone())
+    }
+}
+
+/// Leaves out the environment, which holds credentials.
+impl fmt::Debug for LocalServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalServer").field("source", &self.source()).finish_non_exhaustive()
+    }
+}
+
+fn read_token(directory: &Path) -> io::Result<HeaderValue> {
+    let token = read_to_string(directory.join("token"))?;
+    let mut header = HeaderValue::try_from(format!("Bearer {token}")).map_err(io::Error::other)?;
+    header.set_sensitive(true);
+    Ok(header)
+}
+
+/// A socket's address has about 100 bytes at most, so a longer path is reached through a link in a private folder.
+async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
+    if SocketAddr::from_pathname(path).is_ok() {
+        return UnixStream::connect(path).await;
+    }
+    let folder = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir_in("/tmp")?;
+    let link = folder.path().join("socket");
+    symlink(path, &link)?;
+    UnixStream::connect(link).await
+}
