@@ -14,6 +14,7 @@ mod bloom;
 mod calls;
 mod candidates;
 mod describe;
+mod embedded_schema;
 mod field_chunks;
 mod file_types;
 mod footer;

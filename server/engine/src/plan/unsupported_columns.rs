@@ -7,17 +7,32 @@ use arrow::datatypes::{FieldRef, Fields, Schema};
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_datafusion::schema::unsupported_field;
 use parquet::arrow::{ProjectionMask, parquet_to_arrow_schema, parquet_to_arrow_schema_by_columns};
-use parquet::file::metadata::FileMetaData;
+use parquet::file::metadata::{FileMetaData, KeyValue};
 use parquet::schema::printer::print_schema;
 use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+
+use super::embedded_schema::{Rewritten, rewrite};
 
 /// A file's schema, with one field for each root column.
 pub(super) fn arrow_schema(file: &FileMetaData) -> Schema {
     let parquet = file.schema_descr();
+    let substitute = |at: usize| field_alone(parquet.root_schema().get_fields().get(at)?);
+    let rewritten = file.key_value_metadata().and_then(|entries| rewrite(entries, substitute));
+    let Some(Rewritten { entries, unknown_types }) = rewritten else { return convert(parquet, file.key_value_metadata()) };
+    let Schema { fields, metadata } = convert(parquet, Some(&entries));
+    let marked = |field: &FieldRef| match unknown_types.get(field.name()) {
+        Some(type_name) => Arc::new(unsupported_field(field.name(), type_name)),
+        None => Arc::clone(field),
+    };
+    Schema::new_with_metadata(fields.iter().map(marked).collect::<Fields>(), metadata)
+}
+
+/// Converts a Parquet schema. An Arrow schema among the footer's `entries` must have only types that the library knows.
+fn convert(parquet: &SchemaDescriptor, entries: Option<&Vec<KeyValue>>) -> Schema {
     let roots = parquet.root_schema().get_fields();
     let of_columns = |mask: ProjectionMask, count: usize| {
         // An embedded Arrow schema that does not fit the file is only a hint.
-        let schema = parquet_to_arrow_schema_by_columns(parquet, mask.clone(), file.key_value_metadata())
+        let schema = parquet_to_arrow_schema_by_columns(parquet, mask.clone(), entries)
             .or_else(|_| parquet_to_arrow_schema_by_columns(parquet, mask, None));
         schema.ok().filter(|schema| schema.fields().len() == count)
     };
