@@ -112,7 +112,7 @@ impl Client {
         Ok(built.insert((builder.build()?, region)).clone())
     }
 
-    /// Runs `operation`, retrying once if S3 reports another region, and once if the credentials have expired early.
+    /// Runs `operation`, retrying once if S3 reports another region, and once if refused credentials can be replaced.
     pub(super) async fn run<T, F>(&self, operation: impl Fn(AmazonS3) -> F) -> object_store::Result<T>
     where
         F: Future<Output = object_store::Result<T>>,
@@ -134,9 +134,10 @@ impl Client {
                 }
                 continue;
             }
-            let refused = keys_before.or_else(|| self.keys.latest()).filter(|_| may_renew && failure.has_expired_credentials);
-            match refused {
-                Some(refused) if self.replace_refused(&refused).await => may_renew = false,
+            // The response to a `HEAD` has no error code, and an expired token has the status 400.
+            let is_refusal = failure.has_invalid_credentials || failure.status.is_some_and(|it| matches!(it.as_u16(), 400..=403));
+            match keys_before.or_else(|| self.keys.latest()).filter(|_| may_renew && is_refusal) {
+                Some(refused) if self.replace_refused(&refused, failure.has_invalid_credentials).await => may_renew = false,
                 _ if self.bucket.is_express && failure.code == "AccessDenied" => {
                     let message = format!("{}; a directory bucket needs s3express:CreateSession", failure.message);
                     return Err(Failure::new(failure.kind, message).into());
@@ -146,12 +147,14 @@ impl Client {
         }
     }
 
-    /// Renews credentials that the store rejected as expired. Returns whether the next request will use different credentials.
-    async fn replace_refused(&self, refused: &Arc<AwsCredential>) -> bool {
-        if self.bucket.is_express {
+    /// Calls [`RenewedKeys::replace_refused`]. Returns whether the next request will use different credentials.
+    async fn replace_refused(&self, refused: &Arc<AwsCredential>, are_invalid: bool) -> bool {
+        let are_replaced = self.keys.replace_refused(refused, are_invalid).await;
+        let ends_session = self.bucket.is_express && (are_invalid || are_replaced);
+        if ends_session {
             // The `object_store` client caches a directory bucket's session, so dropping the client discards the session.
             *self.built.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
-        self.keys.replace_refused(refused).await || self.bucket.is_express
+        are_replaced || ends_session
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aws_config::profile::ProfileSet;
 use aws_config::sts::AssumeRoleProvider;
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::Credentials;
@@ -125,8 +126,11 @@ pub(super) fn find(settings: &AwsSettings) -> Result<RenewedKeys, String> {
         container_uri,
         has_issued: AtomicBool::new(false),
         unfinished: Mutex::new(None),
+        last_profiles: Mutex::new(None),
     });
-    Ok(RenewedKeys::new(None, Arc::new(move || Arc::clone(&chain).keys().map(|keys| keys.map(Some)).boxed())))
+    let watched = Arc::clone(&chain);
+    let renewer = Arc::new(move || Arc::clone(&chain).keys().map(|keys| keys.map(Some)).boxed());
+    Ok(RenewedKeys::from_files(None, renewer, Box::new(move || watched.have_profiles_changed())))
 }
 
 struct Role {
@@ -149,6 +153,9 @@ struct Chain {
     /// The search that was still running when the last renewal timed out. The lock is held only to take or replace the value.
     /// Renewals run one at a time.
     unfinished: Mutex<Option<Search>>,
+    /// The contents of the config and credentials files when the last renewal began, or `None` if they could not be parsed. The
+    /// lock is held only to compare or replace the value.
+    last_profiles: Mutex<Option<ProfileSet>>,
 }
 
 /// One run of the credential provider chain, in a background task.
@@ -162,6 +169,11 @@ struct Search {
 impl Chain {
     fn unfinished(&self) -> MutexGuard<'_, Option<Search>> {
         self.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn have_profiles_changed(&self) -> bool {
+        let current = profiles(&self.variables, None).ok();
+        current != *self.last_profiles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the search that the last renewal left unfinished, or starts a new search.
@@ -180,7 +192,10 @@ impl Chain {
 
     async fn keys(self: Arc<Self>) -> Result<ExpiringKeys> {
         let failed = |failure, has_issuer| Cloud::S3.without_credentials(failure, has_issuer).into();
-        self.check_profile().map_err(|message| failed(Failure::new(ErrorKind::Denied, message), true))?;
+        let read = profiles(&self.variables, None);
+        *self.last_profiles.lock().unwrap_or_else(PoisonError::into_inner) = read.clone().ok();
+        read.and_then(|read| Self::check_profile(&read))
+            .map_err(|message| failed(Failure::new(ErrorKind::Denied, message), true))?;
         let mut search = self.search();
         let joined = timeout(CREDENTIALS_TIMEOUT, &mut search.task).await;
         let outcome = search.client.last_outcome();
@@ -240,8 +255,7 @@ impl Chain {
 
     /// Checks that the selected profile and each `source_profile` that it refers to exist. The chain would skip a misspelt
     /// profile, and read with the instance's permissions instead.
-    fn check_profile(&self) -> Result<(), String> {
-        let profiles = profiles(&self.variables, None)?;
+    fn check_profile(profiles: &ProfileSet) -> Result<(), String> {
         let mut name = profiles.selected_profile();
         if name == "default" && profiles.get_profile(name).is_none() {
             return Ok(());

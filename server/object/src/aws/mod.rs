@@ -45,7 +45,7 @@ pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -
 
 /// Returns the default credential provider of this process, for AWS services other than S3. Sends no request.
 pub fn default_credentials() -> Result<AwsCredentialProvider, String> {
-    Ok(Arc::new(credentials::find(&AwsSettings::read(&BTreeMap::new(), variables())?)?))
+    Ok(Arc::new(renewal::RecheckedKeys(credentials::find(&AwsSettings::read(&BTreeMap::new(), variables())?)?)))
 }
 
 /// Returns the AWS region from the environment variables or the profile of this process.

@@ -52,6 +52,8 @@ pub(crate) struct RenewedKeys(Arc<Shared>);
 
 struct Shared {
     renewer: Renewer,
+    /// Returns whether the files that the last renewal read have changed since. It is called without the lock of `state`.
+    have_files_changed: Box<dyn Fn() -> bool + Send + Sync>,
     /// The current credentials and their renewal times. The lock is never held across an await.
     state: Mutex<State>,
     /// The lock that the renewing task holds. That task is spawned, so a paused or cancelled reader cannot block other readers.
@@ -71,6 +73,12 @@ struct State {
 }
 
 impl State {
+    /// Makes the next request wait for a renewal.
+    fn expire(&mut self) {
+        self.renew_at = Instant::now();
+        self.usable_until = self.renew_at;
+    }
+
     fn replace(&mut self, ExpiringKeys { keys, expires_at }: ExpiringKeys) {
         let left = |at: SystemTime| at.duration_since(SystemTime::now()).unwrap_or_default().min(MAX_LIFETIME);
         let lifetime = expires_at.map_or(ASSUMED_LIFETIME, left);
@@ -85,12 +93,21 @@ impl State {
 impl RenewedKeys {
     /// Creates credentials that `renewer` renews. If `first` is `None`, the credentials are fetched on first use.
     pub(crate) fn new(first: Option<ExpiringKeys>, renewer: Renewer) -> Self {
+        Self::from_files(first, renewer, Box::new(|| false))
+    }
+
+    /// Like [`Self::new`], for a `renewer` that reads files which the user may correct.
+    pub(super) fn from_files(
+        first: Option<ExpiringKeys>,
+        renewer: Renewer,
+        have_files_changed: Box<dyn Fn() -> bool + Send + Sync>,
+    ) -> Self {
         let now = Instant::now();
         let mut state = State { keys: None, renew_at: now, usable_until: now, failure: None, refused_at: None };
         if let Some(first) = first {
             state.replace(first);
         }
-        Self(Arc::new(Shared { renewer, state: Mutex::new(state), renewal: Arc::default() }))
+        Self(Arc::new(Shared { renewer, have_files_changed, state: Mutex::new(state), renewal: Arc::default() }))
     }
 
     pub(super) fn fixed(keys: AwsCredential) -> Self {
@@ -120,7 +137,7 @@ impl RenewedKeys {
             }
             return Ok(state.keys);
         }
-        if now >= state.renew_at {
+        if now >= state.renew_at || self.expire_if_files_changed() {
             let this = self.clone();
             let renewal = tokio::spawn(async move {
                 let turn = Arc::clone(&this.0.renewal).lock_owned().await;
@@ -133,16 +150,20 @@ impl RenewedKeys {
         state.failure.map_or(Ok(state.keys), Err)
     }
 
-    /// Forces a renewal after the store has rejected `refused` as expired. Returns whether different credentials are now
-    /// available.
-    pub(super) async fn replace_refused(&self, refused: &Arc<AwsCredential>) -> bool {
-        {
+    /// Makes the next request wait for a renewal if the credentials' files have changed. Returns whether they have.
+    fn expire_if_files_changed(&self) -> bool {
+        (self.0.have_files_changed)().then(|| self.state().expire()).is_some()
+    }
+
+    /// Forces a renewal after the store has rejected `refused`, if it called the credentials invalid or their files have changed.
+    /// A missing permission alone thus costs the issuer no request. Returns whether different credentials are now available.
+    pub(super) async fn replace_refused(&self, refused: &Arc<AwsCredential>, are_invalid: bool) -> bool {
+        if !self.expire_if_files_changed() && are_invalid {
             let mut state = self.state();
             let now = Instant::now();
             if state.keys.as_ref() == Some(refused) && state.refused_at.is_none_or(|at| now >= at + RENEWAL_PAUSE) {
                 state.refused_at = Some(now);
-                state.renew_at = now;
-                state.usable_until = now;
+                state.expire();
             }
         }
         self.current().await.is_ok_and(|keys| keys.is_some_and(|keys| keys != *refused))
@@ -169,6 +190,20 @@ impl RenewedKeys {
             }
         }
         state.renew_at = state.renew_at.max(Instant::now() + RENEWAL_PAUSE);
+    }
+}
+
+/// Credentials for a client that does not report refusals. Their files are checked for changes before each request instead.
+#[derive(Debug)]
+pub(super) struct RecheckedKeys(pub(super) RenewedKeys);
+
+#[async_trait]
+impl CredentialProvider for RecheckedKeys {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        self.0.expire_if_files_changed();
+        self.0.get_credential().await
     }
 }
 

@@ -35,8 +35,8 @@ pub struct Failure {
     pub status: Option<StatusCode>,
     /// The region that S3 says the bucket is in.
     pub(crate) region: Option<String>,
-    /// Whether the store rejected the credentials as expired, so that renewed credentials may succeed.
-    pub(crate) has_expired_credentials: bool,
+    /// Whether the store rejected the credentials as expired or wrong, so that renewed credentials may succeed.
+    pub(crate) has_invalid_credentials: bool,
     /// The response's error code, such as `AccessDenied`.
     pub(crate) code: String,
     /// The store's own error text, if the failure reports a missing object. A failed listing shows this text with different
@@ -78,7 +78,7 @@ impl Failure {
             retry_after: Duration::ZERO,
             status: None,
             region: None,
-            has_expired_credentials: false,
+            has_invalid_credentials: false,
             code: String::new(),
             of_missing_object: None,
         }
@@ -175,7 +175,10 @@ impl Failure {
         Self {
             is_transient: kind == ErrorKind::Unavailable && refusal.is_transient(),
             status: Some(head.status),
-            has_expired_credentials: matches!(refusal.code.as_str(), "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken"),
+            has_invalid_credentials: matches!(
+                refusal.code.as_str(),
+                "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken" | "InvalidAccessKeyId" | "SignatureDoesNotMatch"
+            ),
             region: refusal.region.filter(|_| matches!(head.status.as_u16(), 300..=403)),
             code: refusal.code,
             of_missing_object,
