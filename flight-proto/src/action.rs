@@ -28,7 +28,7 @@ pub use self::probe::{PROBE_BYTES, ProbeRequest, ProbeResponse, Sickness};
 #[doc(hidden)]
 pub use self::savings::{NodeScanStats, StoreReads, UsageReport, WithSavings};
 pub use self::sizing::{Sizing, SizingPoint, SizingTier};
-pub use self::sources::{SourcesInfo, SourcesRequest};
+pub use self::sources::{SourcesInfo, SourcesRequest, SourcesWithGaps};
 pub use self::statements::{PassedOn, StatementInfo, StatementsRequest};
 pub use self::stats::Stats;
 pub use self::table::{Bounds, BoundsRequest, SortedBy, TableInfo, TableInfoPart, TableObject, TablePart, TableRequest};

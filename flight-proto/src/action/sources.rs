@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Error;
+
+/// Maximum number of sources whose incomplete searches an error names.
+const MAX_NAMED_GAPS: usize = 3;
+
 /// Input of [`SOURCES`](super::SOURCES). It may be left out. Servers without catalogs ignore it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,4 +37,25 @@ pub struct SourcesInfo {
     pub predicate_version: u32,
     /// The newest version of [`crate::aggregation::Aggregation`] that the server supports.
     pub aggregation_version: u32,
+}
+
+/// Output of [`SOURCES`](super::SOURCES), with a field that the released [`SourcesInfo`] cannot get.
+#[doc(hidden)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SourcesWithGaps {
+    #[serde(flatten)]
+    pub base: SourcesInfo,
+    /// One message for each source whose search for tables has failed or is incomplete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub search_gaps: Vec<String>,
+}
+
+impl Error {
+    /// Appends the first [`SourcesWithGaps::search_gaps`] to the error for an unknown table.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_search_gaps(mut self, gaps: &[String]) -> Self {
+        self.message.extend(gaps.iter().take(MAX_NAMED_GAPS).flat_map(|gap| [" (", gap.as_str(), ")"]));
+        self
+    }
 }

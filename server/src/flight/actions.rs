@@ -226,6 +226,7 @@ async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, 
     if request.catalog_wait_ms == 1 {
         sources.tables.extend(sql.engine().catalog().tables().names().unlisted(caller));
     }
+    let search_gaps = sql.engine().catalog().tables().names().search_gaps(caller);
     let catalogs = sql.external_catalogs(caller);
     // Released clients ping with this action, and wait for the headers only. So the catalogs are asked within the stream.
     let result = async move {
@@ -233,7 +234,7 @@ async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, 
         for (table, _) in listings.iter().flat_map(|listing| &listing.tables) {
             sources.tables.entry(table.to_string()).or_insert_with_key(String::clone);
         }
-        to_result(&sources)
+        to_result(&action::SourcesWithGaps { base: sources, search_gaps })
     };
     futures::stream::once(result).boxed()
 }

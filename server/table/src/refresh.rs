@@ -109,7 +109,7 @@ impl Tables {
         match dropped {
             _ if !caller.may_manage() => Err(denied()),
             Some(_) => Ok(Refresh { url: None, catalog_table: dropped }),
-            None => Err(Error::new(ErrorKind::NotFound, format!("{shown}: no such table"))),
+            None => Err(self.names.explain_missing(Error::new(ErrorKind::NotFound, format!("{shown}: no such table")), caller)),
         }
     }
 

@@ -16,7 +16,8 @@ impl Tables {
             }
             let names = self.names.names(caller);
             let known = names.iter().map(|name| self.names.split_schema(name, caller).unwrap_or(("public", name)));
-            suggesting(error, [near_tables("public", url, known), self.urls_of_path(url, caller)].concat())
+            let error = suggesting(error, [near_tables("public", url, known), self.urls_of_path(url, caller)].concat());
+            self.names.explain_missing(error, caller)
         })
     }
 

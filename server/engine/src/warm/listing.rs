@@ -94,7 +94,8 @@ impl Warmer {
         let since = Instant::now();
         let location = self.catalog.tables().expire(&rule.table, caller).await.map_err(|error| {
             if is_unknown_name && error.kind == ErrorKind::InvalidRequest {
-                Error { message: format!("no table {:?}: write its bare name or its URL", rule.table), ..error }
+                let message = format!("no table {:?}: write its bare name or its URL", rule.table);
+                self.names().explain_missing(Error { message, ..error }, caller)
             } else {
                 error
             }

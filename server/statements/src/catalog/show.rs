@@ -114,6 +114,7 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, tables:
     }
     let names = &tables.names;
     names.discover(&name.schema, &name.table).await;
+    let unknown = || names.explain_missing(unknown());
     let registered = names.registered_name(&name.schema, &name.table).ok_or_else(unknown)?;
     let named = names.named(&registered)?.ok_or_else(unknown)?;
     let caller = &names.caller;

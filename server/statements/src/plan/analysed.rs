@@ -244,7 +244,15 @@ pub(crate) async fn logical_plan(
 ) -> Result<LogicalPlan> {
     let failed = |error: DataFusionError| from_datafusion(&error);
     let plan = folder_time::plan(state, parsed, text, &scope.tables).await;
-    let plan = plan.map_err(|error| failed(hint::for_table(error, |schema, table| scope.tables.suggestions(schema, table))))?;
+    let plan = plan.map_err(|error| {
+        // The error's cause does not say whether the name is this query's, or that of a view which has explained it already.
+        let mut misses_name = false;
+        let failure = failed(hint::for_table(error, |schema, table| {
+            misses_name = true;
+            scope.tables.suggestions(schema, table)
+        }));
+        if misses_name { scope.tables.names.explain_missing(failure.error).because(failure.cause) } else { failure }
+    })?;
     size::check(&plan).because(Cause::StatementLimit).map_err(failed)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;

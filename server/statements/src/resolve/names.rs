@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use datafusion::common::ResolvedTableReference;
 use flightcache_base::caller::{Caller, Need};
 use flightcache_postgres::SCHEMA_SEPARATOR;
-use flightcache_proto::Result;
 use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, Result};
 use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition, name_in_schema};
 
 use super::locations::RecordedLocations;
@@ -145,6 +145,11 @@ impl Names {
         if self.registry.discovers() && !is_url(table) && !self.registered_name(schema, table).is_some_and(is_known) {
             self.registry.discover_missing(&self.caller).await;
         }
+    }
+
+    /// Adds to the error for an unknown name why a search may have missed it. The reader of a granted view may not know that.
+    pub(crate) fn explain_missing(&self, error: Error) -> Error {
+        if self.is_of_owner { error } else { self.registry.explain_missing(error, &self.caller) }
     }
 
     /// The views with an owner that the caller may see.

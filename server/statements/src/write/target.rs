@@ -107,7 +107,9 @@ impl Writer {
                 named.name
             )),
             None if !spellings.is_empty() => exists(format!("a table or view named {name:?} already exists")),
-            None if destination.must_exist => Err(Error::new(ErrorKind::NotFound, format!("no table {name:?}")).into()),
+            None if destination.must_exist => {
+                Err(self.tables.explain_missing(Error::new(ErrorKind::NotFound, format!("no table {name:?}")), caller).into())
+            }
             _ => Ok(Some(url)),
         }
     }

@@ -153,8 +153,10 @@ impl Search {
         // After an error the tables are in doubt, and the name may well exist.
         let is_allowed =
             |found: &Found| self.fruitless.allows(now, found.requests) || self.has_failed(found) && now - self.began >= RETRY;
-        now - self.began >= self.pause(misses_name)
-            && (!misses_name || self.has_changed || self.found.as_ref().is_none_or(is_allowed))
+        let has_paused = now - self.began >= self.pause(misses_name)
+            && (!misses_name || self.has_changed || self.found.as_ref().is_none_or(is_allowed));
+        // A refused search costs one request, as a refused query of a URL does. The first query after a correction must work.
+        (has_paused || self.found.as_ref().is_some_and(|found| found.is_refused))
             && self.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
     }
 
@@ -327,7 +329,7 @@ impl Discovery {
         }
         if found.paths != earlier.paths {
             search.demands = FruitlessSearches(began);
-        } else if misses_name {
+        } else if misses_name && !found.is_refused {
             search.fruitless.add(began, found.requests);
         }
         let source = search.walk.root();

@@ -59,7 +59,9 @@ pub(super) struct Found {
     pub(super) paths: Verdicts,
     /// The folders that could not be listed for now.
     pub(super) failed: Vec<String>,
-    /// The first reason why tables may be missing.
+    /// The root could not be listed for a reason that the user can correct, such as a wrong key or a missing bucket.
+    pub(super) is_refused: bool,
+    /// Why tables may be missing: the first failure, or else the first limit that was reached.
     pub(super) gap: Option<String>,
     pub(super) requests: usize,
 }
@@ -115,11 +117,16 @@ pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String]) 
                     }
                     folders.insert(url, folder);
                 }
-                Err(error) => {
+                Err(error) if matches!(error.kind, ErrorKind::ResourceExhausted | ErrorKind::Unsupported) => {
                     found.note(|| error.message);
-                    if !matches!(error.kind, ErrorKind::ResourceExhausted | ErrorKind::Unsupported) {
-                        found.failed.push(url);
+                }
+                Err(error) => {
+                    let is_first_request = search.requests.load(Ordering::Relaxed) == 1;
+                    found.is_refused = is_first_request && matches!(error.kind, ErrorKind::Denied | ErrorKind::NotFound);
+                    if found.failed.is_empty() {
+                        found.gap = Some(error.message);
                     }
+                    found.failed.push(url);
                 }
             }
         }

@@ -4,6 +4,7 @@
 
 use flightcache_base::caller::Caller;
 use flightcache_guard::{exempt, exempt_future};
+use flightcache_proto::Error;
 
 use super::{TableRegistry, name_in_schema};
 use crate::DiscoveryReport;
@@ -100,6 +101,12 @@ impl TableRegistry {
             (!readable.is_empty()).then(|| format!("tables of {} may be missing: {cause}", readable.join(", ")))
         };
         exempt(|| self.discovery.gaps()).into_iter().filter_map(warning).collect()
+    }
+
+    /// Adds to the error for an unknown name why tables that the caller may read may be missing. The error keeps its kind.
+    #[doc(hidden)]
+    pub fn explain_missing(&self, error: Error, caller: &Caller) -> Error {
+        error.with_search_gaps(&self.search_gaps(caller))
     }
 
     /// The warnings for a caller who lists tables: why there are none, why some may be missing, and which names clash.
