@@ -166,6 +166,16 @@ pub fn list_level(prefix: &Pattern) -> BoxStream<'_, Result<ListedBatch>> {
     batches.map_err(|error| store_error(&prefix.url, "listing", &error)).boxed()
 }
 
+/// Lists the URLs of the symbolic links that [`list`] does not follow, one directory at a time. The first item has the links that
+/// [`list_level`] does not follow. Only local files have any.
+pub fn list_skipped_links(pattern: &Pattern) -> BoxStream<'_, Result<Vec<String>>> {
+    let (directory, name) = key_beginning(pattern).rsplit_once('/').unwrap_or(("", key_beginning(pattern)));
+    let (Backend::Files(files), Ok(directory)) = (&pattern.source.backend, Path::parse(directory)) else {
+        return futures::stream::empty().boxed();
+    };
+    files.skipped_links(&directory, name).map_err(|error| store_error(&pattern.url, "listing", &error)).boxed()
+}
+
 /// Lists the direct children of the directory `key`, one page of the store at a time.
 pub(super) fn level_pages<'a>(source: &'a Source, key: &'a str) -> impl Stream<Item = object_store::Result<ListResult>> + Send {
     async_stream::try_stream! {

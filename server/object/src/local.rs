@@ -1,7 +1,8 @@
 //! Reads and lists the files of a `file://` source. `write.rs` writes and deletes them.
 //!
 //! A symbolic link that leads out of the source is treated as missing: its target is neither listed nor read, and no response
-//! reveals whether the target exists. If permissions depend on paths, no symbolic link is followed at all.
+//! reveals whether the target exists. If permissions depend on paths, no symbolic link is followed at all. The names of
+//! such links are reported separately, so that the readers of a table can be warned.
 
 mod write;
 
@@ -48,6 +49,15 @@ struct SourceDirectory {
     follows_links: bool,
 }
 
+/// The direct children of a directory.
+#[derive(Default)]
+struct Entries {
+    files: Vec<PathBuf>,
+    directories: Vec<PathBuf>,
+    /// The symbolic links that are not followed.
+    skipped_links: Vec<PathBuf>,
+}
+
 impl LocalFiles {
     /// Creates a store for the directory at `path`, which must exist.
     pub(super) fn new(path: &FilePath, follows_links: bool) -> std::io::Result<Self> {
@@ -57,18 +67,29 @@ impl LocalFiles {
 
     /// Recursively lists the files under the entries of `directory` whose names start with `name`.
     pub(super) fn list_beginning(&self, directory: &Path, name: &str) -> BoxStream<'static, Result<ObjectMeta>> {
+        let locations = self.walk(directory, name).map_ok(|entries| futures::stream::iter(entries.files).map(location_of));
+        self.metas(locations.try_flatten())
+    }
+
+    /// Yields the URLs of the links that [`Self::list_beginning`] skips: those in `directory`, then those in each one below it.
+    pub(super) fn skipped_links(&self, directory: &Path, name: &str) -> BoxStream<'static, Result<Vec<String>>> {
+        let urls = |entries: Entries| entries.skipped_links.iter().map(|link| format!("file://{}", link.display())).collect();
+        self.walk(directory, name).map_ok(urls).boxed()
+    }
+
+    /// Yields the entries of `directory` whose names start with `name`, and then the entries of each directory below those.
+    fn walk(&self, directory: &Path, name: &str) -> impl Stream<Item = Result<Entries>> + Send + use<> {
         let root = Arc::clone(&self.root);
         let directories = vec![(file_path(directory), name.to_owned())];
-        let locations = futures::stream::try_unfold(directories, move |mut directories| {
+        futures::stream::try_unfold(directories, move |mut directories| {
             let root = Arc::clone(&root);
             async move {
                 let Some((directory, name)) = directories.pop() else { return Ok::<_, Error>(None) };
-                let (files, below) = spawn_blocking(move || root.entries(&directory, &name, usize::MAX)).await??;
-                directories.extend(below.into_iter().map(|directory| (directory, String::new())));
-                Ok(Some((futures::stream::iter(files.into_iter().map(location_of)), directories)))
+                let entries = spawn_blocking(move || root.entries(&directory, &name, usize::MAX)).await??;
+                directories.extend(entries.directories.iter().map(|directory| (directory.clone(), String::new())));
+                Ok(Some((entries, directories)))
             }
-        });
-        self.metas(locations.try_flatten())
+        })
     }
 
     fn metas(&self, locations: impl Stream<Item = Result<Path>> + Send + 'static) -> BoxStream<'static, Result<ObjectMeta>> {
@@ -109,7 +130,7 @@ impl SourceDirectory {
     }
 
     fn level(&self, directory: PathBuf) -> Result<Vec<ListEntry>> {
-        let (files, mut directories) = self.entries(&directory, "", MAX_LEVEL_ENTRIES)?;
+        let Entries { files, mut directories, .. } = self.entries(&directory, "", MAX_LEVEL_ENTRIES)?;
         if self.resolve(&directory).is_some_and(|resolved| resolved.is_dir()) {
             directories.push(directory);
         }
@@ -128,17 +149,16 @@ impl SourceDirectory {
         Ok(prefixes.chain(objects).collect())
     }
 
-    /// Returns the files and the subdirectories of `directory` whose names start with `name`. Fails if there are more than
-    /// `max`.
-    fn entries(&self, directory: &FilePath, name: &str, max: usize) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> {
-        let (mut files, mut directories) = (Vec::new(), Vec::new());
+    /// Returns the entries of `directory` whose names start with `name`. Fails if there are more than `max` files and directories.
+    fn entries(&self, directory: &FilePath, name: &str, max: usize) -> Result<Entries> {
+        let mut found = Entries::default();
         let failed = |e| Error::Generic { store: "file", source: format!("{}: {e}", directory.display()).into() };
         if self.resolve(directory).is_none() {
-            return Ok((files, directories));
+            return Ok(found);
         }
         let entries = match std::fs::read_dir(directory) {
             Err(error) if matches!(error.kind(), IoErrorKind::NotFound | IoErrorKind::NotADirectory) => {
-                return Ok((files, directories));
+                return Ok(found);
             }
             entries => entries.map_err(failed)?,
         };
@@ -148,21 +168,21 @@ impl SourceDirectory {
                 continue;
             }
             let path = entry.path();
+            let kind = entry.file_type().map_err(failed)?;
             // Check a symbolic link before anything below inspects its target.
-            if entry.file_type().map_err(failed)?.is_symlink() && !self.leads_on(directory, &path) {
-                continue;
+            if kind.is_symlink() && !self.leads_on(directory, &path) {
+                found.skipped_links.push(path);
+            } else if kind.is_dir() || kind.is_symlink() && path.is_dir() {
+                found.directories.push(path);
+            } else if kind.is_file() || path.is_file() {
+                found.files.push(path);
             }
-            if path.is_dir() {
-                directories.push(path);
-            } else if path.is_file() {
-                files.push(path);
-            }
-            if files.len() + directories.len() > max {
+            if found.files.len() + found.directories.len() > max {
                 let source = format!("more than {max} entries in one directory; list some of them with a glob").into();
                 return Err(Error::NotSupported { source });
             }
         }
-        Ok((files, directories))
+        Ok(found)
     }
 
     /// Returns whether `link` may be followed: its target must be in the source, and must not be `directory` or one of its
@@ -209,7 +229,8 @@ impl ObjectStore for LocalFiles {
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         let (root, directory) = (Arc::clone(&self.root), file_path(prefix.unwrap_or(&Path::default())));
-        let (files, directories) = spawn_blocking(move || root.entries(&directory, "", MAX_LEVEL_ENTRIES)).await??;
+        let Entries { files, directories, .. } =
+            spawn_blocking(move || root.entries(&directory, "", MAX_LEVEL_ENTRIES)).await??;
         Ok(ListResult {
             objects: self.metas(futures::stream::iter(files.into_iter().map(location_of))).try_collect().await?,
             common_prefixes: directories.into_iter().map(location_of).collect::<Result<_>>()?,

@@ -143,6 +143,12 @@ impl Pattern {
         ends.find(|&end| glob.whole.is_match(&url[..end])).map(|end| (KeyMatch::InMatchedDirectory, &url[end + 1..]))
     }
 
+    /// Returns whether the pattern is a glob that reaches deeper than `url`, and so might match files in a directory there.
+    #[doc(hidden)]
+    pub fn reaches_below(&self, url: &str) -> bool {
+        self.glob.is_some() && (self.url.contains("**") || self.url.matches('/').count() > url.matches('/').count())
+    }
+
     /// Returns whether the glob matches the name `hidden` with an explicit leading `_` or `.`, rather than only with a
     /// wildcard.
     pub fn spells_out(&self, hidden: &str) -> bool {

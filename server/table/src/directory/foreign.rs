@@ -1,4 +1,4 @@
-//! Data files that are not Parquet. A table lacks their rows, so its readers are told of them.
+//! Data files that are not Parquet, and symbolic links that are not followed. A table lacks their rows, so its readers are warned.
 
 use flightcache_proto::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,8 @@ const COMPRESSIONS: [&str; 10] = ["gz", "gzip", "zst", "zstd", "bz2", "xz", "zip
 /// Files with such a name before the extension describe the data.
 const SIDECARS: [&str; 10] =
     ["readme", "license", "licence", "notice", "changelog", "success", "version", "metadata", "schema", "dataset_info"];
+/// A link with such an extension is taken to have no rows. With any other, it may lead to a folder, such as `sales.db`.
+const DOCUMENTS: [&str; 6] = ["md", "txt", "pdf", "html", "log", "crc"];
 /// A message names so many files, and counts the rest.
 const MAX_NAMED: usize = 3;
 
@@ -20,17 +22,26 @@ const MAX_NAMED: usize = 3;
 pub(super) struct ForeignFiles {
     /// The first URLs in ascending order, so that all nodes name the same.
     named: Vec<String>,
-    count: usize,
+    pub(super) count: usize,
 }
 
 impl ForeignFiles {
     /// Takes a file that is not read as Parquet, unless its name says that it has no rows.
     pub(super) fn add(&mut self, url: &str) {
+        self.add_if(url, |format| LOADABLE.contains(&format) || OTHERS.contains(&format));
+    }
+
+    /// Takes a link that is not followed, unless its name says that it has no rows. Its target must not be inspected.
+    pub(super) fn add_link(&mut self, url: &str) {
+        self.add_if(url, |format| !DOCUMENTS.contains(&format));
+    }
+
+    fn add_if(&mut self, url: &str, may_have_rows: fn(&str) -> bool) {
         let name = url.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
         let stem = name.split('.').next().unwrap_or_default();
         // Athena and Redshift put a prefix before `manifest`.
         let is_sidecar = SIDECARS.contains(&stem) || stem.ends_with("manifest");
-        if !is_sidecar && format_of(&name).is_none_or(|format| LOADABLE.contains(&format) || OTHERS.contains(&format)) {
+        if !is_sidecar && format_of(&name).is_none_or(may_have_rows) {
             self.merge(Self { named: vec![url.to_owned()], count: 1 });
         }
     }
@@ -44,12 +55,23 @@ impl ForeignFiles {
 
     /// Names the files of the table at `url`, and says how to load them. `None` if there are none.
     pub(super) fn describe(&self, url: &str) -> Option<String> {
-        let first = self.named.first()?;
+        self.named.first().map(|first| format!("{} not Parquet. {}", self.subject(url), advice(first)))
+    }
+
+    /// Names the links of the table at `url`, and says what to use instead. `None` if there are none.
+    pub(super) fn describe_links(&self, url: &str) -> Option<String> {
+        let noun = if self.count == 1 { "a symbolic link" } else { "symbolic links" };
+        (self.count > 0)
+            .then(|| format!("{} {noun}, which the server does not follow. Use copies or hard links", self.subject(url)))
+    }
+
+    /// Returns the start of a sentence about the files, such as `a, b, c and 2 more are`.
+    fn subject(&self, url: &str) -> String {
         let names: Vec<&str> = self.named.iter().map(|file| file.strip_prefix(url).unwrap_or(file)).collect();
         let rest = self.count - names.len();
         let rest = if rest > 0 { format!(" and {rest} more") } else { String::new() };
         let verb = if self.count == 1 { "is" } else { "are" };
-        Some(format!("{}{rest} {verb} not Parquet. {}", names.join(", "), advice(first)))
+        format!("{}{rest} {verb}", names.join(", "))
     }
 }
 

@@ -23,6 +23,7 @@ const EMPTY: &str = "empty, or a directory's marker";
 const OTHER_EXTENSION: &str = "not an extension of Parquet";
 const OTHER_MATCH: &str = "the URL matches other files more closely";
 const ODD_KEY: &str = "the key has an empty or relative segment, or a control character";
+const LINK: &str = "a symbolic link that is not followed";
 pub(super) const COPY: &str = "in a folder for copies or unfinished work";
 pub(super) const NOT_PARQUET: &str = "not Parquet";
 
@@ -32,6 +33,7 @@ pub(super) struct KeySorter<'a> {
     /// The keys of a glob are refused above [`MAX_OBJECTS`]. A prefix of more is listed in parts instead.
     is_limited: bool,
     by_match: BTreeMap<KeyMatch, SortedKeys>,
+    links: ForeignFiles,
     /// A file lies in a `key=value` or dated directory below the pattern.
     pub(super) has_partitions: bool,
     /// Set once the directory that the pattern names has turned out an Iceberg or Delta table.
@@ -55,6 +57,9 @@ struct SortedKeys {
 pub(super) struct KeyFacts {
     pub(super) left_out: LeftOut,
     pub(super) foreign: ForeignFiles,
+    /// The symbolic links that are not followed, and might lead to rows. Older nodes do not send this field.
+    #[serde(default)]
+    pub(super) links: ForeignFiles,
     /// The pattern names the files or their extension, so each has to be Parquet.
     pub(super) are_named: bool,
     /// The directory is a table of this format. Then there are no objects: its metadata names them.
@@ -74,7 +79,15 @@ enum Extension {
 
 impl<'a> KeySorter<'a> {
     pub(super) fn new(pattern: &'a Pattern, is_limited: bool) -> Self {
-        Self { pattern, is_limited, by_match: BTreeMap::new(), has_partitions: false, format: None, other_format: None }
+        Self {
+            pattern,
+            is_limited,
+            by_match: BTreeMap::new(),
+            links: ForeignFiles::default(),
+            has_partitions: false,
+            format: None,
+            other_format: None,
+        }
     }
 
     /// Notes whether a key belongs to the metadata of a table format.
@@ -147,6 +160,16 @@ impl<'a> KeySorter<'a> {
         Ok(0)
     }
 
+    /// Takes a symbolic link that is not followed. A link that the URL itself names is treated as missing.
+    pub(super) fn add_link(&mut self, url: &str) {
+        let pattern = self.pattern;
+        let may_match = pattern.key_match(url).map_or_else(|| pattern.reaches_below(url), |(kind, _)| kind != KeyMatch::Exact);
+        let mut names = url.strip_prefix(pattern.scope()).unwrap_or_default().split('/');
+        if may_match && !names.any(|name| is_hidden(name) && !pattern.spells_out(name)) {
+            self.links.add_link(url);
+        }
+    }
+
     /// The keys of the first kind of match that has files. Only a part of a table may have none.
     pub(super) fn finish(self, is_part: bool) -> Result<(Vec<ListedObject>, KeyFacts)> {
         if self.format.is_some() {
@@ -160,24 +183,28 @@ impl<'a> KeySorter<'a> {
             keys.refusal.is_some()
                 || keys.objects.iter().any(|object| keys.facts.are_named || extension(object.key()) != Extension::Other)
         };
+        let links = self.links;
+        let link_count = (links.count > 0).then(|| (LINK.to_owned(), links.count as u64));
         let mut kinds: Vec<SortedKeys> = self.by_match.into_values().collect();
         if let Some(at) = kinds.iter().position(has_files).or_else(|| kinds.iter().position(|keys| !keys.objects.is_empty())) {
             let mut keys = kinds.remove(at);
             let others: usize = kinds.iter().map(|keys| keys.objects.len()).sum();
             keys.facts.left_out.extend((others > 0).then(|| (OTHER_MATCH.to_owned(), others as u64)));
+            keys.facts.left_out.extend(link_count);
+            keys.facts.links = links;
             for other in kinds {
                 keys.facts.foreign.merge(other.doubtful);
             }
             return keys.refusal.take().map_or(Ok((keys.objects, keys.facts)), Err);
         }
         let mut foreign = ForeignFiles::default();
-        let mut left_out = LeftOut::new();
+        let mut left_out = LeftOut::from_iter(link_count);
         for keys in kinds {
             foreign.merge(keys.facts.foreign);
             left_out.extend(keys.facts.left_out);
         }
         if is_part {
-            return Ok((Vec::new(), KeyFacts { left_out, foreign, ..KeyFacts::default() }));
+            return Ok((Vec::new(), KeyFacts { left_out, foreign, links, ..KeyFacts::default() }));
         }
         Err(self.pattern.glob_error().cloned().unwrap_or_else(|| no_files(self.pattern.url(), &left_out, &foreign)))
     }

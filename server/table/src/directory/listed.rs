@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{ListedObject, Listing, MAX_OBJECTS, NameRange, PAGE_KEYS, Pattern, list_in_parallel, list_level};
+use flightcache_object::{
+    ListedObject, Listing, MAX_OBJECTS, NameRange, PAGE_KEYS, Pattern, list_in_parallel, list_level, list_skipped_links,
+};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_tiers::memory::{Charge, Memory, Pinned};
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -195,6 +197,14 @@ impl Listable {
         }
         let own = part.path_in_source();
         self.probe(&|name| folders.contains(&format!("{own}{name}/")), &mut sorter, meter).await?;
+        let mut links = list_skipped_links(part).take(if *extent == Extent::Level { 1 } else { usize::MAX });
+        while sorter.format.is_none()
+            && let Some(urls) = links.try_next().await?
+        {
+            for url in urls {
+                sorter.add_link(&url);
+            }
+        }
         let (objects, facts) = sorter.finish(*extent != Extent::Table)?;
         folders.retain(|folder| folder.strip_prefix(own).is_some_and(|name| !name.is_empty() && !is_hidden(name)));
         folders.sort_unstable();

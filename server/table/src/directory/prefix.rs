@@ -262,10 +262,14 @@ impl ListedDirectory {
         (left_out, foreign)
     }
 
-    /// Warns the request of the data files that are known not to be Parquet, and of folders that do not fit the layout.
+    /// Warns the request of the data files that are known not to be Parquet, of links that are not followed, and of folders
+    /// that do not fit the layout.
     pub(super) fn warn(&self, meter: &ScanMeter) {
         warn(self.url(), &self.tree.listings().iter().map(|listed| self.tree.layout.choose(listed)).collect::<Vec<_>>(), meter);
-        if let Some(files) = self.left_out().1.describe(self.url()) {
+        let mut links = ForeignFiles::default();
+        self.tree.listings().iter().for_each(|listed| links.merge(listed.facts.links.clone()));
+        let sentences = links.describe_links(self.url()).into_iter().chain(self.left_out().1.describe(self.url()));
+        if let Some(files) = sentences.reduce(|first, second| format!("{first}. {second}")) {
             meter.warn_of_table(self.url(), LEFT_OUT, self.url(), &format!("rows of {} are left out: {files}", self.url()));
         }
     }

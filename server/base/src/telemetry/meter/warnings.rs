@@ -8,7 +8,8 @@ use crate::telemetry::table_problems::TableProblems;
 
 /// Maximum number of warnings for one request. Further warnings are dropped.
 const MAX_WARNINGS: usize = 8;
-/// The code of the warning about data files that are left out because they are not Parquet or appear to be copies.
+/// The code of the warning about data files that are left out because they are not Parquet, are symbolic links, or appear
+/// to be copies.
 pub const LEFT_OUT: &str = "left_out";
 /// The code of the warning about files that are read even though their paths differ in form from the table's other paths.
 #[doc(hidden)]
@@ -18,7 +19,7 @@ pub const OFF_SHAPE: &str = "off_shape";
 /// name what the view hides.
 fn concealed(code: &str) -> Warning {
     let what = match code {
-        LEFT_OUT => "a table has data files that are copies or not Parquet, and their rows are left out".to_owned(),
+        LEFT_OUT => "a table has data files that are copies, links or not Parquet, and their rows are left out".to_owned(),
         _ => format!("a table has the warning `{code}`"),
     };
     Warning::new(
