@@ -34,6 +34,7 @@
 //!
 //! Reading order: [`client`], [`scan`], [`shards`], [`put`], [`exchange`] (many small requests), [`routes`], [`connect`] (TLS, and who asks), [`receive`].
 
+mod c_stream;
 pub mod client;
 pub mod connect;
 mod connection;
