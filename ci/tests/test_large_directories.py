@@ -293,8 +293,16 @@ def test_a_declared_table_takes_open_types_from_the_whole_listing(odd):
 def test_all_columns_are_those_of_the_whole_listing(odd):
     odd.rows(f"CREATE EXTERNAL TABLE whole STORED AS PARQUET LOCATION '{odd.url}' OPTIONS (full_schema true)")
     condition = f"day = '{date_of(7)}' AND t = 700"
-    stars = [odd.table(f"SELECT * FROM {table} WHERE {condition}") for table in (f"'{odd.url}'", "whole")]
-    for found in (*stars, odd.server.scan(odd.url, filter=condition)):
-        assert found.column_names == ["t", "v", "day", "shop", "late"] and rows_of(found.select(["shop", "late"])) == [("0", None)]
+    # A key keeps the sample's type unless a file that is read does not fit it, whatever was asked before.
+    for kept, shop in [(condition, 0), (f"{DAY} AND t < 0", "web")] * 2:
+        for found in (odd.table(f"SELECT * FROM '{odd.url}' WHERE {kept}"), odd.server.scan(odd.url, filter=kept)):
+            assert found.column_names == ["t", "v", "day", "shop", "late"] and rows_of(found.select(["shop", "late"])) == [(shop, None)]
+    assert odd.rows(f"SELECT shop + 1, * FROM '{odd.url}' WHERE {condition}")[0][0] == 1
+    assert odd.rows(f"SELECT shop + 1, t / 7 FROM '{odd.url}' NATURAL JOIN (SELECT 700 AS t) WHERE {condition}") == [(1, 100)]
+    assert odd.rows(f"SELECT shop + 1 FROM '{odd.url}' WHERE day = '{date_of(300)}' AND t < 0") == [(4,)]
+    with psycopg.connect(odd.server.postgres, autocommit=True) as connection:
+        for day, t, shop in [(7, 700, 0), (500, -1, "web"), (7, 700, 0)]:
+            assert connection.execute(f"SELECT * FROM '{odd.url}' WHERE day = %s AND t = %s", [date_of(day), t]).fetchone()[3] == shop
+    assert rows_of(odd.table(f"SELECT * FROM whole WHERE {condition}").select(["shop", "late"])) == [("0", None)]
     assert odd.rows(f"SELECT shop FROM whole WHERE {condition}") == [("0",)]
     assert odd.rows(f"SELECT count(DISTINCT shop), sum(late) FROM '{odd.url}'") == [(11, 1)]

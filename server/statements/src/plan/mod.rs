@@ -200,7 +200,8 @@ impl Planner {
                 (Arc::new(analyse(&request, parsed, &text, Grammar::Own, &scope, now).await?), scope)
             }
             Query::Parsed(_, text, _) | Query::Shaped(_, text, _) | Query::Analysed(_, text) => {
-                let search = |scope| FileSearch { request, query, text, context: context.clone(), now, scope };
+                let search =
+                    |scope| FileSearch { request, query, text, context: context.clone(), now, scope, has_invalid_plan: false };
                 let had_default_scope = scope.catalog.has_default_scope();
                 let found = search(Arc::clone(&scope)).run(opening.has_all_files).await;
                 // The search for an unknown table may have discovered a schema of the search path.

@@ -124,6 +124,9 @@ impl OpenFiles {
         if !may_limit && (directory.partitions().is_empty() && !is_dated || directory.file_count() <= 2) {
             return Need::ALL;
         }
+        if self.choice.syntax.is_some() {
+            directory.defer_key_types();
+        }
         let id = (open.table().definition().to_string(), directory.listing_id());
         let mut state = lock(&self.state);
         let need = if self.choice.syntax.is_none() || state.needs_all { Some(&Need::ALL) } else { self.choice.needs.get(&id) };

@@ -149,6 +149,11 @@ impl LocalCache {
         std::future::poll_fn(|cx| poll_at(&self.io, || work.as_mut().poll(cx))).await
     }
 
+    /// Corrects the key types of a large directory if one of the files in `read` does not fit them. Returns whether it did.
+    pub(crate) async fn fit_key_types(&self, open: &OpenTable, read: &NeededFiles) -> Result<bool> {
+        self.at_io(self.engine.catalog().fit_key_types(open, read)).await
+    }
+
     pub(crate) async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
         if let Some(open) = self.lookups().open(url) {
             return Ok(open);

@@ -59,13 +59,15 @@ impl Table {
         listed.list_for(&self.definition, filter, footers).await
     }
 
-    /// Gives a large directory the partition columns of its whole listing, unless its columns are declared. Returns whether they
-    /// differ from those of its sample.
+    /// Gives a large directory the keys of its whole listing, unless its columns are declared. The keys of its sample keep their
+    /// types unless `with_types` is set. Returns whether its partition columns differ from those of its sample.
     #[doc(hidden)]
-    pub async fn list_all_keys(&self, footers: &dyn FooterReader) -> Result<bool> {
+    pub async fn list_all_keys(&self, with_types: bool, footers: &dyn FooterReader) -> Result<bool> {
         match self.directory().and_then(Directory::listed).filter(|listed| listed.sample().is_some()) {
-            Some(listed) if !self.definition.declaration()?.is_complete => listed.list_all_keys(footers.meter()).await,
-            _ => Ok(false),
+            Some(_) if self.definition.declaration()?.is_complete => Ok(false),
+            Some(listed) if with_types => listed.type_all_keys(footers.meter()).await,
+            Some(listed) => listed.list_all_keys(footers.meter()).await,
+            None => Ok(false),
         }
     }
 
@@ -95,6 +97,24 @@ impl PartialDirectory<'_> {
     #[doc(hidden)]
     pub async fn has_sampled_schema(&self, footers: &dyn FooterReader) -> Result<bool> {
         self.listed.has_sampled_schema(&self.table.definition, footers).await
+    }
+
+    /// Keeps the sample's types even when all files are opened. The caller must call [`Self::fit_key_types`] before it reads rows.
+    #[doc(hidden)]
+    pub fn defer_key_types(&self) {
+        self.listed.defer_key_types();
+    }
+
+    /// Returns whether the directory is known to have a file that does not fit the types of its partition columns.
+    #[doc(hidden)]
+    pub fn has_misfit_keys(&self) -> bool {
+        self.listed.has_misfit_keys()
+    }
+
+    /// Gives the partition columns types that fit all files, if `filter` keeps a file that does not fit. Returns whether it did.
+    #[doc(hidden)]
+    pub async fn fit_key_types(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<bool> {
+        self.listed.fit_key_types(&self.table.definition, filter, footers).await
     }
 
     /// The files that a filter may match, with the columns of the sample alone.

@@ -1,6 +1,7 @@
 //! The files of a prefix or a glob, as one request sees them.
 
 use std::hash::{Hash as _, Hasher as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arrow::buffer::BooleanBuffer;
@@ -19,7 +20,7 @@ use super::keys::{COPY, NOT_PARQUET, no_files};
 use super::layout::USUAL_COPIES;
 use super::listed::{ListedFiles, SMALL_TABLE_FILES};
 use super::listings::{Bound, ListingCache, ListingKey};
-use super::sample::{Sample, least_files};
+use super::sample::{Corrections, Sample, least_files};
 use super::tree::{FileRun, Keep, Tree};
 use crate::{LeftOut, PartitionFilter, TableDefinition};
 
@@ -32,8 +33,18 @@ pub(crate) struct ListedDirectory {
     pub(super) tree: Tree,
     /// A large table has a sample, and a tree with its listings.
     large: Option<(Arc<Sample>, Tree)>,
-    /// [`Self::list_all_keys`] sets this. It holds the sample with other partition columns, if the whole listing has those.
-    corrected: OnceLock<Option<Sample>>,
+    keys: ListedKeys,
+}
+
+/// How far one request has corrected the sample of a large table. Each field is set at most once.
+#[derive(Default)]
+struct ListedKeys {
+    /// The corrections, once the table has been listed whole.
+    corrections: OnceLock<Corrections>,
+    /// Whether the request uses the listing's types, and not only its names.
+    has_types: AtomicBool,
+    /// Whether the request opens all files for their columns alone, and says later whose rows it reads.
+    defers_types: AtomicBool,
 }
 
 /// The versions that a directory's listings state.
@@ -73,14 +84,14 @@ impl ListedDirectory {
                     whole,
                     chosen,
                     large: None,
-                    corrected: OnceLock::new(),
+                    keys: ListedKeys::default(),
                 });
             }
             let error = match whole.sample.renew(&levels, meter).await {
                 Ok(Some((sample, is_new))) if is_confirmed || !is_new || sample.sizes[0].files > SMALL_TABLE_FILES => {
                     let mut tree = levels.with_sizes(Arc::clone(&sample.sizes));
                     tree.layout.sampled = Some((sample.id, Arc::clone(&sample.shape)));
-                    return Ok(Self { whole, chosen, tree, large: Some((sample, levels)), corrected: OnceLock::new() });
+                    return Ok(Self { whole, chosen, tree, large: Some((sample, levels)), keys: ListedKeys::default() });
                 }
                 Err(error) if error.kind != ErrorKind::Changed => return Err(error),
                 Err(changed) => changed,
@@ -100,14 +111,19 @@ impl ListedDirectory {
     }
 
     pub(super) fn sample(&self) -> Option<&Sample> {
-        self.corrected.get().and_then(Option::as_ref).or(self.large.as_ref().map(|(sample, _)| &**sample))
+        self.corrected().or(self.large.as_ref().map(|(sample, _)| &**sample))
     }
 
-    /// Gives a large table the partition columns of its whole listing, for the rest of the request. Returns whether they differ
-    /// from those of its sample. A table that is too large to list keeps the sample's columns.
+    fn corrected(&self) -> Option<&Sample> {
+        let Corrections { with_names, with_types } = self.keys.corrections.get()?;
+        with_types.as_ref().filter(|_| self.keys.has_types.load(Ordering::Relaxed)).or(with_names.as_ref())
+    }
+
+    /// Gives a large table the keys of its whole listing that its sample lacks, for the rest of the request. Returns whether its
+    /// partition columns differ from the sample's. A table that is too large to list keeps the sample's columns.
     pub(crate) async fn list_all_keys(&self, meter: &Arc<ScanMeter>) -> Result<bool> {
         let Some((sample, _)) = &self.large else { return Ok(false) };
-        if self.corrected.get().is_none() {
+        if self.keys.corrections.get().is_none() {
             // A table is found to be within the limit only by listing all of it.
             match Box::pin(self.is_above_limit(meter)).await {
                 Err(error) if error.kind != ErrorKind::ResourceExhausted => return Err(error),
@@ -115,13 +131,32 @@ impl ListedDirectory {
                 _ => return Ok(false),
             }
         }
-        let corrected = self.corrected.get_or_init(|| {
+        self.keys.corrections.get_or_init(|| {
             let listings = self.tree.listings();
             let mut paths: Vec<_> = listings.iter().flat_map(|it| self.tree.layout.choose(it).telling_paths.clone()).collect();
             paths.sort_unstable();
-            sample.corrected(&self.tree.table, &paths)
+            sample.corrections(&self.tree.table, &paths)
         });
-        Ok(corrected.is_some())
+        Ok(self.corrected().is_some())
+    }
+
+    /// Like [`Self::list_all_keys`], but also gives the keys types that fit all files.
+    pub(crate) async fn type_all_keys(&self, meter: &Arc<ScanMeter>) -> Result<bool> {
+        self.keys.has_types.store(true, Ordering::Relaxed);
+        self.list_all_keys(meter).await
+    }
+
+    /// Returns whether the table was listed whole, and has a file that does not fit the types that the request uses.
+    pub(super) fn has_misfit_keys(&self) -> bool {
+        self.keys.corrections.get().is_some_and(|it| it.with_types.is_some()) && !self.keys.has_types.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn defer_key_types(&self) {
+        self.keys.defers_types.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn defers_key_types(&self) -> bool {
+        self.keys.defers_types.load(Ordering::Relaxed)
     }
 
     /// Returns the keys that have values with leading zeros in the listings so far.
@@ -139,7 +174,7 @@ impl ListedDirectory {
 
     /// It differs between two states of a small table, and between two samples of a large one.
     pub(super) fn id(&self) -> u64 {
-        self.first_id() ^ self.corrected.get().and_then(Option::as_ref).map_or(0, |sample| sample.id)
+        self.first_id() ^ self.corrected().map_or(0, |sample| sample.id)
     }
 
     /// The partition columns of the table of this definition.
@@ -220,7 +255,7 @@ impl ListedDirectory {
         listings.iter().all(|listed| listed.has_versions).then_some((id.finish(), asked_at))
     }
 
-    /// Lists all files, so that later requests find the same files and the same partition columns.
+    /// Lists all files, so that later requests find the same files and the same partition keys.
     pub(crate) async fn list_all(&self, meter: &Arc<ScanMeter>) -> Result<()> {
         self.runs(None, meter).await?;
         self.list_all_keys(meter).await.map(drop)

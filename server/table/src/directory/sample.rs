@@ -41,6 +41,14 @@ pub(super) struct Sample {
     pub(super) sizes: Arc<[FolderSize]>,
 }
 
+/// The two steps by which a table's whole listing corrects its sample. A step that changes nothing is `None`.
+pub(super) struct Corrections {
+    /// The sample with the keys that it lacks. Its own keys keep their types.
+    pub(super) with_names: Option<Sample>,
+    /// The sample with all keys, and with types that fit all files.
+    pub(super) with_types: Option<Sample>,
+}
+
 /// What is remembered of a large table.
 #[derive(Debug, Default)]
 pub(super) struct LastSample {
@@ -119,16 +127,38 @@ impl Sample {
         }))
     }
 
-    /// Returns the sample with the partition columns of these paths, which stand for all files and are in ascending order. Returns
-    /// `None` if the sample has those columns already.
-    pub(super) fn corrected(&self, table: &Pattern, paths: &[String]) -> Option<Self> {
+    /// Returns the corrections that follow from `paths`, which stand for all files and are in ascending order.
+    pub(super) fn corrections(&self, table: &Pattern, paths: &[String]) -> Corrections {
         let columns = HiveColumns::infer(paths.iter().map(String::as_str));
         let dated: Vec<_> = paths.iter().filter(|path| has_date(path)).map(|path| folder_of(table, path, true)).collect();
         let time = self.partitions.last().and_then(TimeLevels::of).or_else(|| shape_of(table, &dated).time);
-        let partitions = super::chosen::columns(&columns, time);
-        let mut id = Xxh3Default::new();
-        (self.id, &partitions).hash(&mut id);
-        (partitions != self.partitions).then(|| Self { id: id.digest(), columns, partitions, ..self.clone() })
+        let listed = super::chosen::columns(&columns, time);
+        let with = |columns: HiveColumns, partitions: Vec<Field>| {
+            let mut id = Xxh3Default::new();
+            (self.id, &partitions).hash(&mut id);
+            Self { id: id.digest(), columns, partitions, ..self.clone() }
+        };
+        let named: Vec<Field> = listed.iter().map(|key| self.key(key.name()).unwrap_or(key).clone()).collect();
+        Corrections {
+            with_types: (listed != named).then(|| with(columns, listed)),
+            with_names: (named != self.partitions).then(|| with(self.columns.clone(), named)),
+        }
+    }
+
+    /// Returns the partition column of this name, in any letter case.
+    pub(super) fn key(&self, name: &str) -> Option<&Field> {
+        self.partitions.iter().find(|key| key.name().to_lowercase() == name.to_lowercase())
+    }
+
+    /// Returns the keys that the sample lacks, or would give another type, if it also had the files at `paths`.
+    pub(super) fn misfits<'a>(&self, paths: impl Iterator<Item = &'a str>) -> Vec<Field> {
+        let mut keys = self.columns.clone();
+        paths.for_each(|path| _ = keys.add(path));
+        // Text holds the values of every type.
+        let fits = |key: &Field| {
+            self.key(key.name()).is_some_and(|own| own.data_type() == key.data_type() || own.data_type().is_string())
+        };
+        keys.fields().into_iter().filter(|key| !fits(key)).collect()
     }
 }
 

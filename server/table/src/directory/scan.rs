@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::footers::{ReadFile, opened, read_end, read_ends, read_files};
 use super::foreign::explained;
 use super::keys::{NOT_PARQUET, no_files};
-use super::partitions::{as_in_files, check_fit};
+use super::partitions::{as_in_files, check_fit, directories};
 use super::prefix::ListedDirectory;
 use super::schema::{OpenedFile, declared_fields};
 use super::tree::{FileRun, Walk};
@@ -48,11 +48,46 @@ impl ListedDirectory {
             self.select(filter, &pruning_columns(self.partitions(definition), &definition.declaration()?), footers.meter())
                 .await?;
             if filter.is_none() {
-                self.list_all_keys(footers.meter()).await?;
+                self.correct_for_all_files(definition, None, footers).await?;
             }
             self.warn(footers.meter());
         }
         Ok(())
+    }
+
+    /// Corrects the sample for a request that opens all files, and reads the rows of those that `filter` keeps.
+    async fn correct_for_all_files(
+        &self,
+        definition: &TableDefinition,
+        filter: Option<&dyn PartitionFilter>,
+        footers: &dyn FooterReader,
+    ) -> Result<()> {
+        self.list_all_keys(footers.meter()).await?;
+        if definition.full_schema || self.has_full_schema() {
+            self.type_all_keys(footers.meter()).await?;
+        } else if !self.defers_key_types() {
+            Box::pin(self.fit_key_types(definition, filter, footers)).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the types of the whole listing if a file that `filter` keeps does not fit the sample's. Returns whether it did.
+    pub(super) async fn fit_key_types(
+        &self,
+        definition: &TableDefinition,
+        filter: Option<&dyn PartitionFilter>,
+        footers: &dyn FooterReader,
+    ) -> Result<bool> {
+        let Some(sample) = self.sample().filter(|_| self.has_misfit_keys()) else { return Ok(false) };
+        let columns = pruning_columns(self.partitions(definition), &definition.declaration()?);
+        let runs = self.select(filter, &columns, footers.meter()).await?;
+        let mut paths = Vec::new();
+        for run in &runs {
+            let kept = directories(&run.listed.listing, run.range()).filter(|files| run.within(files.clone()).count() > 0);
+            paths.extend(kept.map(|files| run.listed.listing.path_in_source(files.start)));
+        }
+        let fits = sample.misfits(paths.into_iter()).is_empty();
+        Ok(!fits && self.type_all_keys(footers.meter()).await?)
     }
 
     /// Lists a large table whole if its declared columns leave the type of a partition column open. The schema of such a table is
@@ -60,7 +95,7 @@ impl ListedDirectory {
     pub(crate) async fn type_declared_keys(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<()> {
         let is_open = |field: &Field| field.data_type().is_null() && conflict(field).is_none();
         if self.sample().is_some() && definition.declaration().is_ok_and(|it| it.is_complete && it.fields.iter().any(is_open)) {
-            self.list_all_keys(footers.meter()).await?;
+            self.type_all_keys(footers.meter()).await?;
         }
         Ok(())
     }
@@ -134,13 +169,17 @@ impl ListedDirectory {
             };
             let is_inferred = |column: &Field| !declaration.fields.iter().any(|declared| is_typed(column, declared));
             let is_partial = first_filter.is_some() || wanted.rows.is_some();
-            let mut keys = sample.columns.clone();
-            for same in scanned.chunk_by(|a, b| folder_of(a) == folder_of(b)) {
-                keys.add(same[0].file.object.path_in_source());
-            }
-            let has_misfit = keys.fields().iter().any(|key| is_inferred(key) && !sample.partitions.contains(key));
-            if !declaration.is_complete && (has_misfit || !is_partial) {
-                self.list_all_keys(footers.meter()).await?;
+            if !declaration.is_complete && is_partial {
+                let folders = scanned.chunk_by(|a, b| folder_of(a) == folder_of(b));
+                let mut misfits = sample.misfits(folders.map(|same| same[0].file.object.path_in_source()));
+                misfits.retain(is_inferred);
+                if misfits.iter().any(|key| sample.key(key.name()).is_some()) {
+                    self.type_all_keys(footers.meter()).await?;
+                } else if !misfits.is_empty() {
+                    self.list_all_keys(footers.meter()).await?;
+                }
+            } else if !declaration.is_complete {
+                self.correct_for_all_files(definition, filter, footers).await?;
             }
             let mut inferred = assumed.clone();
             inferred.retain(is_inferred);

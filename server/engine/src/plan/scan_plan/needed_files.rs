@@ -119,8 +119,8 @@ impl OpenTable {
 
     /// See [`Table::list_all_keys`](flightcache_table::Table::list_all_keys).
     #[doc(hidden)]
-    pub async fn list_all_keys(&self) -> Result<bool> {
-        Box::pin(self.table.list_all_keys(&self.footers)).await
+    pub async fn list_all_keys(&self, with_types: bool) -> Result<bool> {
+        Box::pin(self.table.list_all_keys(with_types, &self.footers)).await
     }
 }
 
@@ -128,6 +128,14 @@ impl Catalog {
     fn filter_of<'a>(&'a self, needed: &'a NeededFiles, asked_at_us: i64) -> Option<AnyFilter<'a>> {
         let NeededFiles::Matching(filters) = needed else { return None };
         Some(AnyFilter { catalog: self, filters, hash: needed.keyed_hash(), asked_at_us })
+    }
+
+    /// See [`PartialDirectory::fit_key_types`](flightcache_table::PartialDirectory::fit_key_types).
+    #[doc(hidden)]
+    pub async fn fit_key_types(&self, open: &OpenTable, read: &NeededFiles) -> Result<bool> {
+        let Some(directory) = open.table.partial_directory().filter(|_| *read != NeededFiles::NONE) else { return Ok(false) };
+        let filter = self.filter_of(read, chrono::Utc::now().timestamp_micros());
+        directory.fit_key_types(filter.as_ref().map(|filter| filter as _), &open.footers).await
     }
 
     /// Lists the folders of a large directory that hold the needed files, or else all.

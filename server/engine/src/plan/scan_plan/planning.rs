@@ -156,15 +156,14 @@ impl Catalog {
         ticket: &Ticket,
         kind: PlanKind,
     ) -> Result<Arc<ScanPlan>> {
-        let plan = match self.try_plan_table(open, ticket, kind, false).await {
-            // The sample of a large table may lack a key that the scan names, or give a key a type that its filter does not fit.
-            Err(error)
-                if matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest) && open.list_all_keys().await? =>
-            {
-                Box::pin(self.try_plan_table(open, ticket, kind, true)).await?
+        let mut plan = self.try_plan_table(open, ticket, kind, false).await;
+        // The sample of a large table may lack a key that the scan names, or give a key a type that its filter does not fit.
+        for (failure, with_types) in [(ErrorKind::NotFound, false), (ErrorKind::InvalidRequest, true)] {
+            if plan.as_ref().is_err_and(|error| error.kind == failure) && open.list_all_keys(with_types).await? {
+                plan = Box::pin(self.try_plan_table(open, ticket, kind, true)).await;
             }
-            plan => plan?,
-        };
+        }
+        let plan = plan?;
         open.warn_of_filter(&plan);
         Ok(plan)
     }
@@ -197,7 +196,9 @@ impl Catalog {
         let is_partial = snapshot.is_partial;
         match self.plan_snapshot(snapshot, planning).await {
             // A file that was not opened may have the column. A key is looked for first, as that opens no file.
-            Err(error) if error.kind == ErrorKind::NotFound && is_partial && (has_all_keys || !open.list_all_keys().await?) => {
+            Err(error)
+                if error.kind == ErrorKind::NotFound && is_partial && (has_all_keys || !open.list_all_keys(false).await?) =>
+            {
                 self.plan_snapshot(
                     table.snapshot(Wanted { names_columns: false, rows: None, ..wanted }, footers).await?,
                     planning,

@@ -11,7 +11,8 @@
 //!
 //! A statement that fails on the way, as for a name that these files lack, is analysed with all files. So is one with a name that
 //! finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]). Before that,
-//! the steps are repeated once if the whole listing of a large directory has other partition columns than its sample.
+//! the steps are repeated if the whole listing of a large directory has other partition columns than its sample. The sample's
+//! types change only for a statement that fails with them, or that reads a file which does not fit them.
 //!
 //! A directory of more files than a statement may open is never needed whole for its columns. Where its plan does not tell the
 //! files, its first and last file give the schema, and each scan describes its own files.
@@ -75,6 +76,8 @@ pub(super) struct FileSearch<'a> {
     pub(super) now: DateTime<Utc>,
     /// The scope with the files that were opened last.
     pub(super) scope: Arc<StatementScope>,
+    /// Whether the optimizer has refused the statement's plan, as it does for text that is compared with a numeric key.
+    pub(super) has_invalid_plan: bool,
 }
 
 /// Whether a statement might not fail so with other files, or with newer ones.
@@ -86,33 +89,65 @@ pub(crate) fn may_depend_on_files(error: &Error) -> bool {
 impl FileSearch<'_> {
     /// The analysed statement, and the scope that holds its tables.
     pub(super) async fn run(mut self, has_all_files: bool) -> Result<(Arc<AnalysedStatement>, Arc<StatementScope>)> {
+        let mut found = self.search(has_all_files).await;
+        let may_differ = found.as_ref().map_or_else(|error| may_depend_on_files(error), |_| true);
+        if may_differ && Box::pin(self.fit_key_types(found.as_deref().ok())).await? {
+            found = Box::pin(self.search(has_all_files)).await;
+        }
+        Ok((found?, self.scope))
+    }
+
+    /// Gives a large directory the key types of its whole listing, if the statement reads a file that does not fit the sample's
+    /// types, or cannot be planned with those. Returns whether a type has changed.
+    async fn fit_key_types(&self, analysed: Option<&AnalysedStatement>) -> Result<bool> {
+        let mut misfits = self.files().directories();
+        misfits.retain(|_, it| it.open.table().partial_directory().is_some_and(|directory| directory.has_misfit_keys()));
+        let read = match analysed.filter(|_| !misfits.is_empty()) {
+            Some(analysed) => needs_for(Use::Rows, analysed, &self.scope, self.now).await.unwrap_or_default().0,
+            None => Needs::new(),
+        };
+        let mut has_changed = false;
+        for (id, OpenDirectory { open, .. }) in misfits {
+            let files = if let Some(Need::Files(files)) = read.get(&id) { files } else { &NeededFiles::All };
+            has_changed |= self.scope.tables.cache.fit_key_types(&open, files).await?;
+        }
+        Ok(has_changed)
+    }
+
+    async fn search(&mut self, has_all_files: bool) -> Result<Arc<AnalysedStatement>> {
         if !has_all_files {
             let mut found = self.with_needed_files().await;
-            if found.as_ref().map_or_else(|error| may_depend_on_files(error), Option::is_none) && self.list_all_keys().await? {
-                found = Box::pin(self.with_needed_files()).await;
+            for with_types in [false, true] {
+                let may_help = match &found {
+                    Err(error) => may_depend_on_files(error) && (!with_types || error.kind == ErrorKind::InvalidRequest),
+                    Ok(analysed) => analysed.is_none() && self.has_invalid_plan,
+                };
+                if may_help && self.list_all_keys(with_types).await? {
+                    found = Box::pin(self.with_needed_files()).await;
+                }
             }
             match found {
-                Ok(Some(analysed)) => return Ok((analysed, self.scope)),
+                Ok(Some(analysed)) => return Ok(analysed),
                 Err(error) if !may_depend_on_files(&error) || self.files().has_all_files() => return Err(error),
                 _ => {}
             }
         }
         let mut statement = self.analyse_with(FileChoice::default()).await?;
         if let Some(analysed) = Box::pin(self.with_columns_of_read_files(&statement)).await? {
-            return Ok((analysed, self.scope));
+            return Ok(analysed);
         }
         if has_all_files {
-            return Ok((statement.analysed, self.scope));
+            return Ok(statement.analysed);
         }
         statement.files = FileChoice { needs: self.files().needs(None), ..self.undecided()? };
-        Ok((statement.keep(self.request, &self.context, &self.scope), self.scope))
+        Ok(statement.keep(self.request, &self.context, &self.scope))
     }
 
-    /// Gives the large directories the partition columns of their whole listings. Returns whether a sample had others.
-    async fn list_all_keys(&self) -> Result<bool> {
+    /// Gives the large directories the keys of their whole listings. Returns whether a sample had other partition columns.
+    async fn list_all_keys(&self, with_types: bool) -> Result<bool> {
         let mut is_corrected = false;
         for OpenDirectory { open, .. } in self.files().directories().into_values() {
-            is_corrected |= self.scope.tables.cache.at_io(open.list_all_keys()).await?;
+            is_corrected |= self.scope.tables.cache.at_io(open.list_all_keys(with_types)).await?;
         }
         Ok(is_corrected)
     }
@@ -132,7 +167,7 @@ impl FileSearch<'_> {
             return Ok(None);
         }
         let needs_in = async |statement: &CachedStatement, scope: &StatementScope| {
-            let (mut needs, _) = needs_of(&statement.analysed, scope, self.now).await.ok()?;
+            let (mut needs, _) = needs_for(Use::RowsOrSchema, &statement.analysed, scope, self.now).await.ok()?;
             needs
                 .iter_mut()
                 .filter(|(id, need)| !sampled.contains(id) || **need == Need::PerScan)
@@ -218,7 +253,7 @@ impl FileSearch<'_> {
     }
 
     /// Derives what a statement needs, and returns whether the open files are just those. `None` if its plan cannot tell.
-    async fn update_needs(&self, statement: &mut CachedStatement, is_new: bool) -> Result<Option<bool>> {
+    async fn update_needs(&mut self, statement: &mut CachedStatement, is_new: bool) -> Result<Option<bool>> {
         let mut texts: Vec<Text> = self.scope.view_queries().iter().map(|query| Text::new(query)).collect();
         texts.push(self.text.clone());
         if self.files().lacks_files() || texts.iter().any(has_telling_word) {
@@ -238,19 +273,22 @@ impl FileSearch<'_> {
             stand_ins.retain(|name| name != FOLDER_TIME && name != STAND_IN);
         }
         let needs = if stand_ins.is_empty() {
-            needs_of(&statement.analysed, &self.scope, self.now).await
+            needs_for(Use::RowsOrSchema, &statement.analysed, &self.scope, self.now).await
         } else {
             let mut scope = self.scope.with_files(FileChoice { stand_ins, ..statement.files.clone() });
             // A stand-in is an integer, which not every column can be compared with.
             match self.analyse(&mut scope).await {
                 Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Internal) => return Ok(None),
-                statement => needs_of(&statement?.analysed, &scope, self.now).await,
+                statement => needs_for(Use::RowsOrSchema, &statement?.analysed, &scope, self.now).await,
             }
         };
         let (mut needs, is_for_one_request) = match needs.map_err(|error| from_datafusion(&error)) {
             Err(error) if matches!(error.kind, ErrorKind::Changed | ErrorKind::Unavailable) => return Err(error),
             // What is wrong with the plan is for its run to report.
-            Err(_) => return Ok(None),
+            Err(_) => {
+                self.has_invalid_plan = true;
+                return Ok(None);
+            }
             Ok(needs) => needs,
         };
         let open = self.files().needs(None);
@@ -325,8 +363,16 @@ impl FileSearch<'_> {
     }
 }
 
+/// What a statement uses a file for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Rows,
+    RowsOrSchema,
+}
+
 /// What a statement needs of each directory that its scope has opened, and whether that holds for this request alone.
-async fn needs_of(
+async fn needs_for(
+    used_for: Use,
     analysed: &AnalysedStatement,
     scope: &StatementScope,
     now: DateTime<Utc>,
@@ -356,6 +402,9 @@ async fn needs_of(
         collector.add_scans(&state.optimizer().optimize(plan, &*state, |_, _| {})?);
     } else {
         collector.add_open_scans(&plan);
+    }
+    if used_for == Use::Rows {
+        collector.wanted_whole.clear();
     }
     for (id, OpenDirectory { open, .. }) in files.directories() {
         if collector.wanted_whole.contains(&id)
