@@ -134,7 +134,7 @@ fn join_digit_groups(tokens: &mut Vec<TokenWithSpan>) {
         let Token::Number(digits, _) = &mut first.token else { return false };
         match &next.token {
             Token::Word(word) if word.quote_style.is_none() && word.value.starts_with('_') => {
-                let mut groups = word.value[1..].split('_');
+                let mut groups = word.value[1..].splitn(2, ['e', 'E']).flat_map(|part| part.split('_'));
                 if !groups.all(|group| !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit())) {
                     return false;
                 }
@@ -190,7 +190,14 @@ fn ends_operand(token: &Token) -> bool {
                 | K::THEN
                 | K::ELSE
         ),
-        Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_) => true,
+        Token::Number(..)
+        | Token::Placeholder(_)
+        | Token::SingleQuotedString(_)
+        | Token::EscapedStringLiteral(_)
+        | Token::DollarQuotedString(_)
+        | Token::UnicodeStringLiteral(_)
+        | Token::NationalStringLiteral(_)
+        | Token::HexStringLiteral(_) => true,
         other => matches!(other, Token::RParen | Token::RBracket | Token::RBrace),
     }
 }

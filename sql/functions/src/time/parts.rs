@@ -134,7 +134,10 @@ fn part(name: &str, mut call: Call<'_>) -> Expr {
 
 /// Builds an expression for the century or millennium of a date, where `years` is 100 or 1,000. Counting starts in the year 1.
 fn era(years: i32, call: Call<'_>) -> Expr {
-    (part("year", call) + lit(years - 1)) / lit(years)
+    let year = part("year", call);
+    // The year 0 is 1 BC, which lies in the era -1. There is no era 0.
+    let before_christ = (Box::new(year.clone().lt(lit(1))), Box::new(year.clone() / lit(years) - lit(1)));
+    Expr::Case(Case::new(None, vec![before_christ], Some(Box::new((year + lit(years - 1)) / lit(years)))))
 }
 
 fn named(number: Expr, first: i32, names: &[&str]) -> Expr {

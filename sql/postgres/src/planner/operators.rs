@@ -2,7 +2,7 @@
 
 use arrow::array::Array as _;
 use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::power;
 use datafusion::functions_nested::expr_fn::array_has;
 use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
@@ -77,6 +77,9 @@ impl Place<'_> {
                 }
                 self.meet_in_arithmetic(&mut left, &mut right)?;
                 match (self.data_type(&left), self.data_type(&right)) {
+                    (DataType::Date32, DataType::Date32) if op == Op::Plus => {
+                        return plan_err!("two dates cannot be added: add a number of days or an interval");
+                    }
                     (DataType::Date32, DataType::Date32) => {
                         return Ok(PlannerResult::Planned(cast(left, DataType::Int32) - cast(right, DataType::Int32)));
                     }

@@ -93,7 +93,7 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("parse_ident", 1, "_pg_parse_ident($1)"),
     // Arrays
     ("array_length array_upper", 2, "nullif(list_length($1, $2)::int, 0)"),
-    ("array_lower", 2, "nullif(least(list_length($1, $2)::int, 1), 0)"),
+    ("array_lower", 2, "CASE WHEN list_length($1, $2)::int > 0 THEN 1::int END"),
     ("array_remove", 2, "CASE WHEN $2 IS NULL THEN list_compact($1) ELSE list_remove_all($1, $2) END"),
     (
         "array_replace",
