@@ -25,7 +25,7 @@ use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 
 use crate::store::shared;
-use crate::support::Cache;
+use crate::support::{Cache, values};
 
 fn trips(first: i64, rows: i64) -> Bytes {
     let range = || first..first + rows;
@@ -330,5 +330,37 @@ async fn what_is_not_understood_stays_native() {
     let shown = other.ask("SELECT sum(id) FROM t").await;
     assert!(shown.contains("file_type=parquet"), "{shown}");
     other.cache.stop().await;
+    sessions.cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rerouted_and_cached_tables_run_again_and_send_the_values_of_subqueries() {
+    let sessions = Sessions::open(config(2)).await;
+    for part in 0..3 {
+        sessions.cache.store.put(&format!("t/{part}.parquet"), trips(part * 3_000, 3_000)).await;
+    }
+    sessions.register("rerouted", "s3://lake/t/", ParquetReadOptions::default()).await;
+    for context in [&sessions.ruled, &sessions.plain] {
+        context.register_table("cached", sessions.cache.client.table("s3://lake/t/").await.unwrap()).unwrap();
+    }
+    for (context, t) in [(&sessions.ruled, "rerouted"), (&sessions.ruled, "cached"), (&sessions.plain, "cached")] {
+        let plan = async |sql: String| context.sql(&sql).await.unwrap().create_physical_plan().await.unwrap();
+        let ids = async |plan: &Arc<dyn ExecutionPlan>| {
+            values(&datafusion::physical_plan::collect(Arc::clone(plan), context.task_ctx()).await.unwrap())
+        };
+        for join in [format!("r JOIN {t} t"), format!("{t} t JOIN r")] {
+            let step = format!("SELECT t.id FROM {join} ON t.id = r.id + 2000");
+            let chain = format!("WITH RECURSIVE r AS (SELECT id FROM {t} WHERE id = 1 UNION ALL {step}) SELECT id FROM r");
+            assert_eq!(ids(&plan(chain).await).await, [1, 2_001, 4_001, 6_001, 8_001], "{t}");
+        }
+        let mut latest = plan(format!("SELECT * FROM {t} WHERE id = (SELECT max(id) FROM {t}) - 1")).await;
+        for _ in 0..2 {
+            let before = sessions.cache.settled().await.served_bytes;
+            assert_eq!(ids(&latest).await, [8_998], "{t}");
+            let bytes = sessions.cache.settled().await.served_bytes - before;
+            assert!(bytes < 9_000, "{t}: {bytes} bytes");
+            latest = datafusion::physical_plan::execution_plan::reset_plan_states(latest).unwrap();
+        }
+    }
     sessions.cache.stop().await;
 }

@@ -230,7 +230,7 @@ impl ObjectReader {
         }
         let Opener { aggregation, dynamic, .. } = &self.opener;
         let tracking: Vec<_> = dynamic.iter().map(DynamicFilterTracking::classify).collect();
-        if tracking.iter().any(DynamicFilterTracking::contains_dynamic_filter) {
+        if !dynamic.is_empty() {
             let generation = dynamic.iter().map(snapshot_generation).fold(0, u64::wrapping_add);
             let is_same = self.generation.replace(generation) == Some(generation);
             if !is_same && self.is_ruled_out() {

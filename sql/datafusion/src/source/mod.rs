@@ -3,6 +3,7 @@
 mod native_files;
 mod routed_files;
 mod routed_opener;
+mod subqueries;
 #[cfg(test)]
 mod tests;
 
@@ -62,6 +63,8 @@ pub struct CachedSource {
     pub(crate) exact: Vec<Arc<dyn PhysicalExpr>>,
     /// Evaluated above, and by the cache as far as it can be told.
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
+    /// Filters with scalar subqueries. They are treated like `dynamic` once the scan starts and their values are known.
+    with_subqueries: Vec<Arc<dyn PhysicalExpr>>,
     /// The keys of joins above. The scan waits for them, and sends them as hints.
     pub(crate) join_filters: Vec<ScanFilter>,
     /// Asked for instead of rows.
@@ -90,6 +93,7 @@ impl CachedSource {
             table_schema: schema,
             exact: Vec::new(),
             dynamic: Vec::new(),
+            with_subqueries: Vec::new(),
             join_filters: Vec::new(),
             aggregate: None,
             order: None,
@@ -212,10 +216,13 @@ impl FileSource for CachedSource {
             return internal_err!("the scan of a generic plan lacks its filters");
         }
         let limit = config.limit.map(|limit| limit as u64);
+        let dynamic = self.dynamic.iter().cloned().chain(self.with_subqueries.iter().filter_map(subqueries::with_values));
+        let dynamic: Vec<_> = dynamic.collect();
         if let Some(routed) = &self.routed {
+            let source = Self { dynamic, ..self.clone() };
             let routed = Arc::clone(routed);
             let adapters = config.expr_adapter_factory.clone().unwrap_or_else(|| Arc::new(DefaultPhysicalExprAdapterFactory));
-            return Ok(Arc::new(RoutedOpener { source: self.clone(), routed, store, adapters, limit, partition }));
+            return Ok(Arc::new(RoutedOpener { source, routed, store, adapters, limit, partition }));
         }
         let (projection, with_fields) = self.projection_of_fields()?;
         let (columns, schema) = if let Some(pushed) = &self.aggregate {
@@ -233,10 +240,10 @@ impl FileSource for CachedSource {
             top: self.top.clone(),
             aggregation: self.aggregate.as_ref().map(|pushed| pushed.aggregation.clone()),
             exact: self.exact.clone(),
-            dynamic: self.dynamic.clone(),
             join_filters: self.join_filters.clone(),
             // A filter that is evaluated above needs more rows than come out of it.
-            limit: limit.filter(|_| self.dynamic.is_empty()),
+            limit: limit.filter(|_| dynamic.is_empty()),
+            dynamic,
             metrics: self.metrics.clone(),
             partition,
         };
@@ -288,7 +295,7 @@ impl FileSource for CachedSource {
     fn try_pushdown_filters(
         &self,
         filters: Vec<Arc<dyn PhysicalExpr>>,
-        _: &ConfigOptions,
+        config: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn FileSource>>> {
         let mut source = self.clone();
         let mut answers = Vec::new();
@@ -312,10 +319,18 @@ impl FileSource for CachedSource {
                 // The cache can still prune by what the filter implies.
                 let ranges = implied_ranges(&filter, &self.table.schema);
                 source.exact.extend(ranges.filter(|ranges| !source.exact.contains(ranges) && source.can_say_too([ranges])));
+                // The server runs the subqueries of its own statements before it plans their scans.
+                if !self.cache.is_in_process()
+                    && config.optimizer.enable_dynamic_filter_pushdown
+                    && subqueries::has_subquery(&filter)
+                {
+                    source.with_subqueries.push(filter);
+                }
                 PushedDown::No
             });
         }
-        let has_changed = source.exact.len() + source.dynamic.len() > self.exact.len() + self.dynamic.len();
+        let filter_count = |source: &Self| source.exact.len() + source.dynamic.len() + source.with_subqueries.len();
+        let has_changed = filter_count(&source) > filter_count(self);
         let answer = FilterPushdownPropagation::with_parent_pushdown_result(answers);
         Ok(if has_changed { answer.with_updated_node(Arc::new(source) as Arc<dyn FileSource>) } else { answer })
     }
