@@ -3,6 +3,7 @@ from datetime import date, timedelta
 from os import PathLike
 from typing import Any, Literal, Protocol, final, overload, type_check_only
 
+import datafusion
 import pandas
 import polars
 import pyarrow
@@ -190,6 +191,14 @@ class Cache:
         timestamp: str | date | None = None,
     ) -> Table:
         """A URL as a table for the ``datafusion`` package: ``ctx.register_table("trips", cache.table(url))``."""
+
+    def push_down(self, ctx: datafusion.SessionContext, df: datafusion.DataFrame) -> datafusion.DataFrame:
+        """Returns a DataFrame of the same ``datafusion`` session that runs ``df`` with the pushdown of :meth:`sql`.
+
+        Aggregates, fields of structs, and the filters of joins, subqueries and ``ORDER BY … LIMIT`` then reach the tables of
+        :meth:`table`. The result has the rows, names and types of ``df``. If ``df`` cannot run this way, it is returned unchanged,
+        and the logger ``flightcache`` warns of the cause.
+        """
 
     def dataset(
         self,

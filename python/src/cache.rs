@@ -13,14 +13,17 @@ use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 use crate::connection::{Connection, Endpoint};
 use crate::engine::{Engine, SavedSession};
 use crate::errors::{exception, of_query};
+use crate::exact::ExactTable;
 use crate::input::Input;
+use crate::local::LocalServer;
 use crate::parameters::Parameters;
+use crate::push_down::PlanReceiver;
 use crate::put::{PutArguments, duration_text, put};
 use crate::rows::{Batches, Rows, Statement};
 use crate::runtime::{objects, wait};
 use crate::scan::{Scan, ScanArguments};
 use crate::shard::{Shard, from_objects};
-use crate::table::Table;
+use crate::table::{Table, check_package};
 use crate::versions::table_text;
 use crate::writes::run_to_end;
 
@@ -70,7 +73,8 @@ pub(crate) fn connect(
     plaintext: bool,
     zone: Option<String>,
 ) -> PyResult<Cache> {
-    let endpoint = Endpoint { location, files: [token_file, ca, certificate, key], plaintext, zone };
+    let local = LocalServer::find(py, &location, token_file.as_deref())?;
+    let endpoint = Endpoint { location, files: [token_file, ca, certificate, key], plaintext, zone, local };
     let connection = wait(py, Connection::open(endpoint.clone(), token))?;
     let engine = Engine::new(&connection).map_err(|e| exception(py, &of_query(&e)))?;
     Ok(Cache { endpoint, open: Mutex::new(Some((connection, engine))) })
@@ -84,6 +88,11 @@ impl Cache {
 
     fn client(&self, py: Python<'_>) -> PyResult<Client> {
         self.open(py)?.0.client().cloned().map_err(|e| exception(py, &e))
+    }
+
+    /// Returns a statement with URLs in place of its paths, if the connection is one of `open`.
+    fn with_urls(&self, statement: &str, engine: &Engine) -> Option<String> {
+        crate::paths::resolve(statement, self.endpoint.local.as_ref()?.source(), &engine.session)
     }
 
     fn scan_of(&self, py: Python<'_>, text: String, arguments: ScanArguments) -> PyResult<Scan> {
@@ -197,6 +206,8 @@ impl Cache {
     fn sql(&self, py: Python<'_>, query: &str, parameters: Option<Bound<'_, PyAny>>) -> PyResult<Rows> {
         let (_, engine) = self.open(py)?;
         let parameters = parameters.map(|given| Parameters::of(&given)).transpose()?;
+        let resolved = self.with_urls(query, &engine);
+        let query = resolved.as_deref().unwrap_or(query);
         let planned = async { Box::pin(engine.statement(query, parameters)).await.map_err(|e| of_query(&e)) };
         let (planned, warning) = wait(py, planned)?;
         warn(py, warning)?;
@@ -213,6 +224,7 @@ impl Cache {
     #[pyo3(signature = (text, parameters = None))]
     fn query(&self, py: Python<'_>, text: String, parameters: Option<Bound<'_, PyAny>>) -> PyResult<Rows> {
         let (connection, engine) = self.open(py)?;
+        let text = self.with_urls(&text, &engine).unwrap_or(text);
         engine.check_for_server(&text).map_err(|e| exception(py, &of_query(&e)))?;
         let parameters = parameters.map(|given| Parameters::of(&given)?.to_row()).transpose()?.flatten();
         let statement = Statement { connection, text, parameters };
@@ -320,8 +332,20 @@ impl Cache {
         let (connection, _) = self.open(py)?;
         let text = table_text(url, version, timestamp)?;
         let opened = async { connection.open_table(&text).await.map_err(|e| of_query(&e)) };
-        let provider = wait(py, opened)?;
+        let provider = Arc::new(ExactTable::new(wait(py, opened)?));
         Ok(Table { url: text, provider })
+    }
+
+    /// Returns a DataFrame of the same ``datafusion`` session that runs ``df`` with the pushdown of :meth:`sql`.
+    ///
+    /// Aggregates, fields of structs, and the filters of joins, subqueries and ``ORDER BY … LIMIT`` then reach the tables of
+    /// :meth:`table`. The result has the rows, names and types of ``df``. If ``df`` cannot run this way, it is returned unchanged,
+    /// and the logger ``flightcache`` warns of the cause.
+    fn push_down<'py>(&self, ctx: &Bound<'py, PyAny>, df: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        let py = ctx.py();
+        self.open(py)?;
+        check_package(py)?;
+        py.import("flightcache._push_down")?.call_method1("push_down", (ctx, df, py.get_type::<PlanReceiver>()))
     }
 
     /// A URL as a table for DuckDB and pyarrow: ``trips = cache.dataset(url); duckdb.sql("FROM trips WHERE fare > 100")``.
@@ -540,12 +564,12 @@ impl Cache {
 
     /// Where it connects to.
     #[getter]
-    fn location(&self) -> &str {
-        &self.endpoint.location
+    fn location(&self) -> String {
+        self.endpoint.local.as_ref().and_then(|local| local.tcp_location()).unwrap_or_else(|| self.endpoint.location.clone())
     }
 
     fn __repr__(&self) -> String {
-        format!("<flightcache.Cache {}>", self.endpoint.location)
+        format!("<flightcache.Cache {}>", self.location())
     }
 
     /// It is pickled as a call of `connect`, and its session. A closed connection has none.

@@ -18,6 +18,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple};
 use tokio::sync::OnceCell;
 
+use crate::local::LocalServer;
 use crate::runtime::{ProcessRuntime, queue_warning, wait};
 
 /// The arguments of `connect`, but for its token, which no pickle holds.
@@ -28,9 +29,16 @@ pub(crate) struct Endpoint {
     pub(crate) files: [Option<PathBuf>; 4],
     pub(crate) plaintext: bool,
     pub(crate) zone: Option<String>,
+    /// The server of `open` that `location` and `token_file` name, if they name one.
+    pub(crate) local: Option<Arc<LocalServer>>,
 }
 
 impl Endpoint {
+    /// Returns the location that the client connects to.
+    fn seed(&self) -> String {
+        self.local.as_ref().map_or_else(|| self.location.clone(), |local| local.socket_location())
+    }
+
     pub(crate) fn arguments<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
         let [token_file, ca, certificate, key] = &self.files;
         (&self.location, None::<String>, token_file, ca, certificate, key, self.plaintext, &self.zone).into_pyobject(py)
@@ -46,6 +54,9 @@ impl Endpoint {
             (None, None) => options,
             (Some(_), Some(_)) => return Err(Error::invalid("there are both a token and a token_file")),
         };
+        if let Some(local) = &self.local {
+            options = options.credentials(Arc::clone(local) as _).dialer(Arc::clone(local) as _);
+        }
         if let Some(ca) = ca {
             options = options.ca(ca);
         }
@@ -107,7 +118,7 @@ impl ProcessClient {
 impl Connection {
     pub(crate) async fn open(endpoint: Endpoint, token: Option<String>) -> Result<Arc<Self>> {
         let options = endpoint.options(token)?;
-        let first = ProcessClient::new(options.connect(&endpoint.location).await?);
+        let first = ProcessClient::new(options.connect(&endpoint.seed()).await?);
         Ok(Arc::new(Self { endpoint, settings: Settings::default(), options, first }))
     }
 
@@ -120,7 +131,7 @@ impl Connection {
             return Ok(last);
         }
         let _entered = ProcessRuntime::handle()?.enter();
-        let client = self.options.lazy(&self.endpoint.location)?;
+        let client = self.options.lazy(&self.endpoint.seed())?;
         Ok(last.of_fork.get_or_init(|| Box::new(ProcessClient::new(client))))
     }
 

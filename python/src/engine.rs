@@ -13,10 +13,10 @@ use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider as _, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider, TableProvider};
 use datafusion::common::{Result, TableReference, plan_err};
 use datafusion::datasource::MemTable;
-use datafusion::execution::context::{SQLOptions, SessionState};
+use datafusion::execution::context::{SQLOptions, SessionState, TaskContext};
 use datafusion::logical_expr::{DdlStatement, LogicalPlan, TableType};
 use datafusion::physical_plan::stream::{RecordBatchReceiverStreamBuilder, RecordBatchStreamAdapter};
-use datafusion::physical_plan::{SendableRecordBatchStream, execute_stream};
+use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream};
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
@@ -258,16 +258,21 @@ impl Engine {
     }
 }
 
-/// Runs a query in a task, so that the waiting thread hears signals. The task starts at the stream's first poll. Dropping the
-/// stream ends it, and its joins too.
+/// Plans a query, and runs it with [`execute_plan`].
 pub(crate) async fn execute(query: DataFrame) -> Result<SendableRecordBatchStream> {
     let (mut state, plan) = query.into_parts();
     // Dealing a view's batches out to partitions would lose their order.
     state.config_mut().options_mut().optimizer.enable_round_robin_repartition &= !view::is_read_by(&plan)?;
     let query = DataFrame::new(state, plan);
     let context = Arc::new(query.task_ctx());
+    execute_plan(query.create_physical_plan().await?, context)
+}
+
+/// Runs a plan in a task, so that the waiting thread hears signals. The task starts at the stream's first poll. Dropping the
+/// stream ends it, and its joins too.
+pub(crate) fn execute_plan(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
     let ended = CancellationToken::new();
-    let plan = flightcache_pipeline::end_joins_with(&ended, query.create_physical_plan().await?)?;
+    let plan = flightcache_pipeline::end_joins_with(&ended, plan)?;
     let schema = plan.schema();
     let start = futures::future::lazy(move |_| {
         let mut task = RecordBatchReceiverStreamBuilder::new(plan.schema(), 1);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, Result, Statistics};
 use datafusion::datasource::physical_plan::{FileScanConfig, FileScanConfigBuilder};
 use datafusion::datasource::source::DataSourceExec;
@@ -19,21 +20,25 @@ use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::filter_pushdown::PushedDown;
 use datafusion::physical_plan::statistics::{StatisticsArgs, StatisticsContext};
-use flightcache_datafusion::{CachedTable, predicate};
+use flightcache_datafusion::{CachedTable, predicate, to_datafusion};
 use flightcache_macros::async_impl;
-use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
+
+use crate::runtime::ProcessRuntime;
 
 /// A [`CachedTable`] that takes a filter exactly where the server can evaluate it.
 #[derive(Debug)]
 pub(crate) struct ExactTable {
     table: Arc<CachedTable>,
-    runtime: Handle,
 }
 
 impl ExactTable {
-    pub(crate) fn new(table: Arc<CachedTable>, runtime: Handle) -> Self {
-        Self { table, runtime }
+    pub(crate) fn new(table: Arc<CachedTable>) -> Self {
+        Self { table }
+    }
+
+    pub(crate) fn inner(&self) -> Arc<CachedTable> {
+        Arc::clone(&self.table)
     }
 
     fn physical(&self, filter: &Expr) -> Result<Arc<dyn PhysicalExpr>> {
@@ -123,9 +128,19 @@ impl TableProvider for ExactTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        if filters.is_empty() {
-            return TokioContext::new(self.table.scan(state, projection, filters, limit), self.runtime.clone()).await;
-        }
-        TokioContext::new(self.filtered(state, projection, filters, limit), self.runtime.clone()).await
+        let runtime = ProcessRuntime::handle().map_err(to_datafusion)?.clone();
+        repeatable(if filters.is_empty() {
+            TokioContext::new(self.table.scan(state, projection, filters, limit), runtime).await?
+        } else {
+            TokioContext::new(self.filtered(state, projection, filters, limit), runtime).await?
+        })
     }
+}
+
+/// Makes a plan return its rows each time that it is executed, as it is in each round of a recursive query.
+///
+/// The partitions of a scan normally share one queue of files. Only `reset_state` refills that queue, and the FFI does not forward
+/// the call. A scan that preserves its order has no such queue.
+fn repeatable(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    plan.transform_up(|node| Ok(node.with_preserve_order(true).map_or(Transformed::no(node), Transformed::yes))).data()
 }

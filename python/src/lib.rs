@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Reading order: `cache.rs`, `rows.rs` (what is read, and how), `runtime.rs` (waiting, signals, forks), `connection.rs`,
-//! `engine.rs`, `catalogs.rs`, `view.rs`, `table.rs`, `exact.rs`, `errors.rs`.
+//! `engine.rs`, `catalogs.rs`, `view.rs`, `table.rs`, `exact.rs`, `push_down/`, `errors.rs`.
 //! For writing: `put.rs`, `input.rs`, `capsules.rs` and `writes.rs`.
 //! What needs no Rust is Python: `flightcache/`.
 
@@ -24,8 +24,11 @@ mod engine;
 mod errors;
 mod exact;
 mod input;
+mod local;
 mod parameters;
+mod paths;
 mod preview;
+mod push_down;
 mod put;
 mod rows;
 mod runtime;

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use datafusion::catalog::TableProvider;
+use datafusion::execution::TaskContext;
+use datafusion::prelude::SessionConfig;
+use datafusion_ffi::execution::FFI_TaskContextProvider;
 use datafusion_ffi::proto::logical_extension_codec::FFI_LogicalExtensionCodec;
 use datafusion_ffi::table_provider::FFI_TableProvider;
 use flightcache::{Error, ErrorKind};
-use flightcache_datafusion::CachedTable;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 
-use crate::errors::exception;
-use crate::exact::ExactTable;
+use crate::errors::{exception, of_query};
 use crate::runtime::ProcessRuntime;
 
 /// A URL as a table for the ``datafusion`` package.
@@ -20,7 +22,7 @@ use crate::runtime::ProcessRuntime;
 #[pyclass(frozen, module = "flightcache")]
 pub(crate) struct Table {
     pub(crate) url: String,
-    pub(crate) provider: Arc<CachedTable>,
+    pub(crate) provider: Arc<dyn TableProvider>,
 }
 
 #[pymethods]
@@ -36,8 +38,7 @@ impl Table {
         let session = session.ok_or_else(|| mismatch(py, "one that names no session"))?;
         let codec = codec(&session)?;
         let runtime = ProcessRuntime::handle().map_err(|e| exception(py, &e))?.clone();
-        let table = Arc::new(ExactTable::new(Arc::clone(&self.provider), runtime.clone()));
-        let provider = FFI_TableProvider::new_with_ffi_codec(table, true, Some(runtime), codec);
+        let provider = FFI_TableProvider::new_with_ffi_codec(Arc::clone(&self.provider), true, Some(runtime), codec);
         PyCapsule::new_with_value(py, provider, c"datafusion_table_provider")
     }
 
@@ -54,7 +55,7 @@ fn mismatch(py: Python<'_>, found: &str) -> PyErr {
 }
 
 /// Structures of another major version are laid out otherwise: look at the package's version before at any of them.
-fn check_package(py: Python<'_>) -> PyResult<()> {
+pub(crate) fn check_package(py: Python<'_>) -> PyResult<()> {
     let Ok(package) = py.import("sys")?.getattr("modules")?.get_item("datafusion") else { return Ok(()) };
     let version: String = package.getattr("__version__")?.extract()?;
     let is_ours = version.split('.').next() == Some(datafusion_ffi::version().to_string().as_str());
@@ -63,7 +64,7 @@ fn check_package(py: Python<'_>) -> PyResult<()> {
 
 /// How a session's expressions travel: functions keep meaning what they mean there. Given as a session, or as its codec's capsule.
 #[allow(unsafe_code)]
-fn codec(session: &Bound<'_, PyAny>) -> PyResult<FFI_LogicalExtensionCodec> {
+pub(crate) fn codec(session: &Bound<'_, PyAny>) -> PyResult<FFI_LogicalExtensionCodec> {
     let getter = session.getattr_opt("__datafusion_logical_extension_codec__")?;
     let capsule = getter.map_or_else(|| Ok(session.clone()), |getter| getter.call0())?;
     let codec = capsule.cast::<PyCapsule>()?.pointer_checked(Some(c"datafusion_logical_extension_codec"))?;
@@ -76,4 +77,16 @@ fn codec(session: &Bound<'_, PyAny>) -> PyResult<FFI_LogicalExtensionCodec> {
         return Err(mismatch(session.py(), &version.to_string()));
     }
     Ok(codec.clone())
+}
+
+/// Returns the settings of a session.
+#[allow(unsafe_code)]
+pub(crate) fn config(session: &Bound<'_, PyAny>) -> PyResult<SessionConfig> {
+    // This structure has no version of its own.
+    codec(session)?;
+    let capsule = session.call_method0("__datafusion_task_context_provider__")?;
+    let provider = capsule.cast::<PyCapsule>()?.pointer_checked(Some(c"datafusion_task_context_provider"))?;
+    // SAFETY: capsules of this name hold that structure, which lives as long as the capsule does. Name and version were checked.
+    let context = Arc::<TaskContext>::try_from(unsafe { provider.cast::<FFI_TaskContextProvider>().as_ref() });
+    Ok(context.map_err(|e| exception(session.py(), &of_query(&e)))?.session_config().clone())
 }

@@ -1,0 +1,125 @@
+//! A codec that encodes tables and functions as handles, for a plan that stays in its process.
+
+use std::any::Any;
+use std::ffi::CStr;
+use std::sync::{Arc, Mutex};
+
+use arrow::datatypes::SchemaRef;
+use datafusion::catalog::TableProvider;
+use datafusion::common::{Result, TableReference, internal_datafusion_err, not_impl_err, plan_datafusion_err};
+use datafusion::execution::{FunctionRegistry as _, TaskContext};
+use datafusion::logical_expr::{AggregateUDF, Extension, LogicalPlan, ScalarUDF, WindowUDF};
+use datafusion_ffi::udaf::FFI_AggregateUDF;
+use datafusion_ffi::udf::FFI_ScalarUDF;
+use datafusion_ffi::udwf::FFI_WindowUDF;
+use datafusion_proto::logical_plan::LogicalExtensionCodec;
+use pyo3::prelude::*;
+use pyo3::types::PyCapsule;
+
+use crate::runtime::lock;
+
+#[derive(Debug)]
+pub(super) struct HandleCodec {
+    /// The tables and functions that were encoded. A handle is an index. The lock is held for one push or one read.
+    encoded: Mutex<Vec<Box<dyn Any + Send>>>,
+    /// This module's own copies of DataFusion's functions. Only these can be pushed down.
+    built_in: Arc<TaskContext>,
+    /// An instance of `Functions` in `flightcache/_push_down.py`.
+    functions: Py<PyAny>,
+}
+
+impl HandleCodec {
+    pub(super) fn new(built_in: Arc<TaskContext>, functions: Py<PyAny>) -> Self {
+        Self { encoded: Mutex::default(), built_in, functions }
+    }
+
+    pub(super) fn clear(&self) {
+        let _dropped_without_the_lock = std::mem::take(&mut *lock(&self.encoded));
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "the methods of the trait return its result")]
+    fn encode(&self, value: impl Any + Send, buf: &mut Vec<u8>) -> Result<()> {
+        let mut encoded = lock(&self.encoded);
+        buf.extend(encoded.len().to_le_bytes());
+        encoded.push(Box::new(value));
+        Ok(())
+    }
+
+    fn get<T: Any + Clone>(&self, handle: usize) -> Result<T> {
+        let value = lock(&self.encoded).get(handle).and_then(|value| value.downcast_ref().cloned());
+        value.ok_or_else(|| internal_datafusion_err!("the plan has the unknown handle {handle}"))
+    }
+
+    /// Returns `built_in` if the encoded function is DataFusion's function of that name, and otherwise the user's function.
+    fn function<F: 'static, Ffi: From<Arc<F>> + Send + 'static>(
+        &self,
+        (kind, capsule_name): (&str, &'static CStr),
+        name: &str,
+        buf: &[u8],
+        built_in: Result<Arc<F>>,
+    ) -> Result<Arc<F>> {
+        let handle = handle_of(buf)?;
+        let function = Ffi::from(self.get(handle)?);
+        let identified: PyResult<Option<usize>> = Python::attach(|py| {
+            let capsule = PyCapsule::new_with_value(py, function, capsule_name)?;
+            self.functions.bind(py).call_method1("identify", (kind, name, capsule, handle))?.extract()
+        });
+        match identified.map_err(|e| plan_datafusion_err!("{e}"))? {
+            // Two FFI wrappers are never equal, so all calls of one function must share a wrapper.
+            Some(first_handle) => self.get(first_handle),
+            None => built_in.map_err(|_| plan_datafusion_err!("this package was built without the function {name}")),
+        }
+    }
+}
+
+fn handle_of(buf: &[u8]) -> Result<usize> {
+    buf.try_into().map(usize::from_le_bytes).map_err(|_| internal_datafusion_err!("the plan has a malformed handle"))
+}
+
+impl LogicalExtensionCodec for HandleCodec {
+    fn try_decode(&self, _: &[u8], _: &[LogicalPlan], _: &TaskContext) -> Result<Extension> {
+        not_impl_err!("its plan has an extension node")
+    }
+
+    fn try_encode(&self, _: &Extension, _: &mut Vec<u8>) -> Result<()> {
+        not_impl_err!("its plan has an extension node")
+    }
+
+    fn try_decode_table_provider(
+        &self,
+        buf: &[u8],
+        _: &TableReference,
+        _: SchemaRef,
+        _: &TaskContext,
+    ) -> Result<Arc<dyn TableProvider>> {
+        self.get(handle_of(buf)?)
+    }
+
+    fn try_encode_table_provider(&self, _: &TableReference, table: Arc<dyn TableProvider>, buf: &mut Vec<u8>) -> Result<()> {
+        self.encode(table, buf)
+    }
+
+    fn try_decode_udf(&self, name: &str, buf: &[u8]) -> Result<Arc<ScalarUDF>> {
+        self.function::<_, FFI_ScalarUDF>(("udf", c"datafusion_scalar_udf"), name, buf, self.built_in.udf(name))
+    }
+
+    fn try_encode_udf(&self, function: &ScalarUDF, buf: &mut Vec<u8>) -> Result<()> {
+        self.encode(Arc::new(function.clone()), buf)
+    }
+
+    fn try_decode_udaf(&self, name: &str, buf: &[u8]) -> Result<Arc<AggregateUDF>> {
+        self.function::<_, FFI_AggregateUDF>(("udaf", c"datafusion_aggregate_udf"), name, buf, self.built_in.udaf(name))
+    }
+
+    fn try_encode_udaf(&self, function: &AggregateUDF, buf: &mut Vec<u8>) -> Result<()> {
+        self.encode(Arc::new(function.clone()), buf)
+    }
+
+    fn try_decode_udwf(&self, name: &str, buf: &[u8]) -> Result<Arc<WindowUDF>> {
+        self.function::<_, FFI_WindowUDF>(("udwf", c"datafusion_window_udf"), name, buf, self.built_in.udwf(name))
+    }
+
+    fn try_encode_udwf(&self, function: &WindowUDF, buf: &mut Vec<u8>) -> Result<()> {
+        self.encode(Arc::new(function.clone()), buf)
+    }
+}

@@ -1,0 +1,103 @@
+//! `Cache.push_down`: runs one DataFrame of the `datafusion` package on the DataFusion in this module.
+//!
+//! 1. The user's session optimises the plan, and encodes it as protobuf (`flightcache/_push_down.py`).
+//! 2. Tables and functions cannot be encoded, so `codec.rs` keeps them and writes their handles.
+//! 3. This side decodes the plan, with its own tables and built-in functions in place of their FFI wrappers. `plan.rs` adapts
+//!    the plan to these tables. The plan is not analysed again, so it keeps the session's meaning and types.
+//! 4. The plan goes back as a table (`query.rs`), which creates new operators for each execution.
+//!
+//! Any error on the way leaves the user with the original DataFrame.
+//!
+//! Tests: `python/tests/test_own_session.py`.
+
+mod codec;
+mod plan;
+mod query;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use datafusion::common::{Result, plan_err};
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::execution::{SessionStateBuilder, TaskContextProvider};
+use datafusion::prelude::{SessionContext, ident};
+use datafusion_ffi::proto::logical_extension_codec::FFI_LogicalExtensionCodec;
+use datafusion_proto::bytes::{Serializeable as _, logical_plan_from_bytes_with_extension_codec};
+use datafusion_proto::logical_plan::LogicalExtensionCodec;
+use flightcache::datafusion::with_rules;
+use pyo3::prelude::*;
+use pyo3::types::PyCapsule;
+
+use self::codec::HandleCodec;
+use self::query::{PushedQuery, column_name};
+use crate::capsules::import_schema;
+use crate::errors::{exception, of_query};
+use crate::runtime::wait;
+use crate::table::{self, Table};
+
+/// The size of the stack on which a plan is decoded. The decoder recurses with large frames, up to protobuf's limit of nesting.
+const DECODER_STACK_BYTES: usize = 64 << 20;
+
+/// Receives one plan from a session of the `datafusion` package.
+#[pyclass(frozen, module = "flightcache")]
+pub(crate) struct PlanReceiver {
+    /// A session with the user's settings, DataFusion's defaults and the rules for cached tables.
+    session: Arc<SessionContext>,
+    codec: Arc<HandleCodec>,
+    /// The codec of the user's session, in which filters travel to that session's own tables.
+    users_codec: FFI_LogicalExtensionCodec,
+}
+
+#[pymethods]
+impl PlanReceiver {
+    #[new]
+    fn new(session: &Bound<'_, PyAny>, functions: Py<PyAny>, memory_bytes: usize) -> PyResult<Self> {
+        let users_codec = table::codec(session)?;
+        let runtime = RuntimeEnvBuilder::new().with_memory_limit(memory_bytes, 1.0).build_arc();
+        let runtime = runtime.map_err(|e| exception(session.py(), &of_query(&e)))?;
+        let state = SessionStateBuilder::new().with_config(table::config(session)?).with_runtime_env(runtime);
+        let state = with_rules(state.with_default_features(), None).build();
+        let codec = Arc::new(HandleCodec::new(state.task_ctx(), functions));
+        Ok(Self { session: Arc::new(state.into()), codec, users_codec })
+    }
+
+    #[pyo3(signature = (_session = None))]
+    fn __datafusion_logical_extension_codec__<'py>(
+        &self,
+        py: Python<'py>,
+        _session: Option<Bound<'py, PyAny>>,
+    ) -> PyResult<Bound<'py, PyCapsule>> {
+        let session: Arc<dyn TaskContextProvider> = self.session.clone();
+        let codec = FFI_LogicalExtensionCodec::new(self.codec.clone(), None, &session);
+        PyCapsule::new_with_value(py, codec, c"datafusion_logical_extension_codec")
+    }
+
+    /// Decodes a plan that `encoder` has encoded with this codec, and whose result has `schema`. Returns the result as a table,
+    /// and the encoded expressions that give the table's columns their original names and qualifiers.
+    fn receive(&self, bytes: &[u8], encoder: &Bound<'_, PyAny>, schema: &Bound<'_, PyAny>) -> PyResult<(Table, Vec<Vec<u8>>)> {
+        let py = encoder.py();
+        let schema = import_schema(schema)?;
+        // The encoder wraps each handle in a frame of its own, which only its codec can remove.
+        let codec: Arc<dyn LogicalExtensionCodec> = (&table::codec(encoder)?).into();
+        let decode = || logical_plan_from_bytes_with_extension_codec(bytes, &self.session.task_ctx(), &*codec);
+        // The decoder panics on a file format that it was built without.
+        let decoded = catch_unwind(AssertUnwindSafe(|| stacker::grow(DECODER_STACK_BYTES, decode)));
+        let decoded = decoded.unwrap_or_else(|_| plan_err!("its plan cannot be decoded, as happens with Avro files"));
+        let receive = async {
+            let state = self.session.state();
+            let plan = plan::adapt(decoded?, &schema, &self.users_codec, &state)?;
+            let columns = plan.schema().iter().enumerate().map(|(index, (table, field))| {
+                Ok(ident(column_name(index)).alias_qualified(table.cloned(), field.name()).to_bytes()?.to_vec())
+            });
+            let columns = columns.collect::<Result<_>>()?;
+            let provider = Arc::new(PushedQuery::table(plan, state).await?);
+            Ok((Table { url: "pushed down".to_owned(), provider }, columns))
+        };
+        wait(py, Box::pin(async { receive.await.map_err(|e| of_query(&e)) }))
+    }
+
+    /// Releases the tables and functions that the codec holds. Its tables refer back to the codec, so dropping is not enough.
+    fn close(&self) {
+        self.codec.clear();
+    }
+}

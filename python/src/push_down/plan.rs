@@ -1,0 +1,97 @@
+//! Adapts a decoded plan to this module's tables, and restores what protobuf has lost.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::datatypes::Schema;
+use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Result, plan_err};
+use datafusion::datasource::listing::ListingTable;
+use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{Expr, FetchType, Limit, LogicalPlan, LogicalPlanBuilder, TableScan, TableType};
+use datafusion::optimizer::Optimizer;
+use datafusion::optimizer::push_down_limit::PushDownLimit;
+use datafusion_ffi::proto::logical_extension_codec::FFI_LogicalExtensionCodec;
+use datafusion_ffi::table_provider::ForeignTableProvider;
+
+use crate::exact::ExactTable;
+
+/// The number of rows that protobuf writes for an `OFFSET` without a `LIMIT`.
+const NO_LIMIT: usize = usize::MAX >> 1;
+
+/// Returns the plan over this module's own tables. Fails with the cause if the plan is better left to the user's session.
+pub(super) fn adapt(
+    plan: LogicalPlan,
+    expected: &Schema,
+    users_codec: &FFI_LogicalExtensionCodec,
+    state: &SessionState,
+) -> Result<LogicalPlan> {
+    use LogicalPlan::{Analyze, Copy, Ddl, Dml, Explain, Statement};
+    let mut reads_cache = false;
+    let adapt_node = |node| match node {
+        Analyze(_) | Copy(_) | Ddl(_) | Dml(_) | Explain(_) | Statement(_) => plan_err!("it is not a query"),
+        LogicalPlan::Limit(limit) if matches!(limit.get_fetch_type()?, FetchType::Literal(Some(NO_LIMIT))) => {
+            Ok(Transformed::yes(LogicalPlan::Limit(Limit { fetch: None, ..limit })))
+        }
+        LogicalPlan::TableScan(scan) => {
+            let table = source_as_provider(&scan.source)?;
+            let cached = table.downcast_ref::<ExactTable>();
+            reads_cache |= cached.is_some();
+            let adapted = match cached {
+                Some(cached) => cached_scan(scan, cached.inner())?,
+                None => other_scan(scan, &table, users_codec)?,
+            };
+            Ok(Transformed::yes(adapted))
+        }
+        node => Ok(Transformed::no(node)),
+    };
+    let plan = plan.transform_up_with_subqueries(adapt_node)?.data;
+    if !reads_cache {
+        return plan_err!("it reads no table of Cache.table");
+    }
+    let columns = |schema: &Schema| -> Vec<_> {
+        schema.fields().iter().map(|field| (field.name().clone(), field.data_type().clone())).collect()
+    };
+    if columns(plan.schema().as_arrow()) != columns(expected) {
+        return plan_err!("its columns change when DataFusion serialises its plan");
+    }
+    // Protobuf drops the limits of scans.
+    Optimizer::with_rules(vec![Arc::new(PushDownLimit::new())]).optimize(plan, state, |_, _| {})
+}
+
+/// Returns a scan of the table behind an [`ExactTable`]. That table takes filters as inexact, so they are also put above it.
+fn cached_scan(scan: TableScan, table: Arc<dyn TableProvider>) -> Result<LogicalPlan> {
+    let source = provider_as_source(table);
+    let Some(filter) = conjunction(scan.filters.clone()) else { return Ok(LogicalPlan::TableScan(TableScan { source, ..scan })) };
+    let returned = scan.projected_schema.columns();
+    let schema = source.schema();
+    let read = returned.iter().chain(filter.column_refs()).map(|column| schema.index_of(&column.name));
+    let read = read.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
+    let rows = LogicalPlanBuilder::scan_with_filters(scan.table_name, source, Some(read), scan.filters)?;
+    rows.filter(filter)?.project(returned.into_iter().map(Expr::Column))?.build()
+}
+
+/// Returns a scan of one of the session's own tables, or fails if this module cannot read that table.
+fn other_scan(mut scan: TableScan, table: &Arc<dyn TableProvider>, codec: &FFI_LogicalExtensionCodec) -> Result<LogicalPlan> {
+    let name = &scan.table_name;
+    if let Some(ForeignTableProvider(foreign)) = table.downcast_ref() {
+        // A view would have this side plan its query, through the FFI once more.
+        if table.table_type() != TableType::Base {
+            return plan_err!("{name} is a temporary view or a system table");
+        }
+        let mut foreign = foreign.clone();
+        foreign.logical_codec = codec.clone();
+        scan.source = provider_as_source(Arc::new(ForeignTableProvider(foreign)));
+    } else if let Some(files) = table.downcast_ref::<ListingTable>() {
+        if files.table_paths().iter().any(|path| path.scheme() != "file") {
+            return plan_err!("{name} needs an object store of the session; register it with Cache.table instead");
+        }
+        if files.options().format.compression_type().is_some_and(|compression| compression.is_compressed()) {
+            return plan_err!("{name} has compressed text files");
+        }
+    }
+    Ok(LogicalPlan::TableScan(scan))
+}
