@@ -124,6 +124,13 @@ impl Client {
         Ok(self.act_once::<SourcesInfo>(action::SOURCES, &request).await?.tables)
     }
 
+    /// Returns why the server's search may have missed tables that the caller may read.
+    #[doc(hidden)]
+    pub async fn search_gaps(&self) -> Result<Vec<String>> {
+        let request = SourcesRequest { catalog_wait_ms: 0 };
+        Ok(self.act_once::<action::SourcesWithGaps>(action::SOURCES, &request).await?.search_gaps)
+    }
+
     /// Lists what the caller may read, in pages. Without a URL that is the sources and the tables. With one it is the prefixes and objects
     /// directly in a directory, one object, or the objects that a glob matches. A table's name stands for its location.
     ///

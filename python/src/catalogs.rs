@@ -7,15 +7,18 @@ use std::sync::Arc;
 use datafusion::catalog::{
     CatalogProvider as _, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, SchemaProvider, TableProvider,
 };
-use datafusion::common::{Result, TableReference};
+use datafusion::common::{DataFusionError, Result, TableReference};
 use datafusion::execution::context::SessionState;
 use datafusion::logical_expr::TableType;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use flightcache::{Client, Error};
+use flightcache_frontend::error::from_datafusion;
 use flightcache_frontend::time_travel;
 use flightcache_macros::async_impl;
 
 use crate::connection::Connection;
+use flightcache_proto::cause::Cause;
 use flightcache_proto::text::quote_identifier;
 
 /// The catalogs' tables that one statement can see, by catalog and schema.
@@ -98,6 +101,20 @@ impl CatalogTables {
     fn insert(&mut self, catalog: &str, schema: &str, name: &str, table: CatalogTable) {
         self.0.entry(catalog.to_owned()).or_default().entry(schema.to_owned()).or_default().insert(name.to_owned(), table);
     }
+}
+
+/// Adds to the planner's error for an unknown table why the server's search may have missed the table.
+pub(crate) async fn explain_missing<T>(planned: Result<T>, client: &Client) -> Result<T> {
+    if let Err(error) = &planned
+        && let DataFusionError::Plan(message) = error.find_root()
+        && from_datafusion(error).cause == Some(Cause::UnknownTable)
+        && let Ok(gaps) = client.search_gaps().await
+        && !gaps.is_empty()
+    {
+        // An error of the planner keeps its class in Python.
+        return Err(DataFusionError::Plan(Error::invalid(message.clone()).with_search_gaps(&gaps).message));
+    }
+    planned
 }
 
 #[derive(Debug)]

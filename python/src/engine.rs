@@ -173,7 +173,8 @@ impl Engine {
             self.note_write();
             return Ok((router.run_at_server(&statement, sql, parameters.is_some()).await?, None));
         };
-        let planned = Box::pin(self.plan(state, statement, &text, sql)).await?;
+        let planned = Box::pin(self.plan(state, statement, &text, sql)).await;
+        let planned = crate::catalogs::explain_missing(planned, self.client()?).await?;
         Ok((if let Some(parameters) = parameters { parameters.bind(planned, &text)? } else { planned }, warning))
     }
 

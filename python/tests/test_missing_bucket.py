@@ -5,6 +5,7 @@ import pytest
 from conftest import servers
 
 DOORS = {
+    "sql": lambda cache, name: cache.sql(f"SELECT * FROM {name}").to_arrow(),
     "query": lambda cache, name: cache.query(f"SELECT * FROM {name}").to_arrow(),
     "scan": lambda cache, name: cache.scan(name).to_arrow(),
     "table": lambda cache, name: cache.table(name),
