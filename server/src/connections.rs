@@ -1,4 +1,4 @@
-//! The connections of a port: each in a task of its own, so many at a time.
+//! Accepts a port's connections up to a limit, and serves each in its own task.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use tonic::transport::server::TcpIncoming;
 const KEEPALIVE_IDLE: Duration = Duration::from_mins(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 6;
-/// The pause after a failure such as a lack of file descriptors, which would repeat at once.
+/// Delay before accepting again after an error that would otherwise recur immediately, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Accepts sockets with TCP keepalive, so that the connections of a host that has vanished end.
@@ -37,7 +37,7 @@ impl Listener for KeepAliveListener {
     async fn accept(&mut self) -> (TcpStream, SocketAddr) {
         loop {
             match self.0.next().await {
-                // A client that has left already has no address.
+                // `peer_addr` fails if the client has already disconnected.
                 Some(Ok(stream)) => {
                     if let Ok(address) = stream.peer_addr() {
                         return (stream, address);
@@ -60,8 +60,8 @@ impl Listener for KeepAliveListener {
     }
 }
 
-/// Serves connections until told to stop; then lets those that are open end. Those beyond `max_connections` wait in the listener's queue.
-/// Dropping it ends them.
+/// Serves connections until `stopped` becomes true, and then waits for the open ones to finish. Connections beyond
+/// `max_connections` wait in the listen backlog. Dropping this future aborts all connections.
 pub(crate) async fn serve_connections<L: Listener, F: Future<Output = ()> + Send + 'static>(
     mut listener: L,
     max_connections: usize,
@@ -84,8 +84,8 @@ pub(crate) async fn serve_connections<L: Listener, F: Future<Output = ()> + Send
     while connections.join_next().await.is_some() {}
 }
 
-/// Returns once the server is to stop.
+/// Waits until shutdown is requested.
 pub(crate) async fn stop_requested(mut stopped: watch::Receiver<bool>) {
-    // The server being gone means to stop as well.
+    // An error means that the server was dropped, which also counts as a request to stop.
     let _ = stopped.wait_for(|stop| *stop).await;
 }

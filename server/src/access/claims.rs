@@ -10,23 +10,23 @@ use xxhash_rust::xxh3::Xxh3;
 
 const GROUPS: &str = "groups";
 
-/// What the issuer states about a user. Cheap to clone.
+/// The claims that a token's issuer makes about a user. This type is cheap to clone.
 #[derive(Clone)]
 pub(super) enum Claims {
     /// The payload of a verified token.
     All(Arc<Value>),
-    /// The [`fingerprint`]s of the claim values that some role named when a short bearer was made.
+    /// The [`fingerprint`]s of the user's claim values that matched a role when the short bearer token was issued.
     Matched(Arc<BTreeSet<u64>>),
 }
 
 impl Claims {
-    /// Whether the user is in one of the role's `groups`, or matches all of its `claims`.
+    /// Returns whether the user is in one of the role's `groups`, or matches all of its `claims`.
     pub(super) fn grant(&self, role: &Role) -> bool {
         let has_any = |name: &str, values: &[String]| values.iter().any(|value| self.has(name, value));
         has_any(GROUPS, &role.groups) || !role.claims.is_empty() && role.claims.iter().all(|(name, values)| has_any(name, values))
     }
 
-    /// The fingerprints of the values that these roles name and the user has.
+    /// Returns the fingerprints of the user's claim values that appear in any of `roles`.
     pub(super) fn matched(&self, roles: &[Arc<Role>]) -> BTreeSet<u64> {
         let named = roles.iter().flat_map(|role| {
             let claims = role.claims.iter().map(|(name, values)| (name.as_str(), values));
@@ -36,7 +36,7 @@ impl Claims {
         pairs.filter(|(name, value)| self.has(name, value)).map(|(name, value)| fingerprint(name, value)).collect()
     }
 
-    /// Whether a claim has this value, or lists it.
+    /// Returns whether the claim `name` equals `value`, or is a list that contains it.
     pub(super) fn has(&self, name: &str, value: &str) -> bool {
         match self {
             Self::All(claims) if name == "email" => any_value(claims, name, &mut |email| email.eq_ignore_ascii_case(value)),
@@ -62,10 +62,10 @@ impl LoginClaims for Claims {
     }
 }
 
-/// Whether some value of a claim satisfies `test`.
+/// Returns whether any value of the claim `name` satisfies `test`.
 fn any_value(claims: &Value, name: &str, test: &mut dyn FnMut(&str) -> bool) -> bool {
     match name {
-        // Many providers let users type any address. Some write the flag as a string.
+        // Only verified addresses count, because many providers let users enter any address. Some send the flag as a string.
         "email" => any_at(claims, Some("email_verified"), &mut |flag| flag == "true") && any_at(claims, Some(name), test),
         // Scopes are separated by spaces (RFC 8693, 4.2).
         "scope" | "scp" => any_at(claims, Some(name), &mut |scopes| scopes.split(' ').any(&mut *test)),
@@ -73,7 +73,7 @@ fn any_value(claims: &Value, name: &str, test: &mut dyn FnMut(&str) -> bool) -> 
     }
 }
 
-/// Whether the text of some scalar at `path` satisfies `test`. Lists are searched at every level.
+/// Returns whether the text of any scalar at `path` satisfies `test`. Lists are searched at every level.
 ///
 /// A dot in the path either leads into an object or is part of a key: `kubernetes.io.namespace` finds `{"kubernetes.io": {"namespace": …}}`.
 fn any_at(value: &Value, path: Option<&str>, test: &mut dyn FnMut(&str) -> bool) -> bool {
@@ -89,7 +89,7 @@ fn any_at(value: &Value, path: Option<&str>, test: &mut dyn FnMut(&str) -> bool)
     }
 }
 
-/// Only names and values from the configuration are hashed, so users cannot search for collisions.
+/// Hashes a claim's name and value. Only strings from the configuration are hashed, so users cannot search for collisions.
 fn fingerprint(name: &str, value: &str) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(&(name.len() as u64).to_le_bytes());

@@ -1,4 +1,4 @@
-//! How the servers of a cluster know each other: bearers made from the secret that they share.
+//! Authenticates the servers of a cluster to each other, with bearer tokens signed by their shared secret.
 //!
 //! ```text
 //!  fcserver.EXPIRY.MAC.SENDER        MAC: HMAC-SHA256 over expiry, receiver and sender, in base64
@@ -17,15 +17,15 @@ use super::identity::Identity;
 
 const PREFIX: &str = "fcserver.";
 const LIFETIME_SECONDS: u64 = 60;
-/// Shorter secrets could be guessed by those who have recorded a bearer or gossip.
+/// Minimum length of a cluster secret. A shorter one could be brute-forced from a captured bearer token or gossip message.
 const MIN_SECRET_BYTES: usize = 32;
 
-/// The secrets of a cluster: the first signs, all are accepted.
+/// The shared secrets of a cluster. The first signs new tokens, and tokens signed with any of them are accepted.
 #[derive(Clone, Default)]
 pub(super) struct ClusterSecrets(Arc<[String]>);
 
 impl ClusterSecrets {
-    /// Reads them as they are in the file, one a line.
+    /// Parses the contents of a secrets file, which has one secret per line.
     pub(super) fn parse(text: &[u8]) -> Result<Self> {
         let text = str::from_utf8(text).map_err(|_| Error::invalid("access: the cluster secret is not text"))?;
         let secrets: Arc<[String]> = text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect();
@@ -41,19 +41,21 @@ impl ClusterSecrets {
         &self.0
     }
 
-    /// Whether the secret of this digest is still one of them.
+    /// Returns whether one of the secrets has this digest.
     pub(super) fn contains(&self, digest: &str) -> bool {
         self.0.iter().any(|secret| digest_of(secret) == digest)
     }
 
-    /// A bearer for `receiver`, both servers by their locations. None without a secret.
+    /// Returns a bearer token that authenticates the server at `sender` to the server at `receiver`, or `None` if there is no
+    /// secret.
     pub(super) fn bearer(&self, sender: &str, receiver: &str, now: u64) -> Option<String> {
         let (sender, expiry) = (authority(sender), now + LIFETIME_SECONDS);
         let mac = hmac::sign(&key(self.0.first()?), signed(expiry, receiver, &sender).as_bytes());
         Some(format!("{PREFIX}{expiry}.{}.{sender}", URL_SAFE_NO_PAD.encode(mac)))
     }
 
-    /// The server that made a bearer for `receiver`. None for other kinds of secrets.
+    /// Verifies a bearer token addressed to `receiver`, and returns the server that signed it. Returns `None` if it is not a
+    /// cluster token.
     pub(super) fn identify(&self, bearer: &str, receiver: &str, now: u64) -> Option<Result<Identity>> {
         let parts = bearer.strip_prefix(PREFIX)?;
         let identify = || {
@@ -76,12 +78,12 @@ fn key(secret: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())
 }
 
-/// Starts with what nothing else signs with the same secret.
+/// Builds the text to sign. Its first line distinguishes it from other messages that are signed with the same secret.
 fn signed(expiry: u64, receiver: &str, sender: &str) -> String {
     format!("flightcache bearer\n{expiry}\n{}\n{sender}", authority(receiver))
 }
 
-/// Host and port of a location, whichever scheme it is reached by.
+/// Returns the host and port of a location, without the scheme.
 fn authority(location: &str) -> String {
     let authority = location.split_once("://").map_or(location, |(_, rest)| rest);
     authority.trim_end_matches('/').to_ascii_lowercase()

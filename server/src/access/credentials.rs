@@ -1,4 +1,4 @@
-//! What callers send, and what is kept of API tokens: `sha256:` and the digest of the secret's text.
+//! Parses the credentials in request headers, and computes the digests that the server stores in place of API tokens.
 
 use crate::settings::DIGEST_PREFIX;
 use base64::Engine as _;
@@ -9,7 +9,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use ring::digest::{SHA256, digest};
 
-/// Some clients leave the padding out.
+/// A base64 decoder for which padding is optional, because some clients omit it.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent));
 
@@ -17,7 +17,8 @@ pub(super) fn unauthenticated(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::Unauthenticated, message)
 }
 
-/// The secret that a request's headers carry: the bearer, or the password of Basic credentials, whatever the user's name.
+/// Returns the secret in a request's headers, which is a bearer token or the password of Basic credentials. The user name is
+/// ignored.
 pub fn bearer_of(headers: &HeaderMap) -> Result<Option<String>> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let Some(value) = values.next() else { return Ok(None) };
@@ -32,14 +33,14 @@ pub fn bearer_of(headers: &HeaderMap) -> Result<Option<String>> {
         let decoded = scheme.eq_ignore_ascii_case("basic").then(|| BASE64.decode(credentials).ok()).flatten()?;
         Some(String::from_utf8(decoded).ok()?.split_once(':')?.1.to_owned())
     });
-    // As a bearer has to be able to carry it. This refuses several credentials in one header, too.
+    // The secret must be valid as a bearer token. Forbidding commas also rejects several credentials in one header.
     let is_bearer = |secret: &String| !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
     let malformed =
         || unauthenticated("the `authorization` header is neither `Bearer SECRET` nor `Basic` with a user and a secret");
     secret.filter(is_bearer).ok_or_else(malformed).map(Some)
 }
 
-/// What a server knows of an API token: `sha256:` and the digest of its text.
+/// Returns the form in which a server stores an API token: `sha256:` followed by the token's hexadecimal digest.
 pub fn digest_of(secret: &str) -> String {
     let mut text = DIGEST_PREFIX.to_owned();
     for byte in digest(&SHA256, secret.as_bytes()).as_ref() {

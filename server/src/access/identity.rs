@@ -1,4 +1,4 @@
-//! What a caller's credentials have proved.
+//! The authenticated identity of a caller.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use flightcache_base::caller::{Caller, CallerKind, Role};
 use super::jwt::User;
 use super::tls::ClientCertificate;
 
-/// Who somebody is, whatever they may. Holds no secret.
+/// An authenticated identity, independent of its rights. It contains no secret.
 #[derive(Clone)]
 pub(super) enum Identity {
     Everybody,
     Nobody,
     Server {
         location: String,
-        /// Digest of the secret it signed with.
+        /// Digest of the cluster secret that signed the server's bearer token.
         secret: String,
     },
     Token {
@@ -22,12 +22,12 @@ pub(super) enum Identity {
         digest: String,
     },
     Certificate(Arc<ClientCertificate>),
-    /// Somebody with a JSON Web Token.
+    /// A user who authenticated with a JSON Web Token.
     User(User),
 }
 
 impl Identity {
-    /// The identity that a caller was made from.
+    /// Returns the identity that `caller` authenticated as.
     pub(super) fn of(caller: &Caller) -> &Self {
         caller.proof().unwrap_or(if caller.kind() == CallerKind::Everybody { &Self::Everybody } else { &Self::Nobody })
     }
@@ -41,7 +41,7 @@ impl Identity {
         Caller::new(kind, self.name(), address, roles, self)
     }
 
-    /// Tells callers apart: the kind, and the name that this kind has.
+    /// Returns a name that identifies the caller and the kind of its credentials, such as `token:etl`.
     fn name(&self) -> String {
         match self {
             Self::Everybody => "everybody".to_owned(),
@@ -62,7 +62,7 @@ impl Identity {
         }
     }
 
-    /// When their credentials expire, in seconds since 1970, if those say so.
+    /// Returns when the credentials expire, in seconds since 1970, or `None` if they have no expiry.
     pub(super) fn expires_at(&self) -> Option<u64> {
         match self {
             Self::Certificate(certificate) => Some(certificate.expires_at),

@@ -1,4 +1,4 @@
-//! JSON Web Tokens of a login service, checked by the keys that it publishes.
+//! Verifies JSON Web Tokens against the public keys of their issuer.
 //!
 //! ```text
 //!  {issuer}/.well-known/openid-configuration --jwks_uri--> keys        (OpenID Connect Discovery 1.0, RFC 7517)
@@ -31,12 +31,12 @@ use super::claims::Claims;
 use super::credentials::unauthenticated;
 
 const LEEWAY_SECONDS: u64 = 30;
-/// Keys are not fetched more often.
+/// Minimum time between two fetches of the issuer's keys.
 const FETCH_INTERVAL: Duration = Duration::from_mins(1);
 /// Replaces [`FETCH_INTERVAL`] while there are no keys at all, since every user is locked out then.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Tokens whose signature is not checked again.
+/// Maximum number of verified tokens that are cached to avoid checking their signatures again.
 const MAX_VERIFIED: NonZeroUsize = NonZeroUsize::new(1_024).unwrap();
 
 /// A login service whose tokens are accepted.
@@ -47,7 +47,7 @@ pub(super) struct Issuer {
     keys: watch::Sender<Vec<Jwk>>,
     /// When the last fetch of keys ended, and its outcome. The task that fetches holds the lock meanwhile.
     last_fetch: tokio::sync::Mutex<Option<(Instant, Result<()>)>>,
-    /// By the tokens' digests.
+    /// Cache of verified users, keyed by the digest of their token.
     verified: Mutex<LruCache<String, User>>,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct User {
     pub(super) issuer: String,
     pub(super) name: String,
     pub(super) claims: Claims,
-    /// Seconds since 1970.
+    /// When the token expires, in seconds since 1970, including the leeway for clock skew.
     pub(super) expires_at: u64,
     pub(super) key: SigningKey,
 }
@@ -70,7 +70,7 @@ pub(super) struct SigningKey {
 
 impl Issuer {
     pub(super) fn new(url: &str, audience: &str) -> Result<Self> {
-        // Fails when that was done before.
+        // This fails harmlessly if a crypto provider is already installed.
         let _ = RING.install_default();
         let http = reqwest::Client::builder().redirect(Policy::none()).timeout(FETCH_TIMEOUT).build();
         Ok(Self {
@@ -83,12 +83,12 @@ impl Issuer {
         })
     }
 
-    /// Whether this is the issuer of these settings.
+    /// Returns whether this issuer has the given URL and audience.
     pub(super) fn is(&self, url: &str, audience: &str) -> bool {
         self.url == url && self.audience == audience
     }
 
-    /// Who a token was made for. `digest` is the token's.
+    /// Verifies a token and returns its user. `digest` is the token's digest, under which the result is cached.
     pub(super) async fn verify(self: &Arc<Self>, token: &str, digest: &str) -> Result<User> {
         if let Some(user) = self.verified.lock().unwrap_or_else(PoisonError::into_inner).get(digest) {
             return Ok(user.clone());
@@ -137,7 +137,7 @@ impl Issuer {
         }))
     }
 
-    /// Amazon Cognito's access tokens have no `aud`. They name the app client in `client_id`.
+    /// Checks the audience of a token without `aud`. Amazon Cognito's access tokens name the app client in `client_id` instead.
     fn check_client(&self, claims: &Value) -> Result<()> {
         if claims["token_use"] != "access" {
             return Err(refusal(&JwtErrorKind::MissingRequiredClaim("aud".to_owned())));
@@ -148,12 +148,13 @@ impl Issuer {
         Ok(())
     }
 
-    /// A public key of the issuer. An unknown key causes a fetch. If that fails, the error says why.
+    /// Returns the named public key of the issuer, and fetches the keys if it is unknown. If the fetch fails, the error gives its
+    /// cause.
     pub(super) async fn published_key(self: &Arc<Self>, named: &SigningKey) -> Result<DecodingKey> {
         if let Some(key) = self.key(named) {
             return Ok(key);
         }
-        // In a task of its own: it goes on when this caller leaves.
+        // The fetch runs in its own task, so that it completes even if this request is cancelled.
         let fetched = tokio::spawn(Arc::clone(self).fetch_keys()).await;
         self.key(named).ok_or_else(|| match fetched {
             Ok(Err(error)) if error.kind == ErrorKind::Unavailable => error,
@@ -162,7 +163,7 @@ impl Issuer {
         })
     }
 
-    /// The key that a header names, if the algorithm fits it.
+    /// Returns the cached key that a token's header names, if the key supports the header's algorithm.
     fn key(&self, named: &SigningKey) -> Option<DecodingKey> {
         self.keys.borrow().iter().find_map(|jwk| {
             let is_named = named.id.is_none() || named.id == jwk.common.key_id;
@@ -173,7 +174,7 @@ impl Issuer {
         })
     }
 
-    /// Fetches the keys, or returns the outcome of a recent fetch. Those from before stay when that fails.
+    /// Fetches the keys, or returns the outcome of a recent fetch. A failed fetch keeps the previous keys.
     pub(super) async fn fetch_keys(self: Arc<Self>) -> Result<()> {
         let mut last_fetch = self.last_fetch.lock().await;
         let interval = if self.keys.borrow().is_empty() { RETRY_INTERVAL } else { FETCH_INTERVAL };
@@ -182,7 +183,7 @@ impl Issuer {
         }
         let outcome = self.published_keys().await.map(|keys| {
             drop(self.keys.send_replace(keys));
-            // Some may have been signed with a key that is withdrawn.
+            // Cached tokens may have been signed with a key that has now been withdrawn.
             self.verified.lock().unwrap_or_else(PoisonError::into_inner).clear();
         });
         if let Err(error) = &outcome {
@@ -193,7 +194,7 @@ impl Issuer {
     }
 }
 
-/// In words that tell nothing of the token's contents.
+/// Converts a validation failure to an error whose message reveals nothing about the token's contents.
 fn refusal(kind: &JwtErrorKind) -> Error {
     unauthenticated(match kind {
         JwtErrorKind::ExpiredSignature => "the token has expired".to_owned(),
@@ -207,7 +208,7 @@ fn refusal(kind: &JwtErrorKind) -> Error {
     })
 }
 
-/// Signatures are verified by ring. There is nothing to sign.
+/// A crypto provider that verifies signatures with `ring`. It cannot sign, since the server issues no JSON Web Tokens.
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(JwtErrorKind::UnsupportedAlgorithm.into()),
     verifier_factory: |algorithm, key| Ok(Box::new(RingVerifier { algorithm: *algorithm, key: key.clone() })),

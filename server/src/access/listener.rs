@@ -1,4 +1,4 @@
-//! A listener that makes connections private.
+//! A TCP listener that performs TLS handshakes.
 //!
 //! ```text
 //!  TCP --accept--> handshakes, each in a task, at most 1,024 at a time --> stream, ConnectionInfo
@@ -29,11 +29,11 @@ pub type SecureStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionInfo {
-    /// For the audit log.
+    /// The client's address, as the audit log shows it.
     pub address: String,
-    /// Nobody can listen: it is encrypted, or does not leave this host.
+    /// Whether the connection is safe from eavesdropping, because it is encrypted or stays on this host.
     pub is_private: bool,
-    /// The client's, which was valid when it connected.
+    /// The client's certificate, which was valid when the client connected.
     pub certificate: Option<Arc<ClientCertificate>>,
     pub transactions: Arc<Transactions>,
 }
@@ -61,12 +61,12 @@ pub struct SecureListener {
     port: Port,
     handshake_timeout: Duration,
     handshakes: JoinSet<Option<(SecureStream, ConnectionInfo)>>,
-    /// The handshakes, the oldest first, and some that have ended.
+    /// Abort handles of the TLS handshakes, oldest first. Some of the handshakes may have finished.
     oldest: VecDeque<AbortHandle>,
 }
 
 impl SecureListener {
-    /// Connections of `tcp`, by the certificate that `access` has when they come.
+    /// Wraps `tcp`. Each connection uses the certificate that `access` has when the connection is accepted.
     pub fn new(tcp: TcpListener, access: Arc<Access>, port: Port, handshake_timeout: Duration) -> Self {
         Self {
             tcp: KeepAliveListener::new(tcp),
@@ -107,7 +107,7 @@ impl Listener for SecureListener {
     type Io = SecureStream;
     type Addr = ConnectionInfo;
 
-    /// Nothing is lost when this is dropped: handshakes go on, and wait to be taken.
+    /// Waits for the next connection. This method is cancel safe: handshakes continue, and later calls return their connections.
     async fn accept(&mut self) -> (SecureStream, ConnectionInfo) {
         loop {
             tokio::select! {

@@ -5,11 +5,12 @@
 //!  headers --credentials.rs--> secret -----------+--Access::authenticate--> Caller --> may they read this URL?
 //! ```
 //!
-//! A secret is one of an API token, another server's bearer (`cluster_token.rs`), or a JSON Web Token (`jwt.rs`). A client certificate does
-//! as well. Whoever it names has the roles that list them (`claims.rs`). A long secret can be exchanged for a short one (`short_bearer.rs`).
+//! A secret is an API token, another server's bearer token (`cluster_token.rs`), or a JSON Web Token (`jwt.rs`). A client
+//! certificate also authenticates a caller. The caller gets every role that lists its identity (`claims.rs`). A long secret can
+//! be exchanged for a short one (`short_bearer.rs`).
 //!
-//! Reading order: [`AccessSettings`] (what an operator says), [`Caller`] (what follows from it), [`Access`], and then how each kind
-//! of credential is checked. `rules.rs` holds all that is read from files, so that it changes at once or not at all.
+//! Start reading at [`AccessSettings`] (the configuration), then [`Caller`] (the resulting rights), [`Access`], and the module
+//! for each kind of credential. `rules.rs` holds everything that is read from files, so that a reload is atomic.
 
 mod claims;
 mod cluster_token;
@@ -46,34 +47,35 @@ use self::rules::{Rules, section_of};
 pub use self::tls::{ClientCertificate, Port};
 pub use crate::settings::AccessSettings;
 
-/// Refusals of unknown callers that have a line each in the audit log, per [`REFUSALS_INTERVAL`]. The others are counted: whoever reaches the
-/// port can cause any number of them, and their lines would displace those of known callers.
+/// Maximum number of failed authentications that are audited individually per [`REFUSALS_INTERVAL`]. The rest are only counted,
+/// because anyone who can reach the port could otherwise flood the log and displace the lines of known callers.
 const MAX_AUDITED_REFUSALS: u64 = 10;
 const REFUSALS_INTERVAL: Duration = Duration::from_secs(1);
-/// Keys that an issuer has withdrawn are forgotten after this time.
+/// Interval at which the issuer's keys are refreshed, which removes the keys that it has withdrawn.
 const KEY_INTERVAL: Duration = Duration::from_mins(10);
 
-/// Finds out who asks. Cheap to ask.
+/// Authenticates requests. It is cheap enough to call for every request.
 pub struct Access {
-    /// None: nobody is asked who they are.
+    /// The current access rules, or `None` if authentication is disabled.
     rules: Option<watch::Sender<Arc<Rules>>>,
-    /// The file whose section is read again.
+    /// The configuration file from which the `[access]` section is reloaded.
     config: Option<PathBuf>,
     /// Where other servers reach this one.
     location: OnceLock<String>,
-    /// Refusals of unknown callers since the interval began.
+    /// Number of failed authentications in the current audit interval.
     refusals: AtomicU64,
-    /// Signs short bearers where there is no cluster secret. Random, so they end with the process.
+    /// The secret that signs short bearer tokens if there is no cluster secret. It is random, so a restart invalidates those
+    /// tokens.
     own_secret: Arc<[String]>,
 }
 
 impl Access {
-    /// Nobody is asked who they are: everybody may everything.
+    /// Creates an instance without authentication, which gives every caller all rights.
     pub fn open() -> Arc<Self> {
         Arc::new(Self::new(None, None))
     }
 
-    /// Access by these settings. `config` is the TOML file whose section `[access]` is read again.
+    /// Loads access control from `settings`. `config` is the TOML file from which the `[access]` section is later reloaded.
     pub async fn start(settings: AccessSettings, config: Option<PathBuf>) -> Result<Arc<Self>> {
         let rules = blocking(move || Rules::read(settings)).await?;
         Ok(Arc::new(Self::new(Some(rules), config)))
@@ -89,12 +91,12 @@ impl Access {
         self.rules.as_ref().map(|rules| Arc::clone(&rules.borrow()))
     }
 
-    /// Whether metrics and health checks need credentials too.
+    /// Returns whether metrics and health checks also require credentials.
     pub(crate) fn has_private_metrics(&self) -> bool {
         self.rules().is_some_and(|rules| rules.has_private_metrics())
     }
 
-    /// Whether nobody is asked who they are.
+    /// Returns whether authentication is disabled.
     pub fn is_open(&self) -> bool {
         self.rules.is_none()
     }
@@ -127,12 +129,12 @@ impl Access {
         rules.admit(identity, &connection.address)
     }
 
-    /// Whether credentials are taken over a connection: others could read them on some.
+    /// Returns whether credentials are accepted on a connection. By default, they are rejected where they could be intercepted.
     pub fn takes_credentials(&self, connection: &ConnectionInfo) -> bool {
         connection.is_private || self.rules().is_none_or(|rules| rules.takes_plaintext())
     }
 
-    /// Whom a secret names.
+    /// Verifies a secret, and returns the identity that it belongs to.
     async fn identify(&self, rules: &Rules, secret: &str) -> Result<Identity> {
         let digest = digest_of(secret);
         if let Some(name) = rules.token(&digest) {
@@ -144,7 +146,7 @@ impl Access {
         }
         if let Some(identity) = short_bearer::identify(secret, rules, self.signing_secrets(rules)) {
             let identity = identity?;
-            // It ends with the key that signed the user's token, as the token does.
+            // Like the user's original token, a short bearer becomes invalid when the issuer withdraws the signing key.
             if let (Identity::User(user), Some(issuer)) = (&identity, &rules.issuer) {
                 issuer.published_key(&user.key).await?;
             }
@@ -156,7 +158,8 @@ impl Access {
         }
     }
 
-    /// The bearer that `Handshake` returns to a caller that sent `secret`: the secret itself, unless clients would refuse its length.
+    /// Returns the bearer token for the response to `Handshake`. This is `secret` itself, or a short replacement if clients would
+    /// reject its length.
     pub(crate) fn handshake_bearer(&self, caller: &Caller, secret: String) -> String {
         if secret.len() <= short_bearer::MAX_ECHOED_BYTES {
             return secret;
@@ -168,13 +171,14 @@ impl Access {
             .unwrap_or(secret)
     }
 
-    /// The secrets of short bearers: the first signs, all are accepted.
+    /// Returns the secrets for short bearer tokens. The first signs new tokens, and all are valid for verification.
     fn signing_secrets<'a>(&'a self, rules: &'a Rules) -> &'a [String] {
         let shared = rules.cluster.lines();
         if shared.is_empty() { &self.own_secret } else { shared }
     }
 
-    /// The same caller by the rights of now. Unauthenticated once they have none: revoked, or expired. That is audited.
+    /// Returns `caller` with its current rights. If its credentials are revoked or expired, this writes an audit line and fails
+    /// with `Unauthenticated`.
     pub fn renew(&self, caller: &Caller) -> Result<Caller> {
         match self.rules() {
             Some(rules) => rules
@@ -184,38 +188,40 @@ impl Access {
         }
     }
 
-    /// Says where other servers reach this one, such as `grpc+tls://cache-0:50051`: it only takes bearers that were made for there.
+    /// Sets the location at which other servers reach this one, such as `grpc+tls://cache-0:50051`. Only cluster tokens addressed
+    /// to this location are accepted.
     pub fn set_location(&self, location: &str) {
-        // The first is the one that others were told.
+        // Later calls are ignored, because the first location is the one that was advertised.
         let _ = self.location.set(location.to_owned());
     }
 
-    /// The bearer by which the server at `receiver` knows this one. Good for a minute. None without a cluster secret.
+    /// Returns a bearer token that authenticates this node to `receiver` for one minute, or `None` if there is no cluster secret.
     pub fn peer_bearer(&self, receiver: &str) -> Option<String> {
         self.rules()?.cluster.bearer(self.location.get()?, receiver, unix_time())
     }
 
-    /// The secrets of the cluster, of now: the first is used, all are accepted.
+    /// Returns the current cluster secrets. The first is used for outgoing messages, and all are accepted for incoming ones.
     pub fn cluster_secrets(&self) -> Arc<[String]> {
         self.rules().map(|rules| Arc::clone(rules.cluster.lines())).unwrap_or_default()
     }
 
-    /// Whether the Flight port and the admin port speak TLS. Stays as it is.
+    /// Returns whether the Flight and admin ports use TLS. A reload cannot change this.
     pub fn has_tls(&self) -> bool {
         self.rules().is_some_and(|rules| rules.tls.is_some())
     }
 
-    /// What shakes hands on a port, by the certificate of now. None without a certificate.
+    /// Returns the TLS acceptor for a port with the current certificate, or `None` if there is no certificate.
     pub fn tls_acceptor(&self, port: Port) -> Option<TlsAcceptor> {
         self.rules()?.tls.as_ref().map(|tls| tls.of(port).clone())
     }
 
-    /// When the server's certificate expires, in seconds since 1970. None without TLS.
+    /// Returns when the server's certificate expires, in seconds since 1970, or `None` without TLS.
     pub(crate) fn certificate_expiry(&self) -> Option<u64> {
         self.rules()?.tls.as_ref()?.expires_at
     }
 
-    /// A digest of the roles and their tokens, for nodes to compare. Keep it out of logs: it could confirm a guess of a weak token.
+    /// Returns a digest of the roles and their tokens, for nodes to compare. Do not log it: it could confirm a guess of a weak
+    /// token.
     pub(crate) fn roles_digest(&self) -> Option<String> {
         self.rules().map(|rules| rules.roles_digest())
     }
@@ -226,8 +232,8 @@ impl Access {
         issuer.published_keys().await.map(drop)
     }
 
-    /// Reads the section and its files again when they change, and on SIGHUP, for as long as it is polled. What is broken changes nothing,
-    /// and is logged once. Tells how many refusals have no line of their own.
+    /// Reloads the `[access]` section and its files when they change and on SIGHUP. An invalid configuration is logged once and
+    /// ignored. This future never completes, and also logs how many failed authentications were omitted from the audit log.
     pub async fn keep_current(self: Arc<Self>) {
         if self.rules.is_some() {
             tokio::join!(self.follow_files(), self.maintain());
@@ -251,14 +257,14 @@ impl Access {
         }
     }
 
-    /// Returns whether anything changed.
+    /// Reloads the `[access]` section and its files. Returns whether anything changed.
     async fn read_again(&self) -> Result<bool> {
         let config = self.config.clone();
         self.replace(blocking(move || config.as_deref().map(section_of).transpose()).await?).await
     }
 
-    /// Applies a new section, or else reads the files of the present one again. An error changes nothing. Returns whether
-    /// anything changed.
+    /// Applies a new `[access]` section, or rereads the files of the current one if `section` is `None`. Returns whether anything
+    /// changed. After an error, the previous rules stay in effect.
     pub(crate) async fn replace(&self, section: Option<AccessSettings>) -> Result<bool> {
         let Some(rules) = &self.rules else { return Ok(false) };
         let before = Arc::clone(&rules.borrow());
@@ -281,7 +287,7 @@ impl Access {
     async fn follow_keys(&self) {
         loop {
             if let Some(issuer) = self.rules().and_then(|rules| rules.issuer.clone()) {
-                // A failure is logged there.
+                // `fetch_keys` logs its own failures.
                 let _ = issuer.fetch_keys().await;
             }
             tokio::time::sleep(KEY_INTERVAL).await;

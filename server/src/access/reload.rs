@@ -13,11 +13,11 @@ pub(crate) enum Trigger {
     Hangup,
 }
 
-/// SIGHUP, and a timer.
+/// The events that trigger a reload: SIGHUP and a periodic timer.
 pub(crate) struct Triggers(Option<Signal>);
 
 impl Triggers {
-    /// From this call on, SIGHUP no longer ends the process.
+    /// Installs the signal handler. After this call, SIGHUP no longer terminates the process.
     pub(crate) fn listen() -> Self {
         Self(signal(SignalKind::hangup()).inspect_err(|error| tracing::warn!(%error, "SIGHUP is not heard")).ok())
     }

@@ -1,4 +1,4 @@
-//! What the section and the files it names say: read as a whole, and replaced as a whole.
+//! The access rules from the `[access]` section and the files that it names. They are loaded and replaced atomically.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,7 +20,7 @@ use super::tls::TlsAcceptors;
 use super::unix_time;
 use crate::settings::{AccessSettings, settings_in};
 
-/// The section, and the contents of the files that it names.
+/// The `[access]` section, and the contents of the files that it names.
 #[derive(PartialEq)]
 struct AccessFiles {
     settings: AccessSettings,
@@ -48,7 +48,7 @@ impl AccessFiles {
             certificate: read(settings.certificate.as_deref(), saved::lines)?,
             key: read(settings.key.as_deref(), saved::lines)?,
             ca: read(settings.ca.as_deref(), saved::lines)?,
-            // Bytes that are no text must not become replacement characters, which anybody can guess.
+            // Decode strictly. Lossy decoding would turn a binary secret into replacement characters, which anybody can guess.
             cluster_secret: read(settings.cluster_secret.as_deref(), |bytes| saved::text(bytes).and_then(saved::lines))?,
             settings,
         })
@@ -61,7 +61,7 @@ impl Rules {
         Self::new(AccessFiles::read(settings)?, None)
     }
 
-    /// Reads the files of a new section, or else of the present one. None if nothing changed.
+    /// Builds rules from a new section, or rereads the files of the current one. Returns `None` if nothing changed.
     pub(super) fn read_again(&self, section: Option<AccessSettings>) -> Result<Option<Self>> {
         let before = &self.files.settings;
         let settings = section.unwrap_or_else(|| before.clone());
@@ -76,7 +76,7 @@ impl Rules {
         if files == self.files { Ok(None) } else { Self::new(files, self.issuer.as_ref()).map(Some) }
     }
 
-    /// Keeps the issuer from before, with its keys, if it is the same.
+    /// Builds the rules. The previous `issuer` and its cached keys are reused if its URL and audience are unchanged.
     fn new(files: AccessFiles, issuer: Option<&Arc<Issuer>>) -> Result<Self> {
         let tls = match (&files.certificate, &files.key) {
             (Some(certificate), Some(key)) => Some(TlsAcceptors::new(certificate, key, files.ca.as_deref())?),
@@ -109,9 +109,9 @@ impl Rules {
         self.files.settings.audience.as_deref()
     }
 
-    /// A digest of the issuer, the audience, and the roles with their tokens. Order and repetition do not change it.
+    /// Returns a digest of the issuer, the audience, and the roles with their tokens. Order and duplicates do not affect it.
     ///
-    /// Nodes of different releases compare it, so a new field of a role may enter it only where that field is set.
+    /// Nodes of different releases compare this digest, so a newly added role field may be included only when it is set.
     pub(super) fn roles_digest(&self) -> String {
         fn set(texts: &[String]) -> BTreeSet<&String> {
             texts.iter().collect()
@@ -136,14 +136,15 @@ impl Rules {
         self.files.settings.plaintext
     }
 
-    /// Name of the API token that has this digest. Takes as long wherever a token differs.
+    /// Returns the name of the API token with this digest. The comparison takes constant time.
     pub(super) fn token(&self, digest: &str) -> Option<&str> {
         self.roles.iter().flat_map(|role| &role.tokens).fold(None, |found, (name, token)| {
             if token.as_bytes().ct_eq(digest.as_bytes()).into() { Some(name.as_str()) } else { found }
         })
     }
 
-    /// Somebody with the rights that they have now. Unauthenticated if they have none any more.
+    /// Creates a caller with the current rights of `identity`. Fails with `Unauthenticated` if it has expired or has no rights
+    /// left.
     pub(super) fn admit(&self, identity: Identity, address: &str) -> Result<Caller> {
         if identity.expires_at().is_some_and(|at| at <= unix_time()) {
             return Err(unauthenticated("these credentials have expired"));

@@ -21,7 +21,8 @@ use super::jwt::{SigningKey, User};
 use super::rules::Rules;
 
 const PREFIX: &str = "fcshort1.";
-/// Longer secrets get a short bearer. The rest of 8 KiB is for the other response headers.
+/// Maximum length of a secret that `Handshake` returns unchanged. It leaves room for other headers within the clients' limit of 8
+/// KiB.
 pub(super) const MAX_ECHOED_BYTES: usize = 7_680;
 
 #[derive(Serialize, Deserialize)]
@@ -31,7 +32,7 @@ enum Subject {
     User { issuer: String, audience: String, name: String, expires_at: u64, key: SigningKey },
 }
 
-/// A short bearer for an API token or a user of the issuer. None for other identities.
+/// Issues a short bearer token for an API token or a JWT user. Returns `None` for other identities.
 pub(super) fn sign(identity: &Identity, rules: &Rules, secret: &str) -> Option<String> {
     let (subject, matches) = match identity {
         Identity::Token { digest, .. } => (Subject::Token { digest: digest.clone() }, Vec::new()),
@@ -52,7 +53,7 @@ pub(super) fn sign(identity: &Identity, rules: &Rules, secret: &str) -> Option<S
     Some(format!("{PREFIX}{body}.{}", URL_SAFE_NO_PAD.encode(mac)))
 }
 
-/// The identity in a short bearer that one of `secrets` signed. None for other kinds of bearers.
+/// Verifies a short bearer token against `secrets`, and returns its identity. Returns `None` for other kinds of tokens.
 pub(super) fn identify(bearer: &str, rules: &Rules, secrets: &[String]) -> Option<Result<Identity>> {
     let parts = bearer.strip_prefix(PREFIX)?;
     let invalid = || unauthenticated("the bearer from the handshake is not valid on this server: authenticate again");
@@ -79,7 +80,7 @@ fn mac_key(secret: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())
 }
 
-/// Starts with a line that nothing else signs with the cluster secret.
+/// Builds the text to sign. Its first line distinguishes it from other messages that are signed with the cluster secret.
 fn signed(body: &str) -> String {
     format!("flightcache short bearer 1\n{body}")
 }

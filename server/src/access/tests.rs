@@ -1,4 +1,4 @@
-//! The room as a whole: files that change, connections, who is let in.
+//! Tests of access control as a whole: reloading files, accepting connections and authenticating callers.
 
 mod roles;
 
@@ -47,14 +47,14 @@ impl Files {
         std::fs::write(self.path(name), contents).unwrap();
     }
 
-    /// With this config file.
+    /// Writes `config` to the config file, and starts access control from it.
     async fn start(&self, config: &str) -> Arc<Access> {
         self.write("config.toml", config);
         let config = self.path("config.toml");
         Access::start(section_of(&config).unwrap(), Some(config)).await.unwrap()
     }
 
-    /// Writes a certificate for `localhost` as the server's; the settings that name it.
+    /// Writes a server certificate for `localhost`, and returns the settings that refer to it.
     fn certificate(&self) -> String {
         let (certificate, key) = certificate(&self.ca, "a server", vec![dns("localhost")]);
         self.write("tls.crt", &certificate);
@@ -95,7 +95,7 @@ fn dns(name: &str) -> SanType {
     SanType::DnsName(name.try_into().unwrap())
 }
 
-/// A certificate and its key, as PEM.
+/// Returns a new certificate and its key in PEM format.
 fn certificate(ca: &CertifiedIssuer<'_, KeyPair>, common_name: &str, names: Vec<SanType>) -> (String, String) {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::OrganizationName, "A Corporation");
@@ -105,7 +105,7 @@ fn certificate(ca: &CertifiedIssuer<'_, KeyPair>, common_name: &str, names: Vec<
     (params.signed_by(&key, ca).unwrap().pem(), key.serialize_pem())
 }
 
-/// A secret, and what the config file has of it.
+/// Returns an API token and its digest for the config file.
 fn token(name: &str) -> (String, String) {
     let secret = format!("fct_{name}");
     let digest = digest_of(&secret);
@@ -130,7 +130,7 @@ async fn listen(access: &Arc<Access>, port: Port) -> (SecureListener, String) {
     (SecureListener::new(tcp, Arc::clone(access), port, HANDSHAKE_TIMEOUT), address)
 }
 
-/// Lines of the log.
+/// A buffer that captures log output.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -146,7 +146,7 @@ impl Write for Log {
 }
 
 impl Log {
-    /// Takes what this thread logs.
+    /// Captures this thread's log output until the guard is dropped.
     fn begin(&self) -> DefaultGuard {
         let log = self.clone();
         let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).with_ansi(false);
@@ -292,14 +292,14 @@ async fn client_certificates_name_their_roles() {
         assert!(connection.is_private && caller.name() == expected, "{caller:?}");
         assert_eq!(caller.readable_within("s3://"), [format!("s3://{bucket}/")]);
     }
-    // Common names are not checked as URIs and DNS names are.
+    // A CA's name constraints do not apply to common names, so a common name must not pass as a URI or a DNS name.
     for pretended in ["spiffe://corp/etl", "etl.corp"] {
         let pretends = certificate(&files.ca, pretended, vec![]);
         let (_client, (_stream, connection)) = tokio::join!(files.connect(&address, Some(pretends)), listener.accept());
         assert!(access.authenticate(&HeaderMap::new(), &connection).await.is_err(), "{pretended}");
     }
 
-    // One of another authority does not come through; none is fine.
+    // A certificate from another CA is rejected, but connecting without a certificate is allowed.
     let foreign = certificate(&ca(), "", vec![dns("etl.corp")]);
     let refused = async {
         match files.connect(&address, Some(foreign)).await {
@@ -324,7 +324,7 @@ async fn a_connection_is_refused_once_its_certificate_has_expired() {
     let client = files.connect(&address, Some(certificate(&files.ca, "etl", vec![])));
     let (_client, (_stream, mut connection)) = tokio::join!(client, listener.accept());
     let caller = access.authenticate(&HeaderMap::new(), &connection).await.unwrap();
-    // As time goes by.
+    // Simulate the certificate expiring while the connection is open.
     Arc::make_mut(connection.certificate.as_mut().unwrap()).expires_at = unix_time();
     let error = access.authenticate(&HeaderMap::new(), &connection).await.unwrap_err();
     assert!(error.kind == ErrorKind::Unauthenticated && error.message.contains("expired"), "{error}");
@@ -354,7 +354,7 @@ async fn a_connection_is_refused_once_its_authority_is_gone() {
 #[test]
 fn certificates_say_when_they_expire() {
     let (ca, key) = (ca(), KeyPair::generate().unwrap());
-    // The year has two digits, or four.
+    // Certificates encode years before 2050 with two digits, and later years with four.
     for (year, expires_at) in [(2031, 1_924_992_000), (2049, 2_493_072_000), (2050, 2_524_608_000), (4096, 67_090_118_400)] {
         let mut params = CertificateParams::new(["etl.corp".to_owned()]).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
@@ -373,7 +373,7 @@ async fn certificates_change_and_connections_stay() {
     let mut client = client.unwrap();
     assert_eq!(client.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
 
-    // With another key, the certificate is broken until the key follows.
+    // A new certificate fails to load until its matching key is written too.
     let key = std::fs::read_to_string(files.path("tls.key")).unwrap();
     files.certificate();
     let other_key = std::fs::read_to_string(files.path("tls.key")).unwrap();
@@ -400,7 +400,7 @@ async fn half_open_handshakes_keep_nobody_out() {
         for number in 0..2_000 {
             let mut client = TcpStream::connect(&address).await.unwrap();
             if number % 2 == 0 {
-                // The head of a message that does not come.
+                // Send the header of a TLS record, but never its body.
                 client.write_all(&[22, 3, 1, 1, 0]).await.unwrap();
             }
             silent.push(client);
@@ -410,7 +410,7 @@ async fn half_open_handshakes_keep_nobody_out() {
     let began = Instant::now();
     let (client, (_stream, connection)) = tokio::join!(silence, listener.accept());
     assert!(client.is_ok() && connection.is_private && began.elapsed() < HANDSHAKE_TIMEOUT);
-    // The first had to make room.
+    // The oldest handshake was aborted to make room.
     assert!(matches!(tokio::time::timeout(Duration::from_secs(5), silent[0].read(&mut [0])).await, Ok(Ok(0) | Err(_))));
 }
 
@@ -421,7 +421,7 @@ async fn a_connection_outlives_who_waits_for_it() {
     let (mut listener, address) = listen(&access, Port::Flight).await;
     let accepted = async {
         loop {
-            // Dropped after each step, as `select!` does.
+            // Drop the `accept` future after each poll, to test that it is cancel safe.
             tokio::select! {
                 biased;
                 accepted = listener.accept() => return accepted,

@@ -1,4 +1,4 @@
-//! TLS of the server's ports, and what client certificates say.
+//! TLS configuration of the server's ports, and parsing of client certificates.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -13,7 +13,7 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 use webpki::EndEntityCert;
 
-/// A port, by what it speaks within TLS.
+/// One of the server's ports, which determines the protocol that TLS negotiates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// gRPC: HTTP/2.
@@ -28,7 +28,7 @@ pub(super) struct TlsAcceptors {
     flight: TlsAcceptor,
     admin: TlsAcceptor,
     postgres: TlsAcceptor,
-    /// Who says which client certificates are valid. None: none are.
+    /// The verifier of client certificates. If it is `None`, no client certificate is accepted.
     authorities: Option<Authorities>,
     /// When the server's certificate expires, in seconds since 1970.
     pub(super) expires_at: Option<u64>,
@@ -37,12 +37,12 @@ pub(super) struct TlsAcceptors {
 type Authorities = Arc<dyn ClientCertVerifier>;
 
 impl TlsAcceptors {
-    /// Of PEM files. With a `ca`, clients may have certificates, which it must have signed.
+    /// Builds the acceptors from PEM data. If `ca` is given, clients may present certificates signed by it.
     pub(super) fn new(certificate: &[u8], key: &[u8], ca: Option<&[u8]>) -> Result<Self> {
         let invalid = |what: &str| Error::invalid(format!("access: {what}"));
         let certificates = certificates(certificate).ok_or_else(|| invalid("the certificate is no PEM"))?;
         let expires_at = certificates.first().and_then(|certificate| expires_at(certificate));
-        // The cause may quote the key.
+        // The parser's error is discarded, because it may quote the private key.
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| invalid("the key is no PEM"))?;
         let provider = Arc::new(ring::default_provider());
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
@@ -88,32 +88,32 @@ impl TlsAcceptors {
         }
     }
 
-    /// Whether a client certificate is valid by the authorities of now, which may be others than when its client connected.
+    /// Returns whether the current CAs trust a client certificate. They may have changed since the client connected.
     pub(super) fn vouch_for(&self, certificate: &ClientCertificate) -> bool {
         self.authorities.as_ref().is_some_and(|authorities| certificate.is_valid_by(authorities))
     }
 }
 
-/// The certificates of a PEM file. None if there are none, or if it is broken.
+/// Parses the certificates of a PEM file. Returns `None` if it is invalid or has none.
 fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|certificates| !certificates.is_empty())
 }
 
-/// What a client's certificate says that was verified.
+/// The names, expiry and chain of a verified client certificate.
 #[derive(Clone, Debug)]
 pub struct ClientCertificate {
-    /// Whom it is for: URIs and DNS names, or else the common name. At least one.
+    /// The certificate's URIs and DNS names, or its common name if it has neither. This is never empty.
     pub(super) names: Vec<String>,
-    /// Seconds since 1970.
+    /// When the certificate expires, in seconds since 1970.
     pub(super) expires_at: u64,
-    /// It, and those that lead to an authority.
+    /// The client's certificate, followed by the intermediate certificates.
     chain: Vec<CertificateDer<'static>>,
-    /// By whom it was found valid.
+    /// The verifier that last accepted this certificate.
     verified_by: Arc<Mutex<Option<Weak<dyn ClientCertVerifier>>>>,
 }
 
 impl ClientCertificate {
-    /// Of the chain that a client showed. None if it names nobody.
+    /// Parses the chain that a client presented. Returns `None` if the certificate is malformed or has no usable name.
     pub(super) fn read(chain: &[CertificateDer<'_>]) -> Option<Self> {
         let der = chain.first()?;
         let certificate = EndEntityCert::try_from(der).ok()?;
@@ -125,7 +125,7 @@ impl ClientCertificate {
         Some(Self { names, expires_at: expires_at(der)?, chain, verified_by: Arc::default() })
     }
 
-    /// Looks once for each set of authorities.
+    /// Returns whether `authorities` trust this certificate. A successful check is cached until the authorities change.
     fn is_valid_by(&self, authorities: &Authorities) -> bool {
         let mut verified_by = self.verified_by.lock().unwrap_or_else(PoisonError::into_inner);
         let authorities_then = verified_by.as_ref().map(Weak::as_ptr);
@@ -141,16 +141,16 @@ impl ClientCertificate {
     }
 }
 
-/// Whether a name looks like a URI or a DNS name. An authority may be constrained in which of these it vouches for, and that is not checked
-/// of common names.
+/// Returns whether a name looks like a URI or a DNS name. Such a common name is unsafe to use, because a CA's name constraints
+/// are not enforced on common names.
 fn is_constrained(name: &str) -> bool {
     name.contains("://") || name.contains('.') && DnsName::try_from(name).is_ok()
 }
 
-/// The end of a certificate's validity, in seconds since 1970 (RFC 5280, 4.1.2.5).
+/// Returns the end of a certificate's validity, in seconds since 1970 (RFC 5280, 4.1.2.5).
 fn expires_at(certificate: &[u8]) -> Option<u64> {
     let (mut fields, _) = der_value(der_value(certificate)?.0)?;
-    // The version, the serial number, the signature's algorithm and the issuer.
+    // Skip the version, the serial number, the signature algorithm and the issuer.
     for _ in 0..4 {
         fields = der_value(fields)?.1;
     }
@@ -166,7 +166,8 @@ fn expires_at(certificate: &[u8]) -> Option<u64> {
     time.and_utc().timestamp().try_into().ok()
 }
 
-/// The common name in a subject: a sequence of sets of sequences of an object identifier and a value (RFC 5280, 4.1.2.4).
+/// Extracts the common name from a DER subject. A subject is a sequence of sets of attributes, each with an object identifier and
+/// a value (RFC 5280, 4.1.2.4).
 fn common_name(mut subject: &[u8]) -> Option<&str> {
     const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
     while !subject.is_empty() {
@@ -184,7 +185,7 @@ fn common_name(mut subject: &[u8]) -> Option<&str> {
     None
 }
 
-/// The contents of the first DER value, and what comes after it.
+/// Returns the contents of the first DER value, and the bytes that follow it.
 fn der_value(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&[_, length], rest) = der.split_first_chunk()?;
     let (length, rest) = match length {

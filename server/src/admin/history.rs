@@ -1,4 +1,4 @@
-//! What each tier had, over the last hour.
+//! Samples the counters of the cache tiers, and keeps the last hour for the admin page.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,16 +13,16 @@ use crate::engine::{Engine, TierCounts};
 use crate::telemetry::metrics::Metrics;
 
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Of an hour.
+/// Number of samples that span one hour.
 const SAMPLES: usize = 361;
-/// These failures are the server's or the store's, and no mistake of the caller.
+/// The error kinds that indicate a failure of the server or the object store, rather than a mistake by the caller.
 const FAULTS: [ErrorKind; 4] = [ErrorKind::Internal, ErrorKind::Unavailable, ErrorKind::Corrupt, ErrorKind::ResourceExhausted];
 
 /// Samples of the last hour, the oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History(Mutex<VecDeque<Sample>>);
 
-/// Counts since the server began, as they were at a time.
+/// A snapshot of the server's cumulative counters.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Sample {
     at_ms: u64,
@@ -45,14 +45,14 @@ impl Sample {
 }
 
 impl History {
-    /// Takes samples for as long as it is polled, and forgets what is older than an hour.
+    /// Samples the counters periodically, and discards samples older than an hour. This future never completes.
     pub(super) async fn follow(&self, engine: &Arc<Engine>) {
         let mut looks = tokio::time::interval(INTERVAL);
         loop {
             looks.tick().await;
             self.add(Sample::new(engine.tier_counts(), engine.metrics()));
             engine.sample_sizing();
-            // What is old makes room for others, though nobody looks.
+            // Expire old slow requests to make room for new ones, even if nobody views the page.
             engine.slow_requests().forget();
         }
     }
@@ -65,7 +65,7 @@ impl History {
         samples.push_back(sample);
     }
 
-    /// All samples, and one of now.
+    /// Returns all stored samples, followed by `now`.
     pub(super) fn until(&self, now: Sample) -> Vec<Sample> {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples.iter().copied().chain([now]).collect()

@@ -1,4 +1,5 @@
-//! The admin port: metrics, health, readiness, the page for operators, and SQL over HTTP. Apart from the data port, so that it answers when that is busy.
+//! The admin port, which serves metrics, health, readiness, the operators' page and SQL over HTTP. It is separate from the data
+//! port, so that it responds even when that port is busy.
 
 mod history;
 mod page;
@@ -40,9 +41,9 @@ pub struct AdminConfig {
     /// Time that a connection has for its request, from the first byte to the last.
     pub timeout: Duration,
     pub max_connections: usize,
-    /// The host that others are told, if any is.
+    /// The host name that the server advertises, if any.
     pub host: Option<String>,
-    /// Only this host reaches the port.
+    /// Whether the port listens only on a loopback address.
     pub is_loopback: bool,
     pub prices: Prices,
 }
@@ -70,7 +71,7 @@ impl Deadline {
         Self { at: watch::Sender::new(Instant::now() + timeout), timeout, reader_timeout }
     }
 
-    /// The client has to take the next part of a streamed response.
+    /// Restarts the deadline with the time that the client has to read the next part of a streamed response.
     fn wait_for_reader(&self) {
         self.at.send_replace(Instant::now() + self.reader_timeout);
     }
@@ -79,7 +80,7 @@ impl Deadline {
         self.at.send_modify(|at| *at += more);
     }
 
-    /// It has as much as a new connection.
+    /// Restarts the deadline with the full timeout of a new connection.
     fn reset(&self) {
         self.at.send_replace(Instant::now() + self.timeout);
     }
@@ -90,7 +91,7 @@ impl Deadline {
             let until = *at.borrow_and_update();
             tokio::select! {
                 () = tokio::time::sleep_until(until) => return,
-                // There is a sender: this one's.
+                // `changed` cannot fail, because `self` holds a sender.
                 _ = at.changed() => {}
             }
         }
@@ -98,7 +99,7 @@ impl Deadline {
 }
 
 impl Admin {
-    /// Routes over a server; `ready` is false until the data port listens and again while it drains.
+    /// Creates the admin service. `ready` is false until the data port listens, and again while that port drains.
     pub fn new(config: AdminConfig, sql: Arc<Sql>, access: Arc<Access>, ready: Arc<AtomicBool>) -> Self {
         Self::with_requests(config, Arc::new(Requests { sql, access, spans: None }), ready, None)
     }
@@ -122,13 +123,13 @@ impl Admin {
         Self { engine, ready, page, is_loopback, timeout, reader_timeout: timeout, max_connections }
     }
 
-    /// Sets the time after which a streamed response ends whose reader takes nothing of it.
+    /// Sets how long a client may stop reading a streamed response before the response is aborted.
     #[must_use]
     pub fn with_reader_timeout(self, reader_timeout: Duration) -> Self {
         Self { reader_timeout, ..self }
     }
 
-    /// Answers one request of each connection until told to stop.
+    /// Serves one request per connection until `stopped` becomes true.
     pub async fn serve(self, listener: SecureListener, stopped: watch::Receiver<bool>) {
         let (page, timeout, max_connections) = (Arc::clone(&self.page), self.timeout, self.max_connections);
         let engine = Arc::clone(&self.engine);
@@ -176,7 +177,7 @@ async fn answer(
             return;
         }
         () = stop_requested(stopped) => {
-            // Who has not begun to speak asks for nothing.
+            // This closes the connection if the client has not started a request.
             serving.as_mut().graceful_shutdown();
             tokio::select! {
                 ended = serving => ended,
@@ -190,7 +191,7 @@ async fn answer(
 }
 
 async fn metrics(State(admin): State<Admin>, headers: HeaderMap) -> impl IntoResponse {
-    // Another website may have pointed its name at loopback. Elsewhere, scrapers ask by any name.
+    // On loopback, reject unknown host names to prevent DNS rebinding. On other addresses, scrapers may use any name.
     let is_foreign = headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(|host| admin.page.is_own(host)));
     if admin.is_loopback && is_foreign {
         return (

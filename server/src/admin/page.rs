@@ -1,7 +1,8 @@
-//! The page that operators keep open, and the JSON it shows. Behind the same credentials as everything.
+//! The operators' web page and its JSON API. They require the same credentials as the other ports.
 //!
-//! Other websites reach this port through the browser of whoever looks at the page. They learn and change nothing ([`admit`]): what has data
-//! answers only to a header that browsers do not let them send, from this server's own origin, and by a name that only this server has.
+//! Other websites can reach this port through an operator's browser, so [`admit`] prevents them from reading or changing
+//! anything. An API request needs a header that browsers do not send across origins, the server's own origin, and a host name
+//! that belongs to the server.
 //!
 //! Tests: `server/tests/it/page.rs`.
 
@@ -43,9 +44,9 @@ const SCRIPT: &str = concat!(
     include_str!("page/sidebar.js")
 );
 
-/// Browsers let a website send it to its own server only.
+/// A header that marks requests from the admin page. Browsers do not let other websites send it to this server.
 const PAGE_HEADER: HeaderName = HeaderName::from_static("x-flightcache-page");
-/// Nothing from elsewhere, nothing within other pages, no forms that lead away.
+/// Security headers for each response. They forbid external resources, embedding in other pages, and form submissions.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -58,11 +59,11 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
     (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
 ];
-/// The size of a request. These bodies count against no budget, so a statement here is shorter than one over Flight may be.
+/// Maximum size of a request body. It is lower than the limit for Flight, because these bodies count against no memory budget.
 const MAX_BODY_BYTES: usize = 2 << 20;
-/// Users whose usage the page lists, and as many tables.
+/// Maximum number of users, and of tables, whose usage the page lists.
 const MAX_LISTED: usize = 100;
-/// Tables that the page names as the hottest, and as many columns.
+/// Number of most-read tables, and of most-read columns, that the page lists.
 const HOTTEST: usize = 25;
 
 pub(super) struct Page {
@@ -71,7 +72,7 @@ pub(super) struct Page {
     pub(super) access: Arc<Access>,
     pub(super) history: History,
     pub(super) prices: Prices,
-    /// The host that others are told, if any is.
+    /// The host name that the server advertises, if any.
     pub(super) host: Option<String>,
     pub(super) ports: Option<Ports>,
 }
@@ -103,7 +104,7 @@ pub(super) fn router(page: Arc<Page>) -> Router {
         .with_state(page)
 }
 
-/// Lets in who shows credentials, and no other website.
+/// Rejects cross-site requests, and authenticates all others.
 async fn admit(
     State(page): State<Arc<Page>>,
     Extension(client): Extension<Arc<ConnectionInfo>>,
@@ -123,7 +124,7 @@ async fn admit(
         Err(error) => {
             let mut response = refusal(&error);
             if error.kind == ErrorKind::Unauthenticated && page.access.takes_credentials(&client) {
-                // The browser asks for a name, which is ignored, and a password: the token.
+                // This makes the browser prompt for credentials. The user name is ignored, and the password is the token.
                 let basic = HeaderValue::from_static("Basic realm=\"flightcache\", charset=\"UTF-8\"");
                 response.headers_mut().insert(header::WWW_AUTHENTICATE, basic);
             }
@@ -152,7 +153,7 @@ impl Page {
         let denied = |message: String| Err(Error::new(ErrorKind::Denied, message));
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
-        // Where credentials are asked for, a browser shows them to no other name.
+        // With authentication, DNS rebinding is harmless, because browsers do not send credentials to another host name.
         if self.access.is_open() && !self.is_own(host) {
             return denied(format!(
                 "{host:?} is not this server: ask it by an address, as localhost, or as the host of --advertise"
@@ -178,7 +179,7 @@ impl Page {
         }
     }
 
-    /// Whether a name cannot be one that another website has pointed here.
+    /// Returns whether `host` is an IP address, `localhost` or the advertised host. Other names could come from DNS rebinding.
     pub(super) fn is_own(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<http::uri::Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);
@@ -230,7 +231,7 @@ struct NodeShare {
     slots: u32,
     share: f64,
     left_to_move: u64,
-    /// The symptom for which this node has set it aside.
+    /// The symptom for which the local node currently avoids this peer, if any.
     set_aside: Option<&'static str>,
 }
 
@@ -245,7 +246,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
     let mut users = usage.by_user();
     users.truncate(MAX_LISTED);
     usage.tables.truncate(MAX_LISTED);
-    // It looks at all that is resident.
+    // This traverses everything in the cache, so it runs on a blocking thread.
     let hottest = {
         let (engine, caller) = (Arc::clone(engine), caller.clone());
         tokio::task::spawn_blocking(move || engine.hottest(HOTTEST, &caller)).await.unwrap_or_default()
@@ -328,7 +329,7 @@ async fn sql(
         answer(page.requests.begin(super::sql::in_session(caller, None, dialect.as_deref())?, Some(&headers)), statement).await
     };
     let answer = answer.await;
-    // To take the answer.
+    // Give the client a fresh timeout to read the response.
     deadline.reset();
     answer.map_or_else(|error| refusal(&error), |answer| json(&answer))
 }

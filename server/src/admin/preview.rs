@@ -17,17 +17,17 @@ use crate::sql::Handle;
 const MAX_ROWS: usize = 1_000;
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 const MAX_CELL_CHARS: usize = 1_000;
-/// Values may be longer until the response has this size, so that a plan is shown whole.
+/// Response size below which cells may exceed `MAX_CELL_CHARS`, so that a query plan is shown in full.
 const LONG_CELLS_BYTES: usize = 256 << 10;
 
 #[derive(Default, Serialize)]
 pub(super) struct SqlAnswer {
     columns: Vec<AnswerColumn>,
-    /// Values as text; none for NULL.
+    /// The values of each row as text, with `None` for NULL.
     rows: Vec<Vec<Option<String>>>,
-    /// There are more.
+    /// Whether the result has more rows than this preview.
     is_cut: bool,
-    /// Some values are longer than their text here.
+    /// Whether any value was truncated.
     has_cut_values: bool,
     elapsed_ms: u64,
     stats: ScanStats,
@@ -39,13 +39,13 @@ pub(super) struct SqlAnswer {
 #[derive(Serialize)]
 struct AnswerColumn {
     name: String,
-    /// A column without a name has its expression here.
+    /// The expression to show as the heading of an unnamed column.
     #[serde(skip_serializing_if = "Option::is_none")]
     heading: Option<String>,
     is_number: bool,
 }
 
-/// The first rows of a statement's answer.
+/// Runs a statement, and returns its first rows as text.
 pub(super) async fn answer(request: request::Request, text: String) -> Result<SqlAnswer> {
     let started = Instant::now();
     let meter = Arc::clone(&request.meter);
@@ -93,7 +93,7 @@ pub(super) async fn answer(request: request::Request, text: String) -> Result<Sq
     Ok(answer)
 }
 
-/// The beginning of a value's text: values may be far longer than what is shown.
+/// The text of a value, truncated to the length that the page shows.
 struct Cell {
     text: String,
     free_chars: usize,
@@ -103,7 +103,7 @@ struct Cell {
 impl Cell {
     fn new(value: &ValueFormatter<'_>, max_chars: usize) -> Self {
         let mut cell = Self { text: String::new(), free_chars: max_chars, is_cut: false };
-        // It ends early where the cell is full.
+        // Formatting stops with an error when the cell is full, which is expected.
         let _ = value.write(&mut cell);
         cell
     }

@@ -1,4 +1,4 @@
-//! The problems with tables, for the page: those of discovery, and those that this node's requests have met.
+//! Lists table problems for the admin page. They come from table discovery and from this node's requests.
 //!
 //! Tests: `ci/tests/test_table_problems.py`.
 
@@ -17,11 +17,12 @@ pub(super) struct Problem {
     code: &'static str,
     table: Option<String>,
     message: String,
-    /// When a request last met it. The problems of discovery hold until a search ends without them.
+    /// When a request last encountered the problem. It is `None` for a discovery problem, which lasts until a search no longer
+    /// finds it.
     at_ms: Option<u64>,
 }
 
-/// The problems of the tables that a caller may read. A view that is granted gives no right to those of its tables.
+/// Returns the problems of the tables that `caller` may read. A grant on a view does not reveal the problems of its tables.
 pub(super) fn visible_to(caller: &Caller, engine: &Engine) -> Vec<Problem> {
     let names = engine.catalog().tables().names();
     let gaps = names.search_gaps(caller).into_iter();

@@ -1,4 +1,4 @@
-//! The state of the sources, for the page and the gauge.
+//! Reports the health of the sources for the admin page and the metrics.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,16 @@ pub(super) struct SourceState {
     freshness: String,
     /// `unchecked`, `up` or `failing`.
     state: &'static str,
-    /// Why it fails, if the viewer may read all of the source: a cause may name any object in it.
+    /// The source's error message. It may name any object, so it is shown only to viewers who may read the whole source.
     cause: Option<String>,
     /// Responses come from the cache beyond the freshness bound.
     is_stale: bool,
 }
 
-/// The sources as far as a caller may read them, sorted by URL.
+/// Returns the state of each source, or part of a source, that `caller` may read, sorted by URL.
 pub(super) fn states(sources: &SourceRegistry, caller: &Caller) -> Vec<SourceState> {
     let mut states = BTreeMap::new();
-    // Inner sources come first, so a prefix within two is shown with the one that serves it.
+    // Nested sources come before their parents, so a prefix that lies in both is shown with the source that serves it.
     for source in sources.iter() {
         let (state, cause) = match source.status() {
             SourceStatus::Unknown => ("unchecked", None),

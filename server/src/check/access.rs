@@ -1,4 +1,5 @@
-//! The `[access]` section. Its parts are loaded one by one, as a server loads them, so that a mistake in one hides none in the others.
+//! Checks the `[access]` section. Each part is loaded separately with the server's own code, so that one error does not hide
+//! others.
 
 use flightcache_base::caller::canonical_prefix;
 use flightcache_proto::Result;
@@ -47,7 +48,7 @@ pub(super) async fn check(settings: &Settings) -> Findings {
     findings
 }
 
-/// Whether a role's prefix lies in a source, or a source in it.
+/// Returns whether a role's prefix lies within a source or contains one.
 fn grants_anything(prefix: &str, roots: &[String]) -> bool {
     let reader = Caller::within(&canonical_prefix(prefix));
     roots.iter().any(|root| !reader.readable_within(root).is_empty())

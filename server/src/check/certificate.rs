@@ -47,7 +47,7 @@ pub(super) async fn check(settings: &Settings, access: &AccessSettings) -> Findi
     findings
 }
 
-/// The host in the location that the server announces. A server with TLS that is alone announces none, unless it is set.
+/// Returns the host that the server advertises. A standalone server with TLS advertises none unless `advertise` is set.
 fn announced_host(settings: &Settings) -> Option<String> {
     match &settings.advertise {
         Some(location) => host_of(location),
@@ -76,7 +76,7 @@ fn parse<'a>(certificate: &'a CertificateDer<'a>) -> Result<ParsedCertificate<'a
     ParsedCertificate::try_from(certificate).map_err(|e| Error::invalid(e.to_string()))
 }
 
-/// The server's own certificate, and the intermediate ones.
+/// Reads the server's certificate and its intermediate certificates.
 fn read_chain(path: &Path) -> Result<(CertificateDer<'static>, Vec<CertificateDer<'static>>)> {
     let mut certificates = read_certificates(path)?.into_iter();
     let own = certificates.next().ok_or_else(|| Error::invalid("the file has no certificate"))?;

@@ -1,4 +1,4 @@
-//! The directories that a server writes to: rights, free space, and the files that it reads at its start.
+//! Checks the permissions and free space of the directories that a server writes to, and the files that it reads at startup.
 //! Nothing is created or opened for writing.
 
 use std::collections::{BTreeMap, HashSet};
@@ -17,10 +17,10 @@ use crate::disk::DIRECTORY;
 use crate::settings::Settings;
 use crate::table::TableRegistry;
 
-/// A disk that takes longer hangs.
+/// Time after which a file system operation is reported as hanging.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where shards lie in the data directory.
+/// The subdirectory of the data directory that holds the shards of scratch datasets.
 const SCRATCH_DIRECTORY: &str = "scratch";
 
 /// How much of a missing directory's path the server creates.
@@ -33,12 +33,12 @@ enum Created {
 
 /// A directory of the disk tier, or that of the scratch shards.
 struct Disk {
-    /// With symbolic links resolved.
+    /// The directory's path, with symbolic links resolved.
     resolved: PathBuf,
     device: u64,
-    /// Free on its file system.
+    /// Free space on the directory's file system.
     free_bytes: u64,
-    /// Taken by its files already, in an earlier run or by a running server.
+    /// Size of the files that an earlier run or a running server has already put in the directory.
     used_bytes: u64,
 }
 
@@ -71,13 +71,14 @@ pub(super) async fn check(settings: &Settings) -> Findings {
     findings
 }
 
-/// A running server replaces both files by renaming, so they can be read without its lock.
+/// Checks the data directory and its identity and table files. No lock is needed, because a running server replaces both files by
+/// renaming.
 async fn check_data_directory(directory: &Path) -> Vec<String> {
     if let Err(error) = check_creatable(directory).await {
         return vec![format!("data_directory {}: {error}", directory.display())];
     }
     let identity = inspect(directory, Identity::check).await;
-    // A registry writes only when it is changed.
+    // This only reads the file, because a registry writes only when it is modified.
     let registry = TableRegistry::default();
     let tables = within(TIMEOUT, registry.keep_in(directory)).await;
     [identity, tables].into_iter().filter_map(Result::err).map(|error| format!("data_directory: {error}")).collect()
@@ -88,7 +89,7 @@ pub(super) async fn check_creatable(directory: &Path) -> Result<()> {
     inspect(directory, |path| check_writable(path, Created::WholePath)).await.map(drop)
 }
 
-/// The scratch quota has to fit beside what the disk tier may still take of the same file system.
+/// Checks that the scratch quota fits on its file system, after allowing for the disk tier to grow to its capacity.
 async fn check_scratch(settings: &Settings, directory: &Path) -> Findings {
     let name = format!("scratch {}", directory.display());
     let problem = |cause: String| Findings { problems: vec![format!("{name}: {cause}")], summary: Vec::new() };
@@ -136,7 +137,7 @@ async fn check_disks(settings: &Settings) -> Findings {
     findings
 }
 
-/// Looks at a path on a thread that may hang.
+/// Runs `look` on a blocking thread with a timeout, because the file system may hang.
 async fn inspect<T: Send + 'static>(path: &Path, look: impl FnOnce(&Path) -> Result<T> + Send + 'static) -> Result<T> {
     let path = path.to_owned();
     let task = tokio::task::spawn_blocking(move || look(&path));
@@ -163,7 +164,8 @@ impl Disk {
     }
 }
 
-/// The size of all files below a directory. Links are not followed, and a running server may remove a file meanwhile.
+/// Returns the total size of the files below a directory. It does not follow links, and skips files that a running server removes
+/// meanwhile.
 fn bytes_below(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries
@@ -171,10 +173,11 @@ fn bytes_below(directory: &Path) -> u64 {
         .sum()
 }
 
-/// Fails unless this user can write to a directory, or create it as the server would. Returns the nearest part of it that exists.
+/// Fails unless this user can write to a directory, or create it as the server would. Returns the longest existing part of the
+/// path.
 fn check_writable(path: &Path, created: Created) -> Result<PathBuf> {
     let path = std::path::absolute(path).map_err(|e| Error::invalid(e.to_string()))?;
-    // A symbolic link that leads nowhere is in the way, too.
+    // A dangling symbolic link counts as existing, because it also prevents creating the directory.
     let nearest = path.ancestors().enumerate().find(|(_, ancestor)| ancestor.symlink_metadata().is_ok());
     let (missing, existing) = nearest.ok_or_else(|| Error::invalid("no part of it can be read"))?;
     if !existing.is_dir() {

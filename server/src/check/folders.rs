@@ -1,4 +1,5 @@
-//! One search for tables, and why each folder is a table or is not. A server runs in spite of what it finds, so that is no problem.
+//! Runs table discovery once, and explains why each folder is or is not a table. These results do not fail the check, since they
+//! do not stop a server.
 //!
 //! Tests: `ci/tests/test_table_problems.py`.
 
@@ -13,7 +14,7 @@ use super::tables::{TABLE_TIMEOUT, engine};
 use crate::settings::{Settings, SourceSettings};
 use crate::telemetry::metrics::Metrics;
 
-/// Unless a folder is asked for, no more paths are shown, and as many warnings.
+/// Maximum number of paths, and of warnings, that are shown without `--folder`.
 const MAX_LINES: usize = 50;
 
 pub(super) async fn check(
@@ -36,14 +37,15 @@ pub(super) async fn check(
         let engine = engine(settings, sources, &[], metrics)?;
         let tables = engine.catalog().tables();
         tables.discover(&roots, &settings.discovery_roots(false), engine.ledger());
-        // The report names a search that has not ended.
+        // A timeout needs no handling here, because the report mentions an unfinished search.
         let _ = tokio::time::timeout(TABLE_TIMEOUT, tables.names().finish_discovery()).await;
         findings.summary = lines(&tables.names().discovery_report(), folder.as_deref());
     }
     Ok(findings)
 }
 
-/// `folder` ends in a slash, even if it is a file. If it was not judged by itself, the nearest folder above it explains it.
+/// Formats the discovery report, limited to `folder` if one is given. `folder` ends in a slash even if it names a file. If the
+/// report has no entry for it, the entry of its nearest ancestor is shown.
 fn lines(DiscoveryReport { paths, gaps }: &DiscoveryReport, folder: Option<&str>) -> Vec<String> {
     let url = folder.unwrap_or_default();
     let mut shown: Vec<_> = paths.iter().filter(|path| format!("{}/", path.url).starts_with(url)).collect();

@@ -1,11 +1,11 @@
-//! The memory that the settings allow, against the memory that the process may have.
+//! Compares the configured memory budgets with the memory available to the process.
 
 use bytesize::ByteSize;
 
 use super::Findings;
 use crate::settings::Settings;
 
-/// `limit_bytes` is the cgroup's limit, or else the host's memory.
+/// Checks that the memory budgets fit in `limit_bytes`, which is the cgroup's limit or else the host's memory.
 pub(super) fn check(settings: &Settings, limit_bytes: Option<u64>) -> Findings {
     let Settings { capacity, sql_memory, .. } = settings;
     let reserve = ByteSize(settings.reserve_bytes());

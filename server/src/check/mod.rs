@@ -7,8 +7,8 @@
 //!             +--> directories.rs, memory.rs ------------------------+
 //! ```
 //!
-//! A check binds no port, writes no file and takes no lock, so it can run beside a server with the same settings. One cause is one problem:
-//! a table is not tried if its source or its catalog has failed.
+//! A check binds no port, writes no file and takes no lock, so it can run beside a server with the same settings. Each cause is
+//! reported once: a table is skipped if its source or its catalog has failed.
 
 mod access;
 mod certificate;
@@ -38,7 +38,7 @@ use crate::telemetry::metrics::Metrics;
 /// What a part of the check found.
 #[derive(Debug, Default)]
 struct Findings {
-    /// Each names its setting and its cause.
+    /// One message for each problem, naming the setting and the cause.
     problems: Vec<String>,
     /// Lines of the summary, which is shown if no part has a problem, or if a folder is asked for.
     summary: Vec<String>,
@@ -56,7 +56,7 @@ pub fn run(flags: &Flags) -> ExitCode {
     run_for_folder(flags, None)
 }
 
-/// The same, and says what discovery makes of all that lies in a folder.
+/// Checks the settings as `run` does, and also explains how table discovery classifies everything in `folder`.
 #[doc(hidden)]
 pub fn run_for_folder(flags: &Flags, folder: Option<&str>) -> ExitCode {
     if flags.print_config {
@@ -73,12 +73,12 @@ pub fn run_for_folder(flags: &Flags, folder: Option<&str>) -> ExitCode {
     }
 }
 
-/// A server warns of this problem at its start.
+/// Returns a message if the memory budgets exceed the available memory. The server logs it as a warning at startup.
 pub(crate) fn memory_problems(settings: &Settings) -> Vec<String> {
     memory::check(settings, memory_limit_bytes()).problems
 }
 
-/// Prints problems as [`run`] does, and returns its exit code. For a flag or variable that does not parse.
+/// Prints problems as [`run`] does, and returns the failure exit code. Use it for a flag or variable that cannot be parsed.
 pub fn fail(problems: &[String]) -> ExitCode {
     print_lines(problems.iter().map(String::as_str));
     ExitCode::FAILURE
@@ -87,7 +87,8 @@ pub fn fail(problems: &[String]) -> ExitCode {
 fn print_lines<'a>(lines: impl Iterator<Item = &'a str>) {
     let mut output = std::io::stdout().lock();
     for line in lines {
-        // A cause may quote a store or a file name. If the reader has left, the exit code still tells.
+        // The line is sanitised because it may quote a store or a file name. If stdout is closed, the exit code still reports the
+        // result.
         let _ = writeln!(output, "{}", printable(line.trim_end()));
     }
 }
@@ -95,12 +96,12 @@ fn print_lines<'a>(lines: impl Iterator<Item = &'a str>) {
 fn check_blocking(settings: &Settings, folder: Option<&str>, warnings: Vec<String>) -> Result<Findings> {
     let runtime = tokio::runtime::Runtime::new().map_err(|e| Error::internal(e.to_string()))?;
     let findings = runtime.block_on(check(settings, folder, warnings));
-    // A disk that hangs keeps its thread.
+    // Do not wait for blocking threads, because one may be stuck on a hanging disk.
     runtime.shutdown_background();
     findings
 }
 
-/// What a server would warn of counts as a problem.
+/// Runs all checks. The server's startup `warnings` are reported as problems.
 async fn check(settings: &Settings, folder: Option<&str>, warnings: Vec<String>) -> Result<Findings> {
     let metrics = Arc::new(Metrics::new().map_err(|e| Error::internal(e.to_string()))?);
     let data = async {
@@ -118,7 +119,7 @@ async fn check(settings: &Settings, folder: Option<&str>, warnings: Vec<String>)
     Ok(findings)
 }
 
-/// The collector is not contacted: a server works without it.
+/// Checks the log filter and the OTLP settings. The collector is not contacted, because a server works without it.
 fn check_telemetry(settings: &Settings) -> Findings {
     let mut findings = Findings::default();
     if let Err(error) = EnvFilter::try_new(&settings.log) {
@@ -131,7 +132,7 @@ fn check_telemetry(settings: &Settings) -> Findings {
     findings
 }
 
-/// Bounds a step in time.
+/// Runs `step`, and fails with `Unavailable` if it takes longer than `limit`.
 async fn within<T>(limit: Duration, step: impl Future<Output = Result<T>>) -> Result<T> {
     let late = |_| Error::new(ErrorKind::Unavailable, format!("no response within {}", humantime::format_duration(limit)));
     tokio::time::timeout(limit, step).await.map_err(late)?

@@ -1,4 +1,4 @@
-//! One listing of each source.
+//! Checks each source by listing it once.
 
 use flightcache_proto::Result;
 use futures::future::join_all;
@@ -11,14 +11,14 @@ use crate::telemetry::metrics::Metrics;
 
 /// The sources after their check.
 pub(super) struct CheckedSources {
-    /// Those that could be opened, whether or not their listing succeeded.
+    /// The sources that could be opened, whether or not their listing succeeded.
     pub(super) registry: SourceRegistry,
-    /// Roots of those that could not be opened or listed.
+    /// Root URLs of the sources that could not be opened or listed.
     failing: Vec<String>,
 }
 
 impl CheckedSources {
-    /// Whether the innermost source of a URL has failed.
+    /// Returns whether the innermost source that contains `url` failed its check.
     pub(super) fn has_failed(&self, url: &str) -> bool {
         // A directory may lack its closing slash.
         let url = format!("{url}/");
@@ -34,7 +34,7 @@ pub(super) async fn check(settings: &Settings, metrics: &Metrics) -> Result<(Che
     let mut findings = Findings::default();
     let mut failing = Vec::new();
     let mut usable = Vec::new();
-    // One at a time, so that a mistake in one hides none in the others.
+    // Open each source separately, so that one error does not hide others.
     for source in &settings.sources {
         match open(vec![source.clone()]) {
             Ok(_) => usable.push(source.clone()),
@@ -55,7 +55,7 @@ pub(super) async fn check(settings: &Settings, metrics: &Metrics) -> Result<(Che
     Ok((CheckedSources { registry, failing }, findings))
 }
 
-/// A line that names its source once, whether or not the cause begins with it.
+/// Formats a source's error, without repeating the URL if `cause` already begins with it.
 fn problem(url: &str, cause: &str) -> String {
     let cause = cause.strip_prefix("source ").unwrap_or(cause);
     if cause.starts_with(url) { format!("source {cause}") } else { format!("source {url}: {cause}") }

@@ -1,4 +1,4 @@
-//! Catalogs, configured tables and warm rules. A table is planned as a scan of one row would be, by an engine without disks or peers.
+//! Checks catalogs, configured tables and warm rules. An engine without disks or peers plans a one-row scan of each table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::settings::Settings;
 use crate::table::{CatalogSettings, Catalogs, TableDefinition, ViewDefinition};
 use crate::telemetry::metrics::Metrics;
 
-/// For each attempt at a catalog.
+/// Timeout of a single request to a catalog.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// For all attempts at a catalog, and its credentials.
+/// Timeout for checking a catalog, including retries and obtaining credentials.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
-/// A large directory takes long to list.
+/// Timeout for checking a table. It is long because listing a large directory is slow.
 pub(super) const TABLE_TIMEOUT: Duration = Duration::from_mins(2);
 const TABLES_AT_A_TIME: usize = 8;
-/// A capacity that is too small is a problem of its own, and not one of each table.
+/// Minimum cache capacity used for the check, so that a configured capacity that is too small does not make every table fail.
 const MIN_CAPACITY_BYTES: u64 = 64 << 20;
 
 pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics: Arc<Metrics>) -> Result<Findings> {
@@ -54,7 +54,7 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
         let catalog = url.split_once('.').map_or("", |(catalog, _)| catalog.trim_matches('"'));
         sources.has_failed(url) || failing.iter().any(|name| name.eq_ignore_ascii_case(catalog))
     };
-    // Only a running cluster has datasets.
+    // Scratch datasets are skipped, because they exist only in a running cluster.
     let is_skipped = |url: &str| is_reported(url) || settings.has_scratch() && url.starts_with(SCRATCH_ROOT);
     let tables = settings.tables.iter().filter(|(_, text)| !TableDefinition::parse(text).is_ok_and(|t| is_skipped(t.url())));
     let tables: Vec<_> = tables.filter(|(_, text)| !ViewDefinition::is_view(text)).collect();
@@ -72,7 +72,7 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
         if ViewDefinition::is_view(text) {
             findings.problems.push(format!("warm rule {}: {:?} is a view: name one of its tables", rule.name, rule.table));
         }
-        // Any other name may be that of a created table.
+        // Other names are skipped, because they may refer to tables that were created with SQL.
         let is_known = |url: &str| url.contains("://") || engine.catalog().tables().catalogs().parse(url).is_some();
         if TableDefinition::parse(text).is_ok_and(|table| is_known(table.url()) && !is_skipped(table.url())) {
             let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(text) };
@@ -100,7 +100,8 @@ pub(super) fn engine(
     Ok(engine)
 }
 
-/// The problem of a table or a rule, if it has one. Planning reads its listing or metadata, and its first footers.
+/// Plans a scan for a table or a warm rule, and returns the error message if that fails. Planning reads the table's listing or
+/// metadata, and its first footers.
 async fn plan(engine: &Engine, subject: String, scan: ScanRequest) -> Option<String> {
     let ticket = Ticket::Scan(ScanRequest { limit: Some(1), ..scan });
     let caller = Caller::everybody();

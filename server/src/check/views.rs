@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::settings::Settings;
 use crate::sql::{Sql, SqlConfig};
 
-/// A view that reads a URL for which `is_skipped` holds is not planned.
+/// Checks each declared view. A view is not planned if `is_skipped` returns true for a URL that it reads.
 pub(super) async fn check(settings: &Settings, engine: &Arc<Engine>, is_skipped: impl Fn(&str) -> bool) -> Result<Findings> {
     let mut findings = Findings::default();
     if settings.views().next().is_none() {

@@ -1,4 +1,4 @@
-//! The `writable` prefixes. Nothing is written, so a store's permission to write is not tested.
+//! Checks the `writable` prefixes. Nothing is written, so write permission in an object store is not tested.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::telemetry::metrics::Metrics;
 
 pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics: &Arc<Metrics>) -> Result<Findings> {
     let mut findings = Findings::default();
-    // One at a time, so that a mistake in one hides none in the others.
+    // Check each prefix separately, so that one error does not hide others.
     for prefix in settings.writable.iter().filter(|prefix| !sources.has_failed(prefix)) {
         let engine = tables::engine(settings, sources, &[], Arc::clone(metrics))?;
         let config = WriteConfig { writable: vec![prefix.clone()], data_directory: None };

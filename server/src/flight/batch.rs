@@ -19,10 +19,10 @@ use flightcache_piece::copied_bytes_with;
 use super::message::{Body, Frame};
 use super::views::{Slack, rebase, rebased_bytes, rebased_bytes_at_most};
 
-/// Each buffer of a body begins at a multiple of this, as in what `arrow-ipc` writes.
+/// Alignment of each buffer in a message body, which matches the output of `arrow-ipc`.
 const ALIGNMENT_BYTES: usize = 64;
 
-/// Whether a type is written here.
+/// Returns whether this module can write the type without `arrow-ipc`. Such types are called plain.
 pub(super) fn is_plain(data_type: &DataType) -> bool {
     match data_type {
         DataType::List(field) | DataType::LargeList(field) | DataType::ListView(field) | DataType::LargeListView(field) => {
@@ -38,17 +38,17 @@ pub(super) fn is_plain(data_type: &DataType) -> bool {
 #[derive(Default)]
 pub(super) struct BatchWriter {
     layout: Layout,
-    /// What the last batch looked like, and its metadata.
+    /// The layout and encoded metadata of the previous batch. The metadata is reused if the next layout is equal.
     last: Option<(Layout, Buffer)>,
 }
 
-/// All that the metadata of a batch tells.
+/// The contents of a record batch's IPC metadata.
 #[derive(Clone, Default, PartialEq)]
 struct Layout {
     rows: usize,
     nodes: Vec<FieldNode>,
     buffers: Vec<ipc::Buffer>,
-    /// Data buffers of each array of views.
+    /// Number of data buffers of each view array.
     views: Vec<i64>,
 }
 
@@ -59,7 +59,7 @@ struct ArrayWriter<'a> {
 }
 
 impl BatchWriter {
-    /// The message of a batch whose columns are all plain.
+    /// Encodes a batch as one IPC message. All its column types must satisfy `is_plain`.
     pub(super) fn write(&mut self, batch: &RecordBatch, slack: Slack) -> Result<Frame, ArrowError> {
         let rows = batch.num_rows();
         self.layout.begin(rows);
@@ -173,7 +173,7 @@ impl ArrayWriter<'_> {
         self.array(&values.slice(first, len))
     }
 
-    /// Offsets that begin at zero, and what of the values they show.
+    /// Writes offsets rebased to zero. Returns the start and the length of the range of values that they cover.
     fn offsets<O: OffsetSizeTrait>(&mut self, offsets: &OffsetBuffer<O>) -> (usize, usize) {
         let (first, last) = ends(offsets);
         self.buffer(match first {
@@ -192,7 +192,8 @@ impl ArrayWriter<'_> {
         }
     }
 
-    /// The values between the first and the last that are shown, or just those, in the order in which they are.
+    /// Writes a list view array. It shares the range of child values that its rows span if little of that is unused, and
+    /// otherwise copies the referenced values in row order.
     fn list_view<O: OffsetSizeTrait>(&mut self, array: &GenericListViewArray<O>) -> Result<(), ArrowError> {
         let shown = ListViewExtent::of(array);
         let shares = self.slack.allows(shown.range(), shown.count);
@@ -221,7 +222,7 @@ impl ArrayWriter<'_> {
     }
 }
 
-/// What list views show of their values.
+/// The range and the number of child values that a list view array refers to.
 struct ListViewExtent {
     start: usize,
     end: usize,
@@ -239,7 +240,7 @@ impl ListViewExtent {
         shown
     }
 
-    /// Offset and size of each row: none where it is null.
+    /// Returns the offset and size of each row. A null row has size zero.
     fn rows<O: OffsetSizeTrait>(array: &GenericListViewArray<O>) -> impl Iterator<Item = (usize, usize)> {
         let size = |row: usize| if array.is_valid(row) { array.sizes()[row].as_usize() } else { 0 };
         (0..array.len()).map(move |row| (array.offsets()[row].as_usize(), size(row)))
@@ -254,16 +255,16 @@ impl ListViewExtent {
     }
 }
 
-/// How views are measured.
+/// How precisely the encoded size of view arrays is computed.
 #[derive(Clone, Copy)]
 pub(super) enum Measure {
-    /// A bound, found sooner.
+    /// Computes an upper bound, which is faster.
     AtMost,
-    /// What they take.
+    /// Computes the exact size.
     Exactly,
 }
 
-/// The bytes that a plain array takes in a message, but for padding.
+/// Returns the size of an array in a message, excluding padding. Its type must satisfy `is_plain`.
 pub(super) fn message_bytes(array: &dyn Array, measure: Measure) -> usize {
     copied_bytes_with(array, &|views, buffers, nulls| match measure {
         _ if buffers.is_empty() => size_of_val::<[u128]>(views),

@@ -1,4 +1,4 @@
-//! Chunk sets as Flight frames of bounded size, which share the memory of the chunks.
+//! Encodes sets of cached column chunks as Flight frames of bounded size, which share the memory of the chunks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,31 +12,31 @@ use super::message::{Body, Frame, MemoryGuard};
 use crate::memory::{Lease, Memory};
 use crate::store::ChunkSet;
 
-/// Bytes of a frame's body. Header and app metadata are far shorter than what is left up to the bound on frames.
+/// Maximum size of a frame's body. It leaves ample room for the header and app metadata within the frame size limit.
 const PART_BYTES: usize = 1 << 20;
-/// A reader that pauses may hold a set of so many bytes. Larger sets are a lease.
+/// Maximum size of a chunk set that a stalled reader may keep in memory. Larger sets are held by a revocable lease.
 const MAX_WINDOW_BYTES: u64 = 4 << 20;
 
 /// The frames of a chunk set that are not sent yet.
 pub(super) enum ChunkSetFrames {
-    /// Of few bytes. The guard keeps their memory accounted, whether the cache has the chunks any longer or not.
+    /// The frames of a small set. The guard keeps their memory accounted for, even if the cache evicts the chunks.
     Window(std::vec::IntoIter<Frame>, MemoryGuard),
-    /// Of many bytes.
+    /// The frames of a large set, which can be revoked under memory pressure.
     Leased(LeasedFrames),
 }
 
-/// Frames that are taken away if their reader pauses and others need the memory. Then the set is abandoned.
+/// Frames that are revoked if their reader stalls and the memory is needed elsewhere. The chunk set is then abandoned.
 pub(super) struct LeasedFrames {
     memory: Arc<Memory>,
-    /// The frames, and what keeps their memory accounted.
+    /// The remaining frames, and the guard that accounts for their memory.
     lease: Lease<(std::vec::IntoIter<Frame>, MemoryGuard)>,
-    /// Announces the next one.
+    /// The header of the next frame.
     next: ChunkSetPart,
     is_abandoned: Arc<AtomicBool>,
 }
 
 impl ChunkSetFrames {
-    /// Whether its rows follow as record batches.
+    /// Returns whether sending the set was abandoned, in which case its rows follow as record batches.
     pub(super) fn is_abandoned(&self) -> bool {
         matches!(self, Self::Leased(frames) if frames.is_abandoned.load(Ordering::Relaxed))
     }
@@ -61,7 +61,7 @@ impl ChunkSetFrames {
         Ok(Self::Leased(LeasedFrames { memory: Arc::clone(memory), lease, next, is_abandoned: set.is_abandoned }))
     }
 
-    /// The next frame, and the guard that keeps its memory accounted.
+    /// Returns the next frame, and the guard that accounts for its memory.
     pub(super) fn next(&mut self) -> Option<(Frame, Option<MemoryGuard>)> {
         match self {
             Self::Window(frames, held) => frames.next().map(|frame| (frame, Some(Arc::clone(held)))),
@@ -71,7 +71,8 @@ impl ChunkSetFrames {
 }
 
 impl LeasedFrames {
-    /// The next frame: a copy, so that a reader that pauses holds only that. After frames that were taken away, one that says so.
+    /// Returns a copy of the next frame, so that a stalled reader pins only that copy. If the lease was revoked after the first
+    /// frame, it returns a final frame that marks the set as abandoned.
     fn next(&mut self) -> Option<(Frame, Option<MemoryGuard>)> {
         if self.next.offset >= self.next.total_bytes {
             return None;
@@ -80,7 +81,7 @@ impl LeasedFrames {
             self.is_abandoned.store(true, Ordering::Relaxed);
             let last = ChunkSetPart { is_abandoned: true, ..self.next.clone() };
             self.next.offset = self.next.total_bytes;
-            // Of a set that has not begun, the client need not know.
+            // The client needs no notification if it has received no part of the set.
             return (last.offset > 0).then(|| (Frame::new(last.to_header().into(), Body::default()), None));
         };
         let frame = frames.next()?.copied();
@@ -93,7 +94,7 @@ impl LeasedFrames {
     }
 }
 
-/// Bytes of arrays among the chunks. They are copied to be sent; all else shares the chunks' memory.
+/// Returns the size of the Arrow arrays in `chunks`. Only these are copied for sending; all other data is shared.
 fn arrow_piece_bytes(chunks: &[Chunk]) -> u64 {
     let pieces = chunks.iter().flat_map(|chunk| match chunk {
         Chunk::Pieces(pieces) => pieces.as_slice(),
@@ -102,7 +103,7 @@ fn arrow_piece_bytes(chunks: &[Chunk]) -> u64 {
     pieces.filter(|piece| matches!(piece, Piece::Arrow(_))).map(|piece| piece.weight_bytes() as u64).sum()
 }
 
-/// Cuts buffers into frames of bounded size. The header of each says which part of the set it has.
+/// Splits buffers into frames of bounded size. Each frame's header has its offset in the chunk set.
 fn cut(buffers: Vec<Buffer>, mut announced: ChunkSetPart) -> Vec<Frame> {
     let mut frames = Vec::new();
     let (mut body, mut room) = (Body::default(), PART_BYTES);
@@ -148,7 +149,7 @@ mod tests {
         sizes.iter().enumerate().map(|(at, &size)| Buffer::from(vec![at as u8; size])).collect()
     }
 
-    /// The parts as a client reads them: what announces each, and its bytes.
+    /// Decodes frames as a client does, and returns the header and body of each part.
     fn read(frames: Vec<Frame>) -> Vec<(ChunkSetPart, Bytes)> {
         let part = |frame: Frame| {
             let mut message = frame.into_message(&[b'{'; 500], None);
@@ -207,7 +208,7 @@ mod tests {
             assert!(memory.usage().streaming == 0 && Arc::strong_count(&held) == 1);
             let rest: Vec<Frame> = std::iter::from_fn(|| frames.next()).map(|(frame, _)| frame).collect();
             assert!(is_abandoned.load(Ordering::Relaxed));
-            // The client is told, if it has any of it.
+            // The client is notified only if it has already received part of the set.
             let abandoned = read(first).into_iter().map(|(part, body)| {
                 let offset = part.offset + body.len() as u64;
                 (ChunkSetPart { offset, is_abandoned: true, ..part }, Bytes::new())

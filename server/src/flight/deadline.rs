@@ -14,12 +14,12 @@ use tonic::Status;
 use super::message::Message;
 use super::response::AnyBody;
 
-/// The deadline of a request that arrives now, if it states a timeout.
+/// Returns the deadline of a request that arrives now, if it has a `grpc-timeout` header.
 pub(super) fn deadline_of(headers: &HeaderMap) -> Option<Instant> {
     Instant::now().checked_add(timeout(headers.get("grpc-timeout")?.to_str().ok()?)?)
 }
 
-/// A `grpc-timeout`: at most eight digits and a unit.
+/// Parses a `grpc-timeout` value, which is at most eight digits followed by a unit.
 fn timeout(value: &str) -> Option<Duration> {
     let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
     let number: u64 = (digits.len() <= 8).then(|| digits.parse().ok())??;
@@ -38,11 +38,11 @@ fn exceeded() -> Status {
     Status::deadline_exceeded("the caller's time is over")
 }
 
-/// Bounds the wait for a response, and then its body.
+/// Applies `deadline` both to waiting for a response and to streaming its body.
 pub(super) async fn within(deadline: Option<Instant>, response: impl Future<Output = Response<AnyBody>>) -> Response<AnyBody> {
     let Some(deadline) = deadline else { return response.await };
     match tokio::time::timeout_at(deadline, response).await {
-        // Its headers carry the status, and must end the stream.
+        // A response without a body has its status in the headers, which must end the stream.
         Ok(response) if response.body().is_end_stream() => response,
         Ok(response) => response.map(|body| AnyBody::new(DeadlineBody::new(body, deadline))),
         Err(_) => exceeded().into_http(),
@@ -53,7 +53,7 @@ pub(super) async fn within(deadline: Option<Instant>, response: impl Future<Outp
 struct DeadlineBody {
     /// Locked by the request's task while it polls the body, and once by the timer.
     state: Arc<Mutex<State>>,
-    /// A task of its own, because nothing polls the body while the client does not read.
+    /// The task that enforces the deadline. It is separate because the body is not polled while the client is not reading.
     _timer: AbortOnDropHandle<()>,
 }
 
@@ -124,7 +124,7 @@ mod tests {
         within(Some(Instant::now() + TIMEOUT), async { response }).await.into_body()
     }
 
-    /// The code in the next frame, which must be the last.
+    /// Returns the gRPC status in the next frame, and asserts that no frame follows.
     async fn status_of(mut body: AnyBody) -> String {
         let trailers = body.frame().await.unwrap().unwrap().into_trailers().ok().unwrap();
         tokio::time::sleep(TIMEOUT * 2).await;

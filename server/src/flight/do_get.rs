@@ -1,4 +1,4 @@
-//! `DoGet`: the answer to one ticket. App metadata and trailers carry figures, such as the time that decoding took.
+//! Handles `DoGet`. The response's app metadata and trailers carry statistics, such as the decoding time.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -36,10 +36,10 @@ use crate::sql::Sql;
 use crate::telemetry::answer_report::{AnswerReport, Question};
 use crate::telemetry::meter::{ScanMeter, add_time};
 
-/// Large enough for a million row numbers.
+/// Maximum size of a ticket, which is enough for a million row numbers.
 const MAX_TICKET_BYTES: usize = 16 << 20;
 
-/// Compressed messages that wait for the connection.
+/// Number of compressed messages that are buffered ahead of the connection.
 const MESSAGES_AHEAD: usize = 2;
 
 /// Answers a gRPC request for `DoGet`.
@@ -96,7 +96,7 @@ pub(super) async fn respond(
     response
 }
 
-/// Tells a scan's span and the audit log what is asked.
+/// Records the details of a scan request in its trace span and for the audit log.
 pub(super) fn describe(what: &str, request: &ScanRequest, caller: &Caller, meter: &ScanMeter) {
     caller.asks(what, &request.url);
     meter.describe("flightcache.url", &request.url);
@@ -105,7 +105,7 @@ pub(super) fn describe(what: &str, request: &ScanRequest, caller: &Caller, meter
     }
 }
 
-/// Bytes of the largest set of column chunks that the client takes in the form in which they are cached; 0 if it takes none.
+/// Returns the maximum size of a set of column chunks that the client accepts in their cached encoding, or 0 if it accepts none.
 fn max_set_bytes(headers: &HeaderMap) -> u64 {
     let mut values = headers.get_all(ACCEPT_HEADER).into_iter().filter_map(|value| value.to_str().ok());
     if !values.any(|value| value.split(',').any(|form| form.trim() == CHUNKS)) {
@@ -115,18 +115,18 @@ fn max_set_bytes(headers: &HeaderMap) -> u64 {
     stated.map_or(MAX_SET_BYTES, |bytes| bytes.min(MAX_SET_BYTES))
 }
 
-/// The epoch of the slot map that the client chose this server by.
+/// Returns the epoch of the slot map that the client used to choose this server.
 fn epoch(headers: &HeaderMap) -> Option<u64> {
     headers.get(EPOCH_HEADER)?.to_str().ok()?.parse().ok()
 }
 
-/// The kind of request, if it comes from another server.
+/// Returns the kind of a request from another server, or `None` for a client's request.
 fn peer_request(headers: &HeaderMap) -> Option<PeerRequestKind> {
     let name = headers.get(PEER_HEADER)?.to_str().ok()?;
     PeerRequestKind::ALL.into_iter().find(|peer_request| peer_request.as_str() == name)
 }
 
-/// The ticket in a request's body: one gRPC message, uncompressed.
+/// Reads the ticket from a request body, which must be one uncompressed gRPC message.
 async fn ticket(body: CountedBody) -> Result<Bytes> {
     let body = Limited::new(body, MAX_TICKET_BYTES).collect().await;
     let mut body = body.map_err(unread)?.to_bytes();
@@ -144,7 +144,7 @@ async fn ticket(body: CountedBody) -> Result<Bytes> {
     Ok(ticket.ticket)
 }
 
-/// Why a request's body was not read to its end.
+/// Converts a failure to read a request body into a typed error.
 fn unread(error: Box<dyn std::error::Error + Send + Sync>) -> Error {
     match error.downcast::<Status>() {
         Ok(status) if status.code() == Code::ResourceExhausted => Error::new(ErrorKind::ResourceExhausted, status.message()),
@@ -157,7 +157,7 @@ fn panicked() -> Error {
     Error::internal("the scan panicked; the server's log says why")
 }
 
-/// Opens the answer to another server, which has column chunks as they are cached here.
+/// Starts the response to another server, which receives column chunks in their cached encoding.
 async fn open_for_peer(
     engine: &Arc<Engine>,
     ticket: &Ticket,
@@ -170,7 +170,7 @@ async fn open_for_peer(
     let (plan, store) = (Arc::clone(&sent.plan), Arc::clone(engine.store()));
     let parts = async_stream::try_stream! {
         let sets = sent.chunk_sets(&store).await?.into_iter();
-        // What is not sent yet is a lease. If it is taken away, the answer ends early, and the other server reads the store.
+        // Unsent sets are held by a lease. If it is revoked, the response ends early, and the peer reads from the object store.
         let lease = store.memory().lease();
         lease.put(sets);
         while let Some(mut sets) = lease.take()
@@ -226,7 +226,7 @@ fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
     started_at: Instant,
     parts: P,
 ) -> Result<BoxStream<'static, Result<Message, CausedError>>> {
-    // Before there is an ending: each failure is counted by the ending or by the caller.
+    // Fallible setup precedes the report, so that each failure is counted once: by the caller here, and by the report later.
     let (compression, url) = (plan.request.compression, plan.request.url.clone());
     let encoder = Encoder::with_format(&plan.answer_format(|| StreamFormat::new(plan.answer_schema(), compression))?);
     let metrics = Arc::clone(engine.metrics());
@@ -237,7 +237,7 @@ fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
     let compressor = compression.map(|_| Arc::clone(engine.store()));
     let memory = Arc::clone(engine.store().memory());
     let frames = async_stream::stream! {
-        // Moves all of it into the stream, whose drop then reports the end.
+        // Move the whole report into the stream, so that dropping the stream records the end of the request.
         let mut report = report;
         yield Ok(encoder.schema().into_message(b"", None));
         let encoder = Arc::new(Mutex::new(encoder));
@@ -301,7 +301,7 @@ fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
     Ok(if compression.is_some() { ahead(frames.boxed()) } else { frames.boxed() })
 }
 
-/// Makes some messages ahead of the reader, in a task of its own. Dropping the stream ends the task.
+/// Prefetches messages in a separate task. Dropping the returned stream aborts the task.
 fn ahead(mut messages: BoxStream<'static, Result<Message, CausedError>>) -> BoxStream<'static, Result<Message, CausedError>> {
     let (sender, mut made) = mpsc::channel(MESSAGES_AHEAD);
     let making = AbortOnDropHandle::new(tokio::spawn(async move {

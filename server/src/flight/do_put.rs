@@ -19,7 +19,7 @@ use super::status::status;
 use crate::request::count_failure;
 
 impl PutCall {
-    /// An error is sent at once, even if the client is still sending.
+    /// Runs the put and builds its response. An error is sent immediately, even if the client is still sending.
     pub(super) async fn respond(self) -> http::Response<AnyBody> {
         let metrics = Arc::clone(self.sql.engine().metrics());
         let meter = Arc::clone(&self.meter);
@@ -38,7 +38,7 @@ impl PutCall {
         }
     }
 
-    /// Returns the app metadata of the one result.
+    /// Runs the put, and returns the app metadata of its single `PutResult`.
     async fn run(mut self) -> Result<Vec<u8>> {
         let descriptor = self.messages.descriptor().await?;
         if sql::is_flight_sql(&descriptor.cmd) {

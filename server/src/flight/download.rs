@@ -22,7 +22,7 @@ pub(super) const LISTED: (&str, &str) = (
     ACTION,
     "A CSV, JSON, Arrow or ZIP file of a source. In: {\"url\"}. Out: its size as JSON, then its bytes in several results.",
 );
-/// The store is asked for the next range of this size only when the one before has been sent.
+/// Size of each range read from the object store. The next range is requested only after the previous one has been sent.
 const RANGE_BYTES: usize = 4 << 20;
 const RESULT_BYTES: usize = 512 << 10;
 
@@ -41,7 +41,7 @@ impl Drop for Report {
     }
 }
 
-/// Nothing is cached. One range counts as the request's `memory` until the response ends.
+/// Streams a file without caching it. The buffer for one range is charged to `memory` until the response ends.
 pub(super) async fn run(
     engine: &Engine,
     body: &[u8],
@@ -52,7 +52,7 @@ pub(super) async fn run(
     let caller = request.caller.clone();
     caller.asks(ACTION, &url);
     let object = engine.catalog().tables().sources().object(&url, &caller)?;
-    // The right `read` has always meant Parquet only, and only a put needs more.
+    // The `read` right covers only Parquet. Other formats are needed only as input to a put, so they require `write`.
     if !engine.writer().is_enabled() || !caller.is_writer() {
         let message =
             "only a put reads files other than Parquet, so this needs --writable or --scratch-capacity, and the right `write`";
@@ -88,7 +88,8 @@ pub(super) async fn run(
     Ok(request.watch(bodies.boxed()).map_ok(|body| ActionResult { body }).map_err(Error::from).boxed())
 }
 
-/// The right to read a source's tables is no right to its secrets, such as `.env`, or to the metadata of table formats.
+/// Rejects anything but a data file. The right to read a source's tables does not cover its secrets, such as `.env`, or table
+/// format metadata.
 fn check_data_file(object: &ObjectRef, caller: &Caller) -> Result<()> {
     let url = object.url();
     let is_hidden = |name: &str| name.starts_with('.') || (name.starts_with('_') && !name.contains('='));

@@ -19,17 +19,17 @@ use super::batch::{BatchWriter, Measure, is_plain, message_bytes};
 use super::message::{Body, Frame};
 use super::views::Slack;
 
-/// No encoded message is larger, unless it holds a single row. gRPC clients accept 4 MiB by default.
+/// Maximum size of an encoded message, unless it holds a single row. gRPC clients accept 4 MiB by default.
 pub const MAX_FRAME_BYTES: usize = 2 << 20;
-/// What is aimed at: measured best on the wire.
+/// Preferred size of a frame, which performed best in network benchmarks.
 const TARGET_FRAME_BYTES: usize = 1 << 20;
 /// Room for protobuf field headers and app metadata.
 const ENVELOPE_BYTES: usize = 4 << 10;
 
-/// Bytes between an IPC stream's messages and in front of them: a marker and a length.
+/// Size of the prefix of each message in an IPC stream: a continuation marker and a length.
 const PREFIX_BYTES: usize = 8;
 
-/// What all answers of one schema and compression have in common, made once.
+/// Encoding state that is built once and shared by all responses with the same schema and compression.
 pub struct StreamFormat {
     schema: SchemaRef,
     schema_frame: Frame,
@@ -39,7 +39,8 @@ pub struct StreamFormat {
 }
 
 impl StreamFormat {
-    /// Of the announced schema: it has no dictionaries. What is compressed shares no memory.
+    /// Creates the format for a response's schema, which must have no dictionaries. Compressed frames do not share the arrays'
+    /// memory.
     pub fn new(schema: &SchemaRef, compression: Option<Compression>) -> Result<Self> {
         let codec = compression.map(|compression| match compression {
             Compression::Lz4 => CompressionType::LZ4_FRAME,
@@ -59,7 +60,7 @@ impl StreamFormat {
         Ok(Self { schema: Arc::clone(schema), schema_frame, options, is_plain })
     }
 
-    /// The frame that opens a stream.
+    /// Returns the schema frame with which a stream begins.
     pub fn schema(&self) -> Frame {
         self.schema_frame.clone()
     }
@@ -68,7 +69,7 @@ impl StreamFormat {
 pub struct Encoder {
     format: Arc<StreamFormat>,
     plain: BatchWriter,
-    /// For compression, and for layouts that are not plain; there once it is needed.
+    /// The `arrow-ipc` encoder, created on first use. It handles compression and the types that `BatchWriter` does not support.
     stream: Option<StreamEncoder>,
 }
 
@@ -85,7 +86,7 @@ impl Encoder {
         self.format.schema()
     }
 
-    /// The frames of a batch, in row order: as few as stay near the target.
+    /// Encodes a batch as frames of about the target size, in row order.
     ///
     /// A row that exceeds [`MAX_FRAME_BYTES`] gets a frame of its own. A row above
     /// [`MAX_ROW_BYTES`](flightcache_proto::scan::MAX_ROW_BYTES) is an error.
@@ -102,7 +103,7 @@ impl Encoder {
         Ok(frames)
     }
 
-    /// Adds the frames of some rows, which are halved until they fit a frame or are a single row.
+    /// Encodes `batch` into `frames`, halving it recursively until each part fits in a frame or is a single row.
     fn push(&mut self, batch: &RecordBatch, frames: &mut Vec<Frame>) -> Result<()> {
         let rows = batch.num_rows();
         if let Some(frame) = self.encode_within_bound(batch)? {
@@ -117,7 +118,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// One frame of all rows; `None` if it would exceed [`MAX_FRAME_BYTES`].
+    /// Encodes all rows as one frame, or returns `None` if that would exceed [`MAX_FRAME_BYTES`].
     fn encode_within_bound(&mut self, batch: &RecordBatch) -> Result<Option<Frame>> {
         let fits = |frame: &Frame| frame.len() + ENVELOPE_BYTES <= MAX_FRAME_BYTES;
         if self.format.is_plain {
@@ -131,7 +132,7 @@ impl Encoder {
         Ok(if fits(&frame) { Some(frame) } else { Some(self.encode_tightly(batch)?).filter(fits) })
     }
 
-    /// A frame without bytes that none of its rows refers to.
+    /// Encodes a frame that contains only the bytes that its rows refer to.
     fn encode_tightly(&mut self, batch: &RecordBatch) -> Result<Frame> {
         if self.format.is_plain {
             return self.encode(batch, Slack::None);
@@ -150,7 +151,7 @@ impl Encoder {
             none => {
                 let schema = &self.format.schema;
                 let mut stream = StreamEncoder::try_new_with_options(schema, self.format.options.clone()).map_err(failed)?;
-                // The library sends the schema with the first batch; here it has been sent.
+                // `arrow-ipc` emits the schema with the first batch. It has already been sent, so discard it with an empty batch.
                 stream.encode(&RecordBatch::new_empty(Arc::clone(schema))).map_err(failed)?;
                 none.insert(stream)
             }
@@ -160,7 +161,7 @@ impl Encoder {
         Ok(Frame::new(header, encoded.collect()).with_rows(batch.num_rows()))
     }
 
-    /// Rows that make a frame of about the target size, by the mean row of the batch.
+    /// Returns how many rows fill a frame of the target size, based on the batch's average row size.
     fn rows_per_frame(&self, batch: &RecordBatch) -> usize {
         let rows = batch.num_rows().max(1);
         let sum = |bytes: &dyn Fn(&ArrayRef) -> usize| batch.columns().iter().map(bytes).sum::<usize>();
@@ -172,18 +173,18 @@ impl Encoder {
             sum(&|array| message_bytes(array, Measure::Exactly))
         };
         let fitting = (rows * TARGET_FRAME_BYTES / bytes.max(1)).clamp(1, rows);
-        // Bits are shared only from one byte boundary to the next.
+        // Round down, because a bitmap can be sliced without copying only at a byte boundary.
         if fitting < rows && fitting > 64 { fitting / 64 * 64 } else { fitting }
     }
 }
 
-/// A schema as `FlightInfo` and `SchemaResult` carry it: an IPC message with its prefix.
+/// Encodes a schema for `FlightInfo` and `SchemaResult`, as an IPC message with its length prefix.
 pub(super) fn encapsulated_schema(schema: &Schema) -> Result<Bytes> {
     let message = IpcMessage::try_from(SchemaAsIpc::new(schema, &IpcWriteOptions::default()));
     message.map(|message| message.0).map_err(|e| Error::internal(format!("encoding a schema: {e}")))
 }
 
-/// Takes the metadata of the next message off the buffers of a stream, with what surrounds it.
+/// Consumes the prefix, metadata and padding of the next IPC message, and returns the metadata.
 fn header(encoded: &mut impl Iterator<Item = Buffer>) -> Result<Buffer> {
     let mut next = || encoded.next().ok_or_else(|| Error::internal("encoding: a message is cut off"));
     let prefix = next()?;
@@ -196,8 +197,8 @@ fn header(encoded: &mut impl Iterator<Item = Buffer>) -> Result<Buffer> {
     Ok(metadata)
 }
 
-/// The batch, its columns of these types over memory of just its rows: of some sliced types the library sends whole buffers, of
-/// views every buffer that the array holds.
+/// Copies the columns that `is_copied` selects into buffers that hold only this batch's rows. `arrow-ipc` would otherwise send
+/// whole buffers for some sliced types, and every data buffer of a view array.
 fn copied(batch: &RecordBatch, is_copied: fn(&DataType) -> bool) -> Result<RecordBatch> {
     let columns = batch.columns().iter().map(|column| {
         if is_copied(column.data_type()) { copy(&column.to_data()).map(make_array) } else { Ok(Arc::clone(column)) }

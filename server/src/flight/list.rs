@@ -1,4 +1,4 @@
-//! The action `flightcache.list`: sources and tables, or what lies at a URL.
+//! The action `flightcache.list`, which lists the sources and tables, or the entries at a URL.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::object::EntryPages;
 use crate::sql::Sql;
 use crate::table::TableDefinition;
 
-/// As long as `SHOW TABLES` waits for the catalogs.
+/// Maximum time to wait for external catalogs, which is the same as for `SHOW TABLES`.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
 
-/// The pages of a listing, none of them empty. The store is asked for each of its pages only when the one before has been sent.
+/// Streams a listing as non-empty pages. Each page is requested from the store only after the previous one has been sent.
 pub(super) async fn pages(sql: &Sql, url: Option<&str>, caller: &Caller) -> Result<BoxStream<'static, Result<ListPage>>> {
     let tables = sql.engine().catalog().tables();
     let pages = match url {
@@ -44,7 +44,7 @@ fn sources_and_tables(sql: &Sql, caller: &Caller) -> EntryPages {
         let split = sql.engine().catalog().tables().names().split_schema(&name, caller);
         table_entry(split.map_or_else(|| name.clone(), |(schema, table)| format!("{schema}.{table}")), location)
     };
-    // The tables of writers' schemas are listed below `scratch://`.
+    // Tables in a writer's own schema are omitted here, because they are listed below `scratch://`.
     let in_public = sql.table_names(caller).into_iter().filter(|name| caller.split_schema(name).is_none());
     let own: Vec<ListEntry> = in_public.map(named).collect();
     let catalogs = sql.external_catalogs(caller);

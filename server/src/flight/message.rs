@@ -1,4 +1,4 @@
-//! gRPC messages whose bodies share the memory of the arrays they show.
+//! gRPC messages whose bodies refer to the memory of Arrow arrays without copying it.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -9,7 +9,7 @@ use arrow::buffer::Buffer;
 use bytes::{Buf, BufMut as _, Bytes};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-/// Smaller buffers are copied into a common one. Sending a buffer by itself takes as long as copying this many bytes.
+/// Size below which buffers are copied together into one. Sending a separate buffer costs as much as copying this many bytes.
 pub(super) const GATHER_BYTES: usize = 4 << 10;
 
 /// Fields of `arrow.flight.protocol.FlightData`.
@@ -17,14 +17,14 @@ const DATA_HEADER: u32 = 2;
 const APP_METADATA: u32 = 3;
 const DATA_BODY: u32 = 1000;
 
-/// Where in its HTTP/2 frame a body begins is a multiple of this: a reader that has the frame in one piece need not copy it.
+/// Alignment of a message body within its HTTP/2 frame. It lets a reader that receives the frame contiguously avoid a copy.
 const BODY_ALIGNMENT_BYTES: usize = 64;
 /// Bytes before a message in its HTTP/2 frame.
 const HTTP2_FRAME_HEAD_BYTES: usize = 9;
 /// Bytes before a message in gRPC: whether it is compressed, and its length.
 const GRPC_PREFIX_BYTES: usize = 5;
 
-/// Keeps memory accounted for as long as a message shows it.
+/// A guard that keeps memory accounted for while a message refers to it.
 pub type MemoryGuard = Arc<dyn Any + Send + Sync>;
 
 /// One frame of a Flight stream: an IPC message.
@@ -44,12 +44,12 @@ pub(super) struct Body {
     bytes: usize,
 }
 
-/// Bytes in parts, to be written in one go.
+/// An encoded message made of several buffers, which are sent with a vectored write.
 #[derive(Default)]
 pub struct Message {
     parts: VecDeque<Buffer>,
     remaining: usize,
-    /// Dropped when the connection has taken the last byte.
+    /// Accounts for the message's memory until the connection has consumed the last byte.
     _held: Option<MemoryGuard>,
 }
 
@@ -69,7 +69,7 @@ impl Body {
         self.parts.push(buffer);
     }
 
-    /// Zeros up to the next multiple of the alignment.
+    /// Appends zeros up to the next multiple of `alignment`.
     pub(super) fn pad(&mut self, alignment: usize) {
         let len = self.bytes.next_multiple_of(alignment) - self.bytes;
         self.bytes += len;
@@ -82,7 +82,7 @@ impl Body {
     }
 }
 
-/// The buffers of a body in order, with their padding.
+/// Collects a body from its buffers, which must be in order and include their padding.
 impl FromIterator<Buffer> for Body {
     fn from_iter<I: IntoIterator<Item = Buffer>>(buffers: I) -> Self {
         let mut body = Self::default();
@@ -125,20 +125,20 @@ impl Frame {
         &self.parts
     }
 
-    /// Bytes of the body that are not copied, but shared with the arrays.
+    /// Returns how many bytes of the body are shared with the arrays rather than copied.
     #[cfg(test)]
     pub(super) fn shared_bytes(&self) -> usize {
         self.parts.iter().map(Buffer::len).filter(|len| *len >= GATHER_BYTES).sum()
     }
 
-    /// As a gRPC message of one `FlightData`, uncompressed.
+    /// Converts the frame to an uncompressed gRPC message that holds one `FlightData`.
     pub fn into_message(self, app_metadata: &[u8], held: Option<MemoryGuard>) -> Message {
         let field = |tag: u32, len: usize| key_len(tag) + encoded_len_varint(len as u64) + len;
         let after_header = if app_metadata.is_empty() { 0 } else { field(APP_METADATA, app_metadata.len()) }
             + key_len(DATA_BODY)
             + encoded_len_varint(self.body_bytes as u64);
         let body_at = |header_len: usize| GRPC_PREFIX_BYTES + field(DATA_HEADER, header_len) + after_header;
-        // What follows a Flatbuffer is ignored.
+        // Pad the header to align the body. Readers ignore bytes after the end of a Flatbuffer.
         let mut header_len = self.header.len();
         while self.body_bytes > 0 && !(HTTP2_FRAME_HEAD_BYTES + body_at(header_len)).is_multiple_of(BODY_ALIGNMENT_BYTES) {
             header_len += 1;
@@ -168,7 +168,7 @@ impl Frame {
 }
 
 impl Message {
-    /// A gRPC message of a `FlightData` that has app metadata only.
+    /// Creates a gRPC message whose `FlightData` has only app metadata.
     pub(super) fn of_metadata(app_metadata: &[u8]) -> Self {
         let len = key_len(APP_METADATA) + encoded_len_varint(app_metadata.len() as u64) + app_metadata.len();
         let mut bytes = Vec::with_capacity(GRPC_PREFIX_BYTES + len);

@@ -1,4 +1,4 @@
-//! The Flight service: descriptors and tickets in, frames out.
+//! The Arrow Flight service, which turns descriptors and tickets into streams of frames.
 //!
 //! ```text
 //!  port.rs: connections --+--> do_get.rs: one answer ---------------------+

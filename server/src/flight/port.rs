@@ -1,6 +1,6 @@
 //! The Flight port: HTTP/2 connections, with `DoGet`, `DoPut` and `DoExchange` answered here and everything else by tonic's services.
 //!
-//! Served by hyper itself, because tonic's transport fixes the type of bodies' data to one piece of contiguous memory.
+//! The port uses hyper directly, because tonic's transport requires each piece of body data to be contiguous in memory.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -54,57 +54,58 @@ const HEALTH_PATH: &str = "/grpc.health.v1.Health/";
 const DO_EXCHANGE_PATH: &str = "/arrow.flight.protocol.FlightService/DoExchange";
 /// Time between pings, and time to answer one. A client that does not answer is disconnected.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Concurrent requests of one connection. Many clients send all of their requests over a single one.
+/// Maximum number of concurrent requests on one connection. Many clients send all their requests over a single connection.
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
 /// Bytes that one request may send before the server reads them.
 const REQUEST_WINDOW_BYTES: u32 = 256 << 10;
-/// Those of all requests of a connection. A put that is held back fills its own window, and leaves room for others.
+/// The flow control window of a whole connection. It spans several request windows, so that a stalled put does not block other
+/// requests.
 const CONNECTION_WINDOW_BYTES: u32 = 8 * REQUEST_WINDOW_BYTES;
-/// Bytes of a request's headers. Tokens that list many groups reach 16 KB, and a third more as a password.
+/// Maximum size of a request's headers. Tokens that list many groups reach 16 KB, and a third more when sent as a Basic password.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
-/// HTTP/2's preface, and the head of the frame that has to follow it.
+/// Size of the HTTP/2 connection preface plus the header of the frame that must follow it.
 const PREFACE_BYTES: u64 = 24 + 9;
-/// A connection is closed after this if none of its requests was admitted.
+/// Time after which a connection is closed if none of its requests has authenticated.
 const ADMISSION_TIMEOUT: Duration = Duration::from_mins(1);
-/// Bytes that a request takes beside its headers and its body.
+/// Memory overhead charged for each request, in addition to its headers and its body.
 const STREAM_BYTES: usize = 1 << 10;
 
-/// Answers the requests of connections. Each connection has its own copy.
+/// The request handler of the Flight port. Each connection has its own clone.
 #[derive(Clone)]
 pub struct FlightPort {
     engine: Arc<Engine>,
     requests: Arc<Requests>,
     routes: Routes,
     client: Arc<ConnectionInfo>,
-    /// The client was let in by a request that is not open to everybody.
+    /// Whether a request on this connection has authenticated. Health checks do not count.
     is_admitted: Arc<AtomicBool>,
     is_local: bool,
     stopped: watch::Receiver<bool>,
     bounds: PortBounds,
-    /// The budget of the server; in a connection's copy, that of the connection.
+    /// The memory budget for requests. It is the server's budget in the original, and the connection's budget in each clone.
     request_budget: Arc<RequestBudget>,
     put_budget: PutBudget,
     readers: Arc<ReaderTimeouts>,
     superseded: Arc<SupersededCookies>,
 }
 
-/// Bounds on what clients may have the server keep for them.
+/// Limits on the resources that clients may hold on the Flight port.
 #[derive(Clone, Copy, Debug)]
 pub struct PortBounds {
-    /// Concurrent connections of each listener. Others wait in the listener's queue.
+    /// Maximum number of concurrent connections per listener. Further connections wait in the listen backlog.
     pub connections: usize,
-    /// A connection is closed after this if it has not sent the beginning of HTTP/2.
+    /// Time after which a connection is closed if it has not sent the HTTP/2 preface.
     pub handshake_timeout: Duration,
-    /// Bytes of requests that are not answered yet.
+    /// Maximum total size of the requests in flight, in bytes.
     pub request_memory: usize,
     /// Time after which a reader that takes nothing, or a writer that sends nothing, times out.
     pub reader_timeout: Duration,
 }
 
-/// An answer's body. When it ends, the request's memory is given back, and its span is exported.
+/// A response body. When it is dropped, the request's memory is released and its trace span is exported.
 pub struct AnswerBody {
     body: AnyBody,
-    // Dropped after the body, which counts until then.
+    // The span must be dropped after the body, which updates the statistics until it is dropped.
     span: Option<RequestSpan>,
     _request: Arc<RequestBytes>,
     /// Set if the response goes to another zone.
@@ -145,7 +146,8 @@ impl Body for AnswerBody {
 pub(super) struct LocalClient;
 
 impl FlightPort {
-    /// `routes` answer everything but `DoGet`, `DoPut` and `DoExchange`. Exchanges end when told to stop. Requests have `spans`, if those are exported.
+    /// Creates the port. `routes` handles everything except `DoGet`, `DoPut` and `DoExchange`. Exchanges end when `stopped`
+    /// becomes true. `spans` receives the requests' trace spans, if export is enabled.
     pub fn new(
         sql: Arc<Sql>,
         access: Arc<Access>,
@@ -170,12 +172,12 @@ impl FlightPort {
         }
     }
 
-    /// That of the server, for its other ports.
+    /// Returns the server's memory budget for requests, which its other ports share.
     pub(crate) fn request_budget(&self) -> Arc<RequestBudget> {
         Arc::clone(&self.request_budget)
     }
 
-    /// What the server's other ports begin their requests with.
+    /// Returns the shared state from which the server's other ports create their request contexts.
     pub(crate) fn requests(&self) -> Arc<Requests> {
         Arc::clone(&self.requests)
     }
@@ -197,13 +199,13 @@ impl FlightPort {
         response.map(|body| AnswerBody { body, span, _request: bytes, cross_zone })
     }
 
-    /// The metrics that count a request's bytes, if it names another zone than this node's.
+    /// Returns the metrics in which to count cross-zone traffic, if the request comes from a different zone than this node's.
     fn cross_zone(&self, headers: &http::HeaderMap) -> Option<Arc<Metrics>> {
         let own = self.engine.cluster().zone()?;
         (headers.get(flightcache_proto::zones::ZONE_HEADER)? != own).then(|| Arc::clone(self.engine.metrics()))
     }
 
-    /// Sets `span` once the request is admitted.
+    /// Authenticates a request and dispatches it to its handler. Sets `span` once the request is authenticated.
     async fn admit_and_route(
         self,
         request: Request<Incoming>,
@@ -214,7 +216,7 @@ impl FlightPort {
         let is_health = request.uri().path().starts_with(HEALTH_PATH);
         let admitted = async {
             bytes.grow(STREAM_BYTES + headers)?;
-            // Whether the server is well is nobody's secret.
+            // Health checks need no credentials.
             if is_health {
                 return Ok(Caller::nobody());
             }
@@ -225,7 +227,7 @@ impl FlightPort {
         let admitted: OurResult<Caller> = admitted.await;
         match admitted {
             Ok(caller) => {
-                // Probes are no requests of anybody.
+                // Health checks are not traced.
                 let mut ours = self.requests.begin(caller, (!is_health).then(|| request.headers()));
                 let forwarded = request.headers().get(USER_HEADER).and_then(|user| user.to_str().ok());
                 ours.meter.charge_to(self.engine.ledger(), &ours.caller, forwarded);
@@ -236,7 +238,7 @@ impl FlightPort {
                 });
                 let meter = Arc::clone(&ours.meter);
                 let routed = pin!(self.route(request, ours.clone(), bytes).map(|response| with_warnings(response, &meter)));
-                // A probe has no credentials to renew.
+                // A health check has no credentials to recheck.
                 let routed = if is_health { Ok(routed.await) } else { ours.during(routed).await };
                 let mut response = routed.unwrap_or_else(|revoked| {
                     ours.fail("any", &revoked);
@@ -262,7 +264,7 @@ impl FlightPort {
         let Requests { sql, access, .. } = &*self.requests;
         let is_post = request.method() == http::Method::POST;
         if is_post && request.uri().path() == DO_EXCHANGE_PATH {
-            // It counts what it keeps: its body may go on for as long as the connection.
+            // An exchange accounts only for the bytes that it retains, because its body may last as long as the connection.
             let (budget, readers) = (&self.request_budget, &self.readers);
             return exchange::respond(&self.engine, request, ours, self.stopped, budget, readers);
         }
@@ -273,7 +275,8 @@ impl FlightPort {
         }
         if request.uri().path().starts_with(sql::TASKS_PATH) {
             request.extensions_mut().insert(ours.meter);
-            // Plans of other nodes, which bound them, and keep them for as long as a statement runs.
+            // These bodies are not charged to the budget. They carry plans, which the sending node limits and keeps for a whole
+            // statement.
             return sql.answer_node(request, &ours.caller).await.unwrap_or_else(|error| status(&error).into_http()).map(any);
         }
         let cross_zone = self.cross_zone(request.headers());
@@ -345,7 +348,7 @@ pub async fn serve(listener: impl Listener<Addr = ConnectionInfo>, port: FlightP
     }
 }
 
-/// A connection that the metrics show.
+/// A guard that counts an open connection in the metrics.
 struct OpenConnection(IntGauge);
 
 impl OpenConnection {
@@ -362,7 +365,7 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Ends answers of which nothing is taken, for as long as it is polled.
+/// Periodically drops the responses whose clients have stopped reading. This future never completes.
 async fn drop_idle_readers(readers: &ReaderTimeouts) {
     let mut look = tokio::time::interval(readers.interval());
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -415,7 +418,7 @@ where
     }
 }
 
-/// Completes if a client has not sent the beginning of HTTP/2 in time, or no request that was admitted; otherwise never.
+/// Completes if the client fails to send the HTTP/2 preface or to authenticate in time. Otherwise it never completes.
 async fn not_admitted<S>(stream: &BufferedStream<S>, is_admitted: &AtomicBool, timeout: Duration) {
     tokio::time::sleep(timeout).await;
     if stream.received() < PREFACE_BYTES {
@@ -442,7 +445,7 @@ async fn linger<S: AsyncRead + AsyncWrite + Unpin>(mut stream: BufferedStream<S>
     let _ = tokio::time::timeout(LINGER, until_closed).await;
 }
 
-/// Does what a connection can do without waiting, and then sends all that was written meanwhile.
+/// Polls the connection once, and then flushes everything that it wrote to the buffer.
 fn turn<S: AsyncWrite + Unpin>(
     serving: Pin<&mut impl Future<Output = hyper::Result<()>>>,
     stream: &BufferedStream<S>,

@@ -1,4 +1,4 @@
-//! Timeouts of readers. If a reader has taken no message for too long, its answer is dropped. If it reads on after that, it gets an error.
+//! Drops a response if its client has not read a message for too long. The client gets an error if it resumes reading.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 use super::message::Message;
 
-/// Answers are watched once so many messages were taken. Short ones need not be.
+/// Number of messages after which a response is monitored for an idle reader. Shorter responses need no monitoring.
 const COUNTED_AFTER: usize = 2;
 
-/// The answers that are watched, and how long their readers may be idle.
+/// The responses that are monitored for idle readers, and the idle timeout.
 pub(super) struct ReaderTimeouts {
     timeout: Duration,
     open: Mutex<Vec<Weak<Mutex<ReaderState>>>>,
@@ -29,10 +29,11 @@ pub(super) struct WatchedMessages {
 }
 
 struct ReaderState {
-    /// `None` after the reader timed out.
+    /// The remaining messages, or `None` after the reader has timed out.
     messages: Option<BoxStream<'static, Result<Message>>>,
     taken: usize,
-    /// When the reader took the last message. `None` while the next one is being made: then the reader waits for the server.
+    /// When the reader received the last message. It is `None` while the reader is waiting for the server to produce the next
+    /// one.
     idle_since: Option<Instant>,
 }
 
@@ -41,7 +42,7 @@ impl ReaderTimeouts {
         Arc::new(Self { timeout, open: Mutex::default() })
     }
 
-    /// Time between two calls of [`ReaderTimeouts::drop_idle`].
+    /// Returns the interval at which [`ReaderTimeouts::drop_idle`] should be called.
     pub(super) fn interval(&self) -> Duration {
         (self.timeout / 8).clamp(Duration::from_millis(10), Duration::from_secs(10))
     }
@@ -51,7 +52,7 @@ impl ReaderTimeouts {
         WatchedMessages { state: Arc::new(Mutex::new(state)), readers: Arc::clone(self) }
     }
 
-    /// Drops the answers whose readers have taken nothing for too long. Returns how many there were.
+    /// Drops the responses whose readers have been idle for too long, and returns their number.
     pub(super) fn drop_idle(&self) -> usize {
         let open: Vec<_> = {
             let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -62,7 +63,7 @@ impl ReaderTimeouts {
         for state in open {
             let mut state = match state.try_lock() {
                 Ok(state) => state,
-                // Its next message is being made.
+                // The response is producing its next message, so its reader is not idle.
                 Err(TryLockError::WouldBlock) => continue,
                 Err(TryLockError::Poisoned(state)) => state.into_inner(),
             };
@@ -70,7 +71,7 @@ impl ReaderTimeouts {
                 timed_out.extend(state.messages.take());
             }
         }
-        // Dropped outside the locks.
+        // The streams are dropped on return, when no lock is held.
         timed_out.len()
     }
 }

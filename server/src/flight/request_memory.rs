@@ -1,4 +1,4 @@
-//! Memory that requests take: bytes that clients have sent and that the server keeps until it has answered.
+//! Accounts for request memory, which is the data that clients have sent and that the server keeps until it has responded.
 //!
 //! ```text
 //!  RequestBudget of the server <- one of each connection (a quarter of it at most) <- one of each exchange
@@ -25,18 +25,18 @@ use tonic::Status;
 
 use super::status::status;
 
-/// What a connection may hold whatever others do.
+/// Request memory that is guaranteed to each connection, even if the server's budget is exhausted.
 const OWN_BYTES: usize = 64 << 10;
-/// A connection may hold this part of the server's budget.
+/// The server's budget is divided by this number to get the limit for one connection.
 const CONNECTION_SHARE: usize = 4;
 
-/// A bound on the bytes of requests that are kept at a time.
+/// A limit on the total size of the requests in flight.
 #[derive(Debug)]
 pub(crate) struct RequestBudget {
-    /// Locked while the count changes. The parent's lock is taken inside it, never the other way round.
+    /// Number of bytes reserved. The parent's lock is acquired while this lock is held, never the other way round.
     used: Mutex<usize>,
     capacity: usize,
-    /// Bytes that are not taken from `parent`.
+    /// Number of bytes that can be reserved before `parent` is charged.
     own: usize,
     parent: Option<Arc<RequestBudget>>,
 }
@@ -51,7 +51,7 @@ impl RequestBudget {
         Arc::new(Self { used: Mutex::default(), capacity, own: OWN_BYTES, parent: Some(Arc::clone(self)) })
     }
 
-    /// A budget that only tells how much of this one was taken through it.
+    /// Creates a child budget that has no limit of its own, and only tracks how much is reserved through it.
     pub(super) fn part(self: &Arc<Self>) -> Arc<Self> {
         Arc::new(Self { used: Mutex::default(), capacity: usize::MAX, own: 0, parent: Some(Arc::clone(self)) })
     }
@@ -64,7 +64,7 @@ impl RequestBudget {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes all of `bytes`, or none.
+    /// Tries to reserve all of `bytes`, and returns whether it succeeded.
     fn take(&self, bytes: usize) -> bool {
         if bytes == 0 {
             return true;
@@ -92,7 +92,7 @@ impl RequestBudget {
     }
 }
 
-/// Bytes taken from a budget; given back when it is dropped.
+/// A reservation in a request budget, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct RequestBytes {
     budget: Arc<RequestBudget>,
@@ -113,7 +113,7 @@ impl RequestBytes {
         Ok(())
     }
 
-    /// Takes more, or gives some back.
+    /// Grows or shrinks the reservation to `bytes`.
     pub(crate) fn resize(&mut self, bytes: usize) -> Result<()> {
         let now = *self.bytes.get_mut();
         if bytes > now {
@@ -131,7 +131,8 @@ impl Drop for RequestBytes {
     }
 }
 
-/// Bytes that a scan takes once it is parsed. They may be many times those it was sent as: two bytes are enough for an empty name.
+/// Returns the memory size of a parsed scan request. It can far exceed the encoded size, in which an empty column name takes two
+/// bytes.
 pub(super) fn parsed_bytes(scan: &ScanRequest) -> usize {
     let columns = scan.columns.iter().flatten().map(|column| size_of::<String>() + column.len()).sum::<usize>();
     let rows = scan.rows.as_ref().map_or(0, |rows| rows.len() * size_of::<u64>());
@@ -155,7 +156,7 @@ impl CountedBody {
 
 impl Body for CountedBody {
     type Data = Bytes;
-    /// What tonic's services answer with, and what tells a refusal apart from a connection that broke.
+    /// A `Status` is what tonic's services respond with, and it distinguishes an exhausted budget from a broken connection.
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
@@ -187,7 +188,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever is taken and given back, in whatever order: the server's budget holds what connections hold beyond their own.
+        /// Checks that after any sequence of reservations and releases, the server is charged exactly what connections hold
+        /// beyond their guaranteed bytes.
         #[test]
         fn nothing_is_lost_and_no_bound_is_passed(steps in proptest::collection::vec((0..6_usize, 0..1_200_000_usize), 1..60)) {
             let server = RequestBudget::new(4 << 20);

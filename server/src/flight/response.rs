@@ -1,6 +1,6 @@
-//! Responses that are streams: messages, then the status and figures as trailers.
+//! Streaming gRPC responses, which send messages and then trailers with the status and statistics.
 //!
-//! Tonic's bodies would copy every column. The messages of these share the cached arrays.
+//! Their messages share the memory of cached arrays, whereas tonic's bodies would copy every column.
 
 use std::sync::Arc;
 
@@ -19,12 +19,12 @@ use super::message::Message;
 use super::status::caused_status;
 use crate::telemetry::meter::ScanMeter;
 
-/// Clients of gRPC may refuse more than 8 KiB of headers.
+/// Maximum total size of the warning headers. gRPC clients may reject more than 8 KiB of headers.
 const WARNING_BYTES: usize = 4 << 10;
 
 pub(super) type AnyBody = UnsyncBoxBody<Message, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Sends these messages. The trailers have the status of their end, and what `meter` has counted.
+/// Builds a response that streams `messages`. Its trailers carry the final status and the statistics from `meter`.
 pub(super) fn response_of<E: Into<CausedError> + Send>(
     mut messages: impl Stream<Item = Result<Message, E>> + Send + Unpin + 'static,
     meter: Arc<ScanMeter>,
@@ -63,7 +63,7 @@ pub(super) fn with_warnings(mut response: Response<AnyBody>, meter: &ScanMeter) 
 fn trailers(ended: &Status, meter: &ScanMeter) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     if ended.add_header(&mut trailers).is_err() {
-        // The message cannot be a header's value. The code can.
+        // The error message is not a valid header value, so send only the code.
         trailers.insert("grpc-status", HeaderValue::from(ended.code() as i32));
     }
     let figures = serde_json::to_string(&meter.for_response()).ok();

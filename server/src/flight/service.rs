@@ -31,14 +31,14 @@ use crate::sql::Sql;
 use crate::telemetry::log::excerpt;
 use crate::telemetry::meter::ScanMeter;
 
-/// Decoded bytes one endpoint's share aims at.
+/// Target decoded size of the part of a scan that one endpoint returns.
 const SHARE_BYTES: u64 = 256 << 20;
-/// Endpoints a scan is cut into at most.
+/// Maximum number of endpoints into which a scan is split.
 const MAX_SHARES: u64 = 64;
 /// The location by which Flight says that a ticket can be redeemed over the connection that returned it.
 const REUSE_CONNECTION: &str = "arrow-flight-reuse-connection://?";
 
-/// Arrow Flight over an [`Engine`], and Flight SQL over the same.
+/// Implements Arrow Flight and Flight SQL on top of an [`Engine`].
 #[derive(Clone)]
 pub struct FlightcacheService {
     engine: Arc<Engine>,
@@ -62,7 +62,8 @@ impl FlightcacheService {
         result.map_err(|error| status(&error))
     }
 
-    /// `is_local` says that the client came over a Unix socket.
+    /// Plans a descriptor, and returns its schema and endpoints. `is_local` is true if the client is connected over a Unix
+    /// socket.
     async fn flight_info(
         &self,
         descriptor: FlightDescriptor,
@@ -88,8 +89,8 @@ impl FlightcacheService {
         let shares = plan.shares(&map, SHARE_BYTES, MAX_SHARES);
         let vetted = Box::pin(self.engine.peers().vetted_map(shares.iter().map(|(_, slot)| *slot).collect())).await;
         let shares = if Arc::ptr_eq(&map, &vetted) { shares } else { plan.shares(&vetted, SHARE_BYTES, MAX_SHARES) };
-        // Without a location, a share is to be had over the connection that told of it. The socket's path may mean something
-        // else, or nothing, where the client is.
+        // An endpoint without a location is fetched over the current connection. The socket's path is not advertised, because it
+        // may be wrong or missing in the client's file system.
         let is_here = is_local && self.engine.slot_map().nodes().len() == 1;
         let mut info = FlightInfo {
             schema: encapsulated_schema(plan.answer_schema())?,
@@ -104,7 +105,7 @@ impl FlightcacheService {
         }
         let stats = meter.snapshot();
         if stats.stale {
-            // The shares of a snapshot need no revalidation, so their own statistics may not say it.
+            // Report staleness here, because reading a snapshot's endpoints needs no revalidation and so may not report it.
             info.app_metadata = serde_json::json!({"stale": true}).to_string().into();
         }
         tracing::info!(
@@ -148,7 +149,7 @@ impl FlightcacheService {
         Ok(SchemaResult { schema: audited(caller, "describe", &url, schema)? })
     }
 
-    /// What is resident, one flight an object. The criteria is a URL prefix.
+    /// Returns one flight for each cached object whose URL starts with `criteria`.
     fn resident(&self, criteria: &[u8], caller: &Caller) -> Result<Vec<FlightInfo>> {
         let prefix = std::str::from_utf8(criteria).map_err(|_| Error::invalid("the criteria is a URL prefix, in UTF-8"))?;
         let objects = self.engine.resident_objects(caller);
@@ -173,12 +174,13 @@ impl FlightcacheService {
     }
 }
 
-/// An endpoint at the owners of a slot. It names none of them if `is_here`.
+/// Builds an endpoint whose locations are the owners of `slot`. If `is_here` is true, it has no locations.
 pub(super) fn endpoint(engine: &Engine, map: &SlotMap, ticket: Bytes, slot: Slot, is_here: bool) -> FlightEndpoint {
-    // Who is sent to an owner asks nobody else, so one that lacks a source is not named.
+    // Omit owners that lack one of the sources, because a client that is sent to an owner tries no other node.
     let owners = map.owners(slot).filter(|owner| !is_here && engine.cluster().has_own_sources(&owner.id));
     let mut locations: Vec<_> = owners.filter_map(|owner| owner.uri.clone()).map(|uri| Location { uri }).collect();
-    // For clients behind a load balancer, which reach no owner. An empty list says the same, also to older clients.
+    // Clients behind a load balancer cannot reach the owners, so let them reuse their connection. An empty list already means
+    // that, and older clients understand it too.
     if !locations.is_empty() {
         locations.push(Location { uri: REUSE_CONNECTION.to_owned() });
     }
@@ -191,7 +193,7 @@ pub(super) fn endpoint(engine: &Engine, map: &SlotMap, ticket: Bytes, slot: Slot
     }
 }
 
-/// The scan a descriptor describes, counted among the request's `bytes`.
+/// Parses the scan in a descriptor, and charges its memory to `bytes`.
 fn scan_of(descriptor: &FlightDescriptor, bytes: Option<&RequestBytes>) -> Result<ScanRequest> {
     let scan = match DescriptorType::try_from(descriptor.r#type) {
         Ok(DescriptorType::Path) => match descriptor.path.as_slice() {
@@ -207,17 +209,17 @@ fn scan_of(descriptor: &FlightDescriptor, bytes: Option<&RequestBytes>) -> Resul
     Ok(scan)
 }
 
-/// Who asks, as the port found out.
+/// Returns the caller that the port authenticated for this request.
 fn caller<T>(request: &Request<T>) -> Result<Caller> {
     request.extensions().get().cloned().ok_or_else(|| Error::internal("nobody was asked who they are"))
 }
 
-/// What the port counts of a request.
+/// Returns the request's memory reservation, if the port made one.
 fn counted<T>(request: &Request<T>) -> Option<Arc<RequestBytes>> {
     request.extensions().get().cloned()
 }
 
-/// What counts the request's work.
+/// Returns the meter that collects the request's statistics.
 fn meter<T>(request: &Request<T>) -> Arc<ScanMeter> {
     request.extensions().get().cloned().unwrap_or_default()
 }
@@ -258,13 +260,13 @@ impl FlightService for FlightcacheService {
         Ok(Response::new(futures::stream::iter(flights).map(Ok).boxed()))
     }
 
-    /// Never called: the port answers it, without copying.
+    /// Always fails. Flightcache's port never calls this, because it handles `DoGet` itself to avoid copies.
     async fn do_get(&self, _: Request<FlightTicket>) -> TonicResult<TonicStream<FlightData>> {
         unsupported("DoGet behind another port than Flightcache's")
     }
 
     async fn do_action(&self, request: Request<Action>) -> TonicResult<TonicStream<ActionResult>> {
-        // Probes are no requests of anybody, so they are not counted.
+        // Health probes are not user requests, so the metrics do not count them.
         if request.get_ref().r#type == action::PROBE
             && let Ok(caller) = caller(&request)
         {
@@ -298,7 +300,7 @@ impl FlightService for FlightcacheService {
         Ok(Response::new(futures::stream::iter(types).boxed()))
     }
 
-    /// Planning is all that precedes a flight's endpoints, so the first poll is complete.
+    /// Returns the complete flight on the first poll, because creating its endpoints requires only planning.
     async fn poll_flight_info(&self, request: Request<FlightDescriptor>) -> TonicResult<PollInfo> {
         let info = self.get_flight_info(request).await?;
         Ok(info.map(|info| PollInfo { info: Some(info), progress: Some(1.0), ..PollInfo::default() }))
@@ -319,7 +321,7 @@ impl FlightService for FlightcacheService {
         Ok(response)
     }
 
-    /// Called only behind another port than Flightcache's, which answers `DoPut` itself.
+    /// Handles `DoPut` if the service is mounted on a custom gRPC server. Flightcache's own port handles `DoPut` itself.
     async fn do_put(&self, request: Request<Streaming<FlightData>>) -> TonicResult<TonicStream<PutResult>> {
         let meter = meter(&request);
         let result = match caller(&request) {
@@ -330,7 +332,7 @@ impl FlightService for FlightcacheService {
         Ok(Response::new(futures::stream::iter([Ok(PutResult { app_metadata })]).boxed()))
     }
 
-    /// Never called, like `do_get`.
+    /// Always fails. Flightcache's port never calls this, because it handles `DoExchange` itself.
     async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> TonicResult<TonicStream<FlightData>> {
         unsupported("DoExchange behind another port than Flightcache's")
     }

@@ -28,7 +28,7 @@ use ring::digest::{SHA256, digest};
 use crate::access::Caller;
 use crate::sql::canonical_time_zone;
 
-/// Our client knows the name too.
+/// The name of the session cookie. The Flightcache client relies on this name too.
 const NAME: &str = "flightcache_session";
 const POSTGRES: &str = "~postgres";
 const LIFETIME_S: i64 = 24 * 3_600;
@@ -40,7 +40,8 @@ const MAX_SUPERSEDED: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// A session's state, and whether it is in `PostgreSQL`'s dialect.
 type Settings = (SessionState, bool);
 
-/// The cookies that a client may still send although its session has changed on this node, by their digest with the caller's name.
+/// The newer settings of sessions whose clients may still send an outdated cookie. The key is a digest of that cookie and the
+/// caller's name.
 ///
 /// The lock guards map operations only.
 pub(super) struct SupersededCookies(Mutex<LruCache<String, Settings>>);
@@ -72,7 +73,7 @@ pub(super) struct SessionCookie {
     is_adbc: bool,
     /// The cookie that the client sent.
     sent: Option<String>,
-    /// What that says, and when it expires.
+    /// The settings in the cookie that the client sent. That cookie is valid until `expires_at`.
     sent_settings: Settings,
     expires_at: i64,
     is_superseded: bool,
@@ -81,7 +82,7 @@ pub(super) struct SessionCookie {
 }
 
 impl SessionCookie {
-    /// `None` if the request has no session, and cannot get one.
+    /// Reads the session from a request's cookie. Returns `None` if the request has no session and its method cannot start one.
     pub(super) fn read<B>(request: &Request<B>, caller: &Caller, superseded: &SupersededCookies) -> Option<Self> {
         let headers = request.headers();
         let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
@@ -110,30 +111,31 @@ impl SessionCookie {
         })
     }
 
-    /// The request's caller, in the session. Without a cookie, only the action `SetSessionOptions` opens one.
+    /// Returns the request's caller with the session attached. Without a cookie, only the action `SetSessionOptions` opens a
+    /// session.
     pub(super) fn caller(&self) -> Caller {
         let has_session = self.sent.is_some() || self.method == Method::DoAction;
         if has_session { self.caller.clone().in_session(Arc::clone(&self.session)) } else { self.caller.clone() }
     }
 
-    /// Adds the client's next cookie to a response. Fails if the client is known to drop a change.
+    /// Adds an updated cookie to a response. Fails if the settings changed and the client is known to ignore the cookie.
     pub(super) fn write(self, response: &mut HeaderMap, superseded: &SupersededCookies, is_cluster: bool) -> Result<()> {
         let settings = (self.session.state(), self.session.has_chosen_postgres());
         let is_changed = self.is_superseded || settings != self.sent_settings;
         let now = Utc::now().timestamp();
-        // A cookie of a stream may reach its client after that of a later call, so streams renew nothing.
+        // Streaming calls do not renew the cookie, because their cookie may reach the client after that of a later call.
         let is_due = matches!(self.method, Method::GetFlightInfo | Method::DoAction)
             && (self.sent.is_none() || self.expires_at <= now + LIFETIME_S - RENEWAL_S);
         if self.method == Method::GetSchema || !(is_changed || is_due) {
             return Ok(());
         }
-        // ADBC reads no cookie from an update. The next request gets the change from this node instead.
+        // ADBC ignores cookies in the response to an update, so this node remembers the change for the next request.
         let is_dropped = self.is_adbc && self.method == Method::DoPut;
         if is_dropped && is_cluster {
             let message = "ADBC would lose a setting that is sent as an update: run it as a query, or set the session option";
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
-        // ADBC was offered a cookie when it connected.
+        // ADBC was offered a cookie when it connected, so a request without one means that cookies are disabled.
         let has_zone = matches!(&settings.0, Open(Some(zone)) if &**zone != "UTC");
         if self.is_adbc && self.sent.is_none() && (has_zone || settings.1) {
             let name = if has_zone { "TimeZone" } else { "dialect" };
@@ -153,17 +155,17 @@ impl SessionCookie {
                 let text = format!("{id}~{}~{}", now + LIFETIME_S, settings_text(zone.as_deref(), settings.1));
                 format!("{text}~{}", check(&text, &self.caller))
             }
-            // Only `CloseSession` ends the errors of a lost session this way.
+            // Only `CloseSession` deletes the cookie. Until then, requests in a lost session keep failing.
             Lost(_) if self.method == Method::DoAction && is_changed => "; Max-Age=0".to_owned(),
             Lost(_) => return Ok(()),
         };
-        // It has no `Max-Age`, after which a client would go on in UTC without an error.
+        // A live cookie has no `Max-Age`, because the client would discard it on expiry and silently continue in UTC.
         response.extend(HeaderValue::try_from(format!("{NAME}={cookie}")).ok().map(|cookie| (SET_COOKIE, cookie)));
         Ok(())
     }
 }
 
-/// What a cookie says, and when it expires.
+/// Returns the settings in a cookie, and its expiry in seconds since 1970.
 fn parse(cookie: &str, caller: &Caller) -> (Settings, i64) {
     if cookie.len() <= "0123456789abcdef".len() && cookie.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return ((Open(None), false), i64::MAX);
@@ -180,7 +182,7 @@ fn parse(cookie: &str, caller: &Caller) -> (Settings, i64) {
     }
 }
 
-/// A session's settings, as its cookie and its tickets hold them.
+/// Encodes a session's settings for its cookie and its tickets.
 pub(super) fn settings_text(zone: Option<&str>, is_postgres: bool) -> String {
     [zone.unwrap_or_default(), if is_postgres { POSTGRES } else { "" }].concat()
 }

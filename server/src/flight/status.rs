@@ -1,14 +1,14 @@
-//! Errors as statuses of gRPC.
+//! Converts between errors and gRPC statuses.
 
 use flightcache_proto::cause::{CAUSE_METADATA, CausedError};
 use flightcache_proto::error::ERROR_KIND_METADATA;
 use flightcache_proto::{Error, ErrorKind};
 use tonic::{Code, Status};
 
-/// Trailers are bounded, by 8 KiB in some clients; percent-encoding may triple a message.
+/// Maximum length of an error message. Some clients limit trailers to 8 KiB, and percent-encoding may triple the length.
 const MAX_MESSAGE_BYTES: usize = 2 << 10;
 
-/// The status of an error: its code, its message, its kind in the metadata.
+/// Converts an error to a gRPC status, with the error's kind in the metadata.
 pub(super) fn status(error: &Error) -> Status {
     let mut message = error.message.clone();
     if message.len() > MAX_MESSAGE_BYTES {
@@ -20,14 +20,14 @@ pub(super) fn status(error: &Error) -> Status {
     status
 }
 
-/// The error in the headers of a response that has failed before its first message.
+/// Returns the error in the headers of a response that failed before its first message.
 pub(super) fn error_of(headers: &http::HeaderMap) -> Option<Error> {
     let name = headers.get(ERROR_KIND_METADATA)?;
     let kind = ErrorKind::ALL.into_iter().find(|kind| name == kind.as_str())?;
     Some(Error::new(kind, Status::from_header_map(headers)?.message()))
 }
 
-/// The status of an error with its cause, which another node passes on to its own client.
+/// Converts an error to a gRPC status that includes its cause, which another node can pass on to its own client.
 pub(super) fn caused_status(error: &CausedError) -> Status {
     let mut status = status(error);
     if let Some(cause) = error.cause {

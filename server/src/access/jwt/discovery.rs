@@ -38,7 +38,7 @@ impl Issuer {
             return Err(Error::invalid(format!("{configuration} is of another issuer, {issuer:?}: check `issuer` in [access]")));
         }
         let KeySet { keys } = self.get(&jwks_uri).await?;
-        // Kinds that are not known are left out.
+        // Keys of unknown types are skipped.
         let keys: Vec<Jwk> = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect();
         if keys.is_empty() { Err(Error::invalid(format!("the issuer {url} has no keys at {jwks_uri}"))) } else { Ok(keys) }
     }
@@ -73,7 +73,7 @@ pub(super) fn differs_by_slash(one: &str, other: &str) -> bool {
     one != other && one.trim_end_matches('/') == other.trim_end_matches('/')
 }
 
-/// The innermost cause, which says most.
+/// Returns the message of the innermost source error, which is the most specific.
 pub(super) fn cause(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {

@@ -1,4 +1,4 @@
-//! Tokens against a login service on this host.
+//! Tests of token verification against a local mock identity provider.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -23,7 +23,7 @@ use super::super::unix_time;
 use super::discovery::MAX_DOCUMENT_BYTES;
 use super::*;
 
-/// A login service with keys of its own.
+/// A mock identity provider with its own signing keys.
 pub(in super::super) struct LoginService {
     pub(in super::super) url: String,
     state: Arc<ServiceState>,
@@ -35,7 +35,7 @@ pub(in super::super) struct LoginService {
 
 #[derive(Default)]
 struct ServiceState {
-    /// What `/keys` answers.
+    /// The status and body that `/keys` responds with.
     keys: Mutex<(StatusCode, Value)>,
     fetches: AtomicUsize,
 }
@@ -44,7 +44,7 @@ impl ServiceState {
     fn answer(&self) -> Response {
         self.fetches.fetch_add(1, Ordering::Relaxed);
         let (status, body) = self.keys.lock().unwrap().clone();
-        // Whoever follows it counts twice.
+        // A client that followed this redirect would be counted as a second fetch.
         (status, [("location", "/keys")], body.to_string()).into_response()
     }
 }
@@ -113,7 +113,7 @@ impl LoginService {
         ]})
     }
 
-    /// A token as it should be, with other `claims`: null takes one away.
+    /// Returns a valid token, with `claims` overriding the default claims. A null value removes a claim.
     pub(in super::super) fn token(&self, claims: &Value) -> String {
         self.sign(&json!({"alg": "ES256", "kid": "p256"}), &self.claims(claims))
     }
@@ -137,7 +137,7 @@ impl LoginService {
             self.rsa.sign(encoding, &random, message.as_bytes(), &mut signature).unwrap();
             signature
         };
-        // As whoever takes a public key for a secret would check it.
+        // HMAC tokens are signed with the public key, which a verifier that confuses algorithms would accept.
         let modulus = RsaPublicKeyComponents::<Vec<u8>>::from(self.rsa.public()).n;
         let signature = match header["alg"].as_str().unwrap() {
             "RS256" => rsa(&RSA_PKCS1_SHA256),
@@ -184,7 +184,7 @@ async fn every_algorithm_with_a_public_key_is_accepted() {
         let user = verify(&issuer, &token).await.unwrap();
         assert!(user.name == "ann" && user.claims.has("groups", "risk"));
     }
-    // With one key that fits, none has to be named.
+    // A token needs no key ID if only one key supports its algorithm.
     assert!(verify(&issuer, &service.sign(&json!({"alg": "EdDSA"}), &service.claims(&json!({})))).await.is_ok());
     assert_eq!(service.fetches(), 1);
 }
@@ -268,7 +268,7 @@ async fn unknown_keys_are_asked_for_once_a_minute() {
     let refused = futures_of((0..1_000).map(|kid| (Arc::clone(&issuer), unknown(kid)))).await;
     assert_eq!((refused, service.fetches()), (1_000, 1));
 
-    // Who leaves does not keep others from the keys.
+    // Cancelling the request that started a fetch must not block other requests from getting the keys.
     tokio::time::pause();
     tokio::time::advance(FETCH_INTERVAL).await;
     tokio::time::resume();
@@ -278,7 +278,7 @@ async fn unknown_keys_are_asked_for_once_a_minute() {
     assert_eq!(service.fetches(), 2);
 }
 
-/// How many of these tokens are refused when all come at once.
+/// Verifies all tokens concurrently, and returns how many are rejected.
 async fn futures_of(tokens: impl Iterator<Item = (Arc<Issuer>, String)>) -> usize {
     let mut checks = tokio::task::JoinSet::new();
     for (issuer, token) in tokens {

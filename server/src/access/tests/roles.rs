@@ -60,7 +60,7 @@ async fn write_enters_the_digest_only_where_it_is_set() {
     assert_eq!(digest("write = ['scratch://t', 's3a://a']").await, with);
 }
 
-/// The bearer that a handshake with this secret returns.
+/// Returns the bearer token that a handshake with `secret` produces.
 async fn handshake(access: &Access, secret: &str) -> String {
     let caller = access.authenticate(&headers(secret), &local()).await.unwrap();
     access.handshake_bearer(&caller, secret.to_owned())

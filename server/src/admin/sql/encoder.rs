@@ -1,4 +1,4 @@
-//! The body of a response, a chunk at a time.
+//! Encodes the body of an HTTP SQL response in chunks.
 
 use std::sync::Arc;
 
@@ -14,14 +14,14 @@ use serde_json::json;
 
 use super::{Format, Running};
 
-/// Rows that are made text at a time.
+/// Maximum number of rows in one chunk of a text response.
 const CHUNK_ROWS: usize = 1_024;
 
 pub(super) struct Encoder {
     format: Format,
     running: Running,
     schema: SchemaRef,
-    /// What comes before each column's value.
+    /// The text written before each column's value: a separator and, in JSON, the key.
     prefixes: Vec<String>,
     arrow: Option<StreamWriter<Vec<u8>>>,
     out: Vec<u8>,
@@ -50,7 +50,7 @@ impl Encoder {
     }
 
     pub(super) fn begin(&mut self) -> Result<()> {
-        // An object would keep only one of two columns with one name.
+        // Make the names unique, because a JSON object would keep only one of two columns with the same name.
         let mut names: Vec<String> = Vec::new();
         let mut taken = std::collections::HashSet::new();
         for field in self.schema.fields() {
@@ -80,7 +80,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Encodes some rows, or the end. Returns whether there is more.
+    /// Encodes the next rows, or the end of the body if none remain. Returns whether more output follows.
     pub(super) async fn fill(&mut self) -> Result<bool> {
         let running = &mut self.running;
         running.response.check()?;
@@ -135,7 +135,7 @@ impl Encoder {
         self.out.extend_from_slice(after.as_bytes());
     }
 
-    /// Ends the body within an object, a quoted cell, or a message.
+    /// Appends the error as an unterminated JSON object, CSV cell or Arrow message, so that parsers reject the incomplete body.
     pub(super) fn fail(&mut self, error: &Error) {
         let message = json!(error.message);
         let ending = match self.format {
@@ -154,7 +154,7 @@ impl Encoder {
     }
 }
 
-/// NULL is empty, and empty text is `""`.
+/// Writes one CSV cell. NULL becomes an empty cell, and an empty string becomes `""`.
 fn write_cell(value: Value<'_>, out: &mut Vec<u8>) {
     if matches!(value, Value::Null) {
         return;

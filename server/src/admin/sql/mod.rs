@@ -1,7 +1,8 @@
 //! `POST /api/sql`: a statement's rows as JSON, JSON lines, CSV or Arrow, streamed.
 //!
-//! The status is sent with the first batch. After that, an error ends the body with its message, in a way that is not valid in the format,
-//! and the connection is cut without the last chunk. So neither a parser nor an HTTP client takes it for the end.
+//! The HTTP status is sent with the first batch. A later error is appended to the body in a form that is invalid in the format,
+//! and the connection is closed without the final chunk. Neither a parser nor an HTTP client can then mistake the response for a
+//! complete one.
 
 mod encoder;
 
@@ -30,10 +31,10 @@ use crate::formulas::FormulaGuard;
 use crate::request::{Requests, Response};
 use crate::sql::{Handle, Parameters, canonical_time_zone};
 
-/// A body of this type is the statement itself.
+/// The content type of a request whose body is plain SQL.
 const SQL_TYPE: &str = "application/sql";
 const JSON_TYPE: &str = "application/json";
-/// It has the code of a warning that is known by the first rows.
+/// The response header that carries the code of each warning raised before the first rows are sent.
 const WARNING_HEADER: &str = "flightcache-warning";
 
 #[derive(Default, Deserialize)]
@@ -41,15 +42,15 @@ const WARNING_HEADER: &str = "flightcache-warning";
 struct Request {
     #[serde(alias = "sql", alias = "query")]
     statement: String,
-    /// A list for `$1` or `?`, or an object for `$name`.
+    /// The parameter values, as a list for `$1` or `?`, or as an object for `$name`.
     #[serde(default, alias = "params")]
     parameters: Json,
-    /// Seconds, or a time such as `500ms`.
+    /// The statement's timeout, as a number of seconds or a string such as `500ms`.
     #[serde(default)]
     timeout: Json,
     time_zone: Option<String>,
     dialect: Option<String>,
-    /// CSV gets text as it is, even if a spreadsheet would run it.
+    /// Whether to leave CSV text unescaped even if a spreadsheet would evaluate it as a formula.
     #[serde(default)]
     exact_csv: bool,
 }
@@ -62,7 +63,7 @@ enum Format {
     Arrow,
 }
 
-/// The first type of a format is the one that it is sent as.
+/// The accepted media types and their formats. A response uses the first type that is listed for its format.
 const TYPES: [(&str, Format); 8] = [
     (JSON_TYPE, Format::Json),
     ("application/x-ndjson", Format::JsonLines),
@@ -79,14 +80,14 @@ fn content_type(headers: &HeaderMap) -> String {
     value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// Whether a browser lets another website send this request only after asking, which this server never allows.
+/// Returns whether a cross-origin request with these headers needs a CORS preflight, which this server never approves.
 pub(super) fn needs_preflight(headers: &HeaderMap) -> bool {
     let is_bearer =
         |value: &header::HeaderValue| value.as_bytes().get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "));
     [JSON_TYPE, SQL_TYPE].contains(&content_type(headers).as_str()) || headers.get(header::AUTHORIZATION).is_some_and(is_bearer)
 }
 
-/// The format that `Accept` prefers. Of equal ones, a named one comes before a wildcard.
+/// Returns the format that the `Accept` header prefers. At equal quality, an explicit type wins over a wildcard.
 fn format(headers: &HeaderMap) -> Option<Format> {
     let accepted = headers.get(header::ACCEPT).map_or(Some("*/*"), |value| value.to_str().ok())?;
     let offers = accepted.rsplit(',').filter_map(|offer| {
@@ -135,7 +136,7 @@ pub(super) async fn respond(
             yield Ok(encoder.take());
         }
         if let Err(error) = has_more {
-            // The connection sends what it has only while the body has nothing more.
+            // Yield before failing, because the connection flushes its buffer only while the body is pending.
             tokio::task::yield_now().await;
             yield Err(error);
         }
@@ -174,7 +175,7 @@ async fn start(requests: &Arc<Requests>, caller: Caller, headers: &HeaderMap, bo
     Ok(Running { response, limit, batch, guard: (!request.exact_csv).then(FormulaGuard::default) })
 }
 
-/// The caller with a request's settings.
+/// Returns `caller` with a session that has the request's time zone and dialect.
 pub(super) fn in_session(caller: Caller, zone: Option<&str>, dialect: Option<&str>) -> Result<Caller> {
     let is_postgres = dialect.map_or(Ok(false), is_postgres_dialect)?;
     let session = open_session(&caller, SessionState::Open(zone.map(canonical_time_zone).transpose()?), is_postgres);
@@ -184,7 +185,7 @@ pub(super) fn in_session(caller: Caller, zone: Option<&str>, dialect: Option<&st
 /// Starts a statement. It may not change its session, which ends with the request.
 pub(super) async fn run(request: crate::request::Request, text: &str, handle: Handle) -> Result<Response, CausedError> {
     let caller = request.caller.clone();
-    // In our own dialect, released programs may set the zone in vain.
+    // The native dialect still accepts setting the zone, although it has no effect, because existing programs may do so.
     let zone = || caller.postgres().map(|_| caller.time_zone().ok());
     let settings = || caller.session().map(|session| (zone(), session.has_chosen_postgres()));
     let before = settings();
@@ -193,7 +194,7 @@ pub(super) async fn run(request: crate::request::Request, text: &str, handle: Ha
     if settings() == before { Ok(response) } else { Err(Error::invalid(refusal).into()) }
 }
 
-/// Refuses a number that neither a 64-bit integer nor a double holds.
+/// Rejects JSON that contains a number which would lose digits both as a 64-bit integer and as a double.
 fn check_digits(json: &[u8]) -> Result<()> {
     let digits = |number: &str| number.split('e').next().unwrap_or_default().replace('.', "").trim_matches('0').to_owned();
     let unescaped = String::from_utf8_lossy(json).replace(r"\\", "").replace("\\\"", "");

@@ -1,4 +1,4 @@
-//! Frames are read by other readers and compared value by value.
+//! Tests that decode the encoder's frames with independent readers, and compare every value.
 
 mod files;
 mod generated;
@@ -29,7 +29,7 @@ fn flight_data(frame: Frame) -> FlightData {
     prost::Message::decode(message).unwrap()
 }
 
-/// The frames of some batches after their schema's.
+/// Returns the schema frame, followed by the frames of `batches`.
 fn frames(batches: &[RecordBatch], compression: Option<Compression>) -> Vec<Frame> {
     let mut encoder = Encoder::new(&batches[0].schema(), compression).unwrap();
     let schema = encoder.schema();
@@ -37,7 +37,7 @@ fn frames(batches: &[RecordBatch], compression: Option<Compression>) -> Vec<Fram
     std::iter::once(schema).chain(frames).collect()
 }
 
-/// As `arrow-flight` reads it, which checks everything.
+/// Decodes messages with `arrow-flight`, which validates them fully.
 async fn decoded(data: impl IntoIterator<Item = FlightData>) -> Vec<RecordBatch> {
     let stream = futures::stream::iter(data.into_iter().map(Ok).collect::<Vec<_>>());
     let decoded = FlightDataDecoder::new(stream).filter_map(|decoded| async move {
@@ -49,7 +49,7 @@ async fn decoded(data: impl IntoIterator<Item = FlightData>) -> Vec<RecordBatch>
     decoded.collect().await
 }
 
-/// As our client reads it.
+/// Decodes frames with the Flightcache client.
 async fn received(frames: Vec<Frame>) -> Vec<RecordBatch> {
     let mut answer = flightcache::receive::do_get(Canned(frames), Bytes::new()).await.unwrap();
     let mut batches = Vec::new();
@@ -61,7 +61,7 @@ async fn received(frames: Vec<Frame>) -> Vec<RecordBatch> {
     batches
 }
 
-/// A connection to a server that sends these.
+/// A mock connection that responds with the given frames.
 struct Canned(Vec<Frame>);
 
 impl tower::Service<http::Request<tonic::body::Body>> for Canned {
@@ -98,7 +98,8 @@ fn assert_same(expected: &[RecordBatch], read: &[RecordBatch]) {
     assert_eq!(read.next(), None);
 }
 
-/// Our frames hold what the batches do, for `arrow-flight` and for our client, and are not much longer than frames of copies.
+/// Asserts that `arrow-flight` and our client decode the frames to `batches`, and that the frames are not much larger than a
+/// compact copy.
 fn same(batches: &[RecordBatch], compression: Option<Compression>) {
     let frames = frames(batches, compression);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -118,7 +119,7 @@ fn same(batches: &[RecordBatch], compression: Option<Compression>) {
     for frame in &frames {
         assert!(frame.len() + ENVELOPE_BYTES <= MAX_FRAME_BYTES, "{}", frame.len());
     }
-    // The library sends list views' values whole; and a copy of values of no width loses their number.
+    // Skip the size check where arrow-rs sends all values of list views, or where copying zero-width values loses their count.
     let types = || batches[0].schema_ref().fields().iter().map(|field| field.data_type());
     if compression.is_none() && types().all(is_plain) && !types().any(has_no_width) {
         let (sent, copied) = (bytes(&frames[1..]), batches.iter().map(copied_bytes).sum::<usize>());
@@ -144,7 +145,7 @@ fn bytes(frames: &[Frame]) -> usize {
     frames.iter().map(Frame::len).sum()
 }
 
-/// What arrow-rs makes of a copy of just these rows.
+/// Returns the size of a compact copy of `batch` as arrow-rs encodes it.
 fn copied_bytes(batch: &RecordBatch) -> usize {
     let copied = copied(batch, |_| true).unwrap();
     let mut stream = StreamEncoder::try_new(&batch.schema()).unwrap();
@@ -158,7 +159,7 @@ async fn round_trip(batch: &RecordBatch, compression: Option<Compression>) -> (V
     (frames[1..].to_vec(), decoded)
 }
 
-/// `row_bytes`: what a row holds on average.
+/// Checks the round trip and the frame sizes of an array whose rows average `row_bytes`.
 async fn check(name: &str, row_bytes: usize, array: ArrayRef) {
     let batch = RecordBatch::try_from_iter([("c", array)]).unwrap();
     for slice in [batch.clone(), batch.slice(batch.num_rows() / 3, batch.num_rows() / 3)] {
@@ -200,7 +201,7 @@ async fn every_layout_stays_within_the_bound() {
 #[test]
 fn a_row_above_the_limit_is_refused_by_name() {
     let huge = BinaryArray::from(vec![&vec![7_u8; MAX_ROW_BYTES][..]]);
-    // One of many rows, whose buffer is longer than the blob.
+    // This row is a slice of an array whose buffer is larger than the blob.
     let number = Int64Array::from_iter_values(0..1 << 20).slice(7, 1);
     let columns: [(&str, ArrayRef); 2] = [("n", Arc::new(number)), ("blob", Arc::new(huge))];
     let batch = RecordBatch::try_from_iter(columns).unwrap();

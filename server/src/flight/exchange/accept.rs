@@ -1,4 +1,4 @@
-//! What a client's message asks for: it opens and closes templates, and asks for rows, for scans, or for the end of a scan.
+//! Handles a client's exchange message, which may open or close templates, request rows or scans, and cancel scans.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::row_reads::Template;
 use super::scans::ScanSource;
 use super::{AUDITED_AS, Exchange};
 
-/// URLs that one line of the audit log names.
+/// Maximum number of URLs in one line of the audit log.
 const MAX_AUDITED_URLS: usize = 64;
 
 impl Exchange {
@@ -50,7 +50,7 @@ impl Exchange {
             self.accept_scan(&scan)?;
         }
         for tag in cancel {
-            // A scan that is over is not there any more, and was answered.
+            // A scan that is not in the queue has finished, and already has its response.
             if self.scans.cancel(tag) {
                 self.answers.fail(vec![tag], &Error::new(ErrorKind::Cancelled, "cancelled"));
             }
@@ -86,7 +86,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Audits a new URL before its rows leave. A line with the totals follows whenever there are enough URLs.
+    /// Writes an audit line for a new URL before its rows are sent. A line with totals is written after every `MAX_AUDITED_URLS`
+    /// URLs.
     fn note_url(&mut self, url: &str) {
         if self.urls.contains(url) {
             return;

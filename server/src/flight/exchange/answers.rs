@@ -1,4 +1,4 @@
-//! The answers of a stream, from rows and errors to messages.
+//! Encodes the rows and errors of an exchange as response messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use super::schemas::AnnouncedSchemas;
 use crate::telemetry::meter::{ScanMeter, add_time};
 use crate::telemetry::metrics::Metrics;
 
-/// Messages that wait for the connection, and counts of the requests that they answer.
+/// The response messages that are waiting to be sent, and counters of the exchange's requests.
 pub(super) struct AnswerQueue {
-    /// The first message decides it.
+    /// The metadata format, which the client's first message selects.
     format: Option<ExchangeFormat>,
     schemas: AnnouncedSchemas,
     messages: VecDeque<Message>,
-    /// Requests that were taken and not answered yet.
+    /// Number of accepted requests that have no response yet.
     outstanding: usize,
     answered: u64,
     failed: u64,
@@ -50,8 +50,8 @@ impl AnswerQueue {
         self.format = Some(format);
     }
 
-    /// Whether the stream will have a single schema and does not have it yet. Then requests that may give it are read one after the other,
-    /// so that it does not depend on which of them takes longer.
+    /// Returns whether the stream is limited to one schema and has not announced it yet. Until then, requests run sequentially,
+    /// so that the schema does not depend on which request finishes first.
     pub(super) fn awaits_schema(&self) -> bool {
         self.format == Some(ExchangeFormat::Json) && self.schemas.is_empty()
     }
@@ -64,7 +64,7 @@ impl AnswerQueue {
         self.messages.pop_front()
     }
 
-    /// Counts requests that were taken. Each is answered by [`AnswerQueue::rows`] or [`AnswerQueue::fail`].
+    /// Registers newly accepted requests. Each must be completed by [`AnswerQueue::rows`] or [`AnswerQueue::fail`].
     pub(super) fn expect(&mut self, requests: usize) {
         self.outstanding += requests;
     }
@@ -86,9 +86,10 @@ impl AnswerQueue {
         self.metrics.requests.with_label_values(&["do_exchange", "ok"]).inc_by(requests);
     }
 
-    /// Sends the rows of some row reads, of which each has as many as `counts` says; or those of one scan, which goes on if there is `more`.
+    /// Queues result rows. For row reads, `counts` has the number of rows for each tag. For a scan, `more` says whether further
+    /// rows follow.
     ///
-    /// Rows that cannot be sent are an error of their requests. Returns whether all were sent.
+    /// If rows cannot be encoded, their requests fail. Returns whether all rows were queued.
     pub(super) fn rows(
         &mut self,
         mut tags: Vec<u64>,
@@ -121,7 +122,8 @@ impl AnswerQueue {
                 return false;
             }
             _ => {
-                // All reads are too large for one message, or one of them is for any. Each half is sent by itself.
+                // Either the reads together exceed one message, or one read is too large to send at all. Send each half
+                // separately.
                 let half = tags.len() / 2;
                 let (later_tags, later_counts) = (tags.split_off(half), counts.split_off(half));
                 let at = counts.iter().map(|&count| count as usize).sum();
@@ -137,7 +139,7 @@ impl AnswerQueue {
             let bytes = frame.len() as u64;
             self.meter.bytes.fetch_add(bytes, Ordering::Relaxed);
             self.metrics.served_bytes.inc_by(bytes);
-            // If there are several frames, all are of one tag.
+            // If there are several frames, they all belong to the same request.
             let (tags, mut counts) = match all.take() {
                 Some(all) => all,
                 None => (first.into_iter().collect(), Vec::new()),

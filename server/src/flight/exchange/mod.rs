@@ -1,4 +1,4 @@
-//! `DoExchange`: many scans and row reads over one stream, answered as they are done.
+//! Handles `DoExchange`, which multiplexes scans and row reads over one stream and responds in completion order.
 //!
 //! ```text
 //!  requests.rs: gRPC messages --accept.rs--> row_reads.rs: joined by template, a batch for many --+
@@ -6,10 +6,10 @@
 //!                                   +-------> scans.rs: some at a time ---------------------------+
 //! ```
 //!
-//! A stream is a single task, which runs when the connection takes messages. Three things follow from that:
-//! - Rows that are resident are read, answered and handed to the connection without another task.
-//! - A client that reads slowly stops everything behind it, down to the receiving of its own requests.
-//! - Whatever a stream has under way is dropped together with it.
+//! A stream is a single task, which runs when the connection is ready for messages. This has three consequences:
+//! - Cached rows are read, encoded and handed to the connection without another task.
+//! - A client that reads slowly applies backpressure to all its work, including the receipt of further requests.
+//! - Dropping a stream cancels all its work in flight.
 
 mod accept;
 mod answers;
@@ -44,44 +44,44 @@ use crate::engine::Engine;
 use crate::request::{Request, count_failure};
 use crate::telemetry::meter::ScanMeter;
 
-/// No message is read while so many requests are not answered, …
+/// Number of outstanding requests at which an exchange stops reading messages.
 const MAX_OUTSTANDING: usize = 4_096;
-/// … or so many rows of row reads, …
+/// Number of rows in outstanding row reads at which an exchange stops reading messages.
 const MAX_OUTSTANDING_ROWS: usize = 1 << 20;
-/// … or requests of so many bytes.
+/// Total size of outstanding requests at which an exchange stops reading messages.
 const MAX_OUTSTANDING_BYTES: usize = 8 << 20;
-/// Bytes that a request takes beside what it names.
+/// Fixed memory overhead charged for each outstanding request.
 const REQUEST_BYTES: usize = 64;
-/// Joined row reads that wait for their chunks at a time.
+/// Maximum number of batches of row reads that wait for column chunks concurrently.
 const MAX_JOINED: usize = 64;
-/// Scans that run at a time.
+/// Maximum number of concurrent scans in one exchange.
 const MAX_SCANS: usize = 16;
-/// Row reads are answered before scans, except for every fourth message. So many row reads cannot hold up a scan for good.
+/// Scans get priority once in this many turns, so that row reads, which otherwise go first, cannot starve them.
 const SCANS_TURN: usize = 4;
 
-/// What the audit log calls the requests of a stream.
+/// The operation name of an exchange's requests in the audit log.
 const AUDITED_AS: &str = "exchange";
 
-/// The task of a stream.
+/// The state of one `DoExchange` stream.
 struct Exchange {
     engine: Arc<Engine>,
-    /// The request of the last message, with the caller's rights as of then.
+    /// The request context of the latest message, with the caller's rights at that time.
     request: Request,
     /// URLs that were asked for since the last line of the audit log.
     urls: BTreeSet<String>,
     meter: Arc<ScanMeter>,
     requests: RequestStream,
     templates: HashMap<u32, Arc<Template>>,
-    /// The connection's, which templates take from: they stay until the client closes them.
+    /// The connection's memory budget. Templates are charged to it until the client closes them.
     template_budget: Arc<RequestBudget>,
-    /// The part of it that requests take until they are answered.
+    /// The part of the connection's budget that tracks this exchange's outstanding requests.
     request_budget: Arc<RequestBudget>,
-    /// What unread bytes and waiting row reads take.
+    /// The memory reserved for unparsed input and pending row reads.
     bytes: RequestBytes,
     row_reads: RowReadQueue,
     scans: ScanQueue,
     answers: AnswerQueue,
-    /// Counts messages, see `SCANS_TURN`.
+    /// Number of scheduling turns so far, which determines when scans get priority.
     turn: usize,
     /// Completes when the server shuts down.
     stopping: BoxFuture<'static, ()>,
@@ -159,9 +159,9 @@ impl Exchange {
         }
     }
 
-    /// The next message to send. All work is done in here.
+    /// Polls for the next response message. This drives all the work of the exchange.
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message>>> {
-        // Requests may have waited for a slow reader.
+        // Recheck the caller's rights, because a slow reader may have delayed the requests for a long time.
         if self.request.is_due() {
             self.request = self.request.next(AUDITED_AS)?;
         }
@@ -202,19 +202,20 @@ impl Exchange {
         self.row_reads.running() == 0 && self.scans.running() == 0
     }
 
-    /// Whether one more may run beside `running` of its kind.
+    /// Returns whether another scan or row read may start, given that `running` are in flight and `most` is their limit.
     fn may_start(&self, running: usize, most: usize) -> bool {
         if self.answers.awaits_schema() { self.is_idle() } else { running < most }
     }
 
-    /// Takes the requests that were received, within the bounds on what is not answered. Returns whether there may be more to take.
+    /// Accepts received requests, up to the limits on outstanding work. Returns whether more may be ready to accept.
     fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<bool> {
         loop {
             let (outstanding, rows) = (self.answers.outstanding(), self.row_reads.rows());
             self.bytes.resize(self.requests.unread_bytes() + outstanding * REQUEST_BYTES + rows * size_of::<u64>())?;
             let may_take = outstanding < MAX_OUTSTANDING
                 && rows < MAX_OUTSTANDING_ROWS
-                // Unread bytes alone never reach this bound: they are less than a message, and what was received with its end.
+                // Unparsed input alone never reaches this limit: it is at most one message plus the bytes that arrived with its
+                // end.
                 && self.request_budget.used() < MAX_OUTSTANDING_BYTES;
             if self.is_stopping || !may_take {
                 return Ok(false);
@@ -235,7 +236,8 @@ impl Exchange {
         }
     }
 
-    /// A scan whose request takes so many bytes. If there is no memory for them, the request fails.
+    /// Reserves `request_bytes` for a scan, and returns its queue entry. If memory is short, it fails the request and returns
+    /// `None`.
     fn queued_scan(&mut self, tag: u64, source: ScanSource, request_bytes: usize) -> Option<QueuedScan> {
         let bytes = RequestBytes::new(&self.request_budget);
         match bytes.grow(request_bytes) {
@@ -247,7 +249,7 @@ impl Exchange {
         }
     }
 
-    /// Goes on with row reads. Returns whether there is something to send.
+    /// Makes progress on row reads. Returns whether a message is ready to send.
     fn poll_row_reads(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
             while self.may_start(self.row_reads.running(), MAX_JOINED) {
@@ -259,7 +261,7 @@ impl Exchange {
                     return true;
                 }
             }
-            // Where one is done, there is room for another that waits.
+            // Each finished batch of reads makes room for a waiting one.
             let Some(joined) = self.row_reads.poll_joined(cx) else { return false };
             self.answer_row_reads(joined);
             if self.answers.is_ready() {
@@ -270,7 +272,7 @@ impl Exchange {
 
     fn answer_row_reads(&mut self, joined: JoinedReads) {
         let JoinedReads { reads, picked } = joined;
-        // How many rows are well read together is known only once the first of them are planned.
+        // The best batch size is known only after the first reads are planned, so this batch may have to be split.
         let is_too_much = reads.tags.len() > 1 && reads.rows.len() > reads.template.reader.rows_at_a_time();
         if is_too_much && matches!(picked, Ok(None)) {
             return self.row_reads.put_back(reads);
@@ -304,7 +306,7 @@ impl Exchange {
                     let row_bytes = rows.len() * size_of::<u64>();
                     let source = ScanSource::Rows { template: Arc::clone(&reads.template), rows };
                     let Some(scan) = self.queued_scan(tag, source, row_bytes) else { continue };
-                    // The request that may give the stream its schema stays the first.
+                    // Start this request ahead of the queue, because the first request determines the stream's schema.
                     if self.answers.awaits_schema() && self.is_idle() {
                         self.start_scan(scan);
                     } else {
@@ -315,10 +317,10 @@ impl Exchange {
         }
     }
 
-    /// Goes on with scans. Returns whether there is something to send.
+    /// Makes progress on scans. Returns whether a message is ready to send.
     fn poll_scans(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
-            // If a message has both, its row reads give the stream its schema.
+            // If a message has both row reads and scans, the row reads determine the stream's schema.
             while self.may_start(self.scans.running(), MAX_SCANS)
                 && !(self.row_reads.is_any_waiting() && self.answers.awaits_schema())
             {
@@ -346,10 +348,10 @@ impl Exchange {
 
     fn start_scan(&mut self, scan: QueuedScan) {
         let QueuedScan { tag, source, bytes } = scan;
-        // It may have waited for long, and rights may have changed.
+        // The caller's rights may have changed while the scan was queued.
         let ticket = self.request.next(AUDITED_AS).and_then(|request| Ok((request, source.into_ticket(&bytes)?)));
         match ticket {
-            // The tags of row reads are not compared with those of scans before the read becomes a scan.
+            // A row read that was converted to a scan has not yet been checked for a duplicate tag.
             Ok(_) if self.scans.is_running(tag) => {
                 self.answers.fail(vec![tag], &Error::invalid(format!("exchange: tag {tag} belongs to a scan under way")));
             }

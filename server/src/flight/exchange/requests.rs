@@ -1,4 +1,4 @@
-//! The client's messages, cut out of the gRPC stream that they come in.
+//! Splits the gRPC request body of an exchange into messages.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,13 +11,13 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use prost::Message as _;
 
-/// What gRPC puts before a message: whether it is compressed, and its length.
+/// Size of the gRPC message prefix, which holds a compression flag and a length.
 const HEAD_BYTES: usize = 5;
 
-/// The messages of a stream.
+/// A reader of the messages that the client sends on an exchange.
 pub(super) struct RequestStream {
     body: Incoming,
-    /// Bytes that were received and are no whole message yet, or were not asked for.
+    /// Bytes that have been received but not yet parsed. They may end in a partial message.
     unread: BytesMut,
     is_closed: bool,
 }
@@ -27,17 +27,17 @@ impl RequestStream {
         Self { body, unread: BytesMut::new(), is_closed: false }
     }
 
-    /// Bytes that were received and not taken as messages.
+    /// Returns the number of bytes that have been received but not yet parsed.
     pub(super) fn unread_bytes(&self) -> usize {
         self.unread.len()
     }
 
-    /// Whether the client has sent its last byte.
+    /// Returns whether the client has closed its side of the stream.
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// The next message, if all of it was received.
+    /// Returns the next message if it has been received completely.
     pub(super) fn next_message(&mut self) -> Result<Option<FlightData>> {
         let Some(&[compressed, a, b, c, d]) = self.unread.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -55,7 +55,7 @@ impl RequestStream {
         FlightData::decode(data).map(Some).map_err(|e| Error::invalid(format!("exchange: not FlightData: {e}")))
     }
 
-    /// Receives some bytes more, or learns that there are none.
+    /// Polls the body for more bytes or for the end of the stream.
     pub(super) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Pending => return Poll::Pending,

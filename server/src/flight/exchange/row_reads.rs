@@ -17,7 +17,7 @@ use crate::engine::Engine;
 use crate::scan::{PickedRows, RowReader};
 use crate::telemetry::meter::ScanMeter;
 
-/// What the row reads of a template have in common, and the memory that it takes.
+/// The scan parameters that a series of row reads share, with their memory reservation.
 pub(super) struct Template {
     pub(super) reader: RowReader,
     _bytes: RequestBytes,
@@ -31,7 +31,7 @@ impl Template {
     }
 }
 
-/// Row reads of one template: the tag of each, how many rows it asks for, and the rows of all.
+/// A batch of row reads with the same template. It has each read's tag and row count, and their concatenated row numbers.
 pub(super) struct QueuedReads {
     pub(super) template: Arc<Template>,
     pub(super) tags: Vec<u64>,
@@ -42,7 +42,7 @@ pub(super) struct QueuedReads {
 /// Row reads that were read together.
 pub(super) struct JoinedReads {
     pub(super) reads: QueuedReads,
-    /// `None` if they have to be read one by one, as scans.
+    /// The rows that were read, or `None` if each read must run separately as a scan.
     pub(super) picked: Result<Option<PickedRows>>,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct JoinedReads {
 pub(super) struct RowReadQueue {
     waiting: VecDeque<QueuedReads>,
     running: FuturesUnordered<EagerTask<JoinedReads>>,
-    /// Rows that were asked for and not answered.
+    /// Total number of rows in the outstanding reads.
     rows: usize,
 }
 
@@ -68,7 +68,7 @@ impl RowReadQueue {
         !self.waiting.is_empty()
     }
 
-    /// Adds reads, to the last ones if they are of the same template.
+    /// Queues reads, merging them into the last batch if that has the same template.
     pub(super) fn push(&mut self, template: &Arc<Template>, reads: RowReads) {
         let RowReads { tags, counts, rows, .. } = reads;
         self.rows += rows.len();
@@ -82,17 +82,17 @@ impl RowReadQueue {
         }
     }
 
-    /// Takes reads back that turned out to be too many for one call.
+    /// Returns a batch to the front of the queue, because it turned out to be too large for one call.
     pub(super) fn put_back(&mut self, reads: QueuedReads) {
         self.waiting.push_front(reads);
     }
 
-    /// Counts the rows of reads that are answered, or go on as scans.
+    /// Removes reads from the count of outstanding rows, once they are complete or converted to scans.
     pub(super) fn finish(&mut self, reads: &QueuedReads) {
         self.rows -= reads.rows.len();
     }
 
-    /// The next reads that wait, as many as one call should read.
+    /// Dequeues as many waiting reads as one call to the scanner should handle.
     pub(super) fn next(&mut self) -> Option<QueuedReads> {
         let first = self.waiting.front_mut()?;
         let most = first.template.reader.rows_at_a_time();
@@ -118,7 +118,8 @@ impl RowReadQueue {
         Some(next)
     }
 
-    /// Reads rows. Returns them if all of their chunks are resident; otherwise [`RowReadQueue::poll_joined`] does later.
+    /// Starts a batch of reads, and returns the result if all its chunks are in memory. Otherwise [`RowReadQueue::poll_joined`]
+    /// returns it later.
     pub(super) fn start(
         &mut self,
         reads: QueuedReads,
@@ -129,7 +130,7 @@ impl RowReadQueue {
     ) -> Option<JoinedReads> {
         let mut reading = eager_task::begin(read_joined(Arc::clone(engine), reads, caller.clone(), Arc::clone(meter)));
         match reading.poll_unpin(cx) {
-            // Panics are caught within: the task fails only when the runtime shuts down.
+            // `read_joined` catches panics, so the task fails only when the runtime shuts down.
             Poll::Ready(joined) => joined.ok(),
             Poll::Pending => {
                 self.running.push(reading);
@@ -138,7 +139,7 @@ impl RowReadQueue {
         }
     }
 
-    /// Reads that had to wait for their chunks, and are done.
+    /// Polls for a finished batch among the reads that had to wait for their chunks.
     pub(super) fn poll_joined(&mut self, cx: &mut Context<'_>) -> Option<JoinedReads> {
         match self.running.poll_next_unpin(cx) {
             Poll::Ready(joined) => joined?.ok(),

@@ -1,4 +1,4 @@
-//! The scans of a stream: some run at a time, the others wait for their turn.
+//! Queues the scans of an exchange, and runs a limited number of them concurrently.
 
 use std::collections::{HashMap, VecDeque};
 use std::panic::AssertUnwindSafe;
@@ -26,7 +26,7 @@ pub(super) struct QueuedScan {
     pub(super) bytes: RequestBytes,
 }
 
-/// What a scan was asked for by.
+/// The request that a scan originates from.
 pub(super) enum ScanSource {
     Ticket(Box<Result<Ticket>>),
     /// A row read that cannot be read together with others.
@@ -37,8 +37,8 @@ pub(super) enum ScanSource {
 }
 
 impl ScanSource {
-    /// The scan's ticket. That of a row read repeats what its template says, which is added to `bytes`: so it is made only when the scan
-    /// starts.
+    /// Returns the scan's ticket. For a row read, this copies the template and charges the copy to `bytes`, so call it only when
+    /// the scan starts.
     pub(super) fn into_ticket(self, bytes: &RequestBytes) -> Result<Ticket> {
         match self {
             Self::Ticket(ticket) => *ticket,
@@ -51,15 +51,15 @@ impl ScanSource {
     }
 }
 
-/// What a running scan gives next.
+/// An event produced by a running scan.
 pub(super) enum ScanStep {
     Batch(Batch),
-    /// All rows were given. Their schema, for an answer without rows.
+    /// The scan has finished. The schema is needed for the final message, which has no rows.
     Done(SchemaRef),
     Failed(Error),
 }
 
-/// What is kept of a running scan. Dropping it stops the scan.
+/// A handle to a running scan. Dropping it stops the scan.
 struct RunningScan {
     _bytes: RequestBytes,
     stop: AbortHandle,
@@ -124,10 +124,10 @@ impl ScanQueue {
         self.running.insert(tag, RunningScan { _bytes: bytes, stop, metrics, started_at: Instant::now() });
     }
 
-    /// The next step of any running scan. A scan whose last step this is runs no more.
+    /// Polls for the next event of any running scan. A scan is removed when it produces its final event.
     pub(super) fn poll_step(&mut self, cx: &mut Context<'_>) -> Option<(u64, ScanStep)> {
         while let Poll::Ready(Some((tag, step))) = self.steps.poll_next_unpin(cx) {
-            // A step may still come of a scan that was cancelled.
+            // A cancelled scan may still produce an event, which is ignored.
             let is_running = match &step {
                 ScanStep::Batch(_) => self.is_running(tag),
                 ScanStep::Done(_) | ScanStep::Failed(_) => self.stop(tag),
@@ -140,7 +140,7 @@ impl ScanQueue {
     }
 }
 
-/// The steps of a ticket's scan, ending with one that says how it ended.
+/// Runs a ticket's scan as a stream of batches, followed by `Done` or `Failed`.
 fn steps(engine: Arc<Engine>, ticket: Ticket, mut request: Request) -> impl Stream<Item = ScanStep> + Send {
     let steps = async_stream::stream! {
         let Request { caller, meter, .. } = request.clone();

@@ -1,4 +1,4 @@
-//! The schemas of a stream's answers. Each is announced once, with a number that answers refer to.
+//! Tracks the schemas of an exchange's responses. Each is announced once, with a number that later responses refer to.
 //!
 //! Files of one table often differ only in their schema's metadata, such as who wrote them. Such schemas share a number, and the metadata of the
 //! first one is announced. If there are too many schemas, the next one takes the number of the oldest, which the client replaces as well.
@@ -15,7 +15,7 @@ use flightcache_proto::{Error, Result};
 use super::super::encode::Encoder;
 use super::super::message::{Frame, Message};
 
-/// Schemas that a client has to keep.
+/// Maximum number of schemas that a client must remember for one exchange.
 const MAX_SCHEMAS: usize = 1_024;
 
 /// The schemas that the client knows, by their numbers.
@@ -31,7 +31,7 @@ impl AnnouncedSchemas {
         self.known.is_empty()
     }
 
-    /// The number of a batch's schema. A new one is announced first.
+    /// Returns the number of a batch's schema. For a new schema, it also adds an announcement to `ready`.
     pub(super) fn number(&mut self, rows: &RecordBatch, form: ExchangeFormat, ready: &mut VecDeque<Message>) -> Result<u32> {
         let schema = rows.schema_ref();
         let same = || self.known.iter().position(|(known, _)| Arc::ptr_eq(known, schema));
@@ -58,7 +58,7 @@ impl AnnouncedSchemas {
         Ok(number as u32)
     }
 
-    /// The frames of rows whose schema has this number.
+    /// Encodes `rows` with the announced schema that has this number.
     pub(super) fn encode(&mut self, number: u32, rows: &RecordBatch) -> Result<Vec<Frame>> {
         let Some((schema, encoder)) = self.known.get_mut(number as usize) else {
             return Err(Error::internal(format!("no schema has the number {number}")));
@@ -66,7 +66,7 @@ impl AnnouncedSchemas {
         if schema.fields() == rows.schema_ref().fields() {
             return encoder.batch(rows);
         }
-        // The types of nested columns contain fields, which have metadata as well.
+        // A cast is needed, because the fields within nested types may also differ in their metadata.
         let columns = rows.columns().iter().zip(schema.fields()).map(|(column, field)| cast(column, field.data_type()));
         let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
         let rows = columns
@@ -76,7 +76,7 @@ impl AnnouncedSchemas {
     }
 }
 
-/// Whether fields are equal apart from their metadata.
+/// Returns whether two lists of fields are equal apart from their metadata.
 fn are_alike(a: &Fields, b: &Fields) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_alike(a, b))
 }

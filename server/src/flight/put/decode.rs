@@ -1,6 +1,7 @@
 //! Decodes a client's Arrow IPC messages, which are untrusted.
 //!
-//! Arrow's reader validates arrays, but allocates what a message states, and panics on some contradictions. So:
+//! Arrow's reader validates arrays, but it allocates whatever size a message declares, and panics on some inconsistencies.
+//! Decoding therefore has two steps:
 //!
 //! 1. The header is checked against the body, and the memory for decompression is reserved.
 //! 2. The reader runs on a blocking thread, where a panic becomes an error.
@@ -23,9 +24,9 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use super::super::request_memory::RequestBytes;
 use super::messages::{PutBudget, too_large};
 
-/// Bytes of a header, with each part counted as often as it is referred to.
+/// Maximum size of an IPC header, counting each part once for every reference to it.
 const MAX_HEADER_BYTES: usize = 64 << 20;
-/// Values of one array that take less than a bit each, as nulls and runs may.
+/// Maximum length of an array whose values occupy less than one bit each, as in a null or run-end encoded array.
 const MAX_FREE_VALUES: usize = 1 << 24;
 /// The stated size of a buffer that its sender has left uncompressed.
 const NOT_COMPRESSED: i64 = -1;
@@ -39,7 +40,7 @@ pub(super) fn read_schema(header: &[u8]) -> Result<SchemaRef> {
     }
     let schema = Arc::new(schema::read(header).map_err(|e| unreadable(format!("its schema: {e}")))?);
     schema::check_widths(&schema)?;
-    // A type may contradict itself, as a map without keys does.
+    // Building an empty batch detects invalid types, such as a map without keys.
     std::panic::catch_unwind(|| drop(RecordBatch::new_empty(Arc::clone(&schema))))
         .map_err(|_| unreadable("its schema has invalid types"))?;
     Ok(schema)
@@ -59,7 +60,8 @@ impl BatchDecoder {
         Self { schema, dictionaries: HashMap::new(), reservations: HashMap::new(), budget }
     }
 
-    /// `None` for a dictionary, and for app metadata alone. `reserved` grows by what decompression takes.
+    /// Decodes one message, and adds the memory for decompression to `reserved`. Returns `None` if the message holds a dictionary
+    /// or only app metadata.
     pub(super) async fn decode(&mut self, mut data: FlightData, reserved: &RequestBytes) -> Result<Option<RecordBatch>> {
         if data.data_header.is_empty() {
             return if data.data_body.is_empty() { Ok(None) } else { Err(unreadable("a message has a body and no header")) };
@@ -116,7 +118,8 @@ fn read(header: &[u8], body: &Buffer, schema: SchemaRef, dictionaries: &mut Dict
     Ok(Some(rows))
 }
 
-/// The arrays that a column has in a batch's message. A dictionary's values come in another message.
+/// Counts a column's arrays in a batch message, including nested arrays. Dictionary values are excluded, since they are sent
+/// separately.
 fn array_count(data: &ArrayData) -> usize {
     match data.data_type() {
         DataType::Dictionary(..) => 1,
@@ -129,7 +132,7 @@ fn message(header: &[u8]) -> Result<ipc::Message<'_>> {
     ipc::root_as_message_with_opts(&options, header).map_err(unreadable)
 }
 
-/// The layout of a record batch, or of a dictionary's values.
+/// Returns the batch metadata of a record batch message or a dictionary message.
 fn batch_of(message: ipc::Message<'_>) -> Result<ipc::RecordBatch<'_>> {
     if message.header_as_schema().is_some() {
         return Err(unreadable("it has a second schema"));
@@ -138,7 +141,7 @@ fn batch_of(message: ipc::Message<'_>) -> Result<ipc::RecordBatch<'_>> {
     batch.ok_or_else(|| unreadable("a message is neither a batch nor a dictionary"))
 }
 
-/// Checks that a batch states no more than its body can hold. Returns the bytes that decompressing it allocates.
+/// Checks that the sizes declared in a batch's metadata fit its body. Returns how many bytes decompression will allocate.
 fn check(batch: ipc::RecordBatch<'_>, body: &[u8]) -> Result<usize> {
     let mut sent_bytes = 0_usize;
     let mut inflated_bytes = 0_usize;
@@ -161,7 +164,8 @@ fn check(batch: ipc::RecordBatch<'_>, body: &[u8]) -> Result<usize> {
     Ok(inflated_bytes)
 }
 
-/// Arrow's reader inflates LZ4 to its end, whatever size was stated.
+/// Checks that each LZ4 buffer decompresses to its declared size. Arrow's reader would decompress all of it regardless of that
+/// size.
 fn check_lz4(batch: ipc::RecordBatch<'_>, body: &[u8]) -> Result<()> {
     for buffer in batch.buffers().into_iter().flatten() {
         let (stated, frame) = split_compressed(bytes_of(buffer, body)?)?;
@@ -178,7 +182,7 @@ fn bytes_of<'a>(buffer: &ipc::Buffer, body: &'a [u8]) -> Result<&'a [u8]> {
     within().ok_or_else(|| unreadable("a buffer lies outside its batch's body"))
 }
 
-/// The size that a compressed buffer states, and its compressed bytes. The size is 0 if there is nothing to inflate.
+/// Splits a compressed buffer into its declared uncompressed size and its data. The size is 0 if no decompression is needed.
 fn split_compressed(buffer: &[u8]) -> Result<(usize, &[u8])> {
     match buffer.split_first_chunk::<8>().map(|(size, rest)| (i64::from_le_bytes(*size), rest)) {
         None if buffer.is_empty() => Ok((0, buffer)),

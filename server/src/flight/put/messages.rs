@@ -1,4 +1,4 @@
-//! The messages of a `DoPut`, cut out of its request's body, and the memory that they take.
+//! Splits the body of a `DoPut` request into messages, and accounts for their memory.
 //!
 //! tonic's decoder is not used, because it reports a cancelled request as a stream that has ended. That would commit half a put.
 
@@ -20,24 +20,27 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::request_memory::{RequestBudget, RequestBytes};
 
-/// What gRPC puts before a message: whether it is compressed, and its length.
+/// Size of the gRPC message prefix, which holds a compression flag and a length.
 const HEAD_BYTES: usize = 5;
-/// A command, a schema or a query's parameters: as large as any other request.
+/// Maximum size of a message with a command, a schema or query parameters. Other requests have the same limit.
 const MAX_SMALL_BYTES: usize = 16 << 20;
-/// The batches of all puts may take this many times the memory for requests, and at most this part of the process's limit.
+/// The memory budget for the batches of all puts, as a multiple of the request budget. It is capped at the process's memory limit
+/// divided by `MEMORY_LIMIT_SHARE`.
 const REQUEST_MEMORY_FACTOR: usize = 4;
 const MEMORY_LIMIT_SHARE: u64 = 4;
 const MEMORY_WAIT: Duration = Duration::from_mins(1);
-/// Each put that waits fills an eighth of its connection's window. More would block the puts that have memory, and all other requests.
+/// Maximum number of puts per connection that may wait for memory. Each fills an eighth of the connection's flow control window,
+/// so more waiters would block the running puts and all other requests.
 const MAX_WAITERS: usize = 6;
 const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Memory for the batches that puts have received and not written yet. It is apart from that for requests, so puts starve no reader.
+/// The memory budget for batches that puts have received but not yet written. It is separate from the request budget, so puts
+/// cannot starve reads.
 #[derive(Clone)]
 pub(in crate::flight) struct PutBudget {
     budget: Arc<RequestBudget>,
     max_batch_bytes: usize,
-    /// Of one connection.
+    /// Limits how many puts of one connection may wait for memory.
     waiters: Arc<Semaphore>,
 }
 
@@ -60,7 +63,8 @@ impl PutBudget {
         RequestBytes::new(&self.budget)
     }
 
-    /// Adds a batch's bytes to a reservation, and waits for them if need be. There is no queue, so small batches pass a large one that waits.
+    /// Adds `bytes` to a reservation, waiting for memory if necessary. Waiters are not queued, so small batches can overtake a
+    /// large one.
     pub(super) async fn reserve(&self, reservation: &RequestBytes, bytes: usize) -> Result<()> {
         if bytes > self.max_batch_bytes {
             return Err(too_large(&format!("{bytes} bytes; at most {} are taken", self.max_batch_bytes)));
@@ -93,7 +97,7 @@ pub(in crate::flight) struct PutMessages {
     body: Incoming,
     /// The rest of the last HTTP/2 frame.
     unread: Bytes,
-    /// The message that had the descriptor, until it is asked for.
+    /// The first message, which is kept for the next read after its descriptor has been taken.
     first: Option<FlightData>,
     ends_with_commit: bool,
     request_bytes: Arc<RequestBytes>,
@@ -115,12 +119,12 @@ impl PutMessages {
         &self.budget
     }
 
-    /// Whether the last message so far had [`COMMIT_METADATA`].
+    /// Returns whether the most recent message had [`COMMIT_METADATA`].
     pub(super) fn ends_with_commit(&self) -> bool {
         self.ends_with_commit
     }
 
-    /// The first message's descriptor. The rest of that message is still to be read.
+    /// Reads the descriptor of the first message. The next read returns the rest of that message.
     pub(in crate::flight) async fn descriptor(&mut self) -> Result<FlightDescriptor> {
         let empty = "DoPut cannot be read: it is empty, and names no table. ADBC sends that to ingest no rows. Make an empty table with \
                      CREATE OR REPLACE TABLE name (column type, …); pandas' if_exists=\"replace\" has dropped the old one by now";
@@ -128,7 +132,8 @@ impl PutMessages {
         Ok(self.first.insert(first).flight_descriptor.take().unwrap_or_default())
     }
 
-    /// The next message, which counts as the request's memory until the response. Any caller may send those.
+    /// Reads the next message, and charges it to the request's memory until the response ends. The caller needs no right to
+    /// write.
     pub(super) async fn next_small(&mut self) -> Result<Option<FlightData>> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
@@ -142,12 +147,13 @@ impl PutMessages {
         self.message(length).await.map(Some)
     }
 
-    /// The remaining messages, each read as by [`Self::next_small`].
+    /// Returns a stream of the remaining messages, each read with [`Self::next_small`].
     pub(in crate::flight) fn into_small(self) -> BoxStream<'static, Result<FlightData>> {
         Box::pin(try_unfold(self, |mut messages| async move { Ok(messages.next_small().await?.map(|data| (data, messages))) }))
     }
 
-    /// The next message after the schema, with its share of the [`PutBudget`]. Only for callers who may write.
+    /// Reads the next message after the schema, and reserves its size in the [`PutBudget`]. Use this only for callers who may
+    /// write.
     pub(super) async fn next_large(&mut self) -> Result<Option<(FlightData, RequestBytes)>> {
         let Some(length) = self.next_length().await? else { return Ok(None) };
         let reserved = self.budget.reservation();
@@ -185,7 +191,7 @@ impl PutMessages {
         Ok(bytes)
     }
 
-    /// Waits for unread bytes. False only if the client has ended its stream in order.
+    /// Waits until there are bytes to read. Returns false only if the client has closed its stream cleanly.
     async fn has_more(&mut self) -> Result<bool> {
         let aborted = |cause: &str| Error::new(ErrorKind::Cancelled, format!("the put was aborted: {cause}"));
         while self.unread.is_empty() {

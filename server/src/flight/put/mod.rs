@@ -4,9 +4,9 @@
 //!  request body --messages.rs--> FlightData --decode.rs--> record batches --> Engine::put
 //! ```
 //!
-//! The writer pulls: a message is read only when the last batch was taken, so HTTP/2's window holds the client back. The writer commits when
-//! the batches end without an error, and they do so only if the client has closed its stream in order. A reset, a lost connection, an idle
-//! client and revoked rights are errors. Dropping the request aborts the put.
+//! A message is read only after the writer has consumed the previous batch, so HTTP/2 flow control slows the client down. The
+//! writer commits when the batches end without an error, which requires the client to close its stream cleanly. A reset, a lost
+//! connection, an idle client and revoked rights are errors. Dropping the request aborts the put.
 
 mod decode;
 mod messages;
@@ -47,7 +47,8 @@ impl PutCall {
         Ok(None)
     }
 
-    /// The batches after the schema. The caller's right to write is checked again with each message, and before the commit.
+    /// Streams the batches that follow the schema. The caller's right to write is rechecked for each message, and before the
+    /// commit.
     pub(super) fn into_batches(self, schema: SchemaRef, request: &PutRequest) -> BoxStream<'static, Result<RecordBatch>> {
         let Self { sql, request: mut ours, mut messages, .. } = self;
         let url = request.url.clone();

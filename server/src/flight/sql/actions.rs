@@ -1,4 +1,4 @@
-//! The actions of Flight SQL, and those of Flight that its clients send: all answered, and no statement is kept.
+//! Handles the actions of Flight SQL, and the Flight actions that its clients use. The server stores no prepared statements.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::access::Caller;
 use crate::sql::{Handle, Sql};
 use crate::telemetry::meter::ScanMeter;
 
-/// Every action that is answered, with what it does.
+/// The name and description of each supported action.
 pub(in super::super) const ACTIONS: [(&str, &str); 9] = [
     ("CreatePreparedStatement", "Flight SQL: plans a statement; the handle holds it"),
     ("ClosePreparedStatement", "Flight SQL: nothing to do, for nothing is kept"),
@@ -33,10 +33,10 @@ pub(in super::super) const ACTIONS: [(&str, &str); 9] = [
 ];
 
 const REFUSED: [&str; 3] = ["CreatePreparedSubstraitPlan", "BeginSavepoint", "EndSavepoint"];
-/// Every transaction: drivers begin one with each connection, and name it in their statements.
+/// The ID that all transactions share. Drivers begin a transaction on each connection, and send its ID with their statements.
 const TRANSACTION_ID: &[u8] = b"read only";
 
-/// Answers an action, if it is one of these.
+/// Runs a Flight SQL action. Returns `None` if this module does not handle `name`.
 pub(in super::super) async fn run(
     sql: &Arc<Sql>,
     name: &str,
@@ -70,7 +70,7 @@ async fn create(sql: &Arc<Sql>, body: &[u8], caller: &Caller, meter: &Arc<ScanMe
     let request: ActionCreatePreparedStatementRequest = unpack("CreatePreparedStatement", body)?;
     caller.asks(&request.query, "");
     let prepared = sql.prepare_caused(Handle::of(request.query), Preparing::Ahead, caller, meter).await?;
-    // Empty for statements that answer nothing.
+    // The schema is left empty for statements without a result set.
     let is_empty = prepared.schema.fields().is_empty();
     let dataset_schema = if is_empty { Bytes::new() } else { encapsulated_schema(&Types::OfDrivers.schema(&prepared.schema))? };
     let result = ActionCreatePreparedStatementResult {
@@ -105,8 +105,8 @@ async fn cancel_flight_info(sql: &Sql, body: &[u8], caller: &Caller) -> Result<V
     Ok(CancelFlightInfoResult { status: CancelStatus::Cancelled as i32 }.encode_to_vec())
 }
 
-/// Stops what is being read of a flight. What is not known is *not found*, as `Flight.proto` asks for: it may have ended, or may
-/// not have begun.
+/// Cancels the running statements of a flight. If none is running, because it has ended or not begun, this fails with `NotFound`,
+/// as `Flight.proto` requires.
 async fn cancel(sql: &Sql, info: &FlightInfo, caller: &Caller) -> Result<()> {
     let tickets = info.endpoint.iter().filter_map(|endpoint| endpoint.ticket.as_ref());
     let mut handles = Vec::new();

@@ -43,7 +43,7 @@ impl AnnouncedColumns {
         Self::decode(statement_handle).map_err(|e| Error::invalid(format!("the ticket cannot be read: {e}")))
     }
 
-    /// Returns the rows of a run in the announced columns. Fails with [`ErrorKind::Changed`] if they do not fit those.
+    /// Converts a statement's rows to the announced columns. Fails with [`ErrorKind::Changed`] if they are incompatible.
     pub(super) fn fit(&self, run: StatementStream) -> Result<StatementStream> {
         if self.digest.is_none_or(|announced| announced == digest(&run.schema)) {
             return Ok(run);
@@ -71,7 +71,7 @@ fn digest(schema: &Schema) -> u64 {
     hasher.finish()
 }
 
-/// Returns the position of each announced column in a run's schema, if both have the same names and kinds of values.
+/// Returns the position in `run` of each announced column, if both schemas have the same names and compatible types.
 fn positions_in(announced: &Schema, run: &Schema) -> Option<Vec<usize>> {
     let [announced_names, run_names] = [announced, run].map(|schema| schema.fields().iter().map(|field| field.name().as_str()));
     let positions = positions_by_name(announced_names, run_names).into_iter().zip(announced.fields());

@@ -1,4 +1,4 @@
-//! `DoGet` of a Flight SQL ticket: batches from `DataFusion`, encoded as all others are.
+//! Handles `DoGet` for a Flight SQL ticket. The batches from `DataFusion` are encoded in the same way as those of scans.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -72,7 +72,7 @@ pub(in super::super) fn messages(
     let meter = Arc::clone(meter);
     let mut batches = answer.batches;
     let messages = async_stream::stream! {
-        // Moved in whole: its drop is what reports the end.
+        // Move the whole report into the stream, so that dropping the stream records the end of the request.
         let mut report = report;
         yield Ok(encoder.schema().into_message(b"", None));
         loop {
@@ -104,7 +104,7 @@ pub(in super::super) fn messages(
                 let bytes = frame.len() as u64;
                 meter.bytes.fetch_add(bytes, Ordering::Relaxed);
                 metrics.served_bytes.inc_by(bytes);
-                // Without figures: other clients' app metadata is theirs. The trailers have them.
+                // Statistics go only in the trailers, because third-party clients may interpret app metadata in their own way.
                 yield Ok(frame.into_message(b"", None));
             }
         }

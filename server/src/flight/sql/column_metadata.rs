@@ -5,7 +5,7 @@ use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use super::super::encode::MAX_FRAME_BYTES;
 
 const PREFIX: &str = "ARROW:FLIGHT:SQL:";
-/// Bytes of one key with its value in a schema's message, at most.
+/// Upper bound on the encoded size of one metadata entry in a schema message.
 const ENTRY_BYTES: usize = 88;
 const TYPE_ENTRIES: usize = 3;
 const FLAGS: usize = 4;
@@ -13,7 +13,7 @@ const FLAGS: usize = 4;
 /// Catalog, schema and name.
 pub(super) type TableName<'a> = [&'a str; 3];
 
-/// How much is said of each column. A schema has to fit one frame, so the columns of a very wide one say less.
+/// How much metadata each column gets. A schema must fit in one frame, so the columns of a very wide schema get less.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Detail {
     Nothing,
@@ -23,7 +23,7 @@ pub(super) enum Detail {
 
 impl Detail {
     pub(super) fn fitting(fields: &Fields) -> Self {
-        // A field takes more bytes in memory than in a message.
+        // The in-memory size of the fields is an upper bound on their encoded size.
         let entries = MAX_FRAME_BYTES.saturating_sub(fields.size()) / ENTRY_BYTES / fields.len().max(1);
         if entries >= TYPE_ENTRIES + FLAGS {
             Self::All
@@ -35,11 +35,11 @@ impl Detail {
     }
 }
 
-/// Adds the metadata to a field in a driver's type.
+/// Adds Flight SQL column metadata to a field whose type has already been converted for drivers.
 pub(super) fn describe(mut field: Field, table: Option<TableName<'_>>, detail: Detail) -> Field {
     let data_type = field.data_type().clone();
     let metadata = field.metadata_mut();
-    // A file that was written from another server's answer has such keys. They are not about this column, and may be anything.
+    // A file written from another server's result may already have these keys, with values that do not describe this column.
     metadata.retain(|key, _| !key.starts_with(PREFIX));
     let mut set = |key: &str, value: &str| metadata.insert(format!("{PREFIX}{key}"), value.to_owned());
     if detail >= Detail::Type {
@@ -68,7 +68,7 @@ pub(super) fn describe(mut field: Field, table: Option<TableName<'_>>, detail: D
     field
 }
 
-/// The names of simple types are those of `GetXdbcTypeInfo`.
+/// Returns the SQL name of a type. The names of simple types match those of `GetXdbcTypeInfo`.
 fn type_name(data_type: &DataType) -> &'static str {
     use DataType as T;
     match data_type {
@@ -101,7 +101,8 @@ fn type_name(data_type: &DataType) -> &'static str {
     }
 }
 
-/// Precision and scale as JDBC and ODBC count them: the digits of a number, and the characters of a date or time.
+/// Returns a type's precision and scale as JDBC and ODBC define them: in digits for a number, and in characters for a date or
+/// time.
 fn digits(data_type: &DataType) -> (Option<i32>, Option<i32>) {
     use DataType as T;
     let whole = |digits| (Some(digits), Some(0));

@@ -1,4 +1,5 @@
-//! The types in which answers of SQL travel. Drivers know only Arrow's older types, and one other column may make them fail for a whole catalog.
+//! Converts SQL results to types that drivers support. Drivers know only Arrow's older types, and one column of a newer type can
+//! make them fail for a whole catalog.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::column_metadata::{Detail, TableName, describe};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Types {
     OfDrivers,
-    /// As the statement computes them.
+    /// The types that the statement produces, without conversion.
     Exact,
 }
 
@@ -31,7 +32,7 @@ impl Types {
     }
 }
 
-/// The schema of an answer or of a table, as drivers get it.
+/// Converts the schema of a result or a table to the types and metadata that drivers expect.
 pub(super) fn driver_schema(exact: &Schema, table: Option<TableName<'_>>) -> Schema {
     let detail = Detail::fitting(exact.fields());
     let fields: Vec<Field> = exact.fields().iter().map(|field| describe(driver_field(field), table, detail)).collect();
@@ -51,7 +52,7 @@ fn driver_field(exact: &Field) -> Field {
     exact.clone().with_data_type(data_type)
 }
 
-/// The batches in the types of their [`driver_schema`]. Each value stays what it was.
+/// Converts batches losslessly to the types of their [`driver_schema`].
 pub(super) fn converted(
     mut batches: BoxStream<'static, Result<RecordBatch>>,
     schema: SchemaRef,
@@ -59,7 +60,7 @@ pub(super) fn converted(
     let batches = async_stream::try_stream! {
         while let Some(batch) = batches.next().await {
             let batch = batch?;
-            // The last one comes first.
+            // This is a stack, so the next part to send is at the end.
             let mut parts = vec![batch];
             while let Some(part) = parts.pop() {
                 let rows = part.num_rows();
@@ -77,7 +78,8 @@ pub(super) fn converted(
     batches.boxed()
 }
 
-/// Rows are converted in parts no larger than the largest row, which is far below the 2 GiB that offsets of 32 bits reach.
+/// Returns the size of the columns that need conversion. Batches are split until this is within the row size limit, which is far
+/// below the 2 GiB limit of 32-bit offsets.
 fn bytes_to_convert(batch: &RecordBatch, schema: &Schema) -> usize {
     let changed = batch.columns().iter().zip(schema.fields()).filter(|(column, field)| column.data_type() != field.data_type());
     changed.map(|(column, _)| copied_bytes(column)).sum()

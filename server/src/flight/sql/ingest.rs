@@ -9,7 +9,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use super::super::put::{PutCall, no_schema};
 use crate::sql::{CATALOG, Destination, SCHEMA, name_in_schema};
 
-/// Returns the rows that were written.
+/// Writes the call's batches to a table, and returns the number of rows written.
 pub(super) async fn ingest(mut call: PutCall, command: CommandStatementIngest) -> Result<u64> {
     let sql = Arc::clone(&call.sql);
     let caller = call.caller.clone();

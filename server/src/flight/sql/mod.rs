@@ -1,7 +1,8 @@
 //! Flight SQL: commands and tickets that are `Any` messages of `arrow.flight.protocol.sql`.
 //!
-//! Statements are run by [`crate::sql`]; their handles hold all there is to them, so that nothing is kept between requests and
-//! any server answers any of them. Answers have the types that drivers know (`driver_types.rs`), and say what their columns are (`column_metadata.rs`).
+//! Statements are run by [`crate::sql`]. Their handles are self-contained, so the server keeps no state between requests, and any
+//! node can serve any handle. Results use the types that drivers support (`driver_types.rs`), and carry column metadata
+//! (`column_metadata.rs`).
 
 mod actions;
 mod announced;
@@ -41,12 +42,13 @@ use crate::telemetry::meter::ScanMeter;
 
 /// How the type URLs of all Flight SQL messages begin.
 const TYPE_URL: &[u8] = b"type.googleapis.com/arrow.flight.protocol.sql.";
-/// The key of an `Any` message's type URL.
+/// The first byte of an encoded `Any` message, which is the protobuf key of its type URL field.
 const TYPE_URL_KEY: u8 = 0x0a;
-/// A flight repeats no longer command: its ticket holds the statement too, and clients limit the size of messages.
+/// Maximum size of a command that is echoed in a `FlightInfo`. The ticket also contains the statement, and clients limit message
+/// sizes.
 const MAX_REPEATED_BYTES: usize = 1 << 20;
 
-/// What a request's header says that its client takes.
+/// The optional response features that a client declares support for in its request headers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Accepted {
     pub(super) types: Types,
@@ -64,12 +66,12 @@ impl Accepted {
 /// The fields that follow the [`Handle`] in a ticket. Its statement runs in the session that it was planned in, whichever client redeems it.
 #[derive(Clone, PartialEq, prost::Message)]
 struct TicketSession {
-    /// As in the session's cookie.
+    /// The session's settings, in the same encoding as in the session cookie.
     #[prost(string, optional, tag = "14")]
     settings: Option<String>,
 }
 
-/// The caller in the session of a ticket.
+/// Returns `caller` with the session settings that are stored in a ticket.
 fn in_session_of(statement_handle: &[u8], caller: &Caller) -> Result<Caller> {
     let session =
         TicketSession::decode(statement_handle).map_err(|e| Error::invalid(format!("the ticket cannot be read: {e}")))?;
@@ -78,7 +80,7 @@ fn in_session_of(statement_handle: &[u8], caller: &Caller) -> Result<Caller> {
     Ok(caller.clone().in_session(open_session(caller, SessionState::Open(zone), is_postgres)))
 }
 
-/// Whether a ticket or command is a Flight SQL message: by its first bytes, which no ticket or scan of ours has.
+/// Returns whether a ticket or command is a Flight SQL message. No native ticket or scan request begins with the same bytes.
 pub(super) fn is_flight_sql(bytes: &[u8]) -> bool {
     bytes.first() == Some(&TYPE_URL_KEY) && bytes.get(2..).is_some_and(|rest| rest.starts_with(TYPE_URL))
 }
@@ -93,7 +95,7 @@ fn unsupported(command: &Command) -> Error {
     Error::new(ErrorKind::Unsupported, format!("{name} is not supported here"))
 }
 
-/// Plans what a descriptor's command asks for.
+/// Plans a Flight SQL command, and returns its schema and endpoints.
 pub(super) async fn info(
     sql: &Arc<Sql>,
     descriptor: FlightDescriptor,
@@ -104,7 +106,8 @@ pub(super) async fn info(
     let types = accepted.types;
     let Planned { schema, announced, handle, is_write } = plan(sql, &descriptor.cmd, types, true, caller, meter).await?;
     let announced = announced.encode_to_vec();
-    // A `SET` that came without a session may find one when it is run: this response offers a cookie.
+    // The ticket of a `SET` without a session stores no settings. This response offers a cookie, so the `SET` may have a session
+    // when it runs.
     let session = (caller.session().is_some() || is_write || !schema.fields().is_empty()).then(|| {
         let settings = settings_text(caller.time_zone().ok().flatten().as_deref(), caller.postgres().is_some());
         TicketSession { settings: Some(settings) }.encode_to_vec()
@@ -121,11 +124,11 @@ pub(super) async fn info(
     }
     let is_whole = endpoints.is_empty();
     if is_whole {
-        // Without a location: to be had where it was asked, or of any other server.
+        // The endpoint has no location, because this server or any other can redeem the ticket.
         let ticket = handle.as_ref().map_or_else(|| descriptor.cmd.clone(), ticket);
         endpoints.push(FlightEndpoint { ticket: Some(FlightTicket { ticket }), ..FlightEndpoint::default() });
     }
-    // With a schema, ADBC returns before its `DoGet` has run, and its next statement cancels that. Without one, it waits.
+    // Omit the schema to make ADBC wait for `DoGet`. Otherwise it returns early, and its next statement cancels the `DoGet`.
     let is_awaited = schema.fields().is_empty()
         && ((is_write && types == Types::OfDrivers)
             || matches!(command(&descriptor.cmd)?, Command::CommandPreparedStatementQuery(_)));
@@ -143,7 +146,7 @@ pub(super) async fn info(
     })
 }
 
-/// The schema of what a descriptor's command asks for.
+/// Returns the result schema of a Flight SQL command.
 pub(super) async fn schema(
     sql: &Arc<Sql>,
     descriptor: &FlightDescriptor,
@@ -185,7 +188,7 @@ async fn plan(
     caller.asks(&handle.sql, "");
     let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, needs_values, caller, meter).await?;
     let handle = Some(Handle { has_driver_types: types == Types::OfDrivers, ..handle });
-    // A write must not fail after it has taken effect.
+    // A write skips the check of its result columns, because it must not fail after it has taken effect.
     let announced =
         if is_write || schema.fields().is_empty() { AnnouncedColumns::default() } else { AnnouncedColumns::of(&schema) };
     Ok(Planned { schema: types.schema(&schema), announced, handle, is_write })

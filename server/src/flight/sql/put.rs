@@ -1,4 +1,4 @@
-//! `DoPut`: parameters for a prepared statement, statements that answer nothing, and bulk ingestion.
+//! Handles `DoPut` for Flight SQL: binding parameters, running statements without a result set, and bulk ingestion.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -36,8 +36,8 @@ pub(in super::super) async fn put(call: PutCall, bytes: &[u8]) -> Result<Vec<u8>
     Ok(DoPutUpdateResult { record_count: rows as i64 }.encode_to_vec())
 }
 
-/// As [`put`], for a program that mounts the service on a port of its own. It refuses writes: tonic reports a cancelled request as a stream
-/// that has ended, which would commit half of the rows.
+/// Works like [`put`], for a program that mounts the service on its own gRPC server. It rejects writes, because tonic reports a
+/// cancelled request as a normal end of stream, which would commit a partial write.
 pub(in super::super) async fn put_without_writing(
     sql: &Arc<Sql>,
     messages: Streaming<FlightData>,
@@ -72,7 +72,7 @@ async fn bind(handle: &[u8], messages: BoxStream<'static, Result<FlightData>>) -
     Ok(DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.encode_to_vec().into()) }.encode_to_vec())
 }
 
-/// Runs a statement that answers nothing. Returns the rows that it wrote.
+/// Runs a statement without a result set, and returns the number of rows that it wrote.
 async fn update(call: PutCall, handle: Handle) -> Result<u64> {
     let Some(prepared) = run_unless_write(&call.sql, handle, &call.caller, &call.meter).await? else { return Ok(0) };
     write(call, prepared).await
@@ -98,7 +98,7 @@ async fn run_unless_write(
     Ok(None)
 }
 
-/// Runs a write once, with all the rows of parameters that the call has.
+/// Runs a writing statement once for all the parameter rows of the call. Returns the number of rows written.
 async fn write(mut call: PutCall, prepared: PreparedStatement) -> Result<u64> {
     let started_at = Instant::now();
     let sql = Arc::clone(&call.sql);
@@ -118,7 +118,7 @@ async fn write(mut call: PutCall, prepared: PreparedStatement) -> Result<u64> {
     written.map(|(rows, _)| rows)
 }
 
-/// The one row of parameters in a stream; nothing in one that has a schema of no columns, or none.
+/// Reads a single row of parameters from a stream. Returns `None` if the stream has no schema, no columns or no rows.
 async fn parameters(mut messages: BoxStream<'static, Result<FlightData>>) -> Result<Option<Parameters>> {
     let unreadable = |e: &dyn std::fmt::Display| Error::invalid(format!("the parameters cannot be read: {e}"));
     let mut schema = None;

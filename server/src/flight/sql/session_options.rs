@@ -61,7 +61,7 @@ struct OptionError {
     value: i32,
 }
 
-/// The result of `GetSessionOptions`. ADBC takes its current catalog and schema from it.
+/// Returns the encoded result of `GetSessionOptions`, from which ADBC takes its current catalog and schema.
 pub(super) fn get(caller: &Caller) -> Result<Vec<u8>> {
     let option = |(name, text): (&str, &str)| (name.to_owned(), SessionOptionValue { value: Some(Value::Text(text.to_owned())) });
     let zone = caller.time_zone()?;
@@ -72,7 +72,7 @@ pub(super) fn get(caller: &Caller) -> Result<Vec<u8>> {
     Ok(SessionOptions { options: options.map(option).collect() }.encode_to_vec())
 }
 
-/// The result of `CloseSession`: the status `CLOSED`.
+/// Closes the session, and returns the encoded `CloseSession` result with the status `CLOSED`.
 pub(super) fn close(caller: &Caller) -> Vec<u8> {
     if let Some(session) = caller.session() {
         session.close();
@@ -80,7 +80,7 @@ pub(super) fn close(caller: &Caller) -> Vec<u8> {
     vec![0x08, 0x01]
 }
 
-/// The result of `SetSessionOptions`, which names each option that is refused.
+/// Applies `SetSessionOptions`, and returns the encoded result, which lists the rejected options.
 pub(super) fn set(body: &[u8], caller: &Caller) -> Result<Vec<u8>> {
     let request =
         SessionOptions::decode(body).map_err(|e| Error::invalid(format!("SetSessionOptions: its body cannot be read: {e}")))?;

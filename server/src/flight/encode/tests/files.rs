@@ -1,4 +1,4 @@
-//! Parquet files: random rows of random columns, as a scan cuts and filters them.
+//! Tests of encoding random rows and columns of Parquet files, sliced and filtered as in a scan.
 //!
 //! The tests write files of their own. They also read those of Apache's parquet-testing, from the folder that
 //! `FLIGHTCACHE_TEST_PARQUET_TESTING` names.
@@ -22,7 +22,7 @@ const CORPUS_VARIABLE: &str = "FLIGHTCACHE_TEST_PARQUET_TESTING";
 static FILES: LazyLock<Vec<(String, RecordBatch)>> =
     LazyLock::new(|| own_batches().into_iter().chain(corpus_batches().unwrap_or_default()).collect());
 
-/// What a file holds, as it is announced, with the strings' declared types and as views.
+/// Reads a file with its response schema twice: with the declared string types, and with string views.
 fn batches(name: &str, file: &Bytes) -> impl Iterator<Item = (String, RecordBatch)> + use<> {
     let declared = read(file, false).map(|batch| (name.to_owned(), batch));
     declared.into_iter().chain(read(file, true).map(|batch| (format!("{name}, views"), batch)))
@@ -39,7 +39,7 @@ fn corpus_batches() -> Option<Vec<(String, RecordBatch)>> {
     let folder = std::env::var_os(CORPUS_VARIABLE).filter(|folder| !folder.is_empty())?;
     let entries = std::fs::read_dir(&folder).unwrap_or_else(|e| panic!("{CORPUS_VARIABLE}={}: {e}", folder.display()));
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    // A seed picks files by their position.
+    // Sort the files, so that a random seed always selects the same ones.
     paths.sort();
     let mut all = Vec::new();
     for path in paths {
@@ -53,7 +53,7 @@ fn corpus_batches() -> Option<Vec<(String, RecordBatch)>> {
     Some(all)
 }
 
-/// The first rows of a file; none if it is too broken to be read.
+/// Reads the first rows of a file, or returns `None` if it is unreadable.
 fn read(file: &Bytes, views: bool) -> Option<RecordBatch> {
     let read = || -> Result<RecordBatch, Box<dyn std::error::Error>> {
         let options = ArrowReaderOptions::new();
@@ -86,9 +86,9 @@ fn with_views(field: &FieldRef) -> FieldRef {
 #[derive(Clone, Debug)]
 enum Rows {
     All,
-    /// Those whose number, hashed, is below this share of 256.
+    /// Selects the rows whose hashed index is below this threshold out of 256.
     Some(u8),
-    /// These, of as many as there are.
+    /// Selects the rows at these indexes, which are scaled to the row count.
     Taken(Vec<prop::sample::Index>),
 }
 

@@ -1,4 +1,4 @@
-//! Arrays of every layout: cut anywhere at every level, with nulls, with null buffers that have none.
+//! Tests on generated arrays of every layout, sliced at every nesting level, with nulls and with all-valid null buffers.
 
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The types whose values lie one after the other, each of a fixed width.
+/// The fixed-width primitive types.
 const PRIMITIVES: &[DataType] = &[
     DataType::Int8,
     DataType::Int16,
@@ -56,7 +56,7 @@ const PRIMITIVES: &[DataType] = &[
     DataType::Decimal256(76, 38),
 ];
 
-/// What an array is made of.
+/// The type structure of a generated array.
 #[derive(Clone, Debug)]
 enum Shape {
     Flat(Flat),
@@ -75,7 +75,7 @@ enum Shape {
 enum Flat {
     Null,
     Boolean,
-    /// Of one of [`PRIMITIVES`].
+    /// An index into [`PRIMITIVES`].
     Primitive(usize),
     FixedSizeBinary(i32),
     Utf8,
@@ -86,7 +86,7 @@ enum Flat {
     BinaryView,
 }
 
-/// Numbers that follow from a seed (xorshift64*, Vigna 2016).
+/// A seeded pseudorandom number generator (xorshift64*, Vigna 2016).
 struct Numbers(u64);
 
 impl Numbers {
@@ -106,7 +106,7 @@ impl Numbers {
         a.min(b)..a.max(b)
     }
 
-    /// None, without nulls, or with some; longer than it need be, so that it begins inside a byte.
+    /// Generates no null buffer, an all-valid one, or one with nulls. The buffer is sliced so that it may begin inside a byte.
     fn nulls(&mut self, len: usize) -> Option<NullBuffer> {
         let skipped = self.below(20);
         let every = match self.below(4) {
@@ -129,7 +129,7 @@ impl Numbers {
         (0..len).map(|_| (self.below(5) > 0).then(|| self.text())).collect()
     }
 
-    /// Views into some buffers: they overlap, repeat, leave gaps, and those of null rows point somewhere, too.
+    /// Generates views that overlap, repeat and leave gaps in their buffers. The views of null rows also point to data.
     fn views(&mut self, len: usize) -> (ScalarBuffer<u128>, Vec<Buffer>, Option<NullBuffer>) {
         let (count, longest) = [(1, 300), (3, 20_000), (3, 2_000), (40, 60)][self.below(4)];
         let buffers: Vec<Buffer> = (0..count)
@@ -172,7 +172,7 @@ impl Numbers {
         OffsetBuffer::new(offsets.collect())
     }
 
-    /// An array of more rows, cut.
+    /// Generates an array of `len` rows as a slice of a longer array.
     fn array(&mut self, shape: &Shape, len: usize) -> ArrayRef {
         let (before, after) = (self.below(12), self.below(3));
         self.whole(shape, before + len + after).slice(before, len)
@@ -232,7 +232,7 @@ impl Numbers {
         GenericListArray::new(item(&values), offsets, values, self.nulls(len))
     }
 
-    /// In any order, overlapping, with gaps.
+    /// Generates list views that are unordered, overlap and leave gaps.
     fn list_view<O: OffsetSizeTrait>(&mut self, values: &Shape, len: usize) -> GenericListViewArray<O> {
         let count = 1 + self.below(len * 2 + 200);
         let values = self.array(values, count);
@@ -280,7 +280,7 @@ impl Numbers {
     }
 }
 
-/// An array of a type made of any numbers.
+/// Builds a primitive array of `data_type` from arbitrary integers.
 fn primitive(data_type: &DataType, wholes: &[i64], nulls: Option<NullBuffer>) -> ArrayRef {
     fn of<T: ArrowPrimitiveType>(
         data_type: &DataType,
@@ -376,7 +376,8 @@ fn shapes() -> impl Strategy<Value = Shape> {
     })
 }
 
-/// With unions, which Parquet knows none of: `arrow-ipc` writes them, and not right where they are nested or of empty lists.
+/// Generates column types, including unions, which Parquet lacks. Nested unions and unions of empty lists are excluded, because
+/// `arrow-ipc` writes them incorrectly.
 fn columns() -> impl Strategy<Value = Shape> {
     let some = || {
         let child =
@@ -399,7 +400,7 @@ proptest! {
         let columns: Vec<_> = shapes.iter().map(|shape| numbers.array(shape, rows)).collect();
         let names = (0..).map(|at: usize| at.to_string());
         let columns = columns.into_iter().map(|column| {
-            // The reader takes any union for one that is not nullable.
+            // The reader treats every union as non-nullable.
             let is_nullable = !matches!(column.data_type(), DataType::Union(..));
             (column, is_nullable)
         });

@@ -1,4 +1,4 @@
-//! What of the views' buffers is shared, what copied, what left out.
+//! Tests of which parts of a view array's buffers are shared, copied or omitted.
 
 use arrow::array::{AsArray as _, BooleanArray, StringViewBuilder, UInt32Array};
 use arrow::compute::{filter, take};
@@ -11,7 +11,7 @@ fn text(row: usize) -> String {
     format!("{row:0LEN$}")
 }
 
-/// Rows of `LEN` bytes, in buffers of so many.
+/// Builds an array of strings of `LEN` bytes, stored in buffers of `block_bytes`.
 fn views(rows: usize, block_bytes: u32) -> StringViewArray {
     let mut builder = StringViewBuilder::new().with_fixed_block_size(block_bytes);
     (0..rows).for_each(|row| builder.append_value(text(row)));
@@ -30,7 +30,7 @@ fn frame(views: ArrayRef) -> Frame {
     frames.pop().unwrap()
 }
 
-/// Whether a frame has bytes of this memory.
+/// Returns whether any part of `frame` points into `memory`.
 fn shows(frame: &Frame, memory: &Buffer) -> bool {
     let memory = memory.as_ptr_range();
     frame.parts().iter().any(|part| memory.contains(&part.as_ptr()))
@@ -54,7 +54,7 @@ fn of_a_slice_the_range_is_shared_and_the_views_are_new() {
 
 #[test]
 fn of_several_buffers_those_that_are_shown_are_shared() {
-    // Thousand rows a buffer.
+    // Each buffer holds a thousand rows.
     let array = views(10_000, 1_000 * LEN as u32);
     let rows = (2_500..2_700).chain(4_000..4_990).chain(6_000..7_000).chain((8_000..9_000).step_by(5)).chain([9_999, 3_999]);
     let rows: UInt32Array = rows.collect();
@@ -95,7 +95,7 @@ fn small_buffers_become_one() {
 
 #[test]
 fn copies_are_cut_before_their_offsets_overflow() {
-    // One of a list's row shows 5 MB of 15, too much for any message: what matters is that it is not garbled before that.
+    // A single list row may refer to 5 MB out of 15, which is more than a frame. Rebasing must still keep the values intact.
     let array = views(375_000, 16 << 20);
     let mask: BooleanArray = (0..375_000).map(|row| Some(row % 3 == 0)).collect();
     let rows = filter(&array, &mask).unwrap();

@@ -14,7 +14,7 @@ use parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
 use parquet::basic::{BrotliLevel, Compression, Encoding, GzipLevel, Type, ZstdLevel};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder, WriterVersion};
 
-/// Files of `rows` rows, by name. The first is plain and not compressed.
+/// Returns named Parquet files of `rows` rows. The first has plain encoding and no compression.
 pub(super) fn files(rows: usize) -> Vec<(String, Bytes)> {
     let table = table(rows);
     let leaves = ArrowSchemaConverter::new().convert(&table.schema()).unwrap();
@@ -47,14 +47,14 @@ fn write(table: &RecordBatch, properties: WriterPropertiesBuilder) -> Bytes {
     writer.into_inner().unwrap().into()
 }
 
-/// Each physical type that the writer has, with NULLs at every level.
+/// Builds a batch with every physical type that the Parquet writer supports, and NULLs at every nesting level.
 fn table(rows: usize) -> RecordBatch {
     let some = || (0..rows).map(|row| (row % 7 != 3).then_some(row));
     let integers: ArrayRef = Arc::new(some().map(|row| row.map(|row| row as i64 * 37 % 120)).collect::<Int64Array>());
     let special = [f64::NAN, -0.0, f64::INFINITY, f64::NEG_INFINITY];
     let float = |row: usize| special.get(row % 23).copied().unwrap_or(row as f64 / 3.0);
     let floats: ArrayRef = Arc::new(some().map(|row| row.map(float)).collect::<Float64Array>());
-    // Empty, short enough to lie in a view, and longer.
+    // The strings include empty ones, ones short enough to be inlined in a view, and longer ones.
     let texts: ArrayRef =
         Arc::new(some().map(|row| row.map(|row| format!("é{}", row % 50).repeat(row % 9))).collect::<StringArray>());
     let mut columns = Vec::new();
@@ -100,7 +100,7 @@ fn valid(rows: usize) -> NullBuffer {
     (0..rows).map(|row| row % 4 != 3).collect()
 }
 
-/// As many lists as there are items: of three, of one, empty and NULL, in turn.
+/// Groups `items` into a list array of the same length. Its rows cycle through three items, one item, empty and NULL.
 fn lists(items: ArrayRef) -> ArrayRef {
     let rows = items.len();
     assert!(rows.is_multiple_of(4));
@@ -109,7 +109,7 @@ fn lists(items: ArrayRef) -> ArrayRef {
     Arc::new(ListArray::new(item, offsets, items, Some(valid(rows))))
 }
 
-/// Maps of maps.
+/// Builds an array of nested maps.
 fn maps(rows: usize) -> ArrayRef {
     let mut outer = MapBuilder::new(None, StringBuilder::new(), MapBuilder::new(None, Int32Builder::new(), StringBuilder::new()));
     for row in 0..rows {

@@ -1,10 +1,10 @@
-//! The schemas of the answers about keys. Tables have no keys, so the answers have no rows.
+//! The schemas of the responses about primary and foreign keys. Tables have no keys, so these responses have no rows.
 
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
-/// As `FlightSql.proto` has it.
+/// Returns the schema that `FlightSql.proto` defines for primary keys.
 pub(super) fn primary_keys() -> SchemaRef {
     Arc::new(Schema::new(vec![
         Field::new("catalog_name", DataType::Utf8, true),
@@ -16,7 +16,7 @@ pub(super) fn primary_keys() -> SchemaRef {
     ]))
 }
 
-/// As `FlightSql.proto` has it: of exported keys, imported ones and cross references.
+/// Returns the schema that `FlightSql.proto` defines for exported keys, imported keys and cross references.
 pub(super) fn foreign_keys() -> SchemaRef {
     Arc::new(Schema::new(vec![
         Field::new("pk_catalog_name", DataType::Utf8, true),

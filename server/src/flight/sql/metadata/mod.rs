@@ -1,4 +1,4 @@
-//! What there is to know of the server and its tables, as Flight SQL asks for it.
+//! Handles the Flight SQL metadata commands, which describe the server and its tables.
 
 mod keys;
 mod sql_info;
@@ -22,7 +22,7 @@ use crate::sql::Sql;
 
 const INFORMATION_SCHEMA: &str = "information_schema";
 
-/// The schema of a command's answer, if it asks for such things. Without I/O.
+/// Returns the result schema of a metadata command without any I/O, or `None` for other commands.
 pub(super) fn schema(command: &Command) -> Option<SchemaRef> {
     Some(match command.clone() {
         Command::CommandGetSqlInfo(_) => Arc::new(SqlInfoDataBuilder::schema().clone()),
@@ -39,7 +39,7 @@ pub(super) fn schema(command: &Command) -> Option<SchemaRef> {
     })
 }
 
-/// A command's answer, if it asks for such things.
+/// Returns the result of a metadata command, or `None` for other commands.
 pub(super) async fn batch(sql: &Arc<Sql>, command: &Command, caller: &Caller) -> Result<Option<RecordBatch>> {
     let batch = match command.clone() {
         Command::CommandGetSqlInfo(command) => command.into_builder(&sql_info(sql)?).build(),

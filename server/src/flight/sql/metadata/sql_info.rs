@@ -12,7 +12,7 @@ use flightcache_proto::{Error, Result};
 
 use crate::sql::{MAX_NAME_BYTES, MAX_SQL_BYTES, Sql};
 
-/// Words of this SQL that the standard lacks, and that the parser does not reserve.
+/// Non-standard keywords of this dialect that the parser does not reserve.
 const OWN_KEYWORDS: [&str; 10] =
     ["DESCRIBE", "EXTERNAL", "ILIKE", "LOCATION", "REPLACE", "SHOW", "STORED", "SUMMARIZE", "TRY_CAST", "USE"];
 
@@ -25,7 +25,7 @@ pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
     info.append(SqlInfo::FlightSqlServerReadOnly, !is_writable);
     info.append(SqlInfo::FlightSqlServerSql, true);
     info.append(SqlInfo::FlightSqlServerSubstrait, false);
-    // One that isolates nothing: without any, drivers warn of each connection.
+    // Transactions isolate nothing, but drivers would warn on every connection if they were reported as unsupported.
     info.append(SqlInfo::FlightSqlServerTransaction, SqlSupportedTransaction::Transaction as i32);
     info.append(SqlInfo::FlightSqlServerCancel, true);
     info.append(SqlInfo::FlightSqlServerBulkIngestion, is_writable);
@@ -64,7 +64,7 @@ pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
     info.append(SqlInfo::SqlStringFunctions, functions.string);
     info.append(SqlInfo::SqlDatetimeFunctions, functions.datetime);
     info.append(SqlInfo::SqlSystemFunctions, functions.other);
-    // JDBC's metadata takes no silence for an answer.
+    // JDBC's metadata calls fail if these entries are missing.
     info.append(SqlInfo::SqlExtraNameCharacters, "");
     info.append(SqlInfo::SqlProcedureTerm, "procedure");
     info.append(SqlInfo::SqlSupportsConvert, HashMap::<i32, Vec<i32>>::new());
@@ -78,7 +78,7 @@ pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
     ] {
         info.append(unsupported, false);
     }
-    // Bits, by the enumerations of `FlightSql.proto`.
+    // These values are bit masks over the enumerations of `FlightSql.proto`.
     for (bits, value) in [
         (SqlInfo::SqlSupportedGroupBy, 0b11),
         (SqlInfo::SqlSupportedGrammar, 0b1),
@@ -94,14 +94,14 @@ pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
         (SqlInfo::SqlSupportedConcurrenciesForResultSetForwardOnly, 0b10),
         (SqlInfo::SqlSupportedConcurrenciesForResultSetScrollSensitive, 0),
         (SqlInfo::SqlSupportedConcurrenciesForResultSetScrollInsensitive, 0),
-        // Limited and full. The protocol has one level here, but JDBC reads bits.
+        // Limited and full outer joins are supported. The protocol defines a single level here, but JDBC reads a bit mask.
         (SqlInfo::SqlOuterJoinsSupportLevel, 0b110),
     ] {
         info.append(bits, value);
     }
     // The protocol has 32 bits here, but JDBC reads 64.
     info.append(SqlInfo::SqlDefaultTransactionIsolation, SqlTransactionIsolationLevel::SqlTransactionNone as i64);
-    // Zero: no bound, or none that is known.
+    // Zero means that there is no limit, or that the limit is unknown.
     for bound in SqlInfo::SqlMaxBinaryLiteralLength as u32..=SqlInfo::SqlMaxUsernameLength as u32 {
         info.append(bound, 0_i64);
     }
@@ -112,7 +112,7 @@ pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
     info.build().map_err(|e| Error::internal(format!("GetSqlInfo: {e}")))
 }
 
-/// The words that editors highlight, and that tools quote where they are names.
+/// Returns the SQL keywords, which editors highlight and tools quote when they are used as names.
 fn keywords() -> Vec<String> {
     let reserved = [RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_TABLE_ALIAS, RESERVED_FOR_IDENTIFIER].into_iter().flatten();
     let words: BTreeSet<String> = reserved.map(|keyword| format!("{keyword:?}")).chain(OWN_KEYWORDS.map(str::to_owned)).collect();

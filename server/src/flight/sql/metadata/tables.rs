@@ -18,11 +18,12 @@ use crate::telemetry::log::excerpt;
 
 pub(super) const TABLE: &str = "TABLE";
 pub(super) const VIEW: &str = "VIEW";
-/// What `information_schema` calls a table. Tools that know it from there ask for it by this name.
+/// The type name of a table in `information_schema`. Some tools use it in place of `TABLE` when they filter by type.
 const BASE_TABLE: &str = "BASE TABLE";
 const TABLES_AT_A_TIME: usize = 8;
 
-/// The names that the caller may read. External catalogs are listed unless the command asks for a `catalog` that is none of them.
+/// Returns the names of the tables that `caller` may read. External catalogs are listed only if `catalog` is `None` or names one
+/// of them.
 pub(super) async fn table_names(sql: &Sql, catalog: Option<&str>, caller: &Caller) -> TableNames {
     sql.catch_up().await;
     sql.engine().catalog().tables().names().discover(caller).await;
@@ -33,7 +34,7 @@ pub(super) async fn table_names(sql: &Sql, catalog: Option<&str>, caller: &Calle
     names
 }
 
-/// The tables that a command asks for. Those whose schemas it wants are looked at, and no others.
+/// Returns the tables that match a command. A table is opened only if the command requests its schema.
 pub(super) async fn tables(sql: &Arc<Sql>, mut command: CommandGetTables, caller: &Caller) -> Result<RecordBatch> {
     let failed = |e: FlightError| Error::internal(e.to_string());
     let include_schema = command.include_schema;
@@ -57,7 +58,7 @@ pub(super) async fn tables(sql: &Arc<Sql>, mut command: CommandGetTables, caller
     let names: Vec<[String; 4]> = (0..wanted.num_rows()).map(name_at).collect();
     let mut schemas = futures::stream::iter(names)
         .map(|[catalog, schema, name, table_type]| async move {
-            // One that cannot be read is listed all the same.
+            // An unreadable table is still listed, with an empty schema.
             let columns = sql.table_schema_in(&catalog, &schema, &name, caller).await.unwrap_or_else(|error| {
                 tracing::warn!(catalog, schema, name, cause = excerpt(&error.message), "a table cannot be read");
                 Arc::new(Schema::empty())
@@ -72,7 +73,7 @@ pub(super) async fn tables(sql: &Arc<Sql>, mut command: CommandGetTables, caller
     builder.build().map_err(failed)
 }
 
-/// The types that a client asks for, as they are listed. An unknown one matches nothing.
+/// Normalises the table types that a client filters by. An unknown type matches nothing.
 fn listed_types(asked: &[String]) -> Vec<String> {
     let listed = |name: &String| match name.trim().to_ascii_uppercase().as_str() {
         TABLE | BASE_TABLE => TABLE,
@@ -82,7 +83,7 @@ fn listed_types(asked: &[String]) -> Vec<String> {
     asked.iter().map(listed).collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
 }
 
-/// The tables that pass a command's filters, without their schemas.
+/// Returns the tables that pass a command's filters, without their columns.
 fn matching(all: &TableNames, views: &BTreeSet<String>, command: &CommandGetTables) -> Result<RecordBatch, FlightError> {
     let mut builder = CommandGetTables { include_schema: false, ..command.clone() }.into_builder();
     for (catalog, schemas) in all {
@@ -97,7 +98,7 @@ fn matching(all: &TableNames, views: &BTreeSet<String>, command: &CommandGetTabl
     builder.build()
 }
 
-/// If a `LIKE` pattern is a table's name in another letter case, the pattern for exactly that name.
+/// Returns a `LIKE` pattern for the exact name of the table that `pattern` names in a different letter case, if there is one.
 fn in_other_case(pattern: &str, all: &TableNames) -> Option<String> {
     let name = pattern.replace("\\_", "_").replace("\\%", "%");
     let names = all.values().flat_map(BTreeMap::values).flatten();

@@ -1,4 +1,4 @@
-//! `GetXdbcTypeInfo`: the types, by the names that `CAST` takes and that columns carry.
+//! Handles `GetXdbcTypeInfo`, which lists the SQL types under the names used in `CAST` and in column metadata.
 
 use std::sync::LazyLock;
 
