@@ -1,4 +1,4 @@
-//! Text that a spreadsheet would run as a formula when it opens a CSV file. An apostrophe before it makes it text.
+//! Prevents formula injection in CSV files, by prefixing an apostrophe to text that a spreadsheet would evaluate.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -8,13 +8,14 @@ use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 
-/// Spreadsheets skip a leading tab or carriage return, and may find a formula after it.
+/// The characters that can start a formula. Tab and carriage return are included because spreadsheets skip them.
 const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 
-/// Guards the headers and the text cells of one file. Numbers, times and intervals stay, negative ones too.
+/// Escapes the headers and text cells of one CSV file that look like formulas. Numbers, times and intervals are unchanged, even
+/// if negative.
 #[derive(Default)]
 pub struct FormulaGuard {
-    /// The cells that were changed.
+    /// Number of cells that have been escaped.
     pub guarded: usize,
 }
 
@@ -27,7 +28,7 @@ impl FormulaGuard {
         format!("'{text}").into()
     }
 
-    /// The batch's cells, guarded. Its names stay.
+    /// Returns the batch with its text cells escaped. Column names are unchanged.
     pub fn batch(&mut self, batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
         let mut columns = Vec::new();
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {

@@ -6,15 +6,16 @@
 //!     +-------------------- batches, chunks -------------------+
 //! ```
 //!
-//! This crate has the doors, the settings, and the start and stop. All else is in the crates beside it.
+//! This crate contains the network protocols, the settings, and startup and shutdown. Everything else is in its sibling crates.
 //!
-//! Reading order: [`settings`] and [`server`] (how it starts), [`access`] (who asks), [`flight`] and `postgres`
-//! (what comes in), `request` (what all doors share), [`table`] and [`engine`]
-//! (how a scan is served), then [`cluster`] (the other servers) and [`sql`], which asks the engine as clients do. [`admin`] and [`telemetry`] observe.
+//! Reading order: [`settings`] and [`server`] (startup), [`access`] (authentication), [`flight`] and `postgres` (the protocols),
+//! `request` (what all protocols share), [`table`] and [`engine`] (how a scan is served), then [`cluster`] (the other servers)
+//! and [`sql`], which uses the engine as a client does. [`admin`] and [`telemetry`] provide monitoring.
 //!
 //! # What programs should use
 //!
-//! Use [`Server`], [`Settings`] and the types of its fields. All other exports are deprecated: they keep compiling, and gain nothing.
+//! Use [`Server`], [`Settings`] and the types of its fields. All other exports are deprecated: they keep compiling, but get no
+//! new features.
 
 pub mod access;
 pub mod admin;

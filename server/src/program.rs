@@ -1,4 +1,4 @@
-//! A server as a program: its settings, its log, its end.
+//! Runs the server as a process: loads its settings, sets up logging, and handles shutdown signals.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};
@@ -35,7 +35,7 @@ pub fn run(flags: &Flags) -> ExitCode {
             Err(error) => fail(&error.message, 1),
         };
     }
-    // The Delta kernel logs each replay at length, and does not know the table's URL. Its errors reach the log as ours.
+    // Silence the Delta kernel, which logs each replay verbosely and without the table's URL. The server logs its errors anyway.
     let directives =
         if settings.log.contains("delta_kernel") { settings.log.clone() } else { format!("delta_kernel=off,{}", settings.log) };
     let filter = match EnvFilter::try_new(directives) {
@@ -56,11 +56,11 @@ pub fn run(flags: &Flags) -> ExitCode {
     // Unless every filter states its most verbose level, libraries build and dispatch hundreds of debug records for each
     // statement.
     let log = log.with_filter(filter.and(filter_fn(move |event| !is_audit(event)).with_max_level_hint(LevelFilter::TRACE)));
-    // For machines, whatever the log looks like and however little it says.
+    // Audit lines are read by programs, so they are always JSON and ignore the log filter.
     let audit = tracing_subscriber::fmt::layer().json().flatten_event(true).with_writer(lines.clone());
     let audit = audit.with_filter(filter_fn(is_audit).with_max_level_hint(LevelFilter::INFO));
     tracing_subscriber::registry().with(log).with(audit).init();
-    // The default hook writes to standard error itself, and would wait for whoever reads it.
+    // The default hook writes directly to standard error, and would block if nobody reads it.
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = Backtrace::capture();
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| tracing::field::display(backtrace));
@@ -69,7 +69,7 @@ pub fn run(flags: &Flags) -> ExitCode {
     for warning in warnings.iter().chain(&crate::check::memory_problems(&settings)) {
         tracing::warn!("{warning}");
     }
-    // Connections are open files, and so are batches that wait on disk between two operators. A process has 1,024 at most, unless it asks for more.
+    // Connections and spill files each need a file descriptor, and the usual default limit is only 1,024.
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
         tracing::warn!(%error, "the limit of open files stays as it is");
     }
@@ -79,7 +79,7 @@ pub fn run(flags: &Flags) -> ExitCode {
         Err(error) => return fail(&error.to_string(), 1),
     };
     let code = runtime.block_on(serve(flags, &settings, &lines));
-    // Decoders that are still at it have nobody left to work for.
+    // Do not wait for decoding tasks that are still running, because no request needs their results.
     runtime.shutdown_background();
     lines.flush();
     code
@@ -144,7 +144,7 @@ async fn serve(flags: &Flags, settings: &Settings, lines: &LogWriter) -> ExitCod
     ExitCode::FAILURE
 }
 
-/// What tells a server to stop: the first time once it has answered what it was asked, the second time at once.
+/// The signals that stop the server. The first starts a graceful shutdown, and a second stops it immediately.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,

@@ -15,13 +15,13 @@ use crate::flight::FlightcacheService;
 use crate::sql::Sql;
 use crate::unreached::UnreachedSources;
 
-/// A server is ready from when it knows its cluster's tables and datasets, and has applied its erasures, until it shuts down,
-/// except while other nodes can serve what it cannot (`unreached.rs`).
+/// Tracks whether the server is ready. It becomes ready once it knows its cluster's tables and datasets and has applied pending
+/// erasures. It is not ready during shutdown, or while only other nodes can serve its sources (`unreached.rs`).
 pub(crate) struct Readiness {
     probes: Probes,
-    /// Cancelled when the server has started: it is ready, or waits only for its stores.
+    /// A token that is cancelled when startup is complete: the server is ready, or is waiting only for its object stores.
     became_ready: CancellationToken,
-    /// `None` for a server alone.
+    /// The task that fetches the cluster's state and then updates readiness. It is `None` for a standalone server.
     learning: Option<AbortOnDropHandle<()>>,
 }
 
@@ -43,9 +43,10 @@ impl Probes {
 }
 
 impl Readiness {
-    /// A server alone is ready when this returns. A node of a cluster learns the tables of the others first, in the background.
+    /// Starts tracking readiness. A standalone server is ready on return. A cluster node first fetches its peers' tables in the
+    /// background.
     ///
-    /// Unless the server `checks_sources`, an unread source says nothing about its store.
+    /// If `checks_sources` is false, a source that has never been read is not treated as unreachable.
     pub(crate) async fn start(sql: Arc<Sql>, health: HealthReporter, checks_sources: bool) -> Self {
         let probes = Probes { flag: Arc::default(), health };
         let became_ready = CancellationToken::new();
@@ -81,7 +82,7 @@ impl Readiness {
         Self { probes, became_ready, learning: Some(AbortOnDropHandle::new(tokio::spawn(learning))) }
     }
 
-    /// What `/readyz` reads.
+    /// Returns the flag that `/readyz` reports.
     pub(crate) fn flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.probes.flag)
     }
@@ -91,11 +92,11 @@ impl Readiness {
         self.became_ready.clone().cancelled_owned()
     }
 
-    /// Reports that the server is not ready, for good.
+    /// Permanently marks the server as not ready.
     pub(crate) async fn withdraw(self) {
         if let Some(learning) = self.learning {
             learning.abort();
-            // Once the task has ended, aborted or not, it cannot report anything.
+            // Wait for the task to end, so that it cannot report readiness after this.
             let _ = learning.await;
         }
         self.probes.report(false).await;

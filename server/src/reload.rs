@@ -1,12 +1,12 @@
 //! Reloads the configuration of a running server, and publishes the result in the metrics and in the cluster's profile.
 //!
-//! A reload reads and validates the whole file as the start does, and an error anywhere in it changes nothing. The files that the
-//! last valid `[access]` names are followed even then, so that a leaked cluster secret or an expiring certificate can always be
-//! replaced.
+//! A reload reads and validates the whole file as at startup, and any error leaves the configuration unchanged. The files named
+//! by the last valid `[access]` section are still reloaded then, so that a leaked cluster secret or an expiring certificate can
+//! always be replaced.
 //!
-//! A poll applies `[access]`, so that a revoked token ends without a signal. It does not apply tables, views and warm rules: a
-//! half-written file may be valid and have no tables. They wait for SIGHUP, or for the atomic swap of a link by which Kubernetes
-//! replaces a file.
+//! Periodic polling applies `[access]`, so that revoking a token needs no signal. It does not apply tables, views and warm rules,
+//! because a half-written file may be valid and have no tables. Those are applied on SIGHUP, or when a symbolic link is swapped
+//! atomically, which is how Kubernetes replaces a file.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use crate::sql::Sql;
 type SharedSettings = fn(&Settings) -> Vec<(String, String)>;
 
 pub(crate) struct Reloader {
-    /// The settings of the start, with the current tables.
+    /// The settings from startup, updated with the most recently loaded tables.
     settings: Settings,
     /// The command line. None if the server was started from settings alone.
     flags: Option<Flags>,
     access: Arc<Access>,
     sql: Arc<Sql>,
     shared_settings: SharedSettings,
-    /// None if there is nothing to reload.
+    /// The events that trigger a reload, or `None` if there is nothing to reload.
     triggers: Option<Triggers>,
 }
 
 impl Reloader {
-    /// Listens for SIGHUP and sets the gauges before the server says that it is ready.
+    /// Creates the reloader, installs the SIGHUP handler and sets the gauges. Call it before the server reports that it is ready.
     pub(crate) fn new(
         settings: &Settings,
         flags: Option<Flags>,
@@ -47,7 +47,7 @@ impl Reloader {
         reloader
     }
 
-    /// Runs for as long as it is polled.
+    /// Watches for configuration changes until the future is dropped. Returns immediately if there is nothing to reload.
     pub(crate) async fn run(mut self) {
         let Some(triggers) = self.triggers.take() else { return };
         let access = Arc::clone(&self.access);
@@ -56,7 +56,7 @@ impl Reloader {
 
     async fn follow(&mut self, mut triggers: Triggers) {
         let mut failure = LastFailure::default();
-        // None at first, so that the first poll covers a swap during the start.
+        // Starting with `None` makes the first poll pick up a link that was swapped during startup.
         let mut known_target = None;
         // After a signal or swap has failed, polls apply all sections, so that fixing the file is enough. That lasts until the
         // next signal or swap, since a poll may have read a half-written file.
@@ -90,14 +90,15 @@ impl Reloader {
         }
     }
 
-    /// The file that the configuration's path leads to, if that path is a symbolic link.
+    /// Returns the target of the configuration file's path, if that path is a symbolic link.
     async fn link_target(&self) -> Option<PathBuf> {
         let file = self.settings.file.clone()?;
         let resolve = move || file.is_symlink().then(|| file.canonicalize().ok()).flatten().filter(|target| target.is_file());
         tokio::task::spawn_blocking(resolve).await.ok()?
     }
 
-    /// The settings that a start would have now. None without a file that can be read again: a pipe is empty the second time.
+    /// Loads the settings again as at startup. Returns `None` if there is no regular file to reread, since a pipe would now be
+    /// empty.
     async fn read(&self) -> Result<Option<Settings>> {
         let Some(file) = self.settings.file.clone() else { return Ok(None) };
         let flags = self.flags.clone();
@@ -110,7 +111,7 @@ impl Reloader {
         tokio::task::spawn_blocking(read).await.map_err(|e| Error::internal(format!("settings: {e}")))?
     }
 
-    /// Applies all or nothing. Returns whether anything changed that [`Self::publish`] shows.
+    /// Reloads the configuration atomically. Returns whether anything changed that [`Self::publish`] reports.
     async fn reload(&mut self, with_tables: bool) -> Result<bool> {
         let Some(new) = self.read().await? else { return self.access.replace(None).await };
         if new.access.is_some() != self.settings.access.is_some() {

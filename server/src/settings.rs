@@ -1,6 +1,6 @@
 //! Settings: data from defaults, one TOML file, the environment and flags (`flags.rs`), in rising order of precedence.
 //!
-//! Only the program and the server read them. Each room is handed what it needs to know.
+//! Only the `program` and `server` modules read the settings. They pass each component the configuration that it needs.
 
 mod access;
 mod default_host;
@@ -56,10 +56,10 @@ use crate::object::Freshness;
 use crate::sql::SqlConfig;
 use crate::table::CatalogSettings;
 
-/// Where gossip is, unless it is said.
+/// The default UDP port for gossip.
 const GOSSIP_PORT: u16 = 50_053;
 const DRAIN_DELAY: Duration = Duration::from_secs(5);
-/// Stands for no limit, and can still be added to an `Instant`.
+/// The timeout that stands for no limit. It is small enough to be added to an `Instant` without overflow.
 const NO_SQL_TIMEOUT: Duration = Duration::from_hours(24 * 365 * 10);
 
 /// Everything that can be set. Field names are the keys of the TOML file.
@@ -83,16 +83,17 @@ pub struct Settings {
     /// them.
     #[arg(long, env = "FLIGHTCACHE_CONNECTIONS", value_name = "N")]
     pub connections: usize,
-    /// Time a new connection has to begin to speak HTTP/2; on the admin port, to ask and to take its answer.
+    /// Time limit for a new connection to send the HTTP/2 preface. On the admin port, it limits sending the request and reading
+    /// the response.
     #[arg(skip)]
     #[serde(with = "keys::duration")]
     pub handshake_timeout: Duration,
-    /// Time after which an answer ends whose reader takes nothing of it.
+    /// How long a client may stop reading a response before the response is aborted.
     #[arg(skip)]
     #[serde(with = "keys::duration")]
     pub reader_timeout: Duration,
-    /// Memory for requests until they are answered, beyond the cache: tickets, templates, messages. One connection takes a quarter of
-    /// it at most. Each also has 64 KiB of its own, so that small requests are answered whatever others send.
+    /// Memory for requests in flight (tickets, templates and messages), in addition to the cache. One connection may use at most
+    /// a quarter. Each also has 64 KiB of its own, so that small requests succeed whatever others send.
     #[arg(skip)]
     #[serde(with = "keys::memory_size")]
     pub request_memory: ByteSize,
@@ -348,7 +349,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_OPEN", value_name = "BOOL", value_parser = values::boolean)]
     #[arg(action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub open: bool,
-    /// Who may do what, and how that is found out.
+    /// The settings for TLS, authentication and roles.
     #[arg(skip)]
     pub access: Option<AccessSettings>,
     /// Ignored, with a warning: the server chooses the encoding of each chunk.
@@ -359,22 +360,23 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_FOOTER_CAPACITY", value_name = "BYTES", help_heading = "Obsolete")]
     #[serde(skip_serializing)]
     pub footer_capacity: Option<ByteSize>,
-    /// The file that they were read of.
+    /// The configuration file from which these settings were read.
     #[arg(skip)]
     #[serde(skip)]
     pub file: Option<PathBuf>,
 }
 
-/// One source.
+/// The settings of one source, which is a location that the server may read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(into = "sources::SourceEntry")]
 pub struct SourceSettings {
     /// A prefix: `s3://`, `gs://`, `az://`, `abfss://` or `file://`.
     pub url: String,
-    /// Staleness bound, if not the general one.
+    /// How stale this source's cached data may be. `None` uses the server's `freshness`.
     pub freshness: Option<Freshness>,
-    /// The store's options by `object_store`'s names (`endpoint_url`, `region`, `access_key_id`, …), over the variables. Also, for any
-    /// store, `int96` (the unit of INT96 timestamps, `us` or `ns`), `stale_if_error` (a duration) and `full_schema`.
+    /// The store's options under their `object_store` names (`endpoint_url`, `region`, `access_key_id`, …), which override
+    /// environment variables. Every store also accepts `int96` (the unit of INT96 timestamps, `us` or `ns`), `stale_if_error` (a
+    /// duration) and `full_schema`.
     pub options: BTreeMap<String, String>,
 }
 
@@ -479,19 +481,20 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// [`Settings::reserve`], or its default.
+    /// Returns [`Settings::reserve`] in bytes, or its default.
     pub fn reserve_bytes(&self) -> u64 {
         self.reserve.map_or((self.capacity.as_u64() / 4).max(256 << 20), |reserve| reserve.as_u64())
     }
 
-    /// [`Settings::drain_delay`], or its default. No load balancer reaches a loopback address.
+    /// Returns [`Settings::drain_delay`] or its default. The default is zero if all ports are on loopback, which no load balancer
+    /// reaches.
     pub(crate) fn drain_delay_or_default(&self) -> Duration {
         let is_local = [self.listen, self.admin].into_iter().chain(self.postgres).all(|addr| addr.ip().is_loopback());
         let default = if is_local { Duration::ZERO } else { DRAIN_DELAY.min(self.drain / 2) };
         self.drain_delay.unwrap_or(default).min(self.drain)
     }
 
-    /// What the engine is made by.
+    /// Returns the configuration of the cache engine.
     pub fn engine(&self) -> EngineConfig {
         EngineConfig {
             capacity_bytes: self.capacity.as_u64(),
@@ -512,7 +515,7 @@ impl Settings {
         }
     }
 
-    /// How SQL is answered.
+    /// Returns the configuration of the SQL engine.
     pub fn sql(&self) -> SqlConfig {
         SqlConfig {
             tables: self.tables.clone(),
@@ -528,17 +531,17 @@ impl Settings {
         }
     }
 
-    /// [`Settings::weight`], or its default.
+    /// Returns [`Settings::weight`], which defaults to the capacity in MiB.
     pub fn weight_or_capacity(&self) -> u64 {
         self.weight.unwrap_or(self.capacity.as_u64() >> 20).clamp(1, MAX_WEIGHT)
     }
 
-    /// [`Settings::gossip`], or its default.
+    /// Returns [`Settings::gossip`], or its default.
     pub fn gossip_addr(&self) -> SocketAddr {
         self.gossip.unwrap_or(SocketAddr::new(self.listen.ip(), GOSSIP_PORT))
     }
 
-    /// One warning for each setting that is set and has no effect.
+    /// Returns a warning for each setting that is set but has no effect.
     pub fn warnings(&self) -> impl Iterator<Item = &'static str> {
         let obsolete = [
             (self.residency.is_some(), "residency is obsolete and ignored: the server chooses the encoding of each chunk"),
@@ -547,7 +550,7 @@ impl Settings {
         obsolete.into_iter().filter_map(|(is_set, warning)| is_set.then_some(warning)).chain(self.default_host_warning())
     }
 
-    /// The settings as TOML, secrets masked: those of source options and catalogs, and headers for a collector.
+    /// Formats the settings as TOML. It masks the secrets in source options and catalogs, and the OTLP headers.
     pub fn to_toml(&self) -> Result<String> {
         let mut shown = self.clone();
         for source in &mut shown.sources {
@@ -571,7 +574,7 @@ impl Settings {
     }
 }
 
-/// Host of a Flight location.
+/// Returns the host of a Flight location, or `None` if the URI lacks a scheme, a host or a port.
 pub(crate) fn host_of(uri: &str) -> Option<String> {
     let uri: http::Uri = uri.parse().ok()?;
     let host = uri.host()?.trim_matches(['[', ']']);

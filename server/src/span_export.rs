@@ -1,4 +1,4 @@
-//! Sending spans to a collector, a batch at a time, by a task that no request waits for.
+//! Exports trace spans to an OTLP collector in batches, from a background task that never blocks requests.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -26,28 +26,28 @@ use crate::telemetry::log::excerpt;
 use crate::telemetry::spans::SpanQueue;
 use crate::telemetry::spans::otlp::{ExportResponse, KeyValue, PartialSuccess, Resource, ResourceSpans, ScopeSpans, Span};
 
-/// Operators filter the log by this name, so it does not follow the module's path.
+/// The log target of this module. It differs from the module's path, because operators already filter by this name.
 const LOG_TARGET: &str = "flightcache_server::spans::export";
 
-/// Spans that wait to be sent. One takes a kilobyte, or ten with long statements.
+/// Maximum number of spans waiting to be sent. A span takes about 1 KB, or 10 KB with a long statement.
 const MAX_QUEUED: usize = 4_096;
-/// Spans sent at a time: collectors take messages of 4 MiB.
+/// Maximum number of spans in one request. Collectors accept messages of up to 4 MiB.
 const MAX_BATCH: usize = 256;
 /// How long spans are gathered for one batch.
 const GATHER_TIME: Duration = Duration::from_secs(1);
-/// Meanwhile it is looked so often whether there are enough.
+/// Interval at which the exporter checks whether a full batch has accumulated.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ATTEMPTS: u32 = 5;
-/// After the first time, the collector is left alone for half of this at least. Each time, it is twice as long.
+/// Backoff before the first retry. It doubles with each attempt, and jitter shortens it by up to half.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// It may ask for more, up to this.
+/// Upper limit on the retry delay that a collector can request.
 const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
-/// How long the end of a server may wait for the last spans.
+/// Maximum time that shutdown waits for the remaining spans to be sent.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPORT_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
-/// Sends what is in a queue of spans. Dropping it stops that at once.
+/// Exports queued spans in the background. Dropping it stops the export immediately.
 pub(crate) struct SpanExporter {
     queue: Arc<SpanQueue>,
     stop: CancellationToken,
@@ -55,8 +55,9 @@ pub(crate) struct SpanExporter {
 }
 
 impl SpanExporter {
-    /// Exports to a collector, such as `http://collector:4317`, which is connected to when there are spans. `headers` go with them, as
-    /// `OTEL_EXPORTER_OTLP_HEADERS` has them. `instance` tells this server from others. Counts spans as `dropped` that could not be exported.
+    /// Starts exporting to a collector, such as `http://collector:4317`, and connects when the first spans arrive. `headers` has
+    /// the format of `OTEL_EXPORTER_OTLP_HEADERS`. `instance` identifies this server. `dropped` counts the spans that could not
+    /// be exported.
     pub(crate) fn start(
         collector: &str,
         options: ConnectOptions,
@@ -86,10 +87,10 @@ impl SpanExporter {
         &self.queue
     }
 
-    /// Sends what is left, and takes no more. Gives the collector two seconds.
+    /// Stops accepting spans, and waits up to two seconds for the remaining ones to be sent.
     pub(crate) async fn close(self) {
         self.stop.cancel();
-        // What is not sent by then is lost with the server.
+        // Spans that are not sent within the timeout are lost.
         let _ = timeout(CLOSE_TIMEOUT, self.task).await;
     }
 }
@@ -99,7 +100,7 @@ struct Export {
     headers: MetadataMap,
     resource: Resource,
     dropped: IntCounter,
-    /// The collector did not take what it was sent last.
+    /// Whether the last export failed.
     is_failing: bool,
 }
 
@@ -111,7 +112,7 @@ impl Export {
                 biased;
                 received = spans.recv_many(&mut batch, MAX_BATCH) => received,
                 () = stop.cancelled() => {
-                    // What is in the queue is still received.
+                    // Closing rejects new spans, but the queued ones can still be received.
                     spans.close();
                     continue;
                 }
@@ -121,13 +122,13 @@ impl Export {
             }
             self.send(std::mem::take(&mut batch), &stop).await;
             if received < MAX_BATCH {
-                // The end of this time, a whole batch, or the end of the server, whichever is first.
+                // Wait for a full batch, the timeout or shutdown, whichever comes first.
                 let _ = timeout(GATHER_TIME, gathered(&spans, &stop)).await;
             }
         }
     }
 
-    /// Sends a batch, and again while the collector cannot take it. Counts what it does not take in the end.
+    /// Sends a batch, retrying after transient failures. Spans that are never accepted are counted as dropped.
     async fn send(&mut self, spans: Vec<Span>, stop: &CancellationToken) {
         let count = spans.len() as u64;
         let spans = ResourceSpans { resource: Some(self.resource.clone()), scope_spans: vec![ScopeSpans { spans }] };
@@ -149,9 +150,9 @@ impl Export {
                 Err(status) => status,
             };
             self.warn(&cause(&status));
-            // A server that ends has no time for more.
+            // There is no time to retry during shutdown.
             let Some(delay) = retry_delay(&status).filter(|_| !stop.is_cancelled()) else { break };
-            // Servers whose collector fails do not all come back at once.
+            // Jitter prevents all servers from retrying at the same moment.
             let pause = backoff.mul_f64(rand::random_range(0.5..1.0)).max(delay.min(MAX_RETRY_DELAY));
             let _ = timeout(pause, stop.cancelled()).await;
             backoff *= 2;
@@ -159,7 +160,7 @@ impl Export {
         self.dropped.inc_by(count);
     }
 
-    /// Says why spans were not taken, unless it was the same with those before.
+    /// Logs why an export failed, unless the previous export failed too.
     fn warn(&mut self, cause: &str) {
         if !std::mem::replace(&mut self.is_failing, true) {
             tracing::warn!(target: LOG_TARGET,
@@ -169,9 +170,10 @@ impl Export {
         }
     }
 
-    /// Sends encoded [`ResourceSpans`] once. Returns what the collector refused of them.
+    /// Sends encoded [`ResourceSpans`] without retrying. Returns the collector's report of rejected spans.
     async fn export(&self, spans: Bytes) -> Result<PartialSuccess, Status> {
-        // As a message, bytes look like an `ExportRequest`: both have one field, with the number 1. They can be sent again without a copy.
+        // `Bytes` encodes like an `ExportRequest`, because both have a single field with the number 1. This lets retries avoid a
+        // copy.
         let mut request = Request::new(spans);
         request.metadata_mut().clone_from(&self.headers);
         let mut grpc = Grpc::new(self.collector.clone());
@@ -188,18 +190,18 @@ fn parse_headers(headers: &str) -> Result<HeaderMap> {
     let parse = |header: &str| {
         let (name, value) = header.split_once('=')?;
         let mut value = HeaderValue::from_bytes(&percent_decode_str(value.trim()).collect::<Vec<_>>()).ok()?;
-        // Logs do not show it.
+        // This hides the value from logs.
         value.set_sensitive(true);
         Some((HeaderName::from_bytes(name.trim().as_bytes()).ok()?, value))
     };
     let parsed: Option<HeaderMap> = headers.split(',').filter(|header| !header.trim().is_empty()).map(parse).collect();
-    // What is wrong is not shown either: it may be the secret itself.
+    // The error omits the invalid header, because it may contain a secret.
     parsed.ok_or_else(|| {
         Error::invalid("otlp_headers, or OTEL_EXPORTER_OTLP_HEADERS, must be headers such as api-key=SECRET,tenant=lake")
     })
 }
 
-/// How long a collector that did not take spans wants to be left alone before it is sent them again. `None` if it will never take them:
+/// Returns the delay that the collector requests before a retry, or `None` if the failure is permanent. See
 /// <https://opentelemetry.io/docs/specs/otlp/#failures>.
 fn retry_delay(status: &Status) -> Option<Duration> {
     let stated: Option<Duration> = RpcStatus::decode(status.details()).ok().and_then(|status| {
@@ -208,7 +210,7 @@ fn retry_delay(status: &Status) -> Option<Duration> {
     });
     let is_transient = match status.code() {
         Code::Cancelled | Code::DeadlineExceeded | Code::Aborted | Code::OutOfRange | Code::Unavailable | Code::DataLoss => true,
-        // One that does not say when takes the batch for too large.
+        // Without a retry delay, this code means that the batch is too large.
         Code::ResourceExhausted => stated.is_some(),
         // The connection broke.
         _ => status.source().is_some(),
@@ -216,28 +218,28 @@ fn retry_delay(status: &Status) -> Option<Duration> {
     is_transient.then(|| stated.unwrap_or_default())
 }
 
-/// What gRPC says of a failure beside its code, as far as it is of interest: `google/rpc/status.proto`.
+/// The `details` field of the `Status` message in `google/rpc/status.proto`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RpcStatus {
     #[prost(message, repeated, tag = "3")]
     details: Vec<prost_types::Any>,
 }
 
-/// One of these details: `google/rpc/error_details.proto`.
+/// The retry delay that a gRPC error can carry, as defined in `google/rpc/error_details.proto`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RetryInfo {
     #[prost(message, optional, tag = "1")]
     retry_delay: Option<prost_types::Duration>,
 }
 
-/// Waits until there is a whole batch, or no time for one.
+/// Waits until a full batch is queued or the exporter is stopped.
 async fn gathered(spans: &mpsc::Receiver<Span>, stop: &CancellationToken) {
     while spans.len() < MAX_BATCH && !stop.is_cancelled() {
         tokio::time::sleep(LOOK_PAUSE).await;
     }
 }
 
-/// What is behind a status: what the collector says, or why it was not reached.
+/// Returns the underlying connection error of a status, or else the collector's message.
 fn cause(status: &Status) -> String {
     let mut cause = status.source();
     while let Some(deeper) = cause.and_then(std::error::Error::source) {

@@ -1,14 +1,16 @@
 //! A node that cannot reach a store leaves that store's tables to the nodes that can, or that have them cached.
 //!
-//! 1. A node *lags* on a source in two cases. Its store is silent or failing here, and responds to another node. Or the node has
-//!    started during an outage, and another has listings and table metadata from before, which nodes do not share.
-//! 2. Its reads of that store then fail at once, so shares go on to the next node of their slot. It checks the store in the background.
-//! 3. It publishes the sources on which it lags, or whose store has never responded. A node that has reached one of them gives this
-//!    node no tasks of statements, and sends it no plain Flight clients. In the first case it also tells probes, and is set aside.
+//! 1. A node *lags* on a source in two cases. Either the store is silent or failing for this node but responds to another, or
+//!    this node started during an outage while another still has listings and table metadata, which nodes do not share.
+//! 2. Reads of that store then fail immediately on this node, so each part of a scan moves on to the next node of its slot.
+//!    The node keeps checking the store in the background.
+//! 3. The node publishes the sources on which it lags, or whose store has never responded. A peer that has reached one of them
+//!    sends this node no SQL tasks and no plain Flight clients. In the first case, the node also reports the problem to health
+//!    probes, so that its peers avoid it.
 //! 4. A lagging node is not ready, unless it can read another source.
 //!
-//! If no node reaches a store, none lags that has reached it before, and a cluster that starts then is ready. The store's next
-//! response ends all this.
+//! If no node can reach a store, the nodes that reached it earlier do not lag, and a cluster that starts during the outage
+//! becomes ready. A node stops lagging as soon as the store responds to it.
 //!
 //! Tests: `ci/tests/test_outage_restarts.py`, `ci/tests/test_sick_nodes.py`.
 
@@ -27,7 +29,7 @@ use crate::store::peers::PeerPool;
 
 /// A store that is silent for this long counts as down.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// So many times in a row another node has to find the store well.
+/// Number of consecutive times that a peer must reach a store before this node treats its own failure as local.
 const TESTIMONIES: usize = 3;
 /// The time between two checks of a store.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -45,7 +47,8 @@ impl UnreachedSources {
         Self { cluster: Arc::clone(engine.cluster()), peers: Arc::clone(engine.peers()), sources: sources.cloned().collect() }
     }
 
-    /// Publishes the unreached sources at once. The future withdraws each when its store responds.
+    /// Publishes the unreached sources to the cluster immediately. The returned future marks each as reached when its store
+    /// responds.
     pub(crate) fn publish(&self) -> impl Future<Output = ()> + use<> {
         let withdrawals = self.sources.iter().filter(|source| !source.is_reached()).map(|source| {
             self.cluster.set_reached(source.root(), false);
@@ -59,7 +62,8 @@ impl UnreachedSources {
         join_all(withdrawals).map(drop)
     }
 
-    /// Whether a store that is stalled here responds to another node. One response may be luck, so at first it takes several.
+    /// Returns whether a store that is stalled on this node responds to another node. One success may be chance, so several are
+    /// required unless `was_lagging` is true.
     async fn is_up_elsewhere(&self, source: &Source, was_lagging: bool) -> bool {
         for _ in 0..if was_lagging { 1 } else { TESTIMONIES } {
             if !source.is_stalled(PATIENCE) || !self.peers.is_store_up_elsewhere(source.root(), PATIENCE).await {
@@ -69,7 +73,7 @@ impl UnreachedSources {
         true
     }
 
-    /// Reports whether the node is ready, and each change of that, for as long as it is polled.
+    /// Calls `report` with the node's readiness, initially and after each change. This future never completes.
     pub(crate) async fn follow<F: Future<Output = ()>>(&self, report: impl Fn(bool) -> F) {
         let mut was_lagging = vec![false; self.sources.len()];
         let mut was_ready = None;
@@ -77,8 +81,8 @@ impl UnreachedSources {
             (!source.is_reached() || source.is_stalled(PATIENCE)) && self.cluster.is_reached_elsewhere(source.root())
         };
         loop {
-            // The store may have just returned, so a node lags only after a check of its own. A slow check runs on, or it could
-            // never succeed.
+            // The store may have just recovered, so check it before deciding that this node lags. A slow check continues after
+            // the timeout, because it could otherwise never succeed.
             let doubted: Vec<_> = self.sources.iter().filter(|source| is_doubted(source)).collect();
             let checks = join_all(doubted.iter().map(|source| source.check())).map(drop).shared();
             let witnessed = self.sources.iter().zip(&was_lagging).map(|(source, &was)| self.is_up_elsewhere(source, was));

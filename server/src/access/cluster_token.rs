@@ -3,7 +3,7 @@
 //! ```text
 //!  fcserver.EXPIRY.MAC.SENDER        MAC: HMAC-SHA256 over expiry, receiver and sender, in base64
 //! ```
-//! A bearer is good for one receiver and one minute. Whoever sees one can do no more with it than ask the same server at once.
+//! A token is valid for one receiver and one minute, so an intercepted token can be replayed only there and only briefly.
 
 use std::sync::Arc;
 

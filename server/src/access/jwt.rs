@@ -4,7 +4,7 @@
 //!  {issuer}/.well-known/openid-configuration --jwks_uri--> keys        (OpenID Connect Discovery 1.0, RFC 7517)
 //!  token --header: alg, kid--> one of the keys --> signature, exp, nbf, iss, aud --> User       (RFC 7519)
 //! ```
-//! Tokens decide neither how often keys are fetched nor from where.
+//! A token's contents cannot change where keys are fetched from, or bypass the limit on how often they are fetched.
 
 mod discovery;
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  TCP --accept--> handshakes, each in a task, at most 1,024 at a time --> stream, ConnectionInfo
 //! ```
-//! Whoever does not finish a handshake keeps nobody out: it times out, and makes room for others before that.
+//! A stalled handshake cannot lock other clients out: it times out, or is aborted earlier to make room for a new one.
 
 use std::collections::VecDeque;
 use std::io;

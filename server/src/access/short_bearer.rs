@@ -3,8 +3,8 @@
 //! ```text
 //!  fcshort1.SUBJECT.MATCHES.MAC      in base64: JSON, 8 bytes for each claim value that a role names, and HMAC-SHA256
 //! ```
-//! A short bearer states an identity and no rights, so roles apply to it as to the secret. Servers keep nothing: each one that has the
-//! signing secret accepts it.
+//! A short bearer carries an identity but no rights, so it gets the same roles as the original secret. It is stateless: any
+//! server that has the signing secret accepts it.
 
 use std::sync::Arc;
 

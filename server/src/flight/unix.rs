@@ -17,14 +17,14 @@ pub struct UnixSocket {
     file: SocketFile,
 }
 
-/// The file of a socket. It is removed only if it is still the same: another server may have replaced it.
+/// A socket file that is removed on drop, unless another server has replaced it in the meantime.
 struct SocketFile {
     path: PathBuf,
     device_and_inode: Option<(u64, u64)>,
 }
 
 impl UnixSocket {
-    /// Listens at `path`. The socket of a server that is gone is replaced; anything else there is left alone.
+    /// Listens at `path`, replacing a stale socket left by a dead server. Fails if anything else exists there.
     pub async fn bind(path: &Path) -> Result<Self> {
         let failed = |why: String| Error::invalid(format!("cannot listen on {}: {why}", path.display()));
         let listener = match UnixListener::bind(path) {
@@ -45,12 +45,12 @@ impl UnixSocket {
     }
 }
 
-/// Removes the socket of a server that is gone; says what else is there.
+/// Removes the socket at `path` if no server listens on it. Otherwise, the error describes what occupies the path.
 async fn remove_stale_socket(path: &Path) -> Result<(), String> {
     match std::fs::symlink_metadata(path) {
         Ok(there) if there.file_type().is_socket() => {}
         Ok(_) => return Err("there is a file that is no socket".to_owned()),
-        // Gone meanwhile.
+        // The file has been removed in the meantime.
         Err(error) if error.kind() == IoErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error.to_string()),
     }

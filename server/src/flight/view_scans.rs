@@ -1,4 +1,4 @@
-//! The Flight methods for a scan of a view. Any node evaluates all of it, as one statement.
+//! The Flight methods for scanning a view. The node that receives the scan runs all of it as one SQL statement.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,13 +21,13 @@ use crate::telemetry::meter::ScanMeter;
 /// The code of the warning that an action has skipped a view.
 const VIEW_SKIPPED: &str = "view_skipped";
 
-/// The schema of the scan's response, as a flight has it.
+/// Returns the result schema of a view scan, encoded for a `FlightInfo`.
 pub(super) async fn schema(sql: &Arc<Sql>, scan: &ScanRequest, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Bytes> {
     let schema = audited(caller, "describe", &scan.url, sql.view_scan_schema(scan, caller, meter).await)?;
     encapsulated_schema(&schema)
 }
 
-/// A flight with one endpoint, whose ticket is the scan itself.
+/// Returns a flight with one endpoint, whose ticket is the scan request itself.
 pub(super) async fn info(
     sql: &Arc<Sql>,
     descriptor: FlightDescriptor,
@@ -78,7 +78,7 @@ pub(super) async fn act(
     Some(table.and_then(|table| results(&table)))
 }
 
-/// Responds to an action on a view's files, of which there are none, with an empty result and a warning.
+/// Returns an empty result and a warning if a file action, such as warming or eviction, names a view. Views have no files.
 ///
 /// `flightcache.sources` lists views among the tables, and programs run these actions on each name in that list.
 fn skip(sql: &Sql, name: &str, body: &[u8], caller: &Caller, meter: &ScanMeter) -> Option<Result<Vec<ActionResult>>> {

@@ -1,4 +1,4 @@
-//! String and binary views for messages, over little more than the bytes that their rows refer to.
+//! Trims the buffers of string and binary view arrays, so that a message holds little more than the bytes that its rows refer to.
 //!
 //! A view array holds whole buffers, such as a page or a dictionary, even if its rows refer to a few values only. A message needs less. For
 //! each buffer, the range from the first to the last byte that rows refer to is found. Then:
@@ -6,7 +6,7 @@
 //! 1. If rows refer to most of the range, the message shares it, and only the views are rewritten (16 bytes a row).
 //! 2. Otherwise, for example after a filter, the values are copied.
 //!
-//! Several rows may refer to the same bytes. A range that is shared is sent once all the same.
+//! A shared range is sent only once, even if several rows refer to the same bytes.
 
 use arrow::buffer::{Buffer, NullBuffer, ScalarBuffer};
 
@@ -14,21 +14,22 @@ use super::message::GATHER_BYTES;
 
 /// Values up to this length are stored in their view, longer ones in a buffer.
 const MAX_INLINE_BYTES: u32 = 12;
-/// Buffers of so many times the views' bytes are taken for those of the rows alone.
+/// Maximum ratio of data buffer size to view size at which the buffers are assumed to hold only this array's values.
 const MAX_HELD_SHARE: usize = 4;
-/// Bytes of a buffer for copied values. Messages of several rows are not longer. A longer value gets a buffer of its own.
+/// Maximum size of a buffer for copied values, which equals the limit for messages with several rows. A longer value gets its own
+/// buffer.
 const MAX_COPIED_BYTES: usize = 2 << 20;
 
-/// How many bytes may be sent that no row refers to.
+/// How many unreferenced bytes a message may include in order to avoid a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slack {
-    /// Up to half of what is sent.
+    /// Up to half of the bytes sent may be unreferenced.
     Half,
     None,
 }
 
 impl Slack {
-    /// Whether a range may be shared if the values that rows refer to in it have `shown` bytes.
+    /// Returns whether a range of `range` bytes may be sent whole, given that rows refer to `shown` bytes in it.
     pub(super) fn allows(self, range: usize, shown: usize) -> bool {
         match self {
             Self::Half => range / 2 <= shown,
@@ -54,16 +55,17 @@ impl Extent {
     }
 }
 
-/// What is added to the views of one buffer, as its values are elsewhere in the message; `None` if each value is copied by itself.
+/// The delta that redirects the views of one buffer to their position in the message, or `None` if each value is copied
+/// separately.
 type Shift = Option<u128>;
 
-/// The shift of views whose byte `from` of buffer `old` is byte `to` of buffer `new`.
+/// Returns the delta that redirects a view from offset `from` in buffer `old` to offset `to` in buffer `new`.
 fn shift(old: usize, from: usize, new: u32, to: u32) -> u128 {
     let place = |index: u32, offset: u32| u128::from(index) << 64 | u128::from(offset) << 96;
     place(new, to).wrapping_sub(place(old as u32, from as u32))
 }
 
-/// The buffers that values are copied to. The message has them after those that are shared.
+/// The buffers that values are copied into. In the message, they follow the shared buffers.
 struct Copies {
     index: u32,
     full: Vec<Buffer>,
@@ -89,7 +91,7 @@ impl Copies {
     }
 }
 
-/// The views and the buffers of an array, as a message should have them.
+/// Returns an array's views and data buffers for a message, without the unreferenced bytes that exceed `slack`.
 pub(super) fn rebase(
     views: &ScalarBuffer<u128>,
     buffers: &[Buffer],
@@ -139,7 +141,7 @@ pub(super) fn rebase(
         })
         .collect();
     if let ([Some(shift)], None) = (&*shifts, nulls) {
-        // Without a branch: whether a value is long is often as good as random.
+        // This loop avoids branches, because it is often unpredictable whether a value is inlined.
         let moved = |view: &u128| view.wrapping_add(if length(*view) > MAX_INLINE_BYTES { *shift } else { 0 });
         copies.finish(&mut rebased);
         return (views.iter().map(moved).collect::<Vec<u128>>().into(), rebased);
@@ -163,8 +165,8 @@ pub(super) fn rebase(
     (views.into(), rebased)
 }
 
-/// Whether all buffers together take no more than the views: then they are sent as they are, whatever rows refer to. Most strings that were just
-/// decoded are such, and need not be looked at.
+/// Returns whether the data buffers are no larger than the views, so that they can be sent whole without inspecting the rows.
+/// This holds for most freshly decoded strings.
 fn are_short(views: &ScalarBuffer<u128>, buffers: &[Buffer], slack: Slack) -> bool {
     let bytes = bytes_of(buffers);
     slack == Slack::Half && bytes <= size_of_val::<[u128]>(views) && are_few(buffers, bytes)
@@ -174,12 +176,12 @@ fn bytes_of(buffers: &[Buffer]) -> usize {
     buffers.iter().map(Buffer::len).sum()
 }
 
-/// Whether they are not many small ones.
+/// Returns whether there are few buffers for their total size of `bytes`, rather than many small ones.
 fn are_few(buffers: &[Buffer], bytes: usize) -> bool {
     buffers.len() <= 1 + bytes / GATHER_BYTES
 }
 
-/// Bytes of views and buffers that [`rebase`] returns.
+/// Returns the total size of the views and buffers that [`rebase`] would return.
 pub(super) fn rebased_bytes(views: &ScalarBuffer<u128>, buffers: &[Buffer], nulls: Option<&NullBuffer>, slack: Slack) -> usize {
     if are_short(views, buffers, slack) {
         return size_of_val::<[u128]>(views) + bytes_of(buffers);
@@ -189,8 +191,8 @@ pub(super) fn rebased_bytes(views: &ScalarBuffer<u128>, buffers: &[Buffer], null
     size_of_val::<[u128]>(views) + extents.iter().map(sent).sum::<usize>()
 }
 
-/// An upper bound on [`rebased_bytes`], which is faster to compute. No more is sent than the buffers have. Ranges that are sent are at most twice
-/// as long as their values, which counts where buffers hold those of many other rows.
+/// Returns a cheap upper bound on [`rebased_bytes`]. It normally uses the size of the buffers. If they hold the values of many
+/// other rows, it uses twice the length of the values, which the ranges sent never exceed.
 pub(super) fn rebased_bytes_at_most(views: &ScalarBuffer<u128>, buffers: &[Buffer]) -> usize {
     let (held, shown) = (bytes_of(buffers), size_of_val::<[u128]>(views));
     if held <= MAX_HELD_SHARE * shown {
@@ -199,7 +201,7 @@ pub(super) fn rebased_bytes_at_most(views: &ScalarBuffer<u128>, buffers: &[Buffe
     shown + 2 * views.iter().map(|view| length(*view) as usize).sum::<usize>()
 }
 
-/// The ranges that the views of valid rows refer to, by buffer; and whether views of NULL rows refer to a buffer.
+/// Returns the range of each buffer that valid rows refer to, and whether any NULL row refers to a buffer.
 fn extents(views: &[u128], buffers: usize, nulls: Option<&NullBuffer>) -> (Vec<Extent>, bool) {
     if buffers == 1 && nulls.is_none() {
         return (vec![extent_of_one(views)], false);
@@ -240,7 +242,8 @@ fn extents(views: &[u128], buffers: usize, nulls: Option<&NullBuffer>) -> (Vec<E
     (extents, null_points)
 }
 
-/// The range that views refer to of the only buffer. Without a branch: whether a value is long is often as good as random.
+/// Returns the range that views refer to in an array with a single buffer. It avoids branches, because it is often unpredictable
+/// whether a value is inlined.
 fn extent_of_one(views: &[u128]) -> Extent {
     let (mut start, mut last, mut shown) = (u32::MAX, 0, 0);
     for &view in views {
@@ -257,7 +260,7 @@ fn extent_of_one(views: &[u128]) -> Extent {
     Extent { start: start as usize, end: last as usize + 1, shown: shown as usize }
 }
 
-/// Whether the buffers can be sent as they are: rows refer to most of their bytes, and they are not many small ones.
+/// Returns whether the buffers can be sent unchanged, because rows refer to most of their bytes and they are not fragmented.
 fn fits_already(buffers: &[Buffer], extents: &[Extent], ranges: usize, slack: Slack) -> bool {
     let bytes = bytes_of(buffers);
     let allowed = if slack == Slack::None { ranges } else { ranges + ranges / 8 };

@@ -1,8 +1,8 @@
 //! Gathers a connection's small writes, so that they need fewer system calls.
 //!
-//! h2 flushes after each data frame. A small answer would take three system calls: for its schema, its batch and its trailers. So small writes
-//! are kept, up to [`MAX_BYTES`]. They are written when there are more, when a large write follows, or when the connection's task is done for
-//! now.
+//! h2 flushes after each data frame, so a small response would need three system calls: for its schema, its batch and its
+//! trailers. Small writes are therefore buffered, up to [`MAX_BYTES`]. The buffer is written when it is full, when a large write
+//! follows, or when the connection's task is about to yield.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -11,22 +11,22 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes kept.
+/// Maximum number of bytes that are buffered.
 const MAX_BYTES: usize = 64 << 10;
-/// The largest write that is copied: a frame of the default size, with its head.
+/// Size of the largest write that is buffered: an HTTP/2 frame of the default size, including its header.
 const SMALL_BYTES: usize = (16 << 10) + 9;
-/// As many pieces as h2 hands over at a time, and what is kept.
+/// Maximum number of slices in a vectored write: as many as h2 passes at once, plus one for the buffered bytes.
 const MAX_SLICES: usize = 65;
 
-/// A stream whose writes are gathered. It never flushes by itself: [`BufferedStream::poll_drain`] does, at the end of a turn.
+/// A stream that buffers small writes and ignores flushes. Call [`BufferedStream::poll_drain`] after each poll of the connection.
 ///
-/// Shared by the connection that reads and writes and by whoever drains, both in one task: the lock is never waited for.
+/// The connection and the code that drains the buffer run in the same task, so the lock is never contended.
 pub(super) struct BufferedStream<S>(Arc<Mutex<WriteBuffer<S>>>);
 
 struct WriteBuffer<S> {
     stream: S,
     kept: Vec<u8>,
-    /// Of what is kept: bytes that were written.
+    /// Number of bytes at the start of `kept` that have already been written to the stream.
     written: usize,
     received: u64,
 }
@@ -36,12 +36,12 @@ impl<S> BufferedStream<S> {
         Self(Arc::new(Mutex::new(WriteBuffer { stream, kept: Vec::new(), written: 0, received: 0 })))
     }
 
-    /// For the connection.
+    /// Returns another handle to the same stream, for the HTTP/2 connection to own.
     pub(super) fn share(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 
-    /// Bytes that the other end has sent.
+    /// Returns the number of bytes read from the peer so far.
     pub(super) fn received(&self) -> u64 {
         self.lock().received
     }
@@ -52,7 +52,7 @@ impl<S> BufferedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> BufferedStream<S> {
-    /// Writes what is kept.
+    /// Writes the buffered bytes, and flushes the underlying stream.
     pub(super) fn poll_drain(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.lock().poll_drain(cx)
     }
@@ -67,7 +67,7 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Drops what was written from what is kept, and tells how much was written beyond it.
+    /// Consumes up to `written` bytes of the buffer, and returns how many of the written bytes came after the buffer.
     fn advance(&mut self, written: usize) -> Result<usize> {
         if written == 0 {
             return Err(Error::from(ErrorKind::WriteZero));
@@ -126,7 +126,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
         self.lock().stream.is_write_vectored()
     }
 
-    /// Nothing: the turn goes on.
+    /// Does nothing, because `poll_drain` flushes once the connection has been polled.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -144,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes so many bytes, and tells each call.
+    /// A mock stream that accepts up to `room` bytes and records each write.
     #[derive(Default)]
     struct Stream {
         room: usize,

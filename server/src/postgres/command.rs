@@ -1,4 +1,4 @@
-//! What a statement asks for. The door itself runs those about the connection, and leaves all others to the engine.
+//! Classifies statements. The port itself runs those that concern the connection, and passes all others to the SQL engine.
 
 use flightcache_statements::{SessionStatement, shown_setting};
 
@@ -12,18 +12,19 @@ pub(super) const INSERT_TAG: &str = "INSERT 0 {}";
 pub(super) enum Command {
     Empty,
     Query(String),
-    /// It writes rows, or creates or drops a name. With the tag of its completion, in which `{}` stands for the rows.
+    /// A statement that writes rows or changes the catalog, and its `CommandComplete` tag. In the tag, `{}` stands for the row
+    /// count.
     Change(String, &'static str),
-    /// Unlike a change, it leaves nothing that a transaction would have to undo.
+    /// A `REFRESH` statement. Unlike a `Change`, it has no effect that a rollback would need to undo.
     Refresh(String),
     Copy(String, CopyFormat),
     Session(SessionStatement),
-    /// No name stands for all, here and below.
+    /// `SHOW` with the name of a setting. `None` means `ALL`, as it does for `Close` and `Deallocate`.
     Show(Option<String>),
     Close(Option<String>),
     Deallocate(Option<String>),
     DiscardAll,
-    /// It asks for what holds anyway.
+    /// A statement that is accepted without any effect, and its `CommandComplete` tag.
     Nothing(&'static str),
     Declare {
         name: String,
@@ -31,7 +32,7 @@ pub(super) enum Command {
         is_binary: bool,
         is_held: bool,
     },
-    /// No count stands for all rows.
+    /// `FETCH` or `MOVE` on a cursor. A `count` of `None` means all rows.
     Fetch {
         name: String,
         count: Option<u64>,
@@ -92,12 +93,12 @@ pub(super) fn syntax_error(words: &Words<'_>) -> Failure {
     Failure::new(SYNTAX_ERROR, format!("syntax error at {place}"))
 }
 
-/// The engine's own forms of `SHOW`.
+/// Returns whether `SHOW name` is a listing that the SQL engine runs, such as `SHOW TABLES`, rather than a setting.
 fn is_listing(name: &str) -> bool {
     ["tables", "views", "schemas", "catalogs", "databases", "functions", "grants"].contains(&name)
 }
 
-/// `None` if neither comes next.
+/// Parses `ALL` as `Some(None)` and a name as `Some(Some(name))`. Returns `None` if neither comes next.
 #[allow(clippy::option_option)] // The inner one is `ALL`.
 fn all_or_name(words: &mut Words<'_>) -> Option<Option<String>> {
     if words.accept("ALL") { Some(None) } else { words.value().map(Some) }
@@ -114,7 +115,8 @@ fn change_tag(verb: &str, mut words: Words<'_>) -> &'static str {
     }
 }
 
-/// `pg_dump` takes the weakest lock, which only keeps a table from being dropped. It is accepted without effect.
+/// Returns whether a `LOCK` statement requests `ACCESS SHARE` mode, as `pg_dump` does. That lock only prevents dropping a table,
+/// and is accepted without effect.
 fn is_weakest_lock(words: &mut Words<'_>) -> bool {
     std::iter::from_fn(|| words.token().map(|_| words.accept("IN ACCESS SHARE MODE"))).any(|is_found| is_found)
 }
@@ -138,7 +140,7 @@ fn fetch(words: &mut Words<'_>, is_move: bool) -> Result<Option<Command>> {
     }
     words.accept_any(&["FORWARD", "NEXT"]);
     let count = match words.clone().token().and_then(|token| token.parse::<u64>().ok()) {
-        // It would fetch the last row again.
+        // `FETCH 0` would return the previous row again, which needs a backward scan.
         Some(0) if !is_move => return Err(backwards()),
         Some(count) => words.token().and(Some(count)),
         None => (!words.accept("ALL")).then_some(1),

@@ -1,7 +1,7 @@
 //! The messages of one connection: simple queries, and the extended protocol's statements and portals.
 //!
-//! `Bind` puts each value into the statement's text, as a constant of its type. A parameter so means what it does in `PostgreSQL`, and prunes
-//! as a constant does. Logs get the text without the values.
+//! `Bind` inserts each value into the statement's text as a typed constant. A parameter therefore has the same meaning as in
+//! `PostgreSQL`, and prunes data like a constant. Logs show the text without the values.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -35,13 +35,13 @@ use super::wire::{Reader, Writer, not_utf8};
 use crate::flight::{RequestBudget, RequestBytes};
 use crate::sql::{Handle, MAX_SQL_BYTES, PreparedStatement};
 
-/// Prepared statements of one connection. Drivers keep a few hundred.
+/// Maximum number of prepared statements per connection. Drivers typically keep a few hundred.
 const MAX_STATEMENTS: usize = 10_000;
 /// Maximum number of texts whose descriptions a connection keeps after their unnamed statement was replaced.
 const MAX_UNNAMED_TEXTS: NonZeroUsize = NonZeroUsize::new(64).unwrap();
-/// What a statement or a portal takes beside its text.
+/// Memory overhead charged for each statement or portal, in addition to its text.
 pub(super) const ENTRY_BYTES: usize = 256;
-/// `Describe` and `Close` name a statement so, and else a portal.
+/// The target type with which `Describe` and `Close` refer to a statement. Any other value refers to a portal.
 const STATEMENT: u8 = b'S';
 
 pub(super) struct Connection {
@@ -53,20 +53,21 @@ pub(super) struct Connection {
     /// The descriptions of recent unnamed statements, keyed by the hashes of their text and of their parameter types.
     /// asyncpg describes such a statement once, and then parses it again for each run.
     pub(super) unnamed_views: LruCache<(u128, u128), SharedView>,
-    /// The portal of the last `Bind`, for as long as all later messages were about that portal.
+    /// The name of the portal that the last `Bind` created. It is cleared by any message that does not concern that portal.
     last_bound: Option<String>,
-    /// A run on this connection has failed because it did not fit its description.
+    /// Whether a statement on this connection has failed because its result did not match its `RowDescription`.
     pub(super) has_had_mismatch: bool,
-    /// Cursors too. A portal is taken out while it runs, so a cancellation or an error drops it.
+    /// The open portals and cursors, by name. A portal is removed while it runs, so a cancellation or an error drops it.
     pub(super) portals: HashMap<String, Portal>,
     pub(super) lifetime: Lifetime,
-    /// The settings that the client was last told.
+    /// The settings as they were last reported to the client in `ParameterStatus` messages.
     reported: Option<Settings>,
 }
 
 pub(super) struct Statement {
     prepared: Prepared,
-    /// `Describe` has failed for it. A client that sent that with `Parse` takes the name for free.
+    /// Whether `Describe` failed for this statement. Its name may then be reused, because a client that sent `Parse` and
+    /// `Describe` together assumes that both failed.
     has_failed: bool,
     _bytes: RequestBytes,
 }
@@ -109,7 +110,7 @@ impl Connection {
         self.writer.send(&Authentication::Ok)?;
         self.writer.send(&BackendKeyData::new(open.process_id, SecretKey::I32(open.secret)))?;
         self.ready().await?;
-        // After an error, the extended protocol ignores all up to `Sync`.
+        // After an error, the extended protocol ignores all messages until `Sync`.
         let mut is_skipping = false;
         let mut is_idle = true;
         loop {
@@ -155,7 +156,7 @@ impl Connection {
         }
     }
 
-    /// Ends an implicit transaction, and tells the client how things stand.
+    /// Ends an implicit transaction, reports changed settings, and sends `ReadyForQuery`.
     async fn ready(&mut self) -> Result<()> {
         if self.session.status == TransactionStatus::Idle {
             self.end_transaction(true)?;
@@ -220,7 +221,7 @@ impl Connection {
                 self.writer.send(&CloseComplete::new())
             }
             Request::Flush(_) => self.writer.flush().await,
-            // What a client sends of a `COPY FROM` that was refused.
+            // Ignore the copy messages that a client may still send after its `COPY FROM` was rejected.
             _ => Ok(()),
         }
     }
@@ -293,7 +294,7 @@ impl Connection {
             .ok_or_else(|| Failure::new("26000", format!("prepared statement \"{name:.100}\" does not exist")))
     }
 
-    /// The command of a statement whose parameters have no values yet.
+    /// Parses a statement whose parameters have no values yet, adding the types that `type_of` returns.
     pub(super) fn unbound(&self, text: &str, type_of: impl Fn(usize) -> Option<Type>) -> Result<Command> {
         let typed = |index: usize| {
             let name = format!("${}", index + 1);
@@ -303,13 +304,15 @@ impl Connection {
         self.check_not_failed(&command).map(|()| command)
     }
 
-    /// Plans `sql`, to learn its parameters or else `to_describe` its rows. Logs show `text`.
+    /// Plans `sql` without running it: to describe its rows if `to_describe` is true, and otherwise to infer its parameters. Logs
+    /// show `text`.
     pub(super) async fn plan(&mut self, sql: String, text: &str, to_describe: bool) -> Result<PreparedStatement> {
         let caller = self.session.reader(&self.registration.port, true)?;
         Ok(self.response(caller, text).plan(Handle::of(sql), to_describe).await?)
     }
 
-    /// Validates a statement, and returns the type of each parameter. One that is not stated has that of its place, or text.
+    /// Validates a statement, and returns the type of each parameter. An unspecified type is inferred from its context, or
+    /// defaults to text.
     async fn analyse(&mut self, text: &str, mut types: Vec<Option<Type>>) -> Result<Vec<Type>> {
         let is_open = types.contains(&None);
         let planned = match self.unbound(text, |index| types[index])? {
@@ -320,14 +323,14 @@ impl Connection {
                     planned => Some(planned?),
                 }
             }
-            // PostgreSQL validates the others when they run.
+            // PostgreSQL validates other statements only when they run, so they are planned here only to infer types.
             Command::Change(sql, _) | Command::Copy(sql, _) if is_open => Some(self.plan(sql, text, false).await?),
             _ => None,
         };
         if let Some(planned) = planned {
             for field in planned.parameters.fields() {
                 let open = field.name().get(1..).and_then(|number| types.get_mut(number.parse::<usize>().ok()?.checked_sub(1)?));
-                // A parameter's place tells no extension type.
+                // Type inference loses extension types, so treat 16-byte binary values as UUIDs.
                 let is_uuid = |data_type: &DataType| *data_type == DataType::FixedSizeBinary(16);
                 let has_uuids =
                     is_uuid(field.data_type()) || matches!(field.data_type(), DataType::List(item) if is_uuid(item.data_type()));
@@ -382,8 +385,8 @@ impl Connection {
             let text = text
                 .map(|text| String::from_utf8(text).ok().filter(|text| !text.contains('\0')).ok_or_else(not_utf8))
                 .transpose()?;
-            // The sample of a large table may have given this type to a partition key that also has other values. As a constant
-            // without a type, the value corrects that guess. Beside a real `bigint`, it fails as it would here.
+            // A partition key's `bigint` type may be a guess from a sample of a large table's files. Passing a non-integer value
+            // as an untyped constant corrects that guess. If the column really is a `bigint`, the statement still fails.
             let is_no_integer = || text.as_deref().is_some_and(|text| text.trim().parse::<i128>().is_err());
             let is_guess = statement.is_inferred[at] && of_type == Scalar::Int8.into() && is_no_integer();
             constants.push(constants::constant(text.as_deref(), if is_guess { Scalar::Text.into() } else { of_type }));

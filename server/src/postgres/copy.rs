@@ -9,7 +9,7 @@ use super::command::syntax_error;
 use super::failure::{Failure, NOT_SUPPORTED, Result};
 use super::script::Words;
 
-/// The signature, no flags, and no extension.
+/// The header of binary `COPY` output: the signature, empty flags and an empty extension area.
 pub(super) const BINARY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Lines {
     pub(super) has_header: bool,
     delimiter: u8,
     null: String,
-    /// Of CSV: the quote, and what escapes it.
+    /// The quote and escape characters for CSV, or `None` for the text format.
     quotes: Option<[u8; 2]>,
     is_all_quoted: bool,
 }

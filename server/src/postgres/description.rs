@@ -1,5 +1,5 @@
-//! The columns that a client is told in a `RowDescription`, and how the columns of a run are converted to them. This module has
-//! only pure functions.
+//! Describes result columns for a `RowDescription`, and converts the columns of an execution to match. This module has only pure
+//! functions.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use flightcache_postgres::{Scalar, Type};
 
 use crate::request::{cast_exactly, positions_by_name};
 
-/// The magnitudes of the floats that are written without an exponent. Only those have the text of a `numeric`.
+/// The range of magnitudes in which floats are printed without an exponent. Only these floats can be sent as `numeric` text.
 const PLAIN_FLOATS: std::ops::Range<f64> = 1e-4..1e15;
 
 /// The columns of a result, as a client knows them.
@@ -22,7 +22,7 @@ pub(super) struct DescribedColumn {
     pub(super) sent_as: Type,
     /// The precision and scale of a `numeric`, or -1.
     pub(super) modifier: i32,
-    /// Only some files of a table have the column. It is NULL in a run that opens none of those files.
+    /// Whether only some of a table's files have this column. It is NULL in an execution that opens none of them.
     is_optional: bool,
 }
 
@@ -59,7 +59,7 @@ impl DescribedColumn {
             (_, Scalar::Float8) | (Scalar::Float4 | Scalar::Float8, Scalar::Numeric) => Some(DataType::Float64),
             (_, Scalar::Bytea) => Some(DataType::LargeBinary),
             (Scalar::Bytea, _) => Some(DataType::LargeUtf8),
-            // The text of the value is sent, or a `numeric` with the same digits.
+            // No cast is needed, because the value is sent as text or as a `numeric` with the same digits.
             _ => None,
         };
         let Some(item_type) = item_type else { return Some((field.clone(), Arc::clone(array))) };
@@ -107,9 +107,11 @@ impl Description {
         (has_all_columns && self.0.iter().zip(&positions).all(fits)).then_some(positions)
     }
 
-    /// Returns a description that fits `run`, and as far as possible the runs that this one fits.
+    /// Returns a description that is compatible with the schema `run` and, as far as possible, with all schemas that `self`
+    /// accepts.
     ///
-    /// A double holds only some large integers and decimals. Such a column of `run` stays a double if `fits_double` accepts its name.
+    /// A double cannot represent every large integer or decimal. If a column is described as a double but has such a type in
+    /// `run`, it remains a double only if `fits_double` returns true for its name.
     pub(super) fn widened(&self, run: &Schema, fits_double: impl Fn(&str) -> bool) -> Self {
         let positions = positions_by_name(run.fields().iter().map(|field| field.name().as_str()), self.names());
         let mut unmatched: Vec<Option<&DescribedColumn>> = self.0.iter().map(Some).collect();
@@ -135,7 +137,8 @@ impl Description {
     }
 }
 
-/// Ranks the types that convert to each other. Files that have two of them give a table of the higher one.
+/// Ranks mutually convertible types from narrow to wide. If a table's files differ in a column's type, the table has the wider
+/// one.
 fn width(sent_as: Type) -> Option<usize> {
     use Scalar::{Bytea, Float4, Float8, Int2, Int4, Int8, Numeric};
     [Int2, Int4, Int8, Numeric, Float4, Float8, Bytea].iter().position(|scalar| *scalar == sent_as.scalar)

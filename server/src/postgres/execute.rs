@@ -18,26 +18,27 @@ use crate::access::Caller;
 use crate::flight::RequestBytes;
 use crate::request::Response;
 
-/// Portals and cursors of one connection.
+/// Maximum number of portals and cursors per connection.
 const MAX_PORTALS: usize = 1_000;
 
-/// A statement with its values.
+/// A statement with bound parameter values, and the state of its execution.
 pub(super) struct Portal {
-    /// As the client sent it, for logs.
+    /// The statement's text as the client sent it, which is used for logging.
     text: Arc<str>,
     command: Command,
     pub(super) formats: Formats,
-    /// The statement that `Bind` made it from. Simple queries and cursors have none.
+    /// The prepared statement from which `Bind` created this portal. It is `None` for simple queries and cursors.
     pub(super) statement: Option<Prepared>,
-    /// Once a query has started.
+    /// The result rows, or `None` until the query has started.
     rows: Option<Rows>,
-    /// It outlives a transaction that commits.
+    /// Whether this is a `WITH HOLD` cursor, which stays open after its transaction commits.
     is_held: bool,
-    /// A held cursor may have to start over on them after its transaction.
+    /// The transaction's table snapshots. A held cursor keeps them, because its query may have to restart after the transaction
+    /// ends.
     snapshots: Option<Snapshots>,
-    /// Its transaction has not ended yet.
+    /// Whether the transaction that created this portal is still open.
     is_new: bool,
-    /// The rows that a suspended `FETCH` has yet to send. Its portal and its cursor share the allocation.
+    /// Number of rows that a suspended `FETCH` has yet to send. The portal of the `FETCH` and its cursor share the same `Arc`.
     unsent: Option<Arc<u64>>,
     _bytes: RequestBytes,
 }
@@ -112,7 +113,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the columns of a command whose rows do not come from a statement of its own.
+    /// Returns the result columns of `SHOW` or `FETCH`, which need no planning. Returns `None` for other commands.
     pub(super) fn local_description(&self, command: &Command) -> Result<Option<Description>> {
         Ok(match command {
             Command::Show(name) => Some(self.show(name.as_deref())?.description),
@@ -145,7 +146,8 @@ impl Connection {
         Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"), interval_style(&caller))
     }
 
-    /// Starts a portal that returns rows, unless it runs already. With `is_describing`, the client gets its description next.
+    /// Starts a portal that returns rows, unless it is already running. `is_describing` is true if the client is about to receive
+    /// its description.
     async fn start(&mut self, portal: &mut Portal, is_describing: bool) -> Result<()> {
         self.check_not_failed(&portal.command)?;
         match (&portal.rows, &portal.command, &portal.statement) {
@@ -156,7 +158,7 @@ impl Connection {
                     return rows.send_as(&required, !statement.parameters.is_empty());
                 }
                 self.widen_for_later_runs(statement, rows).await?;
-                // `Bind` has a format for each column of the former description.
+                // `Bind` gave one format for each column of the previous description, so the column count must not change.
                 let format_count = portal.formats.0.len();
                 if format_count > 1 && format_count != rows.description.columns().len() && statement.description().is_some() {
                     return Err(Failure::outdated());
@@ -169,7 +171,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the outcome of a step of a portal. If its rows did not fit their description, it prepares the client's next try.
+    /// Passes `outcome` through. If it failed because the rows did not match their description, this first prepares for the
+    /// client's retry.
     async fn with_recovery<T>(&mut self, portal: &mut Portal, outcome: Result<T>) -> Result<T> {
         if outcome.as_ref().is_err_and(|failure| failure.is_outdated) {
             if let (Command::Query(sql), Some(statement), Some(rows)) = (&portal.command, &portal.statement, portal.rows.take()) {
@@ -181,7 +184,7 @@ impl Connection {
         outcome
     }
 
-    /// A query starts here, which spares planning it twice.
+    /// Handles `Describe` for a portal. It starts the query, so that `Execute` does not have to plan it again.
     pub(super) async fn describe_portal(&mut self, name: String) -> Result<()> {
         let mut portal = self.take_portal(&name)?;
         let timeout = self.session.settings.timeout();
@@ -200,7 +203,7 @@ impl Connection {
         Ok(())
     }
 
-    /// A simple query describes its rows itself.
+    /// Executes a portal, and sends up to `limit` rows and the completion message. A simple query also gets a `RowDescription`.
     pub(super) async fn execute(&mut self, portal: &mut Portal, limit: Option<u64>, is_simple: bool) -> Result<()> {
         self.writer.shows_warnings = self.session.settings.shows_warnings();
         let timeout = self.session.settings.timeout();
@@ -212,7 +215,7 @@ impl Connection {
         }
     }
 
-    /// Returns the tag of its completion, or `None` if it has more rows.
+    /// Runs a portal's command. Returns its `CommandComplete` tag, or `None` if the portal is suspended at `limit`.
     async fn run(&mut self, portal: &mut Portal, limit: Option<u64>, is_simple: bool) -> Result<Option<String>> {
         self.start(portal, false).await?;
         if let Some(rows) = &mut portal.rows {
@@ -224,7 +227,7 @@ impl Connection {
             let tag = if matches!(portal.command, Command::Show(_)) { "SHOW".to_owned() } else { format!("SELECT {count}") };
             return Ok((Some(count) != limit).then_some(tag));
         }
-        // Nothing runs twice.
+        // Take the command, so that executing the portal again does not repeat it.
         let tag = match std::mem::replace(&mut portal.command, Command::Empty) {
             Command::Change(sql, tag) => {
                 let caller = self.session.writer(&self.registration.port.access)?;
@@ -258,7 +261,7 @@ impl Connection {
                 "DECLARE CURSOR".to_owned()
             }
             Command::Fetch { name, count, is_move } => {
-                // A prepared `FETCH` may meet another cursor of the same name.
+                // The cursor may have been redeclared with other columns since this `FETCH` was prepared.
                 if let Some(described) = portal.statement.as_ref().and_then(Prepared::description)
                     && let Some(rows) = self.portals.get(&name).and_then(|cursor| cursor.rows.as_ref())
                     && !described.has_same_types(&rows.description)

@@ -12,14 +12,14 @@ pub(super) const SYNTAX_ERROR: &str = "42601";
 pub(super) const LIMIT_EXCEEDED: &str = "54000";
 pub(super) const CANCELLED: &str = "57014";
 
-/// Characters of a message. An unknown column's lists all others.
+/// Maximum length of an error message. The message for an unknown column can be long, because it lists all other columns.
 const MAX_MESSAGE_CHARS: usize = 4_000;
 
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) code: &'static str,
     pub(super) message: String,
-    /// The connection ends with it.
+    /// Whether this error closes the connection.
     pub(super) is_fatal: bool,
     /// The rows do not fit the statement's description, so the client has to prepare the statement again.
     pub(super) is_outdated: bool,
@@ -30,7 +30,7 @@ impl Failure {
         Self { code, message: message.into(), is_fatal: false, is_outdated: false }
     }
 
-    /// Returns the error of a run that does not fit the description that its client has.
+    /// Returns the error for a result that does not match the `RowDescription` that the client has cached.
     pub(super) fn outdated() -> Self {
         let message = "cached plan must not change result type: prepare the statement again, or set full_schema for a table \
                        whose files differ in their types";
@@ -41,13 +41,14 @@ impl Failure {
         Self { is_fatal: true, ..self }
     }
 
-    /// Whether a statement would fail so whatever the values of its parameters: for its syntax, its names or its rights.
+    /// Returns whether this failure is independent of the parameter values, like a syntax error, an unknown name or a missing
+    /// right.
     pub(super) fn is_of_any_values(&self) -> bool {
         let causes = [Cause::Syntax, Cause::UnknownTable, Cause::UnknownSchema, Cause::UnknownColumn, Cause::AmbiguousName];
         self.is_fatal || causes.map(code_of_cause).contains(&self.code) || self.code == code_of_kind(ErrorKind::Denied)
     }
 
-    /// The fields of an error or a notice.
+    /// Returns the fields of an `ErrorResponse` or a `NoticeResponse`.
     pub(super) fn fields(&self, severity: &str) -> Vec<(u8, String)> {
         let message: String = self.message.chars().take(MAX_MESSAGE_CHARS).collect();
         let mut fields = vec![

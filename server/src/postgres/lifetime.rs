@@ -1,4 +1,4 @@
-//! When the server ends a connection: at a timeout of its settings, at someone's request, or in a drain.
+//! Closes a connection when one of its timeouts expires, when its termination is requested, or when the server drains.
 
 use std::future::pending;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use super::execute::Portal;
 use super::failure::Failure;
 use crate::connections::stop_requested;
 
-/// In a drain, a connection that reads a cursor may pause for so long.
+/// How long a connection that is reading a cursor may stay idle while the server drains.
 const DRAIN_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct Lifetime {
-    /// Of `transaction_timeout`.
+    /// When the current transaction exceeds `transaction_timeout`, if that is set.
     deadline: watch::Sender<Option<Instant>>,
     /// When the client was last told that the connection is ready.
     idle_since: Instant,
-    /// A cursor is open, or its client has yet to close it and end its transaction.
+    /// Whether a cursor is being read, or has been read and its client has yet to close it and end the transaction.
     is_reading: bool,
 }
 
@@ -32,7 +32,7 @@ impl Lifetime {
 }
 
 impl Connection {
-    /// Completes when the connection must end, whatever it is doing.
+    /// Returns a future that completes when the connection is terminated or its transaction times out, even during a statement.
     pub(super) fn interrupted(&self) -> impl Future<Output = Failure> + use<> {
         let terminated = self.registration.open.terminated.clone();
         let mut deadlines = self.lifetime.deadline.subscribe();
@@ -49,7 +49,7 @@ impl Connection {
         }
     }
 
-    /// Completes when a connection that waits for its next query must end.
+    /// Returns a future that completes when an idle connection must close, because of an idle timeout or a drain.
     pub(super) fn idled_out(&self) -> impl Future<Output = Failure> + use<> {
         let (setting, code, cause) = match self.session.status {
             TransactionStatus::Idle => (IDLE_SESSION_TIMEOUT, "57P05", "idle-session timeout"),
@@ -78,7 +78,7 @@ impl Connection {
         self.time_transaction();
     }
 
-    /// Records that the client is about to be told that the connection is ready.
+    /// Marks the connection as idle. This is called just before `ReadyForQuery` is sent.
     pub(super) fn set_idle(&mut self) {
         let status = self.session.status;
         let state = match status {
@@ -100,7 +100,8 @@ impl Connection {
         self.lifetime.deadline.send_if_modified(|deadline| deadline.take().is_some());
     }
 
-    /// A limit that is set within a transaction counts from then.
+    /// Starts the timer for `transaction_timeout` unless it is running. A limit that is set within a transaction counts from that
+    /// moment.
     fn time_transaction(&self) {
         let limit = self.session.settings.limit(TRANSACTION_TIMEOUT);
         self.lifetime.deadline.send_if_modified(|deadline| {

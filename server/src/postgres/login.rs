@@ -1,6 +1,7 @@
-//! From a new connection to a session: TLS, the start-up message, and the password. Or a cancel request, which needs no login.
+//! Handles the start of a connection: TLS, the startup message and the password. It also handles cancel requests, which need no
+//! login.
 //!
-//! Nothing is read ahead here, so nothing that arrived in clear text is taken for a part of the encrypted stream.
+//! Reads are unbuffered here, so bytes that arrived in clear text cannot be mistaken for part of the encrypted stream.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,15 +25,16 @@ use super::wire::{self, Reader};
 use crate::access::{Caller, ConnectionInfo, Port, SecureStream};
 use crate::sql::CATALOG;
 
-/// What a first message has in place of the protocol's version.
+/// The special request codes that a first message can carry in place of the protocol version.
 const CANCEL_REQUEST: u32 = 80_877_102;
 const TLS_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 const MAX_STARTUP_BYTES: usize = 10_000;
-/// Tokens that list many groups reach 16 KB.
+/// Maximum size of a password message. The password is a token, which can reach 16 KB if it lists many groups.
 const MAX_PASSWORD_BYTES: usize = 32 << 10;
 
-/// `None` if the connection has ended. The client has then been told why.
+/// Performs the startup and login of a connection. Returns `None` after a cancel request or a failure, which is reported to the
+/// client if possible.
 pub(super) async fn log_in(
     port: &Arc<PostgresPort>,
     stream: TcpStream,
@@ -50,7 +52,7 @@ pub(super) async fn log_in(
         requests += 1;
         match (&words[1..], port.access.tls_acceptor(Port::Postgres), stream) {
             (&[code, process_id, secret], _, _stream) if code as u32 == CANCEL_REQUEST => {
-                // The client takes the end of this connection to mean that its request has arrived.
+                // The connection stays open until this returns, because the client treats its closing as the acknowledgement.
                 port.cancel(process_id, secret).await;
                 return None;
             }
@@ -85,7 +87,7 @@ pub(super) async fn log_in(
     }
 }
 
-/// A message from its length on.
+/// Reads a length-prefixed message, and returns it including the prefix.
 async fn read_packet(stream: &mut SecureStream, max_bytes: usize) -> Result<BytesMut> {
     let length = stream.read_u32().await?;
     if !(5..=max_bytes).contains(&(length as usize)) {
@@ -133,7 +135,7 @@ async fn admit(
     Ok((Session::new(caller, database, settings), registration))
 }
 
-/// The user's name means nothing, as for HTTP's Basic credentials.
+/// Authenticates a client by its certificate or password. The user name is ignored, as it is for HTTP Basic credentials.
 async fn authenticate(port: &PostgresPort, stream: &mut SecureStream, client: &ConnectionInfo) -> Result<Caller> {
     let mut headers = HeaderMap::new();
     if (port.access.is_open() || client.certificate.is_some())
@@ -141,7 +143,7 @@ async fn authenticate(port: &PostgresPort, stream: &mut SecureStream, client: &C
     {
         return Ok(caller);
     }
-    // Before the client can send it.
+    // Reject an unencrypted connection before asking for the password, so that the client never sends it.
     if !port.access.takes_credentials(client) {
         let message = "a password is not taken over a connection that is not encrypted: connect with sslmode=verify-full, and give the server a \
                        certificate. Or set `plaintext = true` in its [access] if something else encrypts";

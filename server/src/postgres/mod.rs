@@ -1,4 +1,4 @@
-//! The `PostgreSQL` port: version 3.0 of that protocol, in front of the statements that Flight SQL runs.
+//! The `PostgreSQL` port, which serves the same SQL engine as Flight SQL over version 3.0 of the `PostgreSQL` wire protocol.
 //!
 //! ```text
 //!  TCP --login.rs--> wire.rs: messages --connection.rs--> script.rs, command.rs --execute.rs--> crate::sql --rows.rs, copy.rs--> wire.rs
@@ -7,7 +7,7 @@
 //!                                                                        prepared.rs, description.rs
 //! ```
 //!
-//! Each connection is one task. Dropping it, or the handling of a message, drops the statement that runs, which stops its work.
+//! Each connection is one task. Dropping the task, or the future that handles a message, cancels the running statement.
 
 mod command;
 mod connection;
@@ -40,10 +40,11 @@ use crate::connections::{KeepAliveListener, serve_connections, stop_requested};
 use crate::flight::{PortBounds, RequestBudget};
 use crate::request::Requests;
 
-/// Connections that have not logged in yet. The next one ends the oldest, so silent ones keep nobody out.
+/// Maximum number of connections that have not logged in yet. A further connection evicts the oldest, so silent clients cannot
+/// lock others out.
 const MAX_LOGINS: usize = 1_024;
-/// Cancel requests that are handled at a time. They need no login, and may cost a request to another node.
-/// Further ones wait, and count as logins.
+/// Maximum number of concurrent cancel requests, which are unauthenticated and may each cause a request to another node. Further
+/// ones wait, and count towards `MAX_LOGINS`.
 const MAX_CANCELS: usize = 16;
 
 pub(crate) struct PostgresPort {
@@ -53,13 +54,13 @@ pub(crate) struct PostgresPort {
     bounds: PortBounds,
     request_budget: Arc<RequestBudget>,
     stopped: watch::Receiver<bool>,
-    /// The oldest first, and some that have ended. The lock guards queue operations only.
+    /// Handles for aborting logins, oldest first. Some of the logins may have finished. The lock guards queue operations only.
     logging_in: Mutex<VecDeque<Weak<Notify>>>,
     cancels: Semaphore,
     widened: WidenedDescriptions,
 }
 
-/// A connection's place among the open ones, until it is dropped.
+/// A guard that keeps a connection in the registry of open connections until it is dropped.
 struct Registration {
     port: Arc<PostgresPort>,
     open: Arc<OpenConnection>,
@@ -88,7 +89,7 @@ impl PostgresPort {
 
     /// Serves connections until the server stops, and then until their statements have ended.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
-        // Beyond the open connections there is room to refuse others, and for cancel requests.
+        // Accept more sockets than the connection limit, so that excess clients get an error and cancel requests get through.
         let most = self.bounds.connections.saturating_add(2 * MAX_LOGINS);
         let listener = KeepAliveListener::new(listener);
         serve_connections(listener, most, self.stopped.clone(), |stream, address| Arc::clone(&self).connection(stream, address))
@@ -131,7 +132,7 @@ impl PostgresPort {
         Ok(Registration { port: Arc::clone(self), open })
     }
 
-    /// Stops what a connection of any node is doing. Its next message is not affected.
+    /// Cancels the running statement of a connection, which may be on any node. That connection's next message is not affected.
     async fn cancel(&self, process_id: i32, secret: i32) {
         let _permit = self.cancels.acquire().await;
         self.sql.cancel_backend(process_id, secret).await;

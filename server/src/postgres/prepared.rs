@@ -40,11 +40,12 @@ pub(super) struct Prepared {
     /// For each parameter, whether the client has left its type to the server.
     pub(super) is_inferred: Arc<[bool]>,
     pub(super) view: SharedView,
-    /// The statement itself was described. Its portals then keep to that description, even if they are described too.
+    /// Whether the client has sent `Describe` for the statement itself. Its portals must then match that description, even if
+    /// they are described too.
     pub(super) is_described: bool,
 }
 
-/// Only the connection's task takes this lock, and never across an await.
+/// A shared handle to a `ClientView`. Only the connection's task takes the lock, and never holds it across an await.
 pub(super) type SharedView = Arc<Mutex<ClientView>>;
 
 /// The last description that a client received for a statement.
@@ -53,7 +54,8 @@ pub(super) type SharedView = Arc<Mutex<ClientView>>;
 #[derive(Default)]
 pub(super) struct ClientView {
     description: Option<(Description, RequestBytes)>,
-    /// No `Describe` has returned `description` on this connection. The client may have it from another one, through a pooler.
+    /// Whether `description` was never sent on this connection. The client is assumed to have it from another connection of a
+    /// pooler.
     is_assumed: bool,
     /// The hash of the text and values of a run that failed after `BindComplete` was sent. See [`Prepared::check_bind`].
     late_failure: Option<u128>,
@@ -68,7 +70,8 @@ impl Prepared {
         self.view().description.as_ref().map(|(description, _)| description.clone())
     }
 
-    /// Fails at `Bind` if the last run with these values has failed too late for postgres.js to prepare the statement again.
+    /// Fails if the last execution with these values had a type mismatch after `BindComplete`. This repeats the error at `Bind`,
+    /// which is the only point at which postgres.js prepares a statement again.
     pub(super) fn check_bind(&self, sql: &str) -> Result<()> {
         match self.view().late_failure.take_if(|hash| *hash == xxh3_128(sql.as_bytes())) {
             Some(_) => Err(Failure::outdated()),
@@ -89,7 +92,7 @@ struct Entries {
 
 #[derive(Clone)]
 struct Widened {
-    /// The description that planning found. The entry applies only while planning finds the same.
+    /// The description before widening. The entry applies only while planning still produces this description.
     planned: Description,
     widened: Description,
 }
@@ -117,7 +120,7 @@ impl WidenedDescriptions {
         self.lock().by_key.get(&key).cloned()
     }
 
-    /// Replaces the entry of `key` by what `widen` makes of the description so far.
+    /// Applies `widen` to the cached description for `key`, or to `planned` if there is no valid entry, and caches the result.
     fn widen(&self, key: u128, planned: Description, widen: impl FnOnce(&Description) -> Description) {
         let Entries { by_key: entries, weight_bytes: bytes } = &mut *self.lock();
         let known = entries.pop(&key).inspect(|known| *bytes -= known.weight_bytes());
@@ -154,7 +157,7 @@ impl Connection {
         Ok(Some(known.map_or(planned, |known| known.widened)))
     }
 
-    /// Returns the description that a portal's rows have to keep to, or `None` if they may have their own.
+    /// Returns the description that a portal's rows must match, or `None` if they can be sent with their own types.
     ///
     /// `is_describing` says that the client is about to receive the portal's description.
     pub(super) async fn required_description(
@@ -182,7 +185,8 @@ impl Connection {
         Ok(statement.description())
     }
 
-    /// Widens the columns of a portal that gets a new description, so that this also fits the runs that have failed before.
+    /// Widens the column types of a portal that is being described anew, so that they also cover earlier executions that had a
+    /// type mismatch.
     ///
     /// A client that describes each portal never has such a failure. Its portals keep their own types.
     pub(super) async fn widen_for_later_runs(&mut self, statement: &Prepared, rows: &mut Rows) -> Result<()> {
@@ -203,7 +207,7 @@ impl Connection {
         }
         self.has_had_mismatch = true;
         let (schema, batch) = rows.into_mismatch();
-        // Without parameters, the next description is planned as the run was.
+        // A statement without parameters needs no widening, because its next description is planned exactly like its execution.
         if !statement.parameters.is_empty()
             && let Ok(Some(planned)) = self.planned_description(statement).await
             && let Ok(key) = self.widened_key(statement)
@@ -228,7 +232,8 @@ impl Connection {
         Ok(self.registration.port.widened.get(key))
     }
 
-    /// Hashes a statement with all that decides which tables it reads. No caller sees the names of columns in another's entry.
+    /// Hashes a statement with everything that determines which tables it reads. The key includes the caller, so that column
+    /// names cannot leak between users.
     fn widened_key(&mut self, statement: &Prepared) -> Result<u128> {
         let caller = self.session.caller(&self.registration.port.access)?;
         let roles: Vec<&str> = caller.role_names().collect();

@@ -1,4 +1,5 @@
-//! A result on its way to the client. It holds one batch, and asks for the next only once the socket has taken that.
+//! Streams a result to the client. It holds one batch at a time, and fetches the next only after the socket has accepted that
+//! batch.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Res
 use super::wire::Writer;
 use crate::request::Response;
 
-/// The format of each column, as `Bind` states it: none for text, or one for all.
+/// The format codes from `Bind`, one for each column. An empty list means text, and a single code applies to all columns.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Formats(pub(super) Vec<i16>);
 
@@ -66,7 +67,7 @@ pub(super) struct Rows {
     interval_style: IntervalStyle,
     source: Source,
     columns: Vec<Column>,
-    /// Those of the columns' rows that are not sent yet.
+    /// The indexes of the rows in `columns` that have not been sent yet.
     left: std::ops::Range<usize>,
     has_warned: bool,
     /// How many of the response's warnings were sent.
@@ -119,7 +120,8 @@ impl Rows {
         Ok(())
     }
 
-    /// Stops a statement whose rows did not fit. Returns its own columns, and the batch that did not fit if it got that far.
+    /// Stops a statement whose rows did not match their description. Returns its actual schema, and the offending batch if one
+    /// was read.
     pub(super) fn into_mismatch(self) -> (SchemaRef, Option<RecordBatch>) {
         (self.schema, self.unfit_batch)
     }
@@ -128,7 +130,7 @@ impl Rows {
         matches!(self.source, Source::Running(_))
     }
 
-    /// Stops the statement of a client that reads no more.
+    /// Stops the statement because its client has been idle for too long.
     pub(super) fn time_out(&mut self) {
         if self.is_running() {
             self.source = Source::TimedOut;
@@ -147,7 +149,7 @@ impl Rows {
         self.each(limit, writer, |_, _| Ok(0)).await
     }
 
-    /// Sends all rows, each in a message of its own.
+    /// Sends all rows as `COPY` output, with one message per row. Returns the row count.
     pub(super) async fn copy(&mut self, format: &CopyFormat, writer: &mut Writer) -> Result<u64> {
         let code = i8::from(matches!(format, CopyFormat::Binary));
         writer.send(&CopyOutResponse::new(code, self.positions.len() as i16, vec![code.into(); self.positions.len()]))?;
@@ -177,7 +179,7 @@ impl Rows {
         writer.send(&CopyDone::new()).map(|()| count)
     }
 
-    /// `send` returns the bytes of a row.
+    /// Calls `send` for up to `limit` rows, and returns their count. `send` returns how many bytes it wrote.
     async fn each(
         &mut self,
         limit: u64,
@@ -209,7 +211,7 @@ impl Rows {
         Ok(count)
     }
 
-    /// Returns whether there was another batch.
+    /// Loads the next batch, and returns false at the end of the result.
     async fn read_batch(&mut self, writer: &mut Writer) -> Result<bool> {
         self.columns.clear();
         let batch = match &mut self.source {

@@ -1,6 +1,6 @@
-//! A message's text: where its statements end, and where their parameters are.
+//! Splits SQL text into statements, and finds their parameters.
 //!
-//! This runs outside the statement's guard, so it reads the text as a stream of tokens.
+//! This runs outside the guard that limits a statement's memory, so it streams the tokens instead of collecting them.
 
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ impl<'a> Words<'a> {
         self.clone().token().is_none()
     }
 
-    /// Takes a token, and returns what `read` makes of it and of its text.
+    /// Consumes the next token, and returns the result of calling `read` with the token and its source text.
     fn take<T>(&mut self, read: impl FnOnce(&Token, &'a str) -> T) -> Option<T> {
         loop {
             let rest = self.rest();
@@ -38,12 +38,12 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// Takes a token, and returns it as it is written.
+    /// Consumes the next token, and returns its source text.
     pub(super) fn token(&mut self) -> Option<&'a str> {
         self.take(|_, text| text)
     }
 
-    /// Takes key words or symbols, such as `"TIME ZONE"`, if all of them come next.
+    /// Consumes a sequence of keywords or symbols, such as `"TIME ZONE"`, if all of it comes next. Returns whether it did.
     pub(super) fn accept(&mut self, phrase: &str) -> bool {
         let mut ahead = self.clone();
         let is_there = phrase.split(' ').all(|word| ahead.token().is_some_and(|token| token.eq_ignore_ascii_case(word)));
@@ -53,12 +53,12 @@ impl<'a> Words<'a> {
         is_there
     }
 
-    /// Takes the first of several phrases that comes next.
+    /// Consumes and returns the first of `phrases` that matches the next tokens.
     pub(super) fn accept_any(&mut self, phrases: &[&'static str]) -> Option<&'static str> {
         phrases.iter().copied().find(|phrase| self.accept(phrase))
     }
 
-    /// A word or a number in lower case, or what is within quotes.
+    /// Consumes a token. Returns a word or a number in lower case, or the contents of a quoted name or string.
     pub(super) fn value(&mut self) -> Option<String> {
         self.take(|token, text| match token {
             Token::Word(word) if word.quote_style.is_some() => Some(word.value.clone()),
@@ -68,7 +68,7 @@ impl<'a> Words<'a> {
         })?
     }
 
-    /// Takes brackets, if they come next. Returns the text within them.
+    /// Consumes a parenthesised group if one comes next, and returns the text inside it.
     pub(super) fn bracketed(&mut self) -> Option<&'a str> {
         let mut ahead = self.clone();
         let inner = ahead.accept("(").then_some(ahead.rest())?;
@@ -82,7 +82,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// The statements that are not empty. Each keeps the comments before it.
+/// Splits `text` into its non-empty statements. Each includes the comments that precede it.
 pub(super) fn statements(text: &str) -> impl Iterator<Item = &str> {
     let mut words = Words::new(text);
     std::iter::from_fn(move || {
@@ -98,7 +98,7 @@ pub(super) fn statements(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Each `$1`, with its index from 0, its bytes and the words after it.
+/// Finds placeholders such as `$1`. Each item has the zero-based index, the byte range, and a cursor after the placeholder.
 fn parameters(sql: &str) -> impl Iterator<Item = (usize, Range<usize>, Words<'_>)> {
     let mut words = Words::new(if sql.contains('$') { sql } else { "" });
     std::iter::from_fn(move || {
@@ -112,7 +112,8 @@ fn parameters(sql: &str) -> impl Iterator<Item = (usize, Range<usize>, Words<'_>
     })
 }
 
-/// Completes the types that the client has stated: one for each parameter, and that of its cast where it has one, as in `$1::uuid`.
+/// Extends the client's `types` to one entry per parameter. An unspecified type is taken from a cast, as in `$1::uuid`, if there
+/// is one.
 pub(super) fn parameter_types(sql: &str, mut types: Vec<Option<Type>>) -> Vec<Option<Type>> {
     for (index, bytes, mut after) in parameters(sql) {
         types.resize(types.len().max(index + 1), None);
@@ -131,7 +132,7 @@ fn ends_with_word(text: &str, word: &str) -> bool {
     text.trim_end().as_bytes().rchunks(word.len()).next().is_some_and(|last| last.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// The statement with `constant(index)` for each parameter. `None` if it would have more than `max_bytes`.
+/// Replaces each parameter by `constant(index)`. Returns `None` if the replacements make the text longer than `max_bytes`.
 pub(super) fn with_constants(sql: &str, max_bytes: usize, constant: impl Fn(usize) -> String) -> Option<String> {
     let mut text = String::with_capacity(sql.len());
     let mut copied = 0;

@@ -1,8 +1,8 @@
 //! A connection's caller, settings and transaction.
 //!
-//! A transaction groups settings and cursors, and under `REPEATABLE READ` snapshots. Changes are refused within one.
-//! Outside of one, the statements up to the next `ReadyForQuery` form an implicit transaction. Changes are allowed there, and no
-//! error or `ROLLBACK` hides that they stay.
+//! A transaction scopes settings, cursors and, under `REPEATABLE READ`, snapshots. Writes are rejected in an explicit
+//! transaction. Outside of one, the statements up to the next `ReadyForQuery` form an implicit transaction. Writes are allowed
+//! there but cannot be undone, and a later error or `ROLLBACK` tells the client so.
 
 use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
@@ -23,21 +23,21 @@ pub(super) struct Session {
     caller: Caller,
     database: String,
     pub(super) settings: Settings,
-    /// As they were when the transaction began.
+    /// The settings at the start of the transaction, which a rollback restores.
     before: Settings,
-    /// What statements see, and the settings that it was made of.
+    /// The cached session that statements see, and the settings from which it was built.
     shown: Option<(Arc<CallerSession>, Settings)>,
     transactions: Arc<Transactions>,
     pub(super) status: TransactionStatus,
     savepoints: Vec<(String, Settings, RequestBytes)>,
-    /// The implicit transaction has made a change.
+    /// Whether the implicit transaction has written data or changed the catalog.
     has_changed: bool,
     /// The transaction has run a query, so its isolation level is fixed.
     has_read: bool,
     pub(super) snapshots: Option<Snapshots>,
     /// When the latest message arrived that plans or runs a statement.
     received_at: SystemTime,
-    /// When the transaction's first such message arrived.
+    /// When the first message that plans or runs a statement arrived in this transaction.
     began_at: Option<SystemTime>,
 }
 
@@ -66,12 +66,14 @@ impl Session {
         self.start_times();
     }
 
-    /// A transaction that follows a `COMMIT` within one message has the time of that message, as in `PostgreSQL`.
+    /// Returns the start times of the transaction and the statement. As in `PostgreSQL`, a transaction that follows a `COMMIT` in
+    /// the same message starts at that message's time.
     fn start_times(&mut self) -> StartTimes {
         StartTimes { transaction: *self.began_at.get_or_insert(self.received_at), statement: self.received_at }
     }
 
-    /// The caller of a query that runs, or else `is_planning` only.
+    /// Returns the caller for a query, with the transaction's snapshots. `is_planning` is true if the query is only planned and
+    /// not run.
     pub(super) fn reader(&mut self, port: &PostgresPort, is_planning: bool) -> Result<Caller> {
         let caller = self.caller(&port.access)?;
         self.has_read |= !is_planning;
@@ -84,7 +86,7 @@ impl Session {
         })
     }
 
-    /// The caller with the rights of now. The engine refuses it any change.
+    /// Returns the caller with its current rights and session, marked as read-only.
     pub(super) fn caller(&mut self, access: &Access) -> Result<Caller> {
         let caller = access.renew(&self.caller).map_err(|error| Failure::from(error).fatal())?;
         let unchanged = self.shown.take().filter(|(_, settings)| *settings == self.settings);
@@ -106,7 +108,7 @@ impl Session {
         Ok(CallerSession::of_postgres(self.settings.zone()?, session))
     }
 
-    /// The caller of a change, if the connection may make one now.
+    /// Returns a caller that may write. Fails if the connection's transaction or settings do not allow writes.
     pub(super) fn writer(&mut self, access: &Access) -> Result<Caller> {
         let refusal = if self.status != TransactionStatus::Idle {
             "a change is refused inside a transaction, as ROLLBACK could not undo it: turn on autocommit"
@@ -122,7 +124,8 @@ impl Session {
         Err(Failure::new("25006", refusal))
     }
 
-    /// `pg_catalog` comes first anyway, and no user has a schema.
+    /// Returns the schemas of `search_path`. It omits `pg_catalog`, which is always searched first, and `$user` and `pg_temp`,
+    /// which do not exist.
     fn search_path(&self) -> Vec<String> {
         let mut schemas = split_names(self.settings.get(SEARCH_PATH), ',');
         schemas.retain(|schema| !["", "$user", "pg_catalog", "pg_temp"].contains(&schema.as_str()));
@@ -160,7 +163,7 @@ impl Session {
             .unwrap_or_default()
     }
 
-    /// Takes an error into account, and adds to it what stays.
+    /// Aborts the transaction after an error. If earlier writes remain in effect, it adds that to the error's message.
     pub(super) fn fail(&mut self, failure: &mut Failure) {
         self.take_requests();
         if std::mem::take(&mut self.has_changed) {
@@ -173,7 +176,7 @@ impl Session {
         }
     }
 
-    /// A mode that is refused begins no transaction. Those that are not given keep the defaults of now.
+    /// Begins an explicit transaction, unless one of `modes` is rejected. Unspecified modes take their current defaults.
     pub(super) fn begin(&mut self, modes: Vec<Assignment>) -> Result<()> {
         self.settings.modes().into_iter().chain(modes).try_for_each(|mode| self.set(mode))?;
         self.start_times();
@@ -181,7 +184,7 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the transaction, be it implicit or not. A rollback fails if there is a change that it cannot undo.
+    /// Ends the implicit or explicit transaction. A rollback fails if there was a write, which it cannot undo.
     pub(super) fn end(&mut self, is_commit: bool) -> Result<()> {
         if !is_commit {
             self.settings = self.before.clone();
@@ -213,7 +216,8 @@ impl Session {
         Ok(())
     }
 
-    /// Drops the savepoints after the latest of a name. It returns to that one, or else drops it too.
+    /// Rolls back to or releases the latest savepoint called `name`. Both remove all later savepoints, and a release also removes
+    /// this one.
     pub(super) fn leave(&mut self, name: &str, is_rollback: bool) -> Result<()> {
         self.check_in_transaction(if is_rollback { "ROLLBACK TO SAVEPOINT" } else { "RELEASE SAVEPOINT" })?;
         let at = self.savepoints.iter().rposition(|(known, ..)| known == name);

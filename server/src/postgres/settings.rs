@@ -12,7 +12,7 @@ use flightcache_statements::settings::{
 
 use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
 
-/// The client is told their values at the start, and when they change.
+/// The settings that are reported to the client at login and whenever they change.
 pub(super) const REPORTED: [&str; 13] = [
     "application_name",
     "client_encoding",
@@ -29,29 +29,29 @@ pub(super) const REPORTED: [&str; 13] = [
     TIME_ZONE,
 ];
 
-/// The settings that end with a transaction, each with the one that it has until it is set.
+/// The transaction-scoped settings, each paired with the setting that supplies its default.
 const MODES: [(&str, &str); 2] = [(ISOLATION, DEFAULT_ISOLATION), (READ_ONLY, DEFAULT_READ_ONLY)];
 
 const MIN_MESSAGES: &str = "client_min_messages";
 const MESSAGE_LEVELS: &str = "debug5 debug4 debug3 debug2 debug1 log info notice warning error";
 
-/// Names and values of all that a connection has set.
+/// Maximum total size of the names and values that a connection may set.
 const MAX_BYTES: usize = 16 << 10;
 
-/// The beginnings of the names that tune a `PostgreSQL` server, or what this one lacks.
+/// Name prefixes of settings that are accepted and ignored, because they tune `PostgreSQL` or features that this server lacks.
 const WITHOUT_EFFECT: &str = "enable_ geqo jit_ log_ tcp_ max_parallel_ lock_timeout work_mem maintenance_work_mem temp_buffers \
     plan_cache_mode random_page_cost effective_cache_size cursor_tuple_fraction join_collapse_limit from_collapse_limit synchronous_commit \
     synchronize_seqscans row_security check_function_bodies escape_string_warning lc_messages lc_monetary xmloption";
 
 type Values = BTreeMap<String, String>;
 
-/// Cheap to clone, which is how a transaction remembers them.
+/// The settings of a connection. They are cheap to clone, so a transaction keeps a copy for rollback.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
-    /// What `RESET` returns to, beside the defaults.
+    /// The values set at login. `RESET` restores these, or else the defaults.
     at_login: Arc<Values>,
     of_session: Arc<Values>,
-    /// They end with the transaction.
+    /// The values that last only until the transaction ends.
     local: Arc<Values>,
 }
 
@@ -62,7 +62,7 @@ impl PartialEq for Settings {
 }
 
 impl Settings {
-    /// `parameters` are those of the start-up message. Its `options` may have more, as `-c name=value`.
+    /// Builds the settings from the `parameters` of the startup message, including any `-c name=value` entries in `options`.
     pub(super) fn at_login(user: &str, process_id: i32, mut parameters: Values) -> Result<Self> {
         let options = parameters.remove("options").unwrap_or_default().replace("\\ ", "\0");
         let mut values = Values::new();
@@ -84,7 +84,7 @@ impl Settings {
         Ok(Self { at_login: Arc::new(values), of_session: Arc::default(), local: Arc::default() })
     }
 
-    /// By its name in any letter case: its own name, and its value.
+    /// Looks up a setting case-insensitively, and returns its canonical name and its value.
     pub(super) fn find(&self, name: &str) -> Result<(&str, &str)> {
         let unset = MODES.iter().find(|(mode, _)| mode.eq_ignore_ascii_case(name) && !self.local.contains_key(*mode));
         let name = unset.map_or(name, |(_, default)| default);
@@ -99,14 +99,14 @@ impl Settings {
         self.layered().map(|(name, _)| (name.to_owned(), self.get(name).to_owned())).collect()
     }
 
-    /// The value that holds comes first.
+    /// Iterates over names and values in order of precedence, so the first entry for a name is the effective one.
     fn layered(&self) -> impl Iterator<Item = (&str, &str)> {
         let set = [&self.local, &self.of_session, &self.at_login].into_iter().flat_map(|values| values.iter());
         let defaults = SETTINGS.iter().filter_map(|setting| Some((setting.name, setting.default?)));
         set.map(|(name, value)| (name.as_str(), value.as_str())).chain(defaults)
     }
 
-    /// No value resets it.
+    /// Sets a setting, or resets it if `value` is `None`.
     pub(super) fn set(&mut self, name: &str, value: Option<&str>, is_local: bool) -> Result<()> {
         let reset = Self { of_session: Arc::default(), local: Arc::default(), ..self.clone() };
         let (name, value) = match (value, reset.find(name)) {
@@ -131,7 +131,7 @@ impl Settings {
         Arc::make_mut(&mut self.local).retain(|name, _| is_mode(name));
     }
 
-    /// The modes of the transaction, as `BEGIN` would set them.
+    /// Returns the current transaction modes as the assignments that `BEGIN` would make.
     pub(super) fn modes(&self) -> Vec<Assignment> {
         MODES.map(|(name, _)| Assignment { name: name.to_owned(), value: Some(self.get(name).to_owned()), is_local: true }).into()
     }
@@ -146,7 +146,8 @@ impl Settings {
         Ok(postgres_time_zone(self.get(TIME_ZONE))?)
     }
 
-    /// All notices of this server are warnings, so only one level hides any.
+    /// Returns whether `client_min_messages` lets warnings through. All notices of this server are warnings, so only `error`
+    /// hides them.
     pub(super) fn shows_warnings(&self) -> bool {
         self.get(MIN_MESSAGES) != "error"
     }
@@ -155,7 +156,8 @@ impl Settings {
         self.limit(STATEMENT_TIMEOUT)
     }
 
-    /// The value of a timeout, unless it is off. One of a century is off too, so that it can be added to the clock.
+    /// Returns a timeout setting, or `None` if it is disabled. A century or more also counts as disabled, so that deadlines
+    /// cannot overflow.
     pub(super) fn limit(&self, name: &str) -> Option<Duration> {
         time(self.get(name)).filter(|timeout| !timeout.is_zero() && *timeout < Duration::from_hours(100 * 365 * 24))
     }
@@ -169,7 +171,7 @@ fn unknown(name: &str) -> Failure {
     Failure::new("42704", format!("unrecognized configuration parameter \"{name:.100}\""))
 }
 
-/// The name and the value as they are shown.
+/// Validates a setting, and returns its name and value in canonical form.
 fn checked(name: &str, value: &str) -> Result<(String, String)> {
     let lower = name.to_ascii_lowercase();
     let setting = SETTINGS.iter().find(|setting| setting.name.eq_ignore_ascii_case(name));
@@ -212,7 +214,7 @@ fn checked(name: &str, value: &str) -> Result<(String, String)> {
     Ok((name.to_owned(), value))
 }
 
-/// Milliseconds, unless it has a unit.
+/// Parses a duration. A number without a unit means milliseconds.
 fn time(value: &str) -> Option<Duration> {
     value.trim().parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(value).ok())
 }

@@ -12,34 +12,34 @@ use super::failure::{Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result};
 use crate::access::SecureStream;
 use crate::flight::{RequestBudget, RequestBytes};
 
-/// As a request of Flight.
+/// Maximum size of a client's message, which is the same as for a Flight request.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 const READ_BYTES: usize = 4 << 10;
-/// What is read of the next messages while one is handled, to learn that the client has gone.
+/// Maximum number of bytes read ahead while a message is handled, in order to detect a disconnect.
 const AHEAD_BYTES: usize = 16 << 10;
-/// Output is sent once there is so much.
+/// Size at which the output buffer is flushed.
 const WRITE_BYTES: usize = 64 << 10;
-/// A client may close its side and still wait for a short statement.
+/// Grace period when a connection closes. A client may close its write side and still wait for the result of a short statement.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 pub(super) struct Reader {
     stream: ReadHalf<SecureStream>,
     buffer: BytesMut,
-    /// Of the last message, until the next is asked for.
+    /// The memory reservation of the last message, which is held until the next one is read.
     held: RequestBytes,
-    /// For the rest of a message that has begun.
+    /// Maximum time to wait for the rest of a partially received message.
     timeout: Duration,
 }
 
 pub(super) struct Writer {
     stream: WriteHalf<SecureStream>,
-    /// Whole messages, whenever a future of this connection may be dropped.
+    /// The pending output. It holds only complete messages at every await point, so cancellation cannot corrupt the stream.
     pub(super) buffer: Vec<u8>,
     sent: usize,
     /// The position in `buffer` to which [`Self::retract`] returns. Flushing clears it.
     mark: Option<usize>,
     timeout: Duration,
-    /// What `client_min_messages` says for the statement that runs.
+    /// Whether `client_min_messages` allows sending warnings for the current statement.
     pub(super) shows_warnings: bool,
 }
 
@@ -50,7 +50,7 @@ pub(super) fn split(stream: SecureStream, budget: &Arc<RequestBudget>, timeout: 
 }
 
 impl Reader {
-    /// The next message, or the error of one that is not UTF-8. Dropping the future loses nothing.
+    /// Reads the next message. The inner result is an error if its text is not valid UTF-8. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Result<(PgWireFrontendMessage, Result<()>)> {
         if self.buffer.is_empty() {
             self.held.resize(0)?;
@@ -60,7 +60,7 @@ impl Reader {
         let timed_out = |_| Failure::new(PROTOCOL_VIOLATION, "the rest of a message did not arrive").fatal();
         let length = tokio::time::timeout(self.timeout, self.read_message()).await.map_err(timed_out)??;
         let mut frame = self.buffer.split_to(length);
-        // The decoder would replace what is not UTF-8, and take a text without its end for an empty one.
+        // Validate the strings first, because the decoder replaces invalid UTF-8 and treats an unterminated string as empty.
         let texts = match frame[0] {
             b'Q' => 1,
             b'P' => 2,
@@ -78,7 +78,7 @@ impl Reader {
         Ok((message, if is_text { Ok(()) } else { Err(not_utf8()) }))
     }
 
-    /// Returns the bytes of the first message, once they are all there.
+    /// Reads until the buffer holds a complete message, and returns that message's length.
     async fn read_message(&mut self) -> Result<usize> {
         while self.buffer.len() < 5 {
             self.read().await?;
@@ -112,7 +112,7 @@ impl Reader {
         }
     }
 
-    /// Completes if the client has gone.
+    /// Completes when the client has disconnected.
     pub(super) async fn closed(&mut self) -> Failure {
         while self.buffer.len() < AHEAD_BYTES {
             if let Err(failure) = self.read().await {
@@ -143,7 +143,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends a message whose body `write` appends. Nothing stays of one that fails.
+    /// Appends a message whose body `write` produces, and returns its size. If `write` fails, the partial message is removed.
     pub(super) fn send_with(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<usize> {
         let start = self.buffer.len();
         self.buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
@@ -183,7 +183,7 @@ impl Writer {
         self.buffer.len() >= WRITE_BYTES
     }
 
-    /// Waits until the client has taken all. Dropping the future loses nothing.
+    /// Writes all buffered output to the socket. This method is cancel safe.
     pub(super) async fn flush(&mut self) -> Result<()> {
         self.clear_mark();
         let timed_out = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
@@ -202,7 +202,7 @@ impl Writer {
         self.buffer.shrink_to(READ_BYTES);
     }
 
-    /// Sends a last error, unless the client takes nothing.
+    /// Sends a final error and closes the connection. It gives up after a short time if the client is not reading.
     pub(super) async fn close(mut self, failure: &Failure) {
         let _ = self.fail(failure);
         let _ = tokio::time::timeout(CLOSE_GRACE, self.flush()).await;

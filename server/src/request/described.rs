@@ -1,7 +1,7 @@
 //! Fits the rows of a statement to the description that its client received earlier.
 //!
-//! A run may have other columns or types than its description: it opens other files, or a table or view has changed since. Every
-//! door then matches columns by name, and converts values only where no value changes.
+//! An execution may have different columns or types than its description, because it opens other files or a table or view has
+//! changed. Every protocol then matches columns by name, and converts values only if that is lossless.
 
 use std::collections::{HashMap, VecDeque};
 

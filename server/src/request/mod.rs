@@ -1,13 +1,12 @@
-//! The life cycle of a request, which is the same behind every door.
+//! The life cycle of a request, which is the same for every protocol.
 //!
-//! 1. A door authenticates its client, and calls [`Requests::begin`] before anything is planned.
-//! 2. Whoever checks a right notes it in the caller's `Trail`. `renewal.rs` checks those rights again for
-//!    as long as the request waits or sends.
+//! 1. A port authenticates its client, and calls [`Requests::begin`] before anything is planned.
+//! 2. Each access check is recorded in the caller's `Trail`. `renewal.rs` repeats those checks while the request runs.
 //! 3. A failure before the first row is counted, logged and audited by [`Request::fail`].
-//! 4. [`Request::announce`] writes an audit line before the first row leaves. An `AnswerReport` writes the one at the end.
+//! 4. [`Request::announce`] writes an audit line before the first row is sent. An `AnswerReport` writes the final line.
 //!
-//! `response.rs` takes a statement through these steps for the doors that encode rows themselves.
-//! `span.rs` ends a request's span. `described.rs` fits rows to the description that a client received earlier.
+//! `response.rs` takes a statement through these steps for the ports that encode rows themselves. `span.rs` ends a request's
+//! span. `described.rs` fits rows to the description that a client received earlier.
 //!
 //! Tests: `ci/tests/test_requests.py`.
 
@@ -37,11 +36,11 @@ use crate::telemetry::spans::SpanQueue;
 pub(crate) struct Requests {
     pub(crate) sql: Arc<Sql>,
     pub(crate) access: Arc<Access>,
-    /// `None` if no spans are exported.
+    /// The queue of trace spans to export, or `None` if export is disabled.
     pub(crate) spans: Option<Arc<SpanQueue>>,
 }
 
-/// One request of an authenticated caller. Clones share its trail and its meter.
+/// One request of an authenticated caller. Clones share the same audit trail and statistics.
 #[derive(Clone)]
 pub(crate) struct Request {
     requests: Arc<Requests>,
@@ -52,7 +51,7 @@ pub(crate) struct Request {
 }
 
 impl Requests {
-    /// `headers` may name the trace that the request belongs to. Without them it has no span.
+    /// Starts a request. `headers` may name its parent trace. If `headers` is `None`, the request is not traced.
     pub(crate) fn begin(self: &Arc<Self>, caller: Caller, headers: Option<&HeaderMap>) -> Request {
         let trace = self.spans.as_ref().zip(headers).map(|(spans, headers)| spans.begin(headers));
         Request {
@@ -78,7 +77,7 @@ impl Request {
         self.audit_failure(error);
     }
 
-    /// Writes the one audit line of a failure, unless the place of the failure has written it.
+    /// Writes the audit line for a failure, unless the code that failed has already written it.
     pub(crate) fn audit_failure(&self, error: &Error) {
         self.audit_denial(error);
         if self.caller.trail(|trail| !trail.has_failure_line && !trail.what.is_empty()) == Some(true)
@@ -88,7 +87,8 @@ impl Request {
         }
     }
 
-    /// Writes the audit line of a denial that has none yet. That includes a name which exists, but is hidden from the caller.
+    /// Audits a denied request, unless that has been done already. This includes requests for a table that exists but is hidden
+    /// from the caller.
     pub(crate) fn audit_denial(&self, error: &Error) {
         let unknown = self.caller.trail(|trail| trail.refusal.is_none().then(|| std::mem::take(&mut trail.unknown)));
         let Some(unknown) = unknown.flatten() else { return };
@@ -103,7 +103,7 @@ impl Request {
         }
     }
 
-    /// What was asked for, and its URLs. `None` if the caller is not audited.
+    /// Returns the requested operation and its URLs for the audit log, or `None` if the caller is not audited.
     fn subject(&self) -> Option<(String, String)> {
         self.caller.trail(|trail| (trail.what.clone(), trail.urls.clone()))
     }

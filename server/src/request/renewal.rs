@@ -16,11 +16,13 @@ use super::Request;
 use crate::access::Caller;
 use crate::table::{TableDefinition, ViewDefinition};
 
-/// How long a check of the rights holds. Together with the time that a reload takes, this stays within the documented 10 s.
+/// Interval at which a running request's rights are rechecked. Together with the reload time, it stays within the documented 10 s
+/// for a revocation.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Request {
-    /// Checks the caller's credentials and all that the request has read. Returns the caller with its current rights.
+    /// Rechecks the caller's credentials and its access to everything that the request has read. Returns the caller with its
+    /// current rights.
     pub(crate) fn renew(&mut self) -> Result<Caller> {
         let renewed = self.requests.access.renew(&self.caller).and_then(|caller| self.check_needs(&caller).map(|()| caller));
         match &renewed {
@@ -30,7 +32,8 @@ impl Request {
         Ok(renewed?.with_trail_of(&self.caller))
     }
 
-    /// Begins another request of the same stream, with the caller's current rights. What earlier ones have read does not bind it.
+    /// Starts another request on the same stream, with the caller's current rights. It does not depend on the rights that earlier
+    /// requests used.
     pub(crate) fn next(&self, what: &str) -> Result<Self> {
         let caller = self.requests.access.renew(&self.caller)?.with_new_trail();
         caller.asks(what, "");
@@ -41,7 +44,7 @@ impl Request {
         self.is_limited() && Instant::now() >= self.due_at
     }
 
-    /// Renews the caller if that is due. A door calls this before it sends rows that it has buffered.
+    /// Rechecks the caller's rights if a check is due. A port calls this before it sends buffered rows.
     pub(crate) fn check(&mut self) -> Result<()> {
         if self.is_due() { self.renew().map(drop) } else { Ok(()) }
     }
@@ -72,7 +75,7 @@ impl Request {
         .await
     }
 
-    /// Passes on a schema and the messages after it, for as long as the caller may read them.
+    /// Wraps a response stream, whose first message is the schema, so that it fails if the caller loses the right to read it.
     pub(crate) fn watch<T: Send + 'static>(
         mut self,
         mut messages: BoxStream<'static, Result<T, CausedError>>,
@@ -99,14 +102,15 @@ impl Request {
         watched.boxed()
     }
 
-    /// Servers pass on requests that the user's own node watches.
+    /// Returns whether the caller's rights must be rechecked. Requests from other servers are exempt, because the user's own node
+    /// checks them.
     fn is_limited(&self) -> bool {
         self.caller.kind() == CallerKind::Client
     }
 
     fn check_needs(&self, renewed: &Caller) -> Result<()> {
         let needs = self.caller.trail(|trail| trail.needs.clone()).unwrap_or_default();
-        // A granted view may choose its rows by `has_role`.
+        // Losing any role counts, because a granted view may filter its rows with `has_role`.
         let has_roles = self.caller.role_names().all(|role| renewed.role_names().any(|kept| kept == role));
         let lost = needs.iter().find(|(owner, need)| match owner {
             Some(owner) => !has_roles || renewed.as_owner(owner).is_none_or(|owner| !self.may_read(need, &owner)),
@@ -115,7 +119,7 @@ impl Request {
         let Some((_, Need::Url(lost) | Need::View { name: lost, .. } | Need::CatalogTable { name: lost, .. })) = lost else {
             return Ok(());
         };
-        // Only the audit log names it, as it may lie within a granted view.
+        // Only the audit log names the resource, because a granted view may hide it from the caller.
         let message = "a right that this request needs was revoked, or a view that it reads was dropped or replaced";
         self.caller.audit_refusal(lost, message);
         Err(Error::new(ErrorKind::Denied, message))

@@ -1,4 +1,4 @@
-//! A statement as the `PostgreSQL` port and the admin port run it.
+//! Runs a SQL statement on behalf of the `PostgreSQL` port or the admin port.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,14 +16,15 @@ use super::{Request, RequestSpan, count_failure};
 use crate::sql::{Handle, PreparedStatement};
 use crate::telemetry::answer_report::{AnswerReport, Question};
 
-/// Flight has this fact in a response's statistics instead.
+/// The warning for possibly stale results. Flight reports staleness in a response's statistics instead.
 const STALE: &str = "the rows may be stale: the store is unavailable, so cached data is served";
 
-/// A statement, from before its planning. Dropping it stops the work, and reports how it ended.
+/// Tracks a statement from planning to its last row. Dropping it cancels the work and reports the outcome.
 pub(crate) struct Response {
-    /// It has no columns until the statement has started.
+    /// The result schema, which is empty until the statement has started.
     pub(crate) schema: SchemaRef,
-    /// The lock is never taken. It lets a connection's task hold a reference while it waits.
+    /// The result batches. The mutex is never locked; it only makes this type `Sync`, so that a reference can be held across an
+    /// await.
     batches: Mutex<BoxStream<'static, Result<RecordBatch>>>,
     request: Request,
     text: String,
@@ -35,7 +36,8 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    /// Logs show `text`. The span is named `door`.
+    /// Creates the response for a statement that logs show as `text`. `door` is the protocol's name, which is used for the trace
+    /// span.
     pub(crate) fn new(request: Request, door: &str, text: &str) -> Self {
         request.caller.asks(text, "");
         Self {
@@ -50,7 +52,8 @@ impl Response {
         }
     }
 
-    /// Plans the statement without running it: `to_describe` its rows, or else to learn its parameters.
+    /// Plans the statement without running it: to describe its rows if `to_describe` is true, and otherwise to infer its
+    /// parameters.
     pub(crate) async fn plan(mut self, handle: Handle, to_describe: bool) -> Result<PreparedStatement> {
         let Request { requests, caller, meter, .. } = self.request.clone();
         let preparing = if to_describe { Preparing::Description } else { Preparing::Ahead };
@@ -92,18 +95,18 @@ impl Response {
         next
     }
 
-    /// Fails if the caller may no longer have the rest of the last batch.
+    /// Fails if the caller has lost the right to receive the remaining rows of the current batch.
     pub(crate) fn check(&mut self) -> Result<(), Error> {
         self.request.check().inspect_err(|error| self.ended(Some(error.kind)))
     }
 
-    /// The warnings so far. Later batches may add to the end of the list.
+    /// Returns the warnings raised so far. Later batches may append more.
     pub(crate) fn warnings(&self) -> Vec<Warning> {
         let meter = &self.request.meter;
         meter.warnings().into_iter().chain(meter.snapshot().stale.then(|| Warning::new("stale", STALE))).collect()
     }
 
-    /// Counts what was sent.
+    /// Adds sent rows and bytes to the request's statistics and the server's metrics.
     pub(crate) fn count(&self, rows: u64, bytes: usize) {
         let metrics = self.request.requests.sql.engine().metrics();
         self.request.meter.rows.fetch_add(rows, Ordering::Relaxed);
@@ -112,12 +115,12 @@ impl Response {
         metrics.served_bytes.inc_by(bytes as u64);
     }
 
-    /// The rows that were sent, or written.
+    /// Returns the number of rows sent to the client, or written by the statement.
     pub(crate) fn rows(&self) -> u64 {
         self.request.meter.rows.load(Ordering::Relaxed)
     }
 
-    /// The reader has all that it wants.
+    /// Ends the statement as successful, even if the client has not read all rows.
     pub(crate) fn finish(mut self) {
         self.ended(None);
     }
@@ -133,7 +136,7 @@ impl Drop for Response {
         let Some(error) = self.failure.take() else { return };
         let Request { requests, caller, .. } = &self.request;
         count_failure(requests.sql.engine().metrics(), "sql", &error);
-        // The line of a failed put does not name the statement.
+        // Write another audit line after a failed put, because the put's own line does not name the statement.
         caller.trail(|trail| trail.has_failure_line = trail.refusal.is_some());
         self.request.audit_failure(&error);
         self.ended(Some(error.kind));

@@ -1,4 +1,4 @@
-//! The span of a request, which ends with its answer.
+//! The trace span of a request, which ends with its response.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use crate::telemetry::meter::ScanMeter;
 /// The span of a request. It ends when this is dropped.
 pub(crate) struct RequestSpan {
     meter: Arc<ScanMeter>,
-    /// The method's path, such as `/arrow.flight.protocol.FlightService/DoGet`, or the name of another door.
+    /// The gRPC method's path, such as `/arrow.flight.protocol.FlightService/DoGet`, or the name of another protocol.
     path: String,
-    /// The status of gRPC, and how the log calls it. Until the answer tells another one, it was dropped.
+    /// The gRPC status code, whose name is in `status`. Both default to cancelled, in case the response is dropped.
     code: u64,
     status: String,
 }
 
 impl RequestSpan {
-    /// Of a request whose figures are counted by `meter`; `None` if it is not traced.
+    /// Creates the span for the request that `meter` measures, or returns `None` if it is not traced.
     pub(crate) fn new(meter: &Arc<ScanMeter>, path: &str) -> Option<Self> {
         meter.sampled()?;
         let (code, status) = (ErrorKind::Cancelled.grpc_code() as u64, ErrorKind::Cancelled.as_str().to_owned());
@@ -31,7 +31,7 @@ impl RequestSpan {
         error.map_or("ok", ErrorKind::as_str).clone_into(&mut self.status);
     }
 
-    /// Takes the status of the answer, if these headers or trailers have it.
+    /// Records the response's gRPC status, if these headers or trailers contain it.
     pub(crate) fn read_status(&mut self, headers: &HeaderMap) {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let Some(code) = text("grpc-status").and_then(|code| code.parse::<u64>().ok()) else { return };

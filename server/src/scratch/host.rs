@@ -1,4 +1,4 @@
-//! The members, calls and clock of the scratch store.
+//! Provides the scratch store with cluster membership, calls to peers and a clock.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -15,29 +15,30 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::cluster::{Cluster, now_ms};
 use crate::store::peers::PeerPool;
 
-/// Bounds the requests in flight to one node, which counts them against its request memory.
+/// Maximum total size of the requests in flight to one node, which charges them to its request memory.
 const IN_FLIGHT_MIB: usize = 8;
-/// Removed parts that wait for their eviction. Any more stay in the cache, unreadable, until they age out.
+/// Maximum number of removed dataset parts queued for eviction. Further parts stay in the cache, unreadable, until they age out.
 const REMOVED_PARTS: usize = 1 << 16;
 
 pub(crate) struct ClusterHost {
     cluster: Arc<Cluster>,
-    /// This node's lasting id. The slot map of a server without a cluster has its address instead.
+    /// This node's persistent ID. It is stored here because a standalone server's slot map has its address instead.
     id: String,
     peers: OnceLock<Arc<PeerPool>>,
-    /// A permit for each MiB, by node. The lock guards the map only.
+    /// A semaphore for each node, with one permit per MiB in flight. The lock guards only the map.
     in_flight: Mutex<HashMap<String, Arc<Semaphore>>>,
     removed: mpsc::Sender<String>,
 }
 
 impl ClusterHost {
-    /// The receiver gets the URLs of the parts that are gone.
+    /// Creates the host, and a channel that receives the URLs of removed dataset parts.
     pub(crate) fn new(cluster: Arc<Cluster>, id: String) -> (Arc<Self>, mpsc::Receiver<String>) {
         let (removed, receiver) = mpsc::channel(REMOVED_PARTS);
         (Arc::new(Self { cluster, id, peers: OnceLock::new(), in_flight: Mutex::default(), removed }), receiver)
     }
 
-    /// Calls fail until then. The engine, which has the connections, needs the scratch store first.
+    /// Supplies the peer connections, without which calls fail. This is a separate step because the engine, which owns them, is
+    /// built after the scratch store.
     pub(crate) fn connect(&self, peers: &Arc<PeerPool>) {
         self.peers.get_or_init(|| Arc::clone(peers));
     }
@@ -65,7 +66,7 @@ impl Host for ClusterHost {
 
     fn call<'a>(&'a self, node: &'a str, request: Vec<u8>, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
-            // Small requests need no permit, and so never wait behind shards.
+            // Small requests need no permit, so they never wait behind shard transfers.
             let mib = (request.len() >> 16).div_ceil(16).min(IN_FLIGHT_MIB);
             let _permits = self.permits_of(node).acquire_many_owned(mib as u32).await;
             let map = self.cluster.all_zones_map();

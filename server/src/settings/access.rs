@@ -11,37 +11,39 @@ use flightcache_table::CatalogTableName;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const DIGEST_PREFIX: &str = "sha256:";
-/// With less, not even a sort can spill.
+/// Minimum value of a role's `sql_memory`. With less memory, not even a sort can spill.
 const MIN_MEMORY_BYTES: usize = 16 << 20;
 
-/// Who may do what, and by which credentials they are known.
+/// The settings for TLS, authentication and roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessSettings {
-    /// The server's certificate and those that lead to its authority, as PEM. With it, the Flight port and the admin port speak TLS.
+    /// PEM file with the server's certificate chain. Setting it enables TLS on the Flight and admin ports.
     pub certificate: Option<PathBuf>,
     /// The certificate's private key, as PEM.
     pub key: Option<PathBuf>,
-    /// Authorities that vouch for other servers and for clients' certificates, as PEM.
+    /// PEM file with the certificate authorities that are trusted for other servers and for client certificates.
     pub ca: Option<PathBuf>,
-    /// Secrets by which the servers of a cluster know each other, one a line: the first is used, all are accepted.
+    /// File with the secrets that authenticate a cluster's servers to each other, one per line. The first signs, and all are
+    /// accepted.
     pub cluster_secret: Option<PathBuf>,
     /// URL of the login service (`OpenID Connect`) whose JSON Web Tokens are accepted.
     pub issuer: Option<String>,
-    /// Audience that these tokens must name.
+    /// The audience that accepted JSON Web Tokens must name.
     pub audience: Option<String>,
-    /// Take credentials over connections that are not encrypted: something else encrypts them, such as a service mesh.
+    /// Whether to accept credentials over unencrypted connections, for use when something else encrypts them, such as a service
+    /// mesh.
     pub plaintext: bool,
     /// Ask for credentials at `/metrics` and the health checks too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub private_metrics: bool,
-    /// What may be done, and by whom. Who has several roles may do what any of them allows.
+    /// The roles, which grant rights to callers. A caller with several roles has the rights of all of them.
     #[serde(rename = "role", skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<Role>,
 }
 
 impl AccessSettings {
-    /// Finds what is wrong without reading the files.
+    /// Validates the settings without reading the files that they name.
     pub fn check(&self) -> Result<()> {
         let mistake = |what: &str| Err(Error::invalid(format!("access: {what}")));
         if self.certificate.is_some() != self.key.is_some() {
@@ -63,7 +65,7 @@ impl AccessSettings {
                 return mistake(format!("{grant:?} is no table of a catalog, such as prod.sales.orders, prod.sales.* or prod.*"));
             }
             for (name, digest) in &role.tokens {
-                // It is not shown: it may be the secret itself.
+                // The error omits the value, because it may be the secret instead of its digest.
                 if !is_digest(digest) {
                     return mistake(format!(
                         "token {name:?} needs sha256: and 64 lowercase digits; `flightcache token` makes one"
@@ -93,7 +95,7 @@ impl AccessSettings {
     }
 }
 
-/// The values of a role's limits, or what is wrong with them or with its weight.
+/// Parses a role's limits and validates its weight. The error describes the invalid setting.
 pub(crate) fn limits_of(role: &Role) -> Result<Limits, String> {
     if role.weight.is_some_and(|weight| !Weight::RANGE.contains(&weight.0)) {
         return Err(format!("weight: expected a number from {} to {}", Weight::RANGE.start(), Weight::RANGE.end()));

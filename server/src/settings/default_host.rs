@@ -9,8 +9,8 @@ const UNREACHABLE: &str = "the server listens on loopback only, which a containe
                            the config file, or pass --open to let everybody read, evict and drain";
 
 impl Settings {
-    /// Moves the ports to `default_host`, if the operator has decided who may connect and has not set `listen`. `is_set` tells
-    /// whether a flag, a variable or the file has a key.
+    /// Binds the ports to `default_host` if `[access]` or `open` is set and `listen` is not. `is_set` returns whether a flag, a
+    /// variable or the file sets a key.
     pub(super) fn apply_default_host(&mut self, is_set: impl Fn(&str) -> bool) {
         let Some(host) = self.default_host else { return };
         if is_set("listen") {
@@ -23,7 +23,7 @@ impl Settings {
         }
     }
 
-    /// The warning for a server that stays on loopback in spite of `default_host`.
+    /// Returns a warning if the server stays on loopback although `default_host` is set.
     pub(super) fn default_host_warning(&self) -> Option<&'static str> {
         (self.default_host.is_some() && !self.may_be_reached()).then_some(UNREACHABLE)
     }

@@ -1,4 +1,4 @@
-//! Deserializes a [`Node`], converting what has only one meaning for the type that is asked for.
+//! Deserializes a [`Node`] leniently, converting a value to the expected type if its meaning is unambiguous.
 //!
 //! | asked for | also taken |
 //! |---|---|
@@ -21,7 +21,7 @@ use super::values;
 type Result<T> = std::result::Result<T, FileError>;
 
 impl Node {
-    /// The value as a flag's parser reads it.
+    /// Parses the value's text with the parser of a command-line flag.
     fn parsed<T>(&self, parse: impl Fn(&str) -> std::result::Result<T, String>) -> Result<T> {
         parse(&self.text().unwrap_or_default()).map_err(FileError::new)
     }
@@ -112,7 +112,7 @@ impl<'de> Deserializer<'de> for &'de Node {
     }
 }
 
-/// The name that a text spells.
+/// Returns the entry of `names` that matches `text`, ignoring case and treating `-` as `_`.
 fn spelled(text: &str, names: &[&'static str]) -> Option<&'static str> {
     let text = key_name(text);
     names.iter().copied().find(|name| key_name(name) == text)
@@ -132,7 +132,7 @@ struct Entries<'de> {
     rest: slice::Iter<'de, (String, Node)>,
     /// The entry whose key was read last.
     current: Option<&'de (String, Node)>,
-    /// The fields of the struct that is being read. Keys of maps stay as they are.
+    /// The field names of the struct being read, to which keys are normalised. This is empty for a map, whose keys are unchanged.
     fields: &'static [&'static str],
 }
 

@@ -1,4 +1,4 @@
-//! The text of a configuration file as a tree of TOML values that know their lines.
+//! Parses a configuration file into a tree of TOML values with line numbers.
 
 use flightcache_proto::saved;
 use toml::de::{DeTable, DeValue};
@@ -20,12 +20,12 @@ pub(super) enum Value {
     Float(f64),
     Boolean(bool),
     List(Vec<Node>),
-    /// In the order of the file.
+    /// The entries of a table, in file order.
     Table(Vec<(String, Node)>),
 }
 
 impl Node {
-    /// Parses a file as editors save it.
+    /// Parses a TOML file, accepting the text encodings and line endings that common editors produce.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, FileError> {
         let text = saved::text(bytes).map_err(|error| FileError::new(error.to_string()))?;
         let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
@@ -37,12 +37,12 @@ impl Node {
         lines.node(&DeValue::Table(table.into_inner()), 1)
     }
 
-    /// The entries of a table. Other values have none.
+    /// Returns the entries of a table, or an empty slice for any other value.
     pub(super) fn entries(&self) -> &[(String, Self)] {
         if let Value::Table(entries) = &self.value { entries } else { &[] }
     }
 
-    /// The items of a list. Any other value is a list of itself.
+    /// Returns the items of a list. Any other value is treated as a list of one item.
     pub(super) fn items(&self) -> &[Self] {
         if let Value::List(items) = &self.value { items } else { std::slice::from_ref(self) }
     }
@@ -63,7 +63,8 @@ impl Node {
         entries.iter_mut().find(|(key, _)| key_name(key) == name).map(|(_, node)| node)
     }
 
-    /// Replaces the URL of a source or a table, or of each in a list. That is the value itself, or its key `url`.
+    /// Applies `replace` to the URL of a source or a table, or to each URL in a list. The URL is either the value itself or its
+    /// `url` key.
     pub(super) fn replace_urls(&mut self, replace: &dyn Fn(&str) -> Result<String, String>) -> Result<(), FileError> {
         match &mut self.value {
             Value::Text(url) => *url = replace(url).map_err(|cause| FileError::new(cause).at(self.line))?,
@@ -77,7 +78,7 @@ impl Node {
         Ok(())
     }
 
-    /// The value as a flag would have it, unless it is a list or a table.
+    /// Returns a scalar value as text, or `None` for a list or a table.
     pub(super) fn text(&self) -> Option<String> {
         match &self.value {
             Value::Text(text) => Some(text.clone()),
@@ -89,7 +90,7 @@ impl Node {
     }
 }
 
-/// The one spelling of a setting's key: `Disk-Capacity` is `disk_capacity`.
+/// Normalises a setting's key. For example, `Disk-Capacity` becomes `disk_capacity`.
 pub(super) fn key_name(key: &str) -> String {
     key.to_ascii_lowercase().replace('-', "_")
 }
@@ -102,7 +103,7 @@ impl Lines {
         1 + self.0.partition_point(|line_feed| *line_feed < offset)
     }
 
-    /// The parser bounds the depth of this recursion.
+    /// Converts a parsed value to a node. The TOML parser limits nesting, which bounds this recursion.
     fn node(&self, value: &DeValue<'_>, line: usize) -> Result<Node, FileError> {
         let out_of_range = || FileError::new("the number is out of range").at(line);
         let value = match value {
@@ -131,7 +132,8 @@ impl Lines {
     }
 }
 
-/// The parser's message, which never quotes the file, with the key of the offending line and the likely fix.
+/// Builds a syntax error from the parser's message, which never quotes the file. It adds the key of the offending line and a
+/// likely fix.
 fn syntax_error(message: &str, line: &str) -> FileError {
     let fix = if line.contains(['\u{201C}', '\u{201D}', '\u{201E}', '\u{2018}', '\u{2019}']) {
         "; replace the typographic quotes with \""
@@ -163,7 +165,8 @@ fn is_unquoted(line: &str) -> bool {
     })
 }
 
-/// The key and value of a line. A stray line of a pasted secret, such as `c2VjcmV0=`, has none.
+/// Splits a line into its key and value. Returns `None` for other lines, including a fragment of a pasted secret such as
+/// `c2VjcmV0=`.
 fn assignment(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.split_once('=')?;
     let is_spaced = key.ends_with([' ', '\t']);

@@ -1,4 +1,4 @@
-//! Reads the configuration file, at the start and for each reload. All of this blocks.
+//! Reads the configuration file at startup and for each reload, using blocking I/O.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -21,7 +21,7 @@ pub(super) struct ConfigFile<'a> {
     path: &'a Path,
     base: BaseDirectory,
     pub(super) root: Node,
-    /// The default of the sources' `discover`, once the settings are read.
+    /// The file's top-level `discover` value, which is the default for all sources. It is set by `settings`.
     pub(super) discover: Option<bool>,
 }
 
@@ -36,7 +36,7 @@ impl<'a> ConfigFile<'a> {
         Ok(Self { path, base: BaseDirectory::of(path), root, discover: None })
     }
 
-    /// The defaults, overridden by the file. Paths are resolved.
+    /// Returns the default settings overridden by the file, with paths resolved.
     pub(super) fn settings(&mut self) -> Result<Settings> {
         self.resolve_urls().map_err(|error| failed(self.path, error))?;
         let declared = self.root.take(views::SECTION);
@@ -59,7 +59,8 @@ impl<'a> ConfigFile<'a> {
         Ok(settings)
     }
 
-    /// Turns the paths of sources, writable prefixes and tables into URLs. This is done in the tree, where an error knows its line.
+    /// Converts the paths of sources, writable prefixes and tables to URLs. It works on the TOML tree, so that errors have line
+    /// numbers.
     fn resolve_urls(&mut self) -> Result<(), FileError> {
         tables::resolve_urls(&mut self.root, &self.base)?;
         if let Some(writable) = self.root.get_mut("writable") {
@@ -70,8 +71,8 @@ impl<'a> ConfigFile<'a> {
     }
 }
 
-/// The settings of a file alone, for a server whose command line is not known. They may be incomplete, so only the tables are
-/// checked.
+/// Reads the settings from a file alone, for a server whose command line is unknown. They may be incomplete, so only the tables
+/// are validated.
 pub(crate) fn settings_in(file: &Path) -> Result<Settings> {
     let settings = ConfigFile::read(file)?.settings()?;
     tables::check(&settings.tables)?;

@@ -10,13 +10,13 @@ use super::Settings;
 use super::document::key_name;
 use crate::telemetry::log::excerpt;
 
-/// The cause for a setting that TOML took as part of the section above it.
+/// The error message for a top-level setting that was written below a section header.
 pub(super) const MISPLACED: &str = "this setting stands under a section: move it above the first [section] of the file";
 
 #[derive(Debug)]
 pub(super) struct FileError {
     line: Option<usize>,
-    /// Outermost first.
+    /// The path of keys to the invalid value, outermost first.
     keys: Vec<String>,
     cause: Cause,
 }
@@ -32,7 +32,7 @@ impl FileError {
         Self { line: None, keys: Vec::new(), cause: Cause::Other(cause.into()) }
     }
 
-    /// Sets the line, unless a value further inside has set it.
+    /// Sets the line number, unless the error already has one from a nested value.
     pub(super) fn at(mut self, line: usize) -> Self {
         self.line.get_or_insert(line);
         self
@@ -45,7 +45,8 @@ impl FileError {
     }
 }
 
-/// Whether a key belongs at the top of the file. `Settings` lists its keys when it meets an unknown one.
+/// Returns whether `key` is a top-level setting. It obtains the valid keys from the error that `Settings` returns for an unknown
+/// one.
 pub(super) fn is_setting(key: &str) -> bool {
     let unknown = MapDeserializer::<_, FileError>::new(std::iter::once(("", "")));
     match Settings::deserialize(unknown) {
@@ -106,7 +107,8 @@ impl de::Error for FileError {
         Self::new(format!("expected {expected}"))
     }
 
-    /// Only a table's key gets here: the deserializer refuses an unknown string itself.
+    /// Reports an unknown variant as an unknown key. Only table keys reach this, because the deserializer rejects unknown strings
+    /// itself.
     fn unknown_variant(key: &str, expected: &'static [&'static str]) -> Self {
         Self::unknown_field(key, expected)
     }

@@ -1,4 +1,4 @@
-//! The command line, and the settings that it makes with the environment and the config file.
+//! Parses the command line, and merges it with the environment and the config file.
 
 use std::path::PathBuf;
 
@@ -36,7 +36,7 @@ pub struct Flags {
     given: GivenSettings,
 }
 
-/// An empty variable counts as unset.
+/// A boolean flag's value, which is `None` if its environment variable is empty.
 type Switch = Option<bool>;
 
 fn switch_or_empty(text: &str) -> Result<Switch, String> {
@@ -49,12 +49,12 @@ struct GivenSettings(ArgMatches);
 
 impl Args for GivenSettings {
     fn augment_args(command: Command) -> Command {
-        // None is required: there are the file's, and defaults.
+        // No flag is required, because each value can come from the file or from a default.
         Self::augment_args_for_update(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        // An empty variable counts as unset: Compose files and charts leave them so.
+        // An empty variable counts as unset, because Compose files and Helm charts often leave variables empty.
         Settings::augment_args_for_update(command).mut_args(|arg| {
             let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
             if is_empty { arg.env(None::<&'static str>) } else { arg }
@@ -74,12 +74,12 @@ impl FromArgMatches for GivenSettings {
 }
 
 impl Flags {
-    /// The settings these flags, the environment and the config file amount to.
+    /// Returns the settings that result from these flags, the environment and the config file.
     pub fn settings(&self) -> Result<Settings> {
         self.settings_and_warnings().map(|(settings, _)| settings)
     }
 
-    /// The settings, and a warning for each that is obsolete or probably a mistake, such as a size without a unit.
+    /// Returns the settings, and a warning for each that is obsolete or probably a mistake, such as a size without a unit.
     pub fn settings_and_warnings(&self) -> Result<(Settings, Vec<String>)> {
         let mut discover = self.discover.flatten();
         let (mut settings, mut written) = match &self.config {
@@ -119,7 +119,7 @@ impl Flags {
 }
 
 impl GivenSettings {
-    /// Overrides the file's settings. What may be said several times adds up.
+    /// Applies flags and variables over the file's settings. Repeatable settings are appended rather than replaced.
     fn apply(&self, settings: &mut Settings, warnings: &mut Vec<String>) -> Result<()> {
         let sources = std::mem::take(&mut settings.sources);
         let writable = std::mem::take(&mut settings.writable);
@@ -149,14 +149,14 @@ impl GivenSettings {
         if self.0.value_source(id) == Some(ValueSource::EnvVariable) { Origin::Variable } else { Origin::Flag }
     }
 
-    /// The sources in the values of `--source` or its variable.
+    /// Parses the sources in the values of `--source` or its environment variable.
     fn sources(&self, values: &[SourceSettings]) -> Result<Vec<SourceSettings>> {
         let given = urls("source", self.origin("sources"), values.iter().map(|value| &value.url), BaseDirectory::source_url)?;
         Ok(given.iter().map(|url| SourceSettings::from(url.as_str())).collect())
     }
 }
 
-/// The URLs in the values of a flag or its variable.
+/// Splits the values of a flag or its environment variable, and converts each item to a URL.
 fn urls<'a>(
     flag: &str,
     origin: Origin,
@@ -170,14 +170,14 @@ fn urls<'a>(
     };
     let url = |text: &str| match to_url(&BaseDirectory::default(), text) {
         Ok(url) => Ok(url),
-        // The URL may have a password.
+        // The error omits the URL, because it may contain a password.
         Err(cause) if text.contains("://") => Err(Error::invalid(format!("{name}: {cause}"))),
         Err(cause) => Err(Error::invalid(format!("{name}: {text:?}: {cause}"))),
     };
     values.flat_map(|value| lists::split(value, origin)).map(url).collect()
 }
 
-/// Spells out short forms.
+/// Expands shorthand values, such as an `advertise` address without a scheme.
 fn complete(settings: &mut Settings) {
     let has_tls = settings.access.as_ref().is_some_and(|access| access.certificate.is_some());
     if let Some(advertise) = settings.advertise.as_mut().filter(|advertise| !advertise.contains("://")) {
@@ -186,13 +186,13 @@ fn complete(settings: &mut Settings) {
             *advertise = location;
         }
     }
-    // The filter would take this word for the name of a module, and log nothing.
+    // The log filter would treat `warning` as a module name, and log nothing.
     if settings.log.eq_ignore_ascii_case("warning") {
         "warn".clone_into(&mut settings.log);
     }
 }
 
-/// The values of a list, and those of another one that it lacks by their keys.
+/// Appends each item of `more` whose key is not yet in `values`.
 fn joined<T, K: PartialEq>(mut values: Vec<T>, more: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
     for value in more {
         if !values.iter().any(|known| key(known) == key(&value)) {

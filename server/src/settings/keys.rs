@@ -1,4 +1,5 @@
-//! The parsers of [`values`] as `serde` modules, so that a key of the file takes what its flag takes. Each serves `T` and `Option<T>`.
+//! Wraps the parsers of [`values`] as `serde` modules, so that a key in the file accepts the same values as its flag. Each module
+//! supports `T` and `Option<T>`.
 
 use std::fmt;
 use std::net::SocketAddr;

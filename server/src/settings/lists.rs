@@ -12,11 +12,11 @@ pub(super) enum Origin {
     File,
 }
 
-/// The paths or URLs in one value.
+/// Splits one value into paths or URLs.
 ///
 /// 1. A variable cannot be repeated, so it is split at white space.
 /// 2. Another value is split there only if all parts are absolute: `/mnt/a /mnt/b` is two paths, `/mnt/my disk` is one.
-/// 3. Commas separate too, if all parts are URLs, or all are absolute paths and nothing has the whole name.
+/// 3. Commas separate too, if all parts are URLs, or all are absolute paths and the whole value is not an existing path.
 pub(super) fn split(value: &str, origin: Origin) -> Vec<&str> {
     if origin == Origin::File && Path::new(value).exists() {
         return vec![value];
@@ -47,7 +47,7 @@ pub(super) fn disks(values: &[PathBuf], origin: Origin) -> Vec<PathBuf> {
     values.iter().flat_map(parts).collect()
 }
 
-/// An address has neither spaces nor commas, so both always separate.
+/// Splits seed addresses at spaces and commas, neither of which can occur in an address.
 pub(super) fn seeds(values: &[String]) -> Vec<String> {
     let parts = values.iter().flat_map(|value| value.split(|c: char| c == ',' || c.is_whitespace()));
     parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()

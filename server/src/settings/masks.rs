@@ -8,13 +8,14 @@ pub(super) const MASK: &str = "********";
 
 const SECRET_WORDS: [&str; 10] =
     ["secret", "token", "key", "password", "sas", "connectionstring", "externalid", "proxyurl", "credential", "authorization"];
-/// Endings of keys that have one of those words and hold no secret.
+/// Suffixes of option keys that hold no secret, even if they contain one of `SECRET_WORDS`.
 const PUBLIC_ENDINGS: [&str; 4] = ["keyid", "keyenabled", "uri", "serviceurl"];
 const FILE_ENDINGS: [&str; 5] = ["file", "path", "cabundle", "serviceaccount", "applicationcredentials"];
-/// Parts of a service account's key, a connection string and a shared access signature, whichever option they are put in.
+/// Substrings that mark a value as secret under any key. They occur in service account keys, connection strings and shared access
+/// signatures.
 const SECRET_CONTENTS: [&str; 5] = ["private_key", "client_secret", "refresh_token", "accountkey=", "sig="];
 
-/// A key in lower case, without separators.
+/// Returns `key` in lower case, without separators.
 fn letters(key: &str) -> String {
     key.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
@@ -31,7 +32,7 @@ pub(super) fn is_secret_option(key: &str) -> bool {
         && !is_file_option(key)
 }
 
-/// Whether a value has a secret, whatever its key: a known form of one, or a URL with a user or a query.
+/// Returns whether a value looks secret regardless of its key: it has a known secret format, or is a URL with a user or a query.
 pub(super) fn has_secret(value: &str) -> bool {
     let lower = value.to_ascii_lowercase();
     SECRET_CONTENTS.iter().any(|content| lower.contains(content)) && !std::path::Path::new(value).is_file()

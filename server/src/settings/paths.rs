@@ -1,7 +1,7 @@
 //! Paths in settings, and paths that stand for `file://` URLs.
 //!
-//! A relative path means the working directory. If that has no such file and the configuration file's directory has, a path from the
-//! configuration file means that one.
+//! A relative path is resolved against the working directory. A path from the configuration file is resolved against that file's
+//! directory instead, if it exists only there.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -10,22 +10,24 @@ use super::Settings;
 use super::access::AccessSettings;
 use super::masks::is_file_option;
 
-/// The directory of the configuration file. The default, for flags and variables, has none.
+/// The directory of the configuration file, for resolving relative paths. The default value has no directory, and is used for
+/// flags and variables.
 #[derive(Default)]
 pub(super) struct BaseDirectory(Option<PathBuf>);
 
 impl BaseDirectory {
-    /// Symbolic links are not followed: Kubernetes replaces their targets at each change of a mounted file.
+    /// Returns the directory of `config` without following symbolic links, whose targets Kubernetes replaces whenever a mounted
+    /// file changes.
     pub(super) fn of(config: &Path) -> Self {
         Self(std::path::absolute(config).ok().and_then(|config| config.parent().map(Path::to_owned)))
     }
 
-    /// The file or directory that a path means. It may begin with `file://` or `~/`.
+    /// Resolves the path of a file or directory. It may begin with `file://` or `~/`.
     pub(super) fn resolve(&self, path: &Path) -> PathBuf {
         self.resolve_by(path, Path::exists)
     }
 
-    /// The path of a file that the server creates. Only its directory has to exist.
+    /// Resolves the path of a file that the server will create. Only its directory has to exist.
     fn resolve_created(&self, path: &Path) -> PathBuf {
         self.resolve_by(path, |path| path.parent().is_some_and(|parent| parent.as_os_str().is_empty() || parent.exists()))
     }
@@ -49,7 +51,7 @@ impl BaseDirectory {
         beside.filter(|beside| exists(beside)).unwrap_or_else(|| path.to_owned())
     }
 
-    /// Resolves the paths that have flags.
+    /// Resolves the path settings that can also be given as command-line flags.
     pub(super) fn resolve_settings(&self, settings: &mut Settings) {
         let optional = [&mut settings.data_directory, &mut settings.sql_spill_directory, &mut settings.otlp_ca];
         for path in optional.into_iter().flatten().chain(&mut settings.disk) {
@@ -75,12 +77,12 @@ impl BaseDirectory {
         }
     }
 
-    /// The URL of a source that is given as a URL or as a directory. An error does not quote it.
+    /// Converts a source, given as a URL or a directory, to a URL. Errors never quote `text`.
     pub(super) fn source_url(&self, text: &str) -> Result<String, String> {
         self.prefix_url(text, "source")
     }
 
-    /// The URL of a prefix that is given as a URL or as a directory. Errors call it a `kind`.
+    /// Converts a prefix, given as a URL or a directory, to a URL. `kind` is what error messages call the prefix.
     pub(super) fn prefix_url(&self, text: &str, kind: &str) -> Result<String, String> {
         let text = text.trim();
         if let Some(url) = as_url(text) {
@@ -104,7 +106,8 @@ impl BaseDirectory {
         file_url(&path, true)
     }
 
-    /// The URL of a table that is given as the path of a file or a directory, or as a glob. A relative path has to exist up to its wildcards.
+    /// Converts a table's file path, directory or glob to a URL. Returns `None` for a relative path whose part before the
+    /// wildcards does not exist.
     pub(super) fn table_url(&self, text: &str) -> Option<String> {
         let wildcard = text.find(['*', '?', '[', '{']);
         let literal_end = wildcard.map_or(text.len(), |wildcard| text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
@@ -117,14 +120,15 @@ impl BaseDirectory {
     }
 }
 
-/// The text with its scheme in lower case, if it begins with a scheme.
+/// Returns `text` with its scheme in lower case, or `None` if it has no scheme.
 pub(super) fn as_url(text: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'+');
     is_scheme.then(|| format!("{}://{rest}", scheme.to_ascii_lowercase()))
 }
 
-/// Keys are taken literally everywhere, so nothing is percent-encoded. A URL has no `..`, so the file system resolves those.
+/// Converts a path to a `file://` URL. Nothing is percent-encoded, because object keys are always literal. Any `..` is resolved
+/// on the file system, since URLs may not contain it.
 fn file_url(path: &Path, is_directory: bool) -> Result<String, String> {
     let mut resolved = PathBuf::new();
     for component in std::path::absolute(path).map_err(|error| error.to_string())?.components() {

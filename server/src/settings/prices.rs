@@ -1,4 +1,4 @@
-//! The prices of what the stores are asked, and of what the cache saves.
+//! The object store prices from which costs and savings are computed.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Prices {
-    /// For a million reads. A listing or a write costs 12.5 times as much as a read, and a delete nothing.
+    /// Price of a million reads. A listing or a write costs 12.5 times as much as a read, and a delete is free.
     pub million_requests: f64,
-    /// For 10⁹ bytes read: nothing within a region, as a rule.
+    /// Price of reading 10⁹ bytes, which is usually zero within a region.
     pub gigabyte: f64,
-    /// For 10⁹ bytes between zones, both ends together.
+    /// Price of transferring 10⁹ bytes between zones, including the charges at both ends.
     pub cross_zone_gigabyte: f64,
 }
 

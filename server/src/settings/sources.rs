@@ -1,5 +1,5 @@
-//! A source as the configuration file has it: a URL, or a table. There, the options that hold for any store are keys of their
-//! own.
+//! Reads and writes a source in the configuration file, as a URL or a TOML table. In a table, the options common to all stores
+//! have their own keys.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +16,7 @@ use super::masks::is_secret_option;
 use super::{SourceSettings, values};
 use crate::object::{FULL_SCHEMA_OPTION, Freshness, INT96_OPTION, STALE_IF_ERROR_OPTION};
 
-/// This setting is kept among the options of each [`SourceSettings`].
+/// The key of the `discover` setting, which is stored among the options of each [`SourceSettings`].
 pub(super) const DISCOVER: &str = "discover";
 /// The fields of [`SourceEntry`].
 const KEYS: &[&str] =
@@ -45,32 +45,32 @@ pub(super) struct SourceEntry {
 }
 
 impl SourceSettings {
-    /// Whether its tables are discovered, if it says so.
+    /// Returns this source's `discover` setting, if it has one.
     pub(crate) fn discover(&self) -> Option<bool> {
         self.options.get(DISCOVER)?.parse().ok()
     }
 
-    /// Its options without that setting. Any other value stays, for the store to refuse.
+    /// Returns the options without `discover`. A `discover` value that is not a boolean is kept, so that the store rejects it.
     pub(crate) fn options_without_discover(&self) -> BTreeMap<String, String> {
         let mut options = self.options.clone();
         options.retain(|name, _| name != DISCOVER || self.discover().is_none());
         options
     }
 
-    /// Its canonical URL, ending in `/`.
+    /// Returns the source's canonical URL, ending in `/`.
     pub(crate) fn root_url(&self) -> String {
         let url = canonical(&self.url);
         if url.ends_with('/') { url.into_owned() } else { format!("{url}/") }
     }
 
-    /// What all spellings of its URL have in common.
+    /// Returns the canonical URL without a trailing slash, which is used to detect duplicate sources.
     pub(super) fn root(&self) -> String {
         canonical(&self.url).trim_end_matches('/').to_owned()
     }
 }
 
 impl super::Settings {
-    /// The roots of the sources whose discovery is switched on, or of those where it is switched off.
+    /// Returns the root URLs of the sources whose `discover` setting is present and equals `is_on`.
     pub(crate) fn discovery_roots(&self, is_on: bool) -> Vec<String> {
         self.sources.iter().filter(|source| source.discover() == Some(is_on)).map(SourceSettings::root_url).collect()
     }
@@ -95,7 +95,7 @@ impl From<SourceSettings> for SourceEntry {
         let discover = source.discover();
         let mut options = source.options_without_discover();
         let stale_if_error = options.remove(STALE_IF_ERROR_OPTION);
-        // Any other value stays an option, for the source to refuse.
+        // A value that is not a boolean stays among the options, so that the source rejects it.
         let [full_schema, folder_time] = [FULL_SCHEMA_OPTION, FOLDER_TIME_OPTION].map(|name| {
             let is_on = options.get(name)?.parse().ok()?;
             options.remove(name).and(Some(is_on))
@@ -189,7 +189,7 @@ impl<'de> DeserializeSeed<'de> for OptionValue<'_> {
                 Err(de::Error::custom("this key belongs to the [[source]]: move it above [source.options]"))
             }
             key if is_setting(key) => Err(de::Error::custom(MISPLACED)),
-            // As a number, a secret such as `0x1f` or `1e5` would lose its spelling.
+            // Secrets must be strings, because parsing `0x1f` or `1e5` as a number would change its text.
             key if is_secret_option(key) => String::deserialize(deserializer),
             _ => Scalar::deserialize(deserializer).map(|Scalar(text)| text),
         }

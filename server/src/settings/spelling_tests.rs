@@ -1,5 +1,5 @@
-//! Each kind of value in the spellings that people use, as a flag and as a key. Variables and the working directory belong to the
-//! process, so `ci/tests/test_settings.py` has those.
+//! Tests of the common spellings of each kind of value, as a flag and in the file. Environment variables and the working
+//! directory are process-wide, so `ci/tests/test_settings.py` tests those.
 
 use std::path::Path;
 

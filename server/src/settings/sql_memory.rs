@@ -1,7 +1,7 @@
 //! The default of `sql_memory`: half of the memory that the cache leaves.
 //!
-//! The other half is for what no account knows: the program, its connections, batches between operators, and the copy that a hash join makes
-//! of its build side.
+//! The other half is left for untracked memory: the program, its connections, batches between operators, and the copy that a hash
+//! join makes of its build side.
 
 use bytesize::ByteSize;
 
@@ -20,7 +20,7 @@ impl Settings {
     }
 }
 
-/// The default beside a cache whose capacity and reserve are `cache_bytes` together.
+/// Returns the default `sql_memory`, given that the cache's capacity and reserve total `cache_bytes`.
 pub(super) fn default_beside(cache_bytes: u64) -> ByteSize {
     within(memory_limit_bytes(), cache_bytes)
 }

@@ -1,4 +1,5 @@
-//! `[tables]`: each name has a URL, or a table with `url`, `columns` and `partitioned_by`. Settings keep either as a definition's text.
+//! The `[tables]` section, which maps each name to a URL or to a TOML table with `url`, `columns` and `partitioned_by`. Both
+//! forms are stored as the text of a table definition.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +27,7 @@ enum Entry<'a> {
 
 pub(super) fn serialize<S: Serializer>(tables: &BTreeMap<String, String>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(tables.iter().map(|(name, text)| {
-        // A text that would be read back in another spelling stays a text.
+        // Write a TOML table only if reading it back would give exactly the same text.
         let declared = TableDefinition::parse(text).ok().filter(|table| !table.is_plain() && table.to_string() == *text);
         (name, declared.map_or(Entry::Url(text), Entry::Declared))
     }))
@@ -87,7 +88,8 @@ pub(super) fn resolve_urls(root: &mut Node, base: &BaseDirectory) -> Result<(), 
     Ok(())
 }
 
-/// A table may have a setting's name, such as `capacity`, if its value cannot be that setting's.
+/// Returns whether an entry of `[tables]` is really a misplaced top-level setting. A table may be named like a setting, such as
+/// `capacity`, if its value could not be that setting's.
 fn is_misplaced_setting(name: &str, table: &Node, base: &BaseDirectory, catalogs: &[String]) -> bool {
     let is_table = match &table.value {
         Value::Table(_) => true,
@@ -100,7 +102,7 @@ fn is_misplaced_setting(name: &str, table: &Node, base: &BaseDirectory, catalogs
     !is_table && is_setting(name)
 }
 
-/// A value for an error message. Only sizes and durations are shown: they are no secrets.
+/// Formats a value for an error message. Only sizes and durations are shown, because other values may be secrets.
 fn harmless(node: &Node) -> String {
     let is_harmless = |text: &String| values::size(text).is_ok() || values::duration(text).is_ok();
     node.text().filter(is_harmless).map_or_else(|| "the value".to_owned(), |text| format!("{text:?}"))
@@ -115,7 +117,7 @@ fn table_url(text: &str, base: &BaseDirectory, catalogs: &[String]) -> Result<St
     })
 }
 
-/// Whether a text is a name such as `prod.sales.orders`.
+/// Returns whether `text` names a table in one of `catalogs`, such as `prod.sales.orders`.
 fn is_in_catalog(text: &str, catalogs: &[String]) -> bool {
     let catalog = text.split_once('.').map(|(catalog, _)| catalog.trim().trim_matches(['"', '`']));
     catalog.is_some_and(|catalog| catalogs.iter().any(|known| known.eq_ignore_ascii_case(catalog)))

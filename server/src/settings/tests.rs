@@ -1,4 +1,4 @@
-//! What flags and a config file amount to, and what is refused.
+//! Tests of merging flags with a config file, and of rejecting invalid settings.
 
 use clap::Parser as _;
 
@@ -45,13 +45,13 @@ fn mistakes_are_named() {
     let error = flags(&["--config", file.path().to_str().unwrap(), "--source", "s3://b/"]).settings().unwrap_err();
     assert!(error.message.contains("capacty"), "{error}");
     assert!(Flags::try_parse_from(["flightcache-server", "--freshness", "sometimes"]).is_err());
-    // What may be a secret goes where nobody else reads it.
+    // OTLP headers may be secret, so they are sent only over TLS or loopback.
     std::fs::write(file.path(), "otlp_headers = \"api-key=hush\"\n").unwrap();
     let exporting_to = |url| flags(&["--config", file.path().to_str().unwrap(), "--source", "s3://b/", "--otlp", url]).settings();
     assert!(exporting_to("https://collector:4317").is_ok() && exporting_to("http://127.0.0.1:4317").is_ok());
     let error = exporting_to("http://collector:4317").unwrap_err();
     assert!(error.message.contains("clear text") && !error.message.contains("hush"), "{error}");
-    // And tell no secrets.
+    // Error messages must not reveal secrets.
     for (mistake, named) in [("hush", "line 4"), ("4711", "secret_access_key")] {
         let toml = format!("[[source]]\nurl = \"s3://b/\"\n[source.options]\nsecret_access_key = {mistake}\n");
         std::fs::write(file.path(), toml).unwrap();

@@ -14,10 +14,10 @@ use crate::table::CatalogSettings;
 
 const MAX_CLUSTER_NAME_BYTES: usize = 64;
 const MAX_SEEDS: usize = 64;
-/// With less, no row group would ever come.
+/// Minimum value of `peer_bandwidth`. At a lower rate, no row group would ever be fetched from a peer.
 const MIN_PEER_BANDWIDTH: ByteSize = ByteSize::mib(1);
 
-/// With less, there would be no room for single chunks.
+/// Minimum disk capacity. A smaller disk would have no room for individual column chunks.
 const MIN_DISK_CAPACITY: ByteSize = ByteSize::mib(64);
 
 impl Settings {
@@ -146,12 +146,12 @@ impl Settings {
     }
 }
 
-/// The end of an error about a size below its minimum.
+/// Returns a hint about a missing unit, to append to the error for a size that is too small. It is empty for 1 MiB or more.
 fn too_small(size: ByteSize) -> String {
     if size < ByteSize::mib(1) { format!(", and is {} bytes: is the unit missing?", size.as_u64()) } else { String::new() }
 }
 
-/// Whether a URL names a host that speaks gRPC, and no path of an HTTP server.
+/// Returns whether `url` can be a gRPC endpoint, which is an HTTP or HTTPS URL without a path or a query.
 fn is_collector(url: &str) -> bool {
     let is_http =
         |uri: &http::Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.path() == "/" && uri.query().is_none();

@@ -1,6 +1,6 @@
 //! One parser for each kind of value. Flags and variables use it through `clap`, and the file through [`super::keys`].
 //!
-//! An error says what is expected and never quotes the text: in a file, a secret may stand under the wrong key.
+//! Errors describe the expected value and never quote the input, because a secret may have been written under the wrong key.
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
@@ -18,12 +18,12 @@ pub(super) fn boolean(text: &str) -> Result<bool, String> {
     }
 }
 
-/// `on` or `off`, or any other spelling of a boolean.
+/// Parses `on`, `off`, or any other spelling of a boolean.
 pub(super) fn switch(text: &str) -> Result<bool, String> {
     boolean(text).map_err(|_| "expected on or off".to_owned())
 }
 
-/// `0.8` or `80%`.
+/// Parses a fraction such as `0.8` or `80%`.
 pub(super) fn share(text: &str) -> Result<f64, String> {
     let share = match text.trim().strip_suffix('%') {
         Some(percent) => percent.trim_end().parse().map(|percent: f64| percent / 100.0),
@@ -48,7 +48,7 @@ pub(super) fn size(text: &str) -> Result<ByteSize, String> {
     })
 }
 
-/// A size of which zero turns something off. Words for that are zero too.
+/// Parses a size for which zero disables a feature. Words such as `off` also mean zero.
 pub(super) fn size_or_off(text: &str) -> Result<ByteSize, String> {
     if is_off(text) { Ok(ByteSize(0)) } else { size(text) }
 }
@@ -57,7 +57,7 @@ fn is_off(text: &str) -> bool {
     ["off", "none", "never", "false"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
 }
 
-/// A size, or a percentage of [`memory_limit_bytes`].
+/// Parses a size, or a percentage of [`memory_limit_bytes`].
 pub(super) fn memory_size(text: &str) -> Result<ByteSize, String> {
     if !text.trim_end().ends_with('%') {
         return size(text);
@@ -67,7 +67,7 @@ pub(super) fn memory_size(text: &str) -> Result<ByteSize, String> {
     Ok(ByteSize((limit as f64 * share) as u64))
 }
 
-/// Bytes a second: `200MiB` or `200MiB/s`.
+/// Parses a rate in bytes per second, such as `200MiB` or `200MiB/s`.
 pub(super) fn rate(text: &str) -> Result<ByteSize, String> {
     if text.trim_end().ends_with("bps") || text.contains("bit") || text.contains("b/s") {
         return Err("expected bytes a second, not bits: 1 Gbit/s is 125MB".to_owned());
@@ -75,13 +75,13 @@ pub(super) fn rate(text: &str) -> Result<ByteSize, String> {
     size(text.trim_end().strip_suffix("/s").unwrap_or(text))
 }
 
-/// `200MiB`, `200MiB,5TiB` or `200MiB/s,5TiB/day`.
+/// Parses a write limit per second and optionally per day: `200MiB`, `200MiB,5TiB` or `200MiB/s,5TiB/day`.
 pub(super) fn write_limit(text: &str) -> Result<WriteLimit, String> {
     let limit = text.replace("B/s", "B").replace("B/day", "B").parse::<WriteLimit>();
     limit.map_err(|_| "expected a write limit such as 200MiB a second, or 200MiB,5TiB a second and a day".to_owned())
 }
 
-/// A size as text that parses to the same number of bytes.
+/// Formats a size so that it parses back to exactly the same number of bytes.
 pub(super) fn exact_size(size: ByteSize) -> String {
     let rounded = size.to_string();
     if rounded.parse() == Ok(size) {
@@ -114,17 +114,18 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// A duration of which zero turns something off. Words for that are zero too.
+/// Parses a duration for which zero disables a feature. Words such as `off` also mean zero.
 pub(super) fn duration_or_off(text: &str) -> Result<Duration, String> {
     if is_off(text) { Ok(Duration::ZERO) } else { duration(text) }
 }
 
-/// An address to listen on. A port alone is on the loopback interface, as the defaults are.
+/// Parses a listen address. A bare port number uses the loopback interface, like the defaults.
 pub(super) fn address_or_port(text: &str) -> Result<SocketAddr, String> {
     text.trim().parse::<u16>().map(|port| (Ipv4Addr::LOCALHOST, port).into()).or_else(|_| address(text))
 }
 
-/// `IP:PORT`, `HOST:PORT`, or `:PORT` for all interfaces, perhaps as a URL. Of a name's addresses, the first of IPv4 is preferred.
+/// Parses `IP:PORT`, `HOST:PORT`, or `:PORT` for all interfaces, with an optional scheme. A host name resolves to its first IPv4
+/// address if it has one.
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     let text = match text.split_once("://") {
@@ -138,7 +139,7 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     let expected = "expected an address with a port, such as 0.0.0.0:50051, localhost:50051 or [::1]:50051";
     let (host, port) = text.rsplit_once(':').ok_or(expected)?;
     let port: u16 = port.parse().map_err(|_| expected)?;
-    // A template such as `[$(POD_IP)]:50053` cannot know the address family.
+    // Accept IPv4 in brackets, because a template such as `[$(POD_IP)]:50053` must work for both address families.
     if let Ok(ip) = host.trim_matches(['[', ']']).parse::<Ipv4Addr>() {
         return Ok((ip, port).into());
     }

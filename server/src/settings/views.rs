@@ -1,5 +1,5 @@
-//! `[views]`: each name has a query, or a table with `query`, `owner` and `grants`. Views and tables share their names, so
-//! settings keep both in [`Settings::tables`], as the texts of their definitions.
+//! The `[views]` section, which maps each name to a query or to a TOML table with `query`, `owner` and `grants`. Views and tables
+//! share a namespace, so [`Settings::tables`] stores the definitions of both as text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,18 +55,18 @@ fn view(name: &str, node: &Node) -> Result<(String, Option<Grants>), FileError> 
     match entry.owner {
         _ if name.is_empty() => Err(FileError::new("a view needs a name")),
         None if !entry.grants.is_empty() => Err(FileError::new("grants need an `owner`: the role whose rights the readers use")),
-        // A checkout with Windows line ends declares the same views.
+        // Normalise line endings, so that a file checked out on Windows declares identical views.
         owner => Ok((entry.query.replace("\r\n", "\n"), owner.map(|owner| Grants::new(owner, entry.grants)))),
     }
 }
 
 impl Settings {
-    /// The declared views.
+    /// Returns the name and definition of each declared view.
     pub(crate) fn views(&self) -> impl Iterator<Item = (&String, ViewDefinition)> {
         self.tables.iter().filter_map(|(name, text)| Some((name, ViewDefinition::parse(text).ok()?)))
     }
 
-    /// Moves the views out of the tables, as the file has them.
+    /// Removes the views from `tables`, and returns them as entries of the `[views]` section.
     pub(super) fn take_views(&mut self) -> BTreeMap<String, Entry> {
         let entry = |ViewDefinition { query, grants, .. }| {
             let (owner, grants) = grants.map(|grants| (grants.owner, grants.readers)).unzip();
@@ -77,7 +77,7 @@ impl Settings {
         views
     }
 
-    /// An unknown role is no error: a view must not keep a role's removal from being reloaded.
+    /// Returns a warning for each unknown role that a view names. An error would block the reload that removes a role.
     pub(super) fn view_warnings(&self) -> Vec<String> {
         let is_known = |role: &String| self.access.iter().flat_map(|access| &access.roles).any(|known| known.name == *role);
         let mut warnings = Vec::new();

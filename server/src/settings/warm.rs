@@ -1,4 +1,4 @@
-//! `[[warm]]`, and the bounds on what its rules take.
+//! The `[[warm]]` rules, and the limits on the memory, disk space and bandwidth that they use.
 
 use std::collections::HashSet;
 

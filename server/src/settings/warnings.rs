@@ -1,11 +1,11 @@
-//! Warnings for values that are valid, but hardly mean what their author meant.
+//! Warnings for values that are valid but probably mistakes.
 
 use std::collections::BTreeMap;
 
 use super::document::{Node, key_name};
 use super::{Settings, values};
 
-/// Without a unit, a smaller size is taken for a mistake.
+/// Size below which a value without a unit causes a warning.
 const MIN_PLAUSIBLE_BYTES: u64 = 1 << 20;
 
 const SIZES: [&str; 14] = [
@@ -84,7 +84,7 @@ fn missing_unit(key: &str, text: &str) -> Option<String> {
     Some(format!("{key} is only {bytes} bytes: the unit is missing, as in {bytes}MiB or {bytes}GiB"))
 }
 
-/// In a duration, `M` is months.
+/// Returns a warning if a duration ends in `M`, which means months rather than minutes.
 fn months(key: &str, text: &str) -> Option<String> {
     let is_duration = DURATIONS.iter().any(|duration| key.ends_with(duration));
     let value = text.rsplit('=').next()?.trim();
@@ -92,7 +92,7 @@ fn months(key: &str, text: &str) -> Option<String> {
         .then(|| format!("{key} is {value}, and M means months: write m for minutes"))
 }
 
-/// Warnings about disks and sources.
+/// Returns warnings for disk paths that look like sizes, and for duplicate sources.
 pub(super) fn of_lists(settings: &Settings) -> Vec<String> {
     let mut warnings = Vec::new();
     for disk in &settings.disk {

@@ -10,16 +10,16 @@ use super::Settings;
 use super::keys::duration_text;
 use super::paths::{BaseDirectory, as_url};
 
-/// Deadlines this far ahead fit every clock.
+/// Maximum TTL and repair delay of scratch datasets. A deadline this far ahead overflows no clock.
 const MAX_SCRATCH_TIME: Duration = Duration::from_hours(24 * 3_660);
 
 impl Settings {
-    /// Whether this node stores scratch datasets.
+    /// Returns whether this node stores scratch datasets.
     pub fn has_scratch(&self) -> bool {
         self.scratch_capacity.as_u64() > 0
     }
 
-    /// The memory that scratch shards may take: their quota, unless they lie in the data directory.
+    /// Returns the memory that scratch datasets may use: their quota, or zero if they are stored in the data directory.
     pub fn scratch_memory_bytes(&self) -> u64 {
         if self.data_directory.is_some() { 0 } else { self.scratch_capacity.as_u64() }
     }
@@ -48,7 +48,7 @@ impl Settings {
 }
 
 impl BaseDirectory {
-    /// The canonical URL, ending in `/`, of a writable prefix that is given as a URL or as a directory. An error does not quote it.
+    /// Converts a writable prefix, given as a URL or a directory, to a canonical URL ending in `/`. Errors never quote `text`.
     pub(super) fn writable_url(&self, text: &str) -> Result<String, String> {
         if as_url(text.trim()).is_some_and(|url| url.starts_with(SCRATCH_ROOT)) {
             return Err("scratch:// is not listed here: --scratch-capacity turns it on".to_owned());

@@ -1,4 +1,4 @@
-//! Batches for a collector whose answers are known, while the clock is paused.
+//! Tests of exporting batches to a mock collector, with a paused clock.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -13,7 +13,8 @@ use super::*;
 
 type Answer = Result<ExportResponse, Status>;
 
-/// Exports to a collector that gives these answers, and then takes everything. With the times at which it is asked.
+/// Creates an exporter whose mock collector returns `answers` and then accepts everything. Also returns the times of its
+/// requests.
 fn exporting_to(answers: Vec<Answer>) -> (Export, Arc<Mutex<Vec<Instant>>>) {
     let asked = Arc::<Mutex<Vec<Instant>>>::default();
     let (note, answers) = (Arc::clone(&asked), Arc::new(Mutex::new(VecDeque::from(answers))));
@@ -32,7 +33,7 @@ fn exporting_to(answers: Vec<Answer>) -> (Export, Arc<Mutex<Vec<Instant>>>) {
     (export, asked)
 }
 
-/// As gRPC has it: a message behind five bytes, and the status after it.
+/// Builds a successful gRPC response: a five-byte prefix, the message, and trailers with the status.
 fn taken(response: &ExportResponse) -> http::Response<Body> {
     let message = response.encode_to_vec();
     let mut frame = vec![0_u8];
@@ -46,7 +47,7 @@ fn busy() -> Answer {
     Err(Status::unavailable("busy"))
 }
 
-/// Says when to come again.
+/// Returns a throttling error that requests a retry after `seconds`.
 fn throttled(seconds: i64) -> Answer {
     let retry = RetryInfo { retry_delay: Some(prost_types::Duration { seconds, nanos: 0 }) };
     let type_url = "type.googleapis.com/google.rpc.RetryInfo".to_owned();
