@@ -251,6 +251,7 @@ impl Server {
                     Arc::clone(&sql).replicate_tables(),
                     engine.evict_removed_parts(removed_parts),
                     engine.follow_erasures(),
+                    engine.replicate_changes(),
                     engine.peers().follow_health(),
                     sql.check_location(),
                     engine.store().catch_up_disk(),

@@ -1,5 +1,6 @@
 //! What a server does for those who ask: thin, over a catalog, a store and a scanner. None of the three knows it.
 
+mod catch_up;
 mod confirm;
 mod datasets;
 mod erase;
@@ -32,7 +33,7 @@ use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::Recorder;
 use flightcache_base::telemetry::slow_requests::SlowRequests;
 use flightcache_cluster::{Cluster, DrainedNode};
-use flightcache_object::{FetchLimits, SourceRegistry};
+use flightcache_object::{ChangeLog, FetchLimits, SourceRegistry};
 use flightcache_proto::action::{self, DrainRequest, FooterRequest, WarmProgress};
 use flightcache_proto::{Error, ErrorKind, Node, ObjectId, PeerRequestKind, Result, ScanRequest, SlotMap, Ticket};
 use flightcache_scratch::Scratch;
@@ -118,6 +119,8 @@ pub struct Engine {
     writer: Arc<Writer>,
     warmer: Arc<Warmer>,
     erasures: erase::ErasureState,
+    /// The changes that users asked for, which other nodes may have missed.
+    shared_changes: ChangeLog,
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
     ledger: Arc<Ledger>,
@@ -158,7 +161,7 @@ impl Engine {
         let writer = Writer::new(&catalog, &store, &peers, &metrics);
         let ledger = Arc::default();
         let warmer = Warmer::new(&catalog, &store, &ledger);
-        Ok(Arc::new(Self {
+        let engine = Self {
             catalog,
             store,
             results,
@@ -167,12 +170,15 @@ impl Engine {
             writer,
             warmer,
             erasures: erase::ErasureState::default(),
+            shared_changes: ChangeLog::new(catch_up::MAX_SHARED_URLS),
             metrics,
             slow_requests,
             ledger,
             started_at,
             sizing_history: std::sync::Mutex::default(),
-        }))
+        };
+        engine.store.disk().refreshed_before().for_each(|url| engine.record_missed(url, None));
+        Ok(Arc::new(engine))
     }
 
     /// What there is.

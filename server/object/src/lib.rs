@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `backend.rs` opens a source's store: `aws/`, `gcs.rs`, `azure.rs`, or `local.rs` for `file://`. Remote stores are reached through
-//! `transport/`. `revalidation.rs` decides what is served while a store is down. `browse.rs` lists one directory for `flightcache ls`.
+//! `transport/`. `revalidation.rs` decides what may be served from caches. `browse.rs` lists one directory for `flightcache ls`.
 //! `upload.rs` and `delete.rs` change a store, for `write/`. Catalogs use the transport through [`api`].
 
 pub mod aws;
@@ -47,9 +47,9 @@ pub use listing::{ListedBatch, ListedObject, MAX_OBJECTS, PAGE_KEYS, list, list_
 pub use odd_keys::unreadable_key;
 pub use options::{EXCLUDE_OPTION, FOLDER_TIME_OPTION, FULL_SCHEMA_OPTION, INT96_OPTION, STALE_IF_ERROR_OPTION, SourceConfig};
 pub use pattern::Pattern;
-pub use pattern::{KeyMatch, fixed_beginning};
+pub use pattern::{KeyMatch, fixed_beginning, fixed_folder};
 pub use registry::{SourceDefaults, SourceRegistry, UrlTarget};
-pub use revalidation::{Origin, Outcome, Revalidation, Subject};
+pub use revalidation::{ChangeLog, Demand, Observed, Origin, Outcome, Revalidation, Subject, Validity};
 pub use source::{Int96Unit, ObjectRef, Source};
 pub use status::SourceStatus;
 pub use table_options::{NamePatterns, TableOptions};

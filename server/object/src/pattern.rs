@@ -171,6 +171,11 @@ pub fn fixed_beginning(url: &str) -> &str {
     &url[..url.find(GLOB_CHARS).unwrap_or(url.len())]
 }
 
+/// Returns the folder before the first wildcard of `url`, or `url` itself if it has no wildcard.
+pub fn fixed_folder(url: &str) -> &str {
+    url.find(GLOB_CHARS).map_or(url, |wildcard| url[..wildcard].trim_end_matches(|letter| letter != '/'))
+}
+
 fn compile(glob: &str) -> Result<GlobMatcher, String> {
     let glob = GlobBuilder::new(glob).literal_separator(true).build().map_err(|e| format!("not a valid glob: {e}"))?;
     // `globset` assumes that the regular expression that it generates is small enough to compile, and panics otherwise.

@@ -1,6 +1,7 @@
-//! Serves stale values from the cache while a store is down, which implements `--stale-if-error`.
+//! Decides whether what a store said earlier may still be used. `changes.rs` has the log of changes, and `validity.rs` the rule.
 //!
-//! A cache calls [`Revalidation::serve`] for a value that is past its freshness bound but still within the stale window:
+//! This file serves stale values while a store is down, which implements `--stale-if-error`. [`Validity::read`] calls
+//! [`Revalidation::serve`] for a value that is past its freshness bound but still within the stale window:
 //!
 //! 1. The revalidation starts in the background, and the request waits for it. One request waits at most two seconds in total.
 //! 2. Any result except `Unavailable` counts as the store's response and is returned to the request. If that result is an
@@ -9,9 +10,11 @@
 //!
 //! `origin.rs` tracks whether a store is down. While it is down, requests do not wait, and they share one revalidation.
 
+mod changes;
 mod origin;
 #[cfg(test)]
 mod tests;
+mod validity;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -22,7 +25,9 @@ use futures::FutureExt as _;
 use prometheus::IntCounter;
 use tokio::time::Instant;
 
+pub use self::changes::{ChangeLog, Demand};
 pub use self::origin::{Origin, Outcome, Subject};
+pub use self::validity::{Observed, Validity};
 use super::freshness::Freshness;
 
 /// How long a source is reported as serving stale data after its last stale response, unless a revalidation succeeds first.

@@ -49,7 +49,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::ledger::Ledger;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
-use flightcache_object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
+use flightcache_object::{ChangeLog, Demand, FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
 use flightcache_proto::{Error, ErrorKind, Result, Share};
 use flightcache_tiers::memory::Memory;
 use futures::future::BoxFuture;
@@ -171,6 +171,7 @@ pub struct Wanted<'a> {
 pub struct Tables {
     sources: SourceRegistry,
     limits: FetchLimits,
+    changes: Arc<ChangeLog>,
     listings: ListingCache,
     metadata: Arc<MetadataCache>,
     names: Arc<TableRegistry>,
@@ -190,14 +191,22 @@ enum TableFiles {
 
 impl Tables {
     pub fn new(sources: SourceRegistry, limits: FetchLimits, memory: &Arc<Memory>) -> Self {
+        let changes = Arc::<ChangeLog>::default();
         Self {
             names: Arc::new(TableRegistry::with_datasets(sources.scratch().cloned())),
             sources,
             limits,
-            listings: ListingCache::new(memory),
+            listings: ListingCache::new(memory, &changes),
             metadata: Arc::new(MetadataCache::new(memory)),
-            catalogs: Catalogs::default(),
+            catalogs: Catalogs::new(&changes),
+            changes,
         }
+    }
+
+    /// Returns the log by which all caches of this node judge what the stores said.
+    #[doc(hidden)]
+    pub fn changes(&self) -> &Arc<ChangeLog> {
+        &self.changes
     }
 
     pub fn catalogs(&self) -> &Catalogs {
@@ -215,7 +224,7 @@ impl Tables {
     /// Begins to find the tables in the sources with these roots. The sources in `excluded` are left out.
     #[doc(hidden)]
     pub fn discover(&self, roots: &[String], excluded: &[String], ledger: &Arc<Ledger>) {
-        self.names.discovery.start(&self.sources, roots, excluded, ledger);
+        self.names.discovery.start(&self.sources, roots, excluded, ledger, &self.changes);
     }
 
     /// A name may be that of a dataset which this node has yet to hear of, or of a table that it has yet to discover.
@@ -351,37 +360,30 @@ impl Tables {
 
     /// Invalidates the listings that a URL may be in, or be of, and what is known of the newest state of a table there.
     pub fn invalidate(&self, url: &str) {
-        self.listings.refresh(url);
-        self.names.discovery.expire(url);
-        let directory = format!("{url}/");
-        self.invalidate_heads(|location| directory.starts_with(location));
+        self.changes.record(url, Demand::Relist);
     }
 
     /// Invalidates the listings and states that may name objects which reads found changed.
     pub fn invalidate_around(&self, urls: &HashSet<&str>) {
-        self.listings.invalidate_resident_around(urls);
-        self.invalidate_heads(|location| urls.iter().any(|url| url.starts_with(location)));
+        for url in urls {
+            self.invalidate(url);
+        }
     }
 
     /// Invalidates the listings and states that may have an object whose URL begins with one of these.
     pub fn invalidate_overlapping<'a>(&self, beginnings: impl Iterator<Item = &'a str>) {
-        let beginnings: Vec<&str> = beginnings.collect();
-        let is_within = |url: &str| beginnings.iter().any(|beginning| url.starts_with(beginning));
-        let is_above = |url: &str| beginnings.iter().any(|beginning| beginning.starts_with(url));
-        self.listings.invalidate_if(is_within, is_above);
-        // A table's files may lie outside its location. During an outage, the other tables' states are needed.
-        let may_be_needed = self.sources.iter().any(|source| source.revalidation().is_on());
-        self.invalidate_heads(|location| !may_be_needed || is_within(location) || is_above(location));
-    }
-
-    fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {
-        self.metadata.invalidate_heads(&is_outdated);
-        self.catalogs.invalidate(is_outdated);
+        beginnings.for_each(|beginning| self.invalidate(beginning.trim_end_matches(|letter| letter != '/')));
     }
 
     /// Evicts the metadata that was read from URLs that match.
     pub fn evict_metadata(&self, matches: impl Fn(&str) -> bool) {
         self.metadata.evict_if(matches);
+    }
+
+    /// Frees the memory of the listings of `folder` and of everything below it.
+    #[doc(hidden)]
+    pub fn evict_listings(&self, folder: &str) {
+        self.listings.evict_within(folder);
     }
 }
 

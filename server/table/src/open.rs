@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
-use flightcache_object::{ObjectRef, UrlTarget};
+use flightcache_object::{Demand, ObjectRef, UrlTarget, fixed_folder};
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
@@ -44,11 +44,10 @@ impl Tables {
     /// what is cached. Returns the table's URL, for which its catalog may be asked.
     pub async fn expire(&self, table: &str, caller: &Caller) -> Result<String> {
         if let Some(name) = self.catalogs.parse(self.definition(table, caller)?.url()) {
-            self.catalogs.expire(&name);
+            self.changes.record(&name.url_in_log(), Demand::Poll);
         }
         let (url, _) = self.locate(table, caller).await?;
-        self.listings.expire(&url);
-        self.metadata.expire(&format!("{}/", url.trim_end_matches('/')));
+        self.changes.record(fixed_folder(&url), Demand::Poll);
         Ok(url)
     }
 
@@ -79,7 +78,7 @@ impl Tables {
             match self.open_versioned(&definition, &metadata, scope, footers).await {
                 // The catalog may know newer metadata by now.
                 Err(error) if error.kind == ErrorKind::NotFound && arrived_at.take().is_some_and(|at| asked_at < at) => {
-                    self.catalogs.invalidate(|location| Some(location) == metadata.location());
+                    metadata.location().inspect(|location| self.invalidate(location));
                 }
                 opened => return opened,
             }
@@ -104,7 +103,7 @@ impl Tables {
             match self.open_versioned(&definition.clone().at(&location), &metadata, self.scope(caller), footers).await {
                 // The table was dropped. Something else may be there now.
                 Err(_) if self.metadata.format_at(&location).is_none() => {
-                    self.listings.refresh(&location);
+                    self.invalidate(&location);
                     target = self.sources.resolve(definition.url(), caller)?;
                 }
                 opened => return opened,
@@ -255,6 +254,7 @@ impl Tables {
             sources,
             limits: self.limits.clone(),
             cache: Arc::clone(&self.metadata),
+            changes: Arc::clone(&self.changes),
             files: footers.data_files(),
             caller,
             is_moved: definition.allow_moved_paths,

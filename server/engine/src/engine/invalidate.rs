@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use flightcache_base::caller::Caller;
+use flightcache_object::{Demand, UrlTarget, fixed_folder};
 use flightcache_proto::action::{self, Evicted, MAX_RENEWED, RenewedRequest, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
 
@@ -18,26 +19,40 @@ impl Engine {
     /// readers, but what they load does not stay.
     pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
         caller.check_manage()?;
-        let found = match self.catalog.evict(url, caller).await {
+        let found = match self.catalog.targets_of(url, false, caller).await {
             // Of a source that only other servers have, nothing is here.
             Err(error) if error.kind == ErrorKind::Unavailable => None,
             found => Some(found?),
         };
         caller.audit("evict", url, 0, 0, "ok");
-        let Some((targets, footers)) = found else { return Ok(Evicted::default()) };
-        let is_evicted = |url: &str| targets.iter().any(|target| target.matches(url));
-        let ((chunks, bytes), forgotten) = self.invalidate_if(None, |object| is_evicted(&object.url), is_evicted).await;
-        forgotten?;
-        Ok(Evicted { chunks, bytes, footers })
+        let Some(targets) = found else { return Ok(Evicted::default()) };
+        let urls = targets.iter().map(|target| match target {
+            UrlTarget::Object(object) => object.url(),
+            UrlTarget::Many(pattern) => fixed_folder(pattern.url()),
+        });
+        let urls: Vec<&str> = urls.collect();
+        for url in &urls {
+            self.share(url, Demand::Drop);
+        }
+        self.drop_urls(&urls, &|url| targets.iter().any(|target| target.matches(url))).await
     }
 
-    /// As `Store::invalidate_if`, and removes the results that were computed from those objects. Whole answers know their objects by URL only.
-    pub(super) async fn invalidate_if(
+    /// Records that `urls` are dropped, and removes the objects among them that match from every cache. An error means that they
+    /// may be found on a disk after a restart.
+    pub(super) async fn drop_urls(&self, urls: &[&str], matches: &(dyn Fn(&str) -> bool + Sync)) -> Result<Evicted> {
+        let footers = self.catalog.drop_urls(urls, matches);
+        let ((chunks, bytes), stored) = self.drop_versions(None, |object| matches(&object.url), matches).await;
+        stored.map(|()| Evicted { chunks, bytes, footers })
+    }
+
+    /// Removes object versions from the caches that are keyed by them. Whole answers know their objects by URL only.
+    async fn drop_versions(
         &self,
         urls: Option<&[&str]>,
         matches: impl Fn(&ObjectId) -> bool + Send + Sync,
         matches_url: impl Fn(&str) -> bool + Send + Sync,
     ) -> ((u64, u64), Result<()>) {
+        self.catalog.indexes.invalidate_if(&matches);
         // Results go first, in case this future is dropped while a disk is slow. They go again last: until then, chunks could yield new ones.
         self.results.invalidate_if(&matches, &matches_url);
         let invalidated = self.store.invalidate_if(urls, &matches).await;
@@ -69,6 +84,7 @@ impl Engine {
             evicted.footers += more.footers;
         };
         let mut responses = self.peers.act_on_all(action::EVICT, &body, STALL).await;
+        self.peers.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
         // A chunk may have moved from a node that had not evicted it yet to one that had.
         if was_moving || self.cluster().is_moving() {
             let again = self.peers.act_on_all(action::EVICT, &body, STALL).await;
@@ -116,8 +132,7 @@ impl Engine {
             current.get(&*object.url).is_some_and(|version| *version != Some(object.version.to_string().as_str()))
         };
         let urls: Vec<&str> = current.keys().copied().collect();
-        self.catalog.invalidate_bloom_filters(is_old);
-        if let (_, Err(error)) = self.invalidate_if(Some(&urls), is_old, |url| current.contains_key(url)).await {
+        if let (_, Err(error)) = self.drop_versions(Some(&urls), is_old, |url| current.contains_key(url)).await {
             tracing::warn!(target: LOG_TARGET, %error, "overwritten versions are forgotten in memory only");
         }
     }

@@ -5,6 +5,7 @@
 //! Tests: `ci/tests/test_refresh.py`.
 
 use flightcache_base::caller::Caller;
+use flightcache_object::Demand;
 use flightcache_proto::action::{self, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::Refresh;
@@ -19,7 +20,7 @@ impl Engine {
     #[doc(hidden)]
     pub async fn refresh(&self, candidates: &[String], caller: &Caller) -> Result<()> {
         let refresh = self.catalog.tables().find_refresh(candidates, caller).await?;
-        self.catalog.tables().refresh(&refresh);
+        self.record_refresh(&refresh).await;
         let table = refresh.catalog_table.as_deref().or(refresh.url.as_deref()).unwrap_or_default();
         let failed = self.tell_of_refresh(&refresh, table).await?;
         let result = if !failed.is_empty() {
@@ -40,6 +41,7 @@ impl Engine {
         let eviction = &serde_json::to_vec(&UrlRequest { passed_on: true, ..UrlRequest::new(table) }).map_err(internal)?;
         let map = &self.cluster().all_zones_map();
         let responses = self.peers.act_on_all(action::REFRESHED, &notice, STALL).await;
+        self.peers.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
         let failures = responses.into_iter().map(|(node, response)| async move {
             let response = match response {
                 // A node of an earlier release lacks the action. It sees the change by evicting the table.
@@ -55,7 +57,17 @@ impl Engine {
 
     /// Applies a refresh of which another node has checked the caller's rights.
     #[doc(hidden)]
-    pub fn apply_refresh(&self, refresh: &Refresh, caller: &Caller) -> Result<()> {
-        caller.check_server().map(|()| self.catalog.tables().refresh(refresh))
+    pub async fn apply_refresh(&self, refresh: &Refresh, caller: &Caller) -> Result<()> {
+        caller.check_server()?;
+        self.record_refresh(refresh).await;
+        Ok(())
+    }
+
+    async fn record_refresh(&self, refresh: &Refresh) {
+        for url in self.catalog.tables().urls_of(refresh) {
+            self.catalog.tables().changes().record(&url, Demand::Check);
+            self.share(&url, Demand::Check);
+        }
+        self.store_refreshes().await;
     }
 }

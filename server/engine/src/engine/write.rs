@@ -66,6 +66,11 @@ impl Engine {
                 flightcache_object::RequestUrl::parse(&url)?;
                 self.invalidate_written(&url, version).await;
             }
+            Notice::Missed(changes) => self.take_missed(changes).await?,
+            Notice::Started => {
+                let changes = serde_json::to_vec(&self.changes_for_peers()).map_err(|e| Error::internal(e.to_string()))?;
+                return Ok(vec![changes.into()]);
+            }
             Notice::Offered(offer) => self.writer().accept(&offer).await,
             Notice::Read(offer, range) => return self.writer().read_offered(&offer, range).await,
         }
@@ -108,17 +113,13 @@ impl Engine {
     ///
     /// Cached plans, descriptions and answers are looked up by listings and footers, so none of an old version is found again.
     async fn invalidate_written(&self, url: &str, version: Option<String>) {
+        self.share(url, flightcache_object::Demand::Drop);
         if !url.ends_with('/') {
-            self.catalog.tables().invalidate(url);
             self.catalog.footers().invalidate(url);
             let objects = vec![OverwrittenObject { url: url.to_owned(), version }];
             return self.forget_overwritten(&RenewedRequest { objects }).await;
         }
-        let is_below = |other: &str| other.starts_with(url);
-        self.catalog.tables().invalidate_overlapping(std::iter::once(url));
-        self.catalog.footers().invalidate_if(is_below);
-        self.catalog.invalidate_bloom_filters(|object| is_below(&object.url));
-        if let (_, Err(error)) = self.invalidate_if(None, |object| is_below(&object.url), is_below).await {
+        if let Err(error) = self.drop_urls(&[url], &|other| other.starts_with(url)).await {
             flightcache_base::log!(warn, url, %error, "deleted objects are invalidated in memory only");
         }
     }

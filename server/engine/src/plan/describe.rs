@@ -94,7 +94,7 @@ impl Catalog {
     /// Has the next request for a table ask the store.
     pub(crate) async fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
         let (url, target) = self.tables.locate(table, caller).await?;
-        self.tables.invalidate(&url);
+        self.tables.invalidate(flightcache_object::fixed_folder(&url));
         if !matches!(target, UrlTarget::Many(pattern) if pattern.url().ends_with('/')) {
             self.footers.invalidate(&url);
         }

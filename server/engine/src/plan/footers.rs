@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
+use flightcache_object::{ChangeLog, Demand, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef, Observed};
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
 use flightcache_table::TableIdentity;
@@ -32,6 +32,7 @@ use tokio::time::Instant;
 
 use self::owner::AskOwner;
 pub(crate) use self::owner::OwnerRequest;
+pub(crate) use self::second_hand::LONG_AGO;
 pub use self::second_hand::{PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use self::second_hand::{PeerFooterRead, confirmed_on_disk};
 use self::size_hint::{ObjectSize, SizeHint};
@@ -39,8 +40,8 @@ use super::footer::{Footer, FooterRead, ReadAlong};
 use super::packed::{FooterSummary, PackedFooter};
 use super::schema::SchemaInterner;
 
-/// Objects of which it is remembered when they were forgotten; for others it is the last time that any was.
-const MAX_FORGOTTEN: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
+/// Maximum number of invalidated objects whose last version is remembered, and of paused URLs.
+const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// Objects whose last confirmation is remembered beside their footers on disk.
 const MAX_CONFIRMED: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 /// Overwritten objects that wait to be told of: all of a prefix may be written anew at a time.
@@ -61,6 +62,7 @@ type ReadAlongSink = Box<dyn Fn(&Arc<ObjectId>, &PackedFooter, ReadAlong, u64) +
 /// is held while footers are invalidated or written to disk, so that an invalidated footer is not written. It is taken before a partition's lock.
 pub struct FooterCache {
     resident: Arc<Cache<Arc<str>, ResidentFooter, Error>>,
+    changes: Arc<ChangeLog>,
     usage: Survey<(u64, u64)>,
     invalidations: AtomicU64,
     read_along: OnceLock<ReadAlongSink>,
@@ -76,19 +78,12 @@ pub struct FooterCache {
 struct State {
     /// What the objects of a directory were like.
     hints: LruCache<String, SizeHint>,
-    /// When objects were forgotten, some of them by name: what others knew before is no use. And in which version.
-    forgotten: LruCache<String, (Instant, Option<Version>)>,
-    any_forgotten_at: Option<Instant>,
+    /// The last versions of invalidated objects. If the next read finds another version, the other nodes are notified.
+    dropped_versions: LruCache<String, Version>,
     /// The versions that were last confirmed, and when. Only with a disk, and of sources with a stale-if-error window.
     confirmed: LruCache<Arc<str>, (Version, Instant)>,
     /// When a peer's footer of a URL turned out wrong, or an owner failed to read the source with this root.
     paused: LruCache<String, Instant>,
-}
-
-impl State {
-    fn forgotten_at(&self, url: &str) -> Option<Instant> {
-        self.forgotten.peek(url).map(|(at, _)| *at).max(self.any_forgotten_at)
-    }
 }
 
 /// What rests in memory.
@@ -153,13 +148,23 @@ impl FooterCache {
         disk: Arc<DiskCache>,
         limits: FetchLimits,
     ) -> (Arc<Self>, mpsc::Receiver<OverwrittenObject>) {
+        Self::with_changes(memory, disk, limits, Arc::default())
+    }
+
+    pub(super) fn with_changes(
+        memory: &Arc<Memory>,
+        disk: Arc<DiskCache>,
+        limits: FetchLimits,
+        changes: Arc<ChangeLog>,
+    ) -> (Arc<Self>, mpsc::Receiver<OverwrittenObject>) {
         let (renewed, receiver) = mpsc::channel(MAX_OVERWRITTEN);
         let hints = LruCache::new(NonZeroUsize::new(4_096).unwrap_or(NonZeroUsize::MIN));
         let confirmed = LruCache::sparse(MAX_CONFIRMED);
-        let paused = LruCache::sparse(MAX_FORGOTTEN);
-        let state = State { hints, forgotten: LruCache::new(MAX_FORGOTTEN), any_forgotten_at: None, confirmed, paused };
+        let paused = LruCache::sparse(MAX_REMEMBERED);
+        let state = State { hints, dropped_versions: LruCache::sparse(MAX_REMEMBERED), confirmed, paused };
         let footers = Self {
             resident: Cache::of_metadata(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS)),
+            changes,
             usage: Survey::default(),
             invalidations: AtomicU64::new(0),
             read_along: OnceLock::new(),
@@ -215,7 +220,7 @@ impl FooterCache {
             }
             known.is_fresh(extended, arrived_at, listed)
         };
-        let peer_read = |forgotten_at| PeerFooterRead::new(extended, arrived_at, forgotten_at, listed, &of_peers);
+        let peer_read = |dropped_at| PeerFooterRead::new(extended, arrived_at, dropped_at, listed, &of_peers);
         // Of a listing's many objects, none would be kept until its data is asked for.
         let size = size.map_or(if listed.is_none() { ObjectSize::MayBeSmall } else { ObjectSize::Unknown }, ObjectSize::Listed);
         let known = self.usable(object, is_usable, peer_read, size, meter).await?;
@@ -237,8 +242,8 @@ impl FooterCache {
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<PackedFooter>> {
         let arrived_at = Instant::now();
-        let peer_read = |forgotten_at| {
-            let read = PeerFooterRead::new(Freshness::Immutable, arrived_at, forgotten_at, None, &of_peers)?;
+        let peer_read = |dropped_at| {
+            let read = PeerFooterRead::new(Freshness::Immutable, arrived_at, dropped_at, None, &of_peers)?;
             Some(PeerFooterRead { table: named.is_none().then_some(table), ..read })
         };
         let known = self.usable(object, |_| true, peer_read, size.map_or(ObjectSize::Unknown, ObjectSize::Listed), meter).await?;
@@ -292,8 +297,8 @@ impl FooterCache {
         let is_it = |known: &ResidentFooter| {
             known.footer.version().is_some_and(|known| known.to_string() == version) || known.confirmed_at() >= arrived_at
         };
-        let peer_read = |forgotten_at| {
-            let query = PeerFooterQuery { version: Some(version.to_owned()), since: forgotten_at };
+        let peer_read = |dropped_at| {
+            let query = PeerFooterQuery { version: Some(version.to_owned()), since: dropped_at };
             Some(PeerFooterRead { answer: of_peers(query.clone()), query, confirmed_at: None, is_immutable: false, table: None })
         };
         Ok(Arc::clone(&self.usable(object, is_it, peer_read, ObjectSize::Unknown, meter).await?.footer))
@@ -317,13 +322,13 @@ impl FooterCache {
                 Lookup::Hit { entry, .. } => return Ok(entry),
                 Lookup::Wait { load, .. } => (load, false),
                 Lookup::Lead(permit, load) => {
-                    let forgotten_at = self.lock().forgotten_at(object.url());
+                    let dropped_at = self.dropped_at(object.url());
                     let read = FooterLoad {
                         object: object.clone(),
-                        peer_read: stale.is_none().then(|| peer_read(forgotten_at)).flatten(),
+                        peer_read: stale.is_none().then(|| peer_read(dropped_at)).flatten(),
                         size: if stale.is_some() && matches!(size, ObjectSize::MayBeSmall) { ObjectSize::Unknown } else { size },
                         // What was invalidated, or seen overwritten, is asked of the store, whatever is on disk.
-                        trusts_disk: forgotten_at.is_none(),
+                        trusts_disk: dropped_at.is_none(),
                         began_at: Instant::now(),
                         stale,
                         written: None,
@@ -372,8 +377,8 @@ impl FooterCache {
         // Also before they wake: a waiter for a node that saw the table later would ask the store again.
         let table = table.filter(|table| confirmed_at >= table.known_since).map(|table| table.id & !1);
         let is_improved = table.is_some_and(|id| footer.table.swap(id, Ordering::Relaxed) != id);
-        let state = self.lock();
-        let is_invalidated = state.forgotten_at(&id.url).is_some_and(|at| at >= load.began_at);
+        let _state = self.lock();
+        let is_invalidated = self.dropped_at(&id.url).is_some_and(|at| at >= load.began_at);
         permit.complete(resident, weight_bytes, None);
         self.invalidations.fetch_add(u64::from(had_footer), Ordering::Release);
         if !is_invalidated {
@@ -422,8 +427,8 @@ impl FooterCache {
 
     /// The footer on disk, as confirmed long ago. After an invalidation it serves only a peer that names the version.
     pub(crate) async fn on_disk_for_peer(&self, object: &ObjectRef, is_named: bool) -> Option<(Arc<PackedFooter>, Instant)> {
-        let footer = self.on_disk(object).await.filter(|_| is_named || self.lock().forgotten_at(object.url()).is_none());
-        footer.zip(Instant::now().checked_sub(second_hand::LONG_AGO))
+        let footer = self.on_disk(object).await.filter(|_| is_named || self.dropped_at(object.url()).is_none());
+        footer.zip(Instant::now().checked_sub(LONG_AGO))
     }
 
     fn write_to_disk(&self, footer: &Arc<PackedFooter>, reason: WriteReason) {
@@ -462,8 +467,8 @@ impl FooterCache {
                 return Err(Error::internal(format!("{}: not modified, though nothing was known", object.url())));
             }
         };
-        let forgotten = self.lock().forgotten.peek_mut(object.url()).and_then(|(_, version)| version.take());
-        if version.or(forgotten.as_ref()).is_some_and(|before| Some(before) != footer.version()) {
+        let dropped = self.lock().dropped_versions.pop(object.url());
+        if version.or(dropped.as_ref()).is_some_and(|before| Some(before) != footer.version()) {
             self.report_overwritten(object.url(), footer.version());
         }
         self.update_hint(&footer);
@@ -534,9 +539,10 @@ impl FooterCache {
     pub(super) fn invalidate_urls(&self, urls: &HashSet<&str>) -> u64 {
         let mut state = self.lock();
         for &url in urls {
-            let version = self.resident.peek(&url.into()).and_then(|known| known.footer.version().cloned());
-            let crowded_out = state.forgotten.push(url.to_owned(), (Instant::now(), version)).filter(|(known, _)| known != url);
-            state.any_forgotten_at = state.any_forgotten_at.max(crowded_out.map(|(_, (at, _))| at));
+            self.changes.record(url, Demand::Drop);
+            if let Some(version) = self.resident.peek(&url.into()).and_then(|known| known.footer.version().cloned()) {
+                state.dropped_versions.put(url.to_owned(), version);
+            }
         }
         let removed = urls.iter().map(|&url| u64::from(self.resident.remove(&url.into()))).sum();
         self.invalidations.fetch_add(1, Ordering::Release);
@@ -545,9 +551,13 @@ impl FooterCache {
 
     /// Forgets every object whose URL matches, and whatever reads under way bring. Returns how many were resident.
     pub fn invalidate_if(&self, matches: impl Fn(&str) -> bool) -> u64 {
-        let mut state = self.lock();
-        // Not all that match are known by name.
-        state.any_forgotten_at = Some(Instant::now());
+        self.changes.record("", Demand::Drop);
+        self.remove_if(matches)
+    }
+
+    /// Removes the footers whose URLs match, and returns their number. The log must already say that these URLs are dropped.
+    pub(super) fn remove_if(&self, matches: impl Fn(&str) -> bool) -> u64 {
+        let _state = self.lock();
         let (removed, _) = self.resident.remove_if(|url| matches(url));
         self.invalidations.fetch_add(1, Ordering::Release);
         removed
@@ -596,6 +606,11 @@ impl FooterCache {
             });
             (count, bytes)
         })
+    }
+
+    /// Returns when an object was last invalidated. What a disk or a peer knew of it before then is of no use.
+    fn dropped_at(&self, url: &str) -> Option<Instant> {
+        Observed::Version.dropped_at(&self.changes, url)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -56,7 +56,7 @@ impl IndexCache {
         Self { resident: Cache::of_metadata(memory, 4), disk, limits }
     }
 
-    pub(super) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool) {
+    pub(crate) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool) {
         self.resident.remove_if(|key| matches(&key.object));
     }
 

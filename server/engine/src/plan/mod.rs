@@ -58,6 +58,7 @@ pub(crate) use self::describe::{TableParts, distinct_values};
 pub use self::file_types::Reading;
 pub use self::footer::Footer;
 pub(crate) use self::footer::{ReadAlong, panicked, task_panicked};
+pub(crate) use self::footers::LONG_AGO;
 pub(crate) use self::footers::OwnerRequest;
 pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use self::indexes::IndexCache;
@@ -140,9 +141,11 @@ impl Catalog {
         for source in sources.iter() {
             source.revalidation().count_in(&metrics.stale_responses);
         }
-        let (footers, renewed) = FooterCache::new(memory, Arc::clone(&disk), limits.clone());
+        let tables = Tables::new(sources, limits.clone(), memory);
+        let (footers, renewed) =
+            FooterCache::with_changes(memory, Arc::clone(&disk), limits.clone(), Arc::clone(tables.changes()));
         Arc::new(Self {
-            tables: Tables::new(sources, limits.clone(), memory),
+            tables,
             limits: limits.clone(),
             footers,
             renewed: Mutex::new(Some(renewed)),
@@ -185,22 +188,6 @@ impl Catalog {
         self.renewed.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Evicts all that is known of a table. Returns the objects that it may have, and how many footers were resident.
-    pub(crate) async fn evict(self: &Arc<Self>, table: &str, caller: &Caller) -> Result<(Vec<UrlTarget>, u64)> {
-        let targets = self.targets_of(table, false, caller).await?;
-        let beginnings = targets.iter().map(|target| match target {
-            UrlTarget::Object(object) => object.url(),
-            UrlTarget::Many(pattern) => pattern.fixed_beginning(),
-        });
-        self.evict_all_but_footers(beginnings, |url| targets.iter().any(|target| target.matches(url)));
-        let footers = targets.iter().map(|target| match target {
-            UrlTarget::Object(object) => self.footers.invalidate(object.url()),
-            UrlTarget::Many(_) => self.footers.invalidate_if(|url| target.matches(url)),
-        });
-        let footers = footers.sum();
-        Ok((targets, footers))
-    }
-
     /// The objects that a table may have. It need not exist. Unless `always_opens`, only a table that is known to have
     /// metadata is opened for its files in other places.
     pub(crate) async fn targets_of(self: &Arc<Self>, table: &str, always_opens: bool, caller: &Caller) -> Result<Vec<UrlTarget>> {
@@ -220,30 +207,26 @@ impl Catalog {
         Ok(targets)
     }
 
-    /// Evicts the listings, metadata, plans and indexes of the URLs that match, all of which have one of the `beginnings`.
-    pub(crate) fn evict_all_but_footers<'a>(&self, beginnings: impl Iterator<Item = &'a str>, matches: impl Fn(&str) -> bool) {
-        self.tables.invalidate_overlapping(beginnings);
+    /// Records that `urls` are dropped, and frees what is cached of the objects among them that match. Returns the number of footers.
+    pub(crate) fn drop_urls(&self, urls: &[&str], matches: impl Fn(&str) -> bool) -> u64 {
+        for url in urls {
+            self.tables.changes().record(url, flightcache_object::Demand::Drop);
+            self.tables.evict_listings(url);
+        }
         self.tables.evict_metadata(&matches);
         self.invalidate_plans();
-        self.indexes.invalidate_if(|object| matches(&object.url));
+        self.footers.remove_if(matches)
     }
 
     /// Evicts the footers of objects of which another server saw another version.
     pub fn invalidate_overwritten(&self, objects: &[OverwrittenObject]) {
-        if self.footers.invalidate_overwritten(objects) > 0 {
-            self.tables.invalidate_overlapping(objects.iter().map(|object| object.url.as_str()));
-        }
+        self.footers.invalidate_overwritten(objects);
     }
 
     /// Invalidates all cached plans and descriptions.
     pub fn invalidate_plans(&self) {
         self.plans.clear();
         self.descriptions.clear();
-    }
-
-    /// Evicts the Bloom filters of objects whose version matches.
-    pub(crate) fn invalidate_bloom_filters(&self, matches: impl Fn(&ObjectId) -> bool) {
-        self.indexes.invalidate_if(matches);
     }
 
     /// Whether a refresh has outdated a version that its source never revalidates. The store is asked only after a refresh.
@@ -260,10 +243,11 @@ impl Catalog {
         &self,
         object: &ObjectRef,
         footer: Arc<PackedFooter>,
+        arrived_at: tokio::time::Instant,
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<PackedFooter>> {
         match self.tables.refreshed_at(object.url()).filter(|_| footer.id.is_some()) {
-            Some(refreshed_at) => Box::pin(self.footers.confirmed_since(object, None, refreshed_at, meter)).await,
+            Some(_) => Box::pin(self.footers.revalidate(object, arrived_at, meter)).await,
             None => Ok(footer),
         }
     }

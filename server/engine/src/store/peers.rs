@@ -79,6 +79,8 @@ pub struct PeerPool {
     rate: Rate,
     /// What the known erasures cover, and their digest. The lock is held to clone or replace that.
     erased: Mutex<(Arc<ErasedUrls>, u64)>,
+    /// The incarnation of each node, by its id, that has received all changes that this node shares (`engine/catch_up.rs`).
+    pub(crate) informed: tokio::sync::watch::Sender<HashMap<String, u64>>,
     /// Made when it is first needed.
     owner_reader: Mutex<Option<OwnerReader>>,
     answers_ahead: Arc<Semaphore>,
@@ -116,6 +118,7 @@ impl PeerPool {
             connections: Mutex::default(),
             rate: Rate::new(bytes_per_second),
             erased: Mutex::default(),
+            informed: tokio::sync::watch::Sender::default(),
             owner_reader: Mutex::default(),
             answers_ahead: Arc::new(Semaphore::new(owners::ANSWERS_AHEAD)),
             memory,
@@ -190,6 +193,12 @@ impl PeerPool {
     /// Sends an action to all other servers, in all zones; what each answered.
     pub async fn act_on_all(&self, action: &str, body: &[u8], within: Duration) -> Vec<(Node, Result<Vec<Bytes>>)> {
         self.broadcast(action, body, within, true).await
+    }
+
+    /// Notes that a change has reached only these nodes, so that all others get it later.
+    pub(crate) fn keep_informed<'a>(&self, reached: impl Iterator<Item = &'a Node>) {
+        let reached: Vec<&String> = reached.map(|node| &node.id).collect();
+        self.informed.send_if_modified(|informed| informed.extract_if(|id, _| !reached.contains(&id)).count() > 0);
     }
 
     /// Like [`PeerPool::act_on_all`], for reports, which do without the nodes that lag.

@@ -42,9 +42,23 @@ pub struct Change {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Notice {
-    Changed { url: String, version: Option<String> },
+    Changed {
+        url: String,
+        version: Option<String>,
+    },
     Offered(Offer),
     Read(Offer, Range<u64>),
+    Missed(MissedChanges),
+    /// The sender has just started. The response is the receiver's [`MissedChanges`].
+    Started,
+}
+
+/// Changes whose notices a node may not have received.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MissedChanges {
+    pub(crate) version: u32,
+    /// The URL of each change, and its age in microseconds.
+    pub(crate) changes: Vec<(String, u64)>,
 }
 
 /// The bytes of one version of an object, which a node has in a spool.
@@ -95,10 +109,18 @@ impl Writer {
                 self.accept(offer).await;
             }
         };
-        join(here, join_all(there)).await;
+        self.peers.keep_informed(join(here, join_all(there)).await.1.into_iter().flatten());
     }
 
-    async fn tell(&self, node: &Node, map: &SlotMap, url: &str, version: Option<String>, offer: Option<Offer>) {
+    /// Sends the notice of a change to a node, and returns that node if it has received the notice.
+    async fn tell<'a>(
+        &self,
+        node: &'a Node,
+        map: &SlotMap,
+        url: &str,
+        version: Option<String>,
+        offer: Option<Offer>,
+    ) -> Option<&'a Node> {
         let told = match (self.notify(node, map, &Notice::Changed { url: url.to_owned(), version }, STALL).await, offer) {
             (Ok(_), Some(offer)) if !self.peers.health().set_aside().contains_key(&node.id) => {
                 self.notify(node, map, &Notice::Offered(offer), FILL_TIMEOUT + STALL).await
@@ -110,9 +132,10 @@ impl Writer {
             }
             (told, _) => told,
         };
-        if let Err(error) = told {
-            flightcache_base::log!(warn, url, node = node.id, %error, "a node may have missed a write, and finds it within the source's freshness");
+        if let Err(error) = &told {
+            flightcache_base::log!(warn, url, node = node.id, %error, "a node may have missed a write, and is notified again when it responds");
         }
+        told.ok().map(|_| node)
     }
 
     async fn notify(&self, node: &Node, map: &SlotMap, notice: &Notice, within: Duration) -> Result<Vec<Bytes>> {

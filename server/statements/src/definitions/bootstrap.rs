@@ -3,6 +3,7 @@
 //! 1. It waits until gossip has found the other nodes. If it hears of none for [`ROUNDS_ALONE`] rounds, it is the first.
 //! 2. It merges the history of each node that it sees, ready or not. So nodes that start together do not wait for each other's readiness.
 //! 3. A node of the first release has no history to fetch, but sends its records by itself. The starting node waits until both list the same tables.
+//! 4. Meanwhile it fetches the writes, evictions and refreshes that it has missed (`engine/catch_up.rs`).
 //!
 //! Nodes that do not respond delay this by [`FETCH_BOUND`] at most.
 
@@ -32,7 +33,7 @@ impl Replication {
         let mut learned = HashSet::new();
         let learning = async {
             self.discover_nodes(alone).await;
-            self.learn_from_all(&mut learned).await;
+            tokio::join!(self.learn_from_all(&mut learned), self.engine.catch_up_changes());
         };
         if timeout(alone + FETCH_BOUND, learning).await.is_err() {
             let map = self.engine.cluster().all_zones_map();

@@ -1,7 +1,6 @@
 //! The latest result of one request to a catalog, which concurrent callers share.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use flightcache_proto::{ErrorKind, Result};
 use tokio::time::Instant;
@@ -9,7 +8,7 @@ use tokio::time::Instant;
 /// Requests run one at a time, and are numbered as they begin. A caller takes the last result if
 ///
 /// 1. its request began after the caller arrived, even if it failed; or
-/// 2. it is a value that the caller finds fresh at its age.
+/// 2. it is a value that the caller finds fresh, given the time of its request.
 ///
 /// So any number of callers that arrive during one request cause one more at most.
 pub(super) struct Latest<T> {
@@ -22,10 +21,6 @@ pub(super) struct Latest<T> {
 struct State<T> {
     /// The number of the last request that began.
     begun: u64,
-    /// The results of requests up to this number are not used again.
-    invalidated: u64,
-    /// The results of requests up to this number are not fresh.
-    expired: u64,
     last: Option<Fetched<T>>,
     /// The last result other than `Unavailable`, while `last` is that.
     before_outage: Option<Fetched<T>>,
@@ -46,7 +41,7 @@ struct Fetched<T> {
 
 impl<T> Default for Latest<T> {
     fn default() -> Self {
-        let state = State { begun: 0, invalidated: 0, expired: 0, last: None, before_outage: None };
+        let state = State { begun: 0, last: None, before_outage: None };
         Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
     }
 }
@@ -56,22 +51,17 @@ impl<T: Clone> Latest<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last value and when it was asked for, if it is fresh.
-    pub(super) fn peek(&self, is_fresh: impl Fn(&T, Duration) -> bool) -> Option<(T, Instant)> {
-        self.usable(u64::MAX, &is_fresh)?.ok()
-    }
-
-    /// The last value and when it was asked for, however old, unless it was invalidated or the catalog has refused it since.
+    /// The last value and when it was asked for, however old, unless the catalog has refused it since.
     pub(super) fn cached(&self) -> Option<(T, Instant)> {
         let state = self.state();
-        let last = state.responded().filter(|last| last.number > state.invalidated)?;
+        let last = state.responded()?;
         Some((last.result.clone().ok()?, last.asked_at))
     }
 
     /// A value and when it was asked for. `fetch` is polled only if no other request's result will do.
     pub(super) async fn get(
         &self,
-        is_fresh: impl Fn(&T, Duration) -> bool,
+        is_fresh: impl Fn(&T, Instant) -> bool,
         fetch: impl Future<Output = Result<T>>,
     ) -> Result<(T, Instant)> {
         let begun_before = self.state().begun;
@@ -96,26 +86,11 @@ impl<T: Clone> Latest<T> {
         Ok((result?, asked_at))
     }
 
-    fn usable(&self, begun_before: u64, is_fresh: &impl Fn(&T, Duration) -> bool) -> Option<Result<(T, Instant)>> {
+    fn usable(&self, begun_before: u64, is_fresh: &impl Fn(&T, Instant) -> bool) -> Option<Result<(T, Instant)>> {
         let state = self.state();
-        let last = state.last.as_ref().filter(|last| last.number > state.invalidated)?;
-        let is_usable = last.number > begun_before
-            || last.number > state.expired && last.result.as_ref().is_ok_and(|value| is_fresh(value, last.asked_at.elapsed()));
+        let last = state.last.as_ref()?;
+        let is_usable = last.number > begun_before || last.result.as_ref().is_ok_and(|value| is_fresh(value, last.asked_at));
         is_usable.then(|| last.result.clone().map(|value| (value, last.asked_at)))
-    }
-
-    /// Has the next caller ask again. The last value can still be served during an outage.
-    pub(super) fn expire(&self) {
-        let mut state = self.state();
-        state.expired = state.begun;
-    }
-
-    /// Invalidates the last value and the request in flight, unless there is a value that is not outdated.
-    pub(super) fn invalidate(&self, is_outdated: impl Fn(&T) -> bool) {
-        let mut state = self.state();
-        if state.responded().and_then(|last| last.result.as_ref().ok()).is_none_or(is_outdated) {
-            state.invalidated = state.begun;
-        }
     }
 }
 
@@ -123,6 +98,7 @@ impl<T: Clone> Latest<T> {
 mod tests {
     use std::future::ready;
     use std::pin::pin;
+    use std::time::Duration;
 
     use flightcache_proto::Error;
     use futures::poll;
@@ -130,8 +106,8 @@ mod tests {
 
     use super::*;
 
-    const NEVER: fn(&i32, Duration) -> bool = |_, _| false;
-    const FOR_A_MINUTE: fn(&i32, Duration) -> bool = |_, age| age < Duration::from_mins(1);
+    const NEVER: fn(&i32, Instant) -> bool = |_, _| false;
+    const FOR_A_MINUTE: fn(&i32, Instant) -> bool = |_, asked_at| asked_at.elapsed() < Duration::from_mins(1);
 
     #[tokio::test]
     async fn callers_share_the_first_request_that_begins_after_them() {
@@ -150,20 +126,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn values_age_and_are_invalidated_even_in_flight() {
+    async fn a_value_is_as_old_as_its_request() {
         let latest = Latest::default();
         let get = async |value: i32| latest.get(FOR_A_MINUTE, ready(Ok(value))).await.unwrap().0;
         assert_eq!([get(1).await, get(2).await], [1, 1]);
         tokio::time::advance(Duration::from_mins(1)).await;
-        assert_eq!(get(3).await, 3);
-        latest.invalidate(|value| *value == 1);
-        assert_eq!(get(4).await, 3);
-        latest.invalidate(|value| *value == 3);
-        let interrupted = async {
-            latest.invalidate(|_| true);
-            Ok(5)
+        let slow = async {
+            tokio::time::advance(Duration::from_mins(1)).await;
+            Ok(3)
         };
-        assert_eq!(latest.get(FOR_A_MINUTE, interrupted).await.unwrap().0, 5);
-        assert_eq!(get(6).await, 6);
+        assert_eq!(latest.get(FOR_A_MINUTE, slow).await.unwrap().0, 3);
+        assert_eq!(get(4).await, 4);
     }
 }

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use flightcache_base::caller::{Caller, Need};
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{Freshness, Origin, Revalidation, SourceRegistry, Subject};
+use flightcache_object::{ChangeLog, Demand, Freshness, Observed, Origin, Revalidation, SourceRegistry, Subject, Validity};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -52,13 +52,15 @@ use self::walk::Contents;
 const MAX_CACHED_TABLES: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// All parts of a name together.
 const MAX_NAME_BYTES: usize = 1 << 10;
+/// The scheme of the names of catalogs and their tables in the log of changes.
+const LOG_SCHEME: &str = "catalog://";
 const MAX_LISTING_TTL: Duration = Duration::from_mins(1);
 /// Bounds all requests of one load or listing together.
 const DEADLINE: Duration = Duration::from_mins(5);
 
 /// The catalogs of a server. There are none until they are configured.
 #[derive(Default)]
-pub struct Catalogs(OnceLock<Vec<Arc<Catalog>>>);
+pub struct Catalogs(OnceLock<Vec<Arc<Catalog>>>, Arc<ChangeLog>);
 
 /// What one caller may read of a catalog. Sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +92,7 @@ struct Catalog {
     contents: Arc<Latest<Arc<Contents>>>,
     /// A catalog may be down while its tables' stores are up.
     origin: Arc<Origin>,
+    changes: Arc<ChangeLog>,
 }
 
 /// What the catalog said of a name. `None` is no such table, which is never cached: a new table is found at once.
@@ -106,7 +109,18 @@ struct Found {
     revalidation: Option<Arc<Revalidation>>,
 }
 
+impl CatalogTableName {
+    /// Returns the URL under which the log of changes records this name, in any letter case.
+    pub(crate) fn url_in_log(&self) -> String {
+        format!("{LOG_SCHEME}{}/{}/{}", self.catalog, self.namespace.join("."), self.table).to_lowercase()
+    }
+}
+
 impl Catalogs {
+    pub(crate) fn new(changes: &Arc<ChangeLog>) -> Self {
+        Self(OnceLock::new(), Arc::clone(changes))
+    }
+
     /// Lists the top namespaces of a catalog, which tries its address and its credentials. The error does not name the catalog.
     pub async fn check(settings: &CatalogSettings, timeout: Duration) -> Result<()> {
         connect(settings, timeout)?.namespaces(&[]).await.map(drop)
@@ -123,7 +137,7 @@ impl Catalogs {
         CatalogSettings::check_names(settings)?;
         let open = |settings: &CatalogSettings| {
             let protocol = connect(settings, timeout).map_err(|e| Error::invalid(format!("catalog {:?}: {e}", settings.name)))?;
-            Ok(Catalog::new(&settings.name, protocol, sources, settings.store_options(), freshness))
+            Ok(Catalog::new(&settings.name, protocol, sources, settings.store_options(), freshness, &self.1))
         };
         let catalogs = settings.iter().map(open).collect::<Result<_>>()?;
         self.0.set(catalogs).map_err(|_| Error::internal("the catalogs are configured already"))
@@ -198,30 +212,13 @@ impl Catalogs {
         futures::future::join_all(listings).await
     }
 
-    /// Has the next request ask the catalog for a table again.
-    pub(crate) fn expire(&self, name: &CatalogTableName) {
-        if let Some(latest) = self.named(&name.catalog).and_then(|catalog| catalog.tables().peek(name).cloned()) {
-            latest.expire();
-        }
-    }
-
-    /// Has the next requests ask the catalog for a table in any letter case, and for its list of tables.
-    pub(crate) fn refresh(&self, name: &CatalogTableName) {
-        let Some(catalog) = self.named(&name.catalog) else { return };
-        let folded = |name: &CatalogTableName| name.parts().map(|part| part.to_lowercase()).collect::<Vec<_>>();
-        let name = folded(name);
-        catalog.tables().iter().filter(|(known, _)| folded(known) == name).for_each(|(_, latest)| latest.expire());
-        catalog.contents.expire();
-    }
-
     /// Invalidates the tables at outdated locations, and the listings that have one. The catalog is asked for them again.
     pub fn invalidate(&self, is_outdated: impl Fn(&str) -> bool) {
         for catalog in self.all() {
-            let tables: Vec<_> = catalog.tables().iter().map(|(_, latest)| Arc::clone(latest)).collect();
-            for latest in tables {
-                latest.invalidate(|loaded| loaded.as_ref().and_then(|found| found.location.as_deref()).is_none_or(&is_outdated));
-            }
-            catalog.contents.invalidate(|contents| contents.tables.iter().any(|(_, location)| is_outdated(location)));
+            let loaded: Vec<_> = catalog.tables().iter().filter_map(|(_, latest)| latest.cached()?.0?.location.clone()).collect();
+            let contents = catalog.contents.cached();
+            let listed = contents.iter().flat_map(|(contents, _)| &contents.tables).map(|(_, location)| location);
+            loaded.iter().chain(listed).filter(|it| is_outdated(it)).for_each(|location| self.1.record(location, Demand::Relist));
         }
     }
 }
@@ -240,6 +237,7 @@ impl Catalog {
         sources: &SourceRegistry,
         store_options: Option<BTreeMap<String, String>>,
         freshness: Freshness,
+        changes: &Arc<ChangeLog>,
     ) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -251,6 +249,7 @@ impl Catalog {
             tables: Mutex::new(LruCache::sparse(MAX_CACHED_TABLES)),
             contents: Arc::default(),
             origin: Arc::default(),
+            changes: Arc::clone(changes),
         })
     }
 
@@ -270,22 +269,18 @@ impl Catalog {
         meter: &ScanMeter,
     ) -> Result<(Loaded, Instant)> {
         let latest = Arc::clone(self.tables().get_or_insert_ref(name, Arc::default));
-        let waited = arrived_at.elapsed();
-        let is_fresh =
-            move |loaded: &Loaded, age: Duration| loaded.as_ref().is_some_and(|found| age < found.ttl.saturating_add(waited));
-        if let Some(loaded) = latest.peek(is_fresh) {
-            return Ok(loaded);
-        }
-        let revalidate = in_task(Arc::clone(&latest), is_fresh, Arc::clone(self).fetch(name.clone()).boxed()).boxed();
-        let covered = || {
-            let (found, asked_at) = latest.cached()?;
-            let found = found?;
-            let revalidation = found.revalidation.clone()?;
-            revalidation.covers(found.ttl, arrived_at.duration_since(asked_at)).then_some((revalidation, (Some(found), asked_at)))
+        let changes = Arc::clone(&self.changes);
+        let name_changed_at = changes.covering(&name.url_in_log(), Demand::ALL);
+        let validity = move |found: &Found| {
+            let location = found.location.as_deref().unwrap_or_default().into();
+            Validity::new(&changes, location, Observed::Contents, arrived_at, found.ttl).after(name_changed_at)
         };
-        let Some((revalidation, _)) = covered() else { return revalidate.await };
-        let cached = || covered().map(|(_, loaded)| loaded);
-        revalidation.serve(&self.origin, Subject::Table(name.to_string().into()), revalidate, cached, meter).await
+        let cached = || latest.cached().filter(|(loaded, _)| loaded.is_some()).map(|(loaded, at)| ((loaded, at), at));
+        let known = latest.cached().and_then(|(loaded, _)| loaded).and_then(|it| Some((validity(&it), it.revalidation.clone()?)));
+        let is_fresh = move |loaded: &Loaded, asked_at| loaded.as_ref().is_some_and(|found| validity(found).is_fresh(asked_at));
+        let load = || in_task(Arc::clone(&latest), is_fresh, Arc::clone(self).fetch(name.clone()).boxed()).boxed();
+        let Some((validity, source)) = known else { return load().await };
+        validity.read(&source, (&self.origin, Subject::Table(name.to_string().into())), cached, load, meter).await
     }
 
     async fn fetch(self: Arc<Self>, mut name: CatalogTableName) -> Result<Loaded> {
@@ -350,9 +345,16 @@ impl Catalog {
     }
 
     async fn contents(self: &Arc<Self>) -> Result<Arc<Contents>> {
-        let ttl = self.listing_ttl;
-        let is_fresh = move |_: &Arc<Contents>, age: Duration| age < ttl;
-        if let Some((contents, _)) = self.contents.peek(is_fresh) {
+        let catalog = Arc::clone(self);
+        // A warm rule polls its table all the time, which is no reason to list the whole catalog.
+        let is_fresh = move |contents: &Arc<Contents>, asked_at: Instant| {
+            let own_url = format!("{LOG_SCHEME}{}", catalog.name.to_lowercase());
+            let mut urls = contents.tables.iter().map(|(_, location)| location).chain([&own_url]);
+            let demands = [Demand::Check, Demand::Relist, Demand::Drop];
+            asked_at.elapsed() < catalog.listing_ttl
+                && urls.all(|url| catalog.changes.overlapping(url, &demands) < Some(asked_at))
+        };
+        if let Some((contents, _)) = self.contents.cached().filter(|(contents, asked_at)| is_fresh(contents, *asked_at)) {
             return Ok(contents);
         }
         let catalog = Arc::clone(self);
@@ -387,7 +389,7 @@ impl Catalog {
 /// Gets a value in a task of its own, so a caller that pauses or leaves disturbs no other.
 async fn in_task<T: Clone + Send + Sync + 'static>(
     latest: Arc<Latest<T>>,
-    is_fresh: impl Fn(&T, Duration) -> bool + Send + Sync + 'static,
+    is_fresh: impl Fn(&T, Instant) -> bool + Send + Sync + 'static,
     fetch: BoxFuture<'static, Result<T>>,
 ) -> Result<(T, Instant)> {
     let bounded = async move {

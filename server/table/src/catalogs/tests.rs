@@ -56,8 +56,9 @@ fn catalogs(tables: &[(&str, &str)]) -> (Catalogs, Arc<Memory>) {
     let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(InMemory::new()), Freshness::Immutable).unwrap();
     let sources = sources.with_store("s3://live/", Arc::new(InMemory::new()), Freshness::Always).unwrap();
     let sources = sources.with_stale_if_error(WINDOW);
-    let catalog = Catalog::new("prod", Arc::clone(&memory) as _, &sources, None, Freshness::default());
-    (Catalogs(OnceLock::from(vec![catalog])), memory)
+    let changes = Arc::default();
+    let catalog = Catalog::new("prod", Arc::clone(&memory) as _, &sources, None, Freshness::default(), &changes);
+    (Catalogs(OnceLock::from(vec![catalog]), changes), memory)
 }
 
 async fn location(catalogs: &Catalogs, name: &str, caller: &Caller) -> Result<String> {
@@ -82,6 +83,7 @@ async fn a_table_is_as_fresh_as_its_source_asks() {
     let (catalogs, memory) = catalogs(&[("prod.a.cold", "s3://lake/t/"), ("prod.a.live", "s3://live/t/")]);
     let everybody = Caller::everybody();
     let loads_of = async |name: &str, callers: usize| {
+        tokio::time::advance(Duration::from_millis(1)).await;
         futures::future::try_join_all((0..callers).map(|_| location(&catalogs, name, &everybody))).await.unwrap();
         memory.loads.swap(0, Ordering::Relaxed)
     };

@@ -74,8 +74,6 @@ pub(crate) struct ListedFiles {
     pub(super) selections: Selections,
     /// A large table's listing is cut off, and holds this instead of files.
     pub(super) sample: LastSample,
-    /// It is not fresh, whatever its age. It can still be served during an outage.
-    pub(super) is_expired: AtomicBool,
     /// A request has begun to refresh it. If that fails, nobody tries again before the listing is stale.
     pub(super) is_refreshed: AtomicBool,
 }
@@ -101,7 +99,6 @@ impl ListedFiles {
             not_parquet: Mutex::default(),
             selections: Selections::new(),
             sample: LastSample::default(),
-            is_expired: AtomicBool::new(false),
             is_refreshed: AtomicBool::new(false),
             target,
             listing,

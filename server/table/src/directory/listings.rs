@@ -3,15 +3,15 @@
 //! A listing of a table, or of as many files as a large table has, is refreshed in the background if it is used in the second half
 //! of its time to live. Those of a large table's folders are not, as that would double their number.
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{Revalidation, Subject, fixed_beginning};
+use flightcache_object::{ChangeLog, Demand, Observed, Revalidation, Subject, Validity, fixed_folder};
 use flightcache_proto::{Error, Result};
 use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Pinned};
+use futures::FutureExt as _;
 use tokio::time::Instant;
 
 use super::listed::{Extent, GrowingListing, Listable, ListedFiles, SMALL_TABLE_FILES, room_bytes};
@@ -29,13 +29,20 @@ pub(crate) struct Bound {
     pub(crate) ttl: Duration,
 }
 
-impl Bound {
-    fn accepts(self, files: &ListedFiles) -> bool {
-        let age = self.arrived_at - files.listing.asked_at;
-        if files.facts.is_cut_off && files.target.extent == Extent::Table {
-            return age < self.ttl.max(CUT_OFF_LIFETIME);
-        }
-        files.listing.asked_at >= self.arrived_at || age < self.ttl && !files.is_expired.load(Ordering::Relaxed)
+/// The listings of one key that a request accepts. The fact that a table is large holds longer than the names of its files.
+struct Accepted {
+    files: Validity,
+    /// `None` for a folder of a table.
+    large_table: Option<Validity>,
+}
+
+impl Accepted {
+    fn of(&self, files: &ListedFiles) -> &Validity {
+        self.large_table.as_ref().filter(|_| files.facts.is_cut_off).unwrap_or(&self.files)
+    }
+
+    fn is_fresh(&self, files: &ListedFiles) -> bool {
+        self.of(files).is_fresh(files.listing.asked_at)
     }
 }
 
@@ -57,18 +64,9 @@ impl ListingKey {
         Self { url: target.part.url().into(), table_bytes: target.table.url().len(), extent: target.extent }
     }
 
-    /// What the URLs of all its objects begin with.
-    fn beginning(&self) -> &str {
-        if self.extent == Extent::Table { fixed_beginning(&self.url) } else { &self.url }
-    }
-
-    /// Whether it lists the table at a URL, with or without its closing slash, or a part of that table.
-    fn is_of(&self, url: &str) -> bool {
-        self.url[..self.table_bytes].trim_end_matches('/') == url.trim_end_matches('/')
-    }
-
-    fn is_around(&self, urls: &HashSet<&str>) -> bool {
-        urls.iter().any(|url| url.starts_with(self.beginning()))
+    /// Returns the URL of the folder that holds all its objects.
+    fn folder(&self) -> &str {
+        if self.extent == Extent::Table { fixed_folder(&self.url) } else { &self.url }
     }
 }
 
@@ -83,20 +81,20 @@ impl CacheKey for ListingKey {
 pub(crate) struct ListingCache {
     resident: Arc<Cache<ListingKey, ListedFiles, Error>>,
     in_flight_bytes: Arc<AtomicU64>,
-    pub(super) shared: Arc<Sharing>,
-}
-
-#[derive(Default)]
-pub(super) struct Sharing {
-    pub(super) peers: OnceLock<Arc<dyn ListingPeers>>,
-    /// When a listing was last invalidated or expired. No older one is taken from a peer, which may not have heard of the change.
-    /// The lock guards this field only.
-    invalidated_at: Mutex<Option<Instant>>,
+    changes: Arc<ChangeLog>,
+    pub(super) peers: Arc<OnceLock<Arc<dyn ListingPeers>>>,
 }
 
 impl ListingCache {
-    pub(crate) fn new(memory: &Arc<Memory>) -> Self {
-        Self { resident: Cache::of_metadata(memory, PARTITIONS), in_flight_bytes: Arc::default(), shared: Arc::default() }
+    pub(crate) fn new(memory: &Arc<Memory>, changes: &Arc<ChangeLog>) -> Self {
+        let resident = Cache::of_metadata(memory, PARTITIONS);
+        Self { resident, in_flight_bytes: Arc::default(), changes: Arc::clone(changes), peers: Arc::default() }
+    }
+
+    fn accepted(&self, key: &ListingKey, Bound { arrived_at, ttl }: Bound) -> Accepted {
+        let validity = |observed, ttl| Validity::new(&self.changes, key.folder().into(), observed, arrived_at, ttl);
+        let large_table = (key.extent == Extent::Table).then(|| validity(Observed::Size, ttl.max(CUT_OFF_LIFETIME)));
+        Accepted { files: validity(Observed::Contents, ttl), large_table }
     }
 
     /// A listing that keeps the bound: from the cache, from its owner or from the store.
@@ -107,7 +105,7 @@ impl ListingCache {
         bound: Bound,
         meter: &Arc<ScanMeter>,
     ) -> Result<Pinned<ListedFiles>> {
-        self.list_from(self.shared.peers.get(), key, target, bound, meter).await
+        self.list_from(self.peers.get(), key, target, bound, meter).await
     }
 
     /// The same for a part of a large table. During an outage of the store, it may be stale.
@@ -122,12 +120,13 @@ impl ListingCache {
             // Nobody cancels it: it ends with the store's response or timeout. Its result matters only as it is cached.
             tokio::spawn(list(Bound { arrived_at: Instant::now(), ttl: bound.ttl / 2 }));
         }
-        let cached = || self.stale(&key, &revalidation, bound, meter);
-        if !revalidation.is_on() || self.is_fresh(&key, bound) || cached().is_none() {
-            return list(bound).await;
-        }
-        let subject = Subject::Listing(format!("{key:?}").into());
-        Box::pin(revalidation.serve(revalidation.store(), subject, list(bound), cached, meter)).await
+        let cached = || {
+            let files = self.resident.get(&key, meter.number())?;
+            let asked_at = files.listing.asked_at;
+            Some((files, asked_at))
+        };
+        let origin = (revalidation.store(), Subject::Listing(format!("{key:?}").into()));
+        self.accepted(&key, bound).files.read(&revalidation, origin, cached, || list(bound).boxed(), meter).await
     }
 
     pub(super) async fn list_from(
@@ -139,10 +138,11 @@ impl ListingCache {
         meter: &Arc<ScanMeter>,
     ) -> Result<Pinned<ListedFiles>> {
         let abandoned = || Error::internal(format!("{}: its listing ended without a result", key.url));
+        let accepted = self.accepted(&key, bound);
         let mut has_waited = false;
         loop {
             let group = LoadGroup::new();
-            let (found, earlier) = self.resident.lookup_usable(&key, meter.number(), &group, |files| bound.accepts(files));
+            let (found, earlier) = self.resident.lookup_usable(&key, meter.number(), &group, |files| accepted.is_fresh(files));
             let load = match found {
                 Lookup::Hit { entry, .. } => return Ok(entry),
                 Lookup::Wait { load, .. } => load,
@@ -163,7 +163,7 @@ impl ListingCache {
             };
             // The first listing that a request joins may have begun before it arrived, or be a peer's older one.
             match load.wait().await {
-                Ok(files) if bound.accepts(&files) => return Ok(files),
+                Ok(files) if accepted.is_fresh(&files) => return Ok(files),
                 Err(error) if has_waited => return Err(error.or_abandoned(abandoned)),
                 _ => has_waited = true,
             }
@@ -178,18 +178,25 @@ impl ListingCache {
         bound: Bound,
         meter: &Arc<ScanMeter>,
     ) -> Result<ListedFiles> {
-        let invalidated_at = *self.invalidated_at();
-        if let Some(peers) = peers
-            && let Some(files) = of_owner(peers, &target, bound, invalidated_at, meter).await.filter(|files| bound.accepts(files))
-        {
-            return Ok(files);
+        let key = ListingKey::of(&target);
+        let accepted = self.accepted(&key, bound);
+        if let Some(peers) = peers {
+            // The owner may not have heard of a change yet.
+            let changed_at =
+                [Observed::Contents, Observed::Size].map(|observed| observed.changed_at(&self.changes, key.folder()));
+            if let Some(files) = of_owner(peers, &target, bound, changed_at, meter).await.filter(|files| accepted.is_fresh(files))
+            {
+                return Ok(files);
+            }
         }
         let table = target.table.clone();
+        let earlier = earlier.filter(|files| !accepted.of(files).is_dropped(files.listing.asked_at));
+        let may_be_cached = earlier.is_some() || target.extent != Extent::Table;
         let growing = GrowingListing::new(Arc::clone(self.resident.memory()), Arc::clone(&self.in_flight_bytes));
         let files = ListedFiles::read(target, earlier, growing, meter).await;
         files.inspect_err(|error| {
-            if table.revalidation().is_invalidated_by(error) {
-                self.invalidate_table(table.url());
+            if may_be_cached && table.revalidation().is_invalidated_by(error) {
+                self.relist(table.url());
             }
         })
     }
@@ -200,7 +207,7 @@ impl ListingCache {
 
     /// Whether [`ListingCache::list`] would find a cached listing.
     pub(super) fn is_fresh(&self, key: &ListingKey, bound: Bound) -> bool {
-        self.resident.peek(key).is_some_and(|files| bound.accepts(&files))
+        self.resident.peek(key).is_some_and(|files| self.accepted(key, bound).is_fresh(&files))
     }
 
     /// A listing that is at hand and no reason to ask the store: a fresh one, or a stale one for a request that has met an outage.
@@ -208,7 +215,7 @@ impl ListingCache {
         let key = ListingKey::of(&target);
         let has_files = |files: &Pinned<ListedFiles>| files.listing.object_count() > 0;
         let cached = self.resident.peek(&key).filter(has_files)?;
-        if bound.accepts(&cached) {
+        if self.accepted(&key, bound).is_fresh(&cached) {
             return Some(cached);
         }
         self.stale(&key, target.table.revalidation(), bound, meter).filter(|_| meter.snapshot().stale)?;
@@ -223,8 +230,12 @@ impl ListingCache {
         bound: Bound,
         meter: &ScanMeter,
     ) -> Option<Pinned<ListedFiles>> {
-        let is_covered = |files: &ListedFiles| revalidation.covers(bound.ttl, bound.arrived_at - files.listing.asked_at);
-        self.resident.get(key, meter.number()).filter(|files| files.facts.is_cut_off || is_covered(files))
+        let files = self.resident.get(key, meter.number())?;
+        let accepted = self.accepted(key, bound);
+        let validity = accepted.of(&files);
+        let asked_at = files.listing.asked_at;
+        (validity.may_be_stale(asked_at, revalidation) || files.facts.is_cut_off && !validity.is_dropped(asked_at))
+            .then_some(files)
     }
 
     /// Whether the caller has to refresh a listing that is still fresh. That is so for its first use in the second half of its
@@ -235,14 +246,6 @@ impl ListingCache {
                 && (key.extent == Extent::Table && !files.facts.is_cut_off || files.listing.object_count() > SMALL_TABLE_FILES)
         };
         self.resident.peek(key).is_some_and(|files| is_due(&files) && !files.is_refreshed.swap(true, Ordering::Relaxed))
-    }
-
-    /// Has the next request list a table again.
-    pub(crate) fn expire(&self, url: &str) {
-        self.note_invalidation();
-        self.resident.for_each_resident(|key, files| {
-            files.is_expired.fetch_or(key.is_of(url), Ordering::Relaxed);
-        });
     }
 
     /// Drops a listing that was requested before a peer's invalidation.
@@ -256,49 +259,13 @@ impl ListingCache {
         self.resident.remove(key);
     }
 
-    /// Invalidates the listings of a table, with and without its closing slash.
-    pub(super) fn invalidate_table(&self, url: &str) {
-        self.note_invalidation();
-        self.resident.remove_if(|key| key.is_of(url));
+    /// Records that the store has contradicted the listings of a table.
+    pub(super) fn relist(&self, table: &str) {
+        self.changes.record(fixed_folder(table), Demand::Relist);
     }
 
-    /// Invalidates the listings at, above and below a URL.
-    pub(crate) fn refresh(&self, url: &str) {
-        self.invalidate_if(|listed| is_within(listed, url), |listed| url.starts_with(listed));
-    }
-
-    /// Invalidates the listings that lie within a change or above it, judged by what the URLs of all their objects begin with. Above
-    /// it, a table's listing that was cut off stays: it names no file.
-    pub(crate) fn invalidate_if(&self, is_within: impl Fn(&str) -> bool, is_above: impl Fn(&str) -> bool) {
-        self.note_invalidation();
-        let mut cut_off = Vec::new();
-        self.resident.for_each_resident(|key, files| {
-            let stays =
-                files.facts.is_cut_off && key.extent == Extent::Table && files.listing.asked_at.elapsed() < CUT_OFF_LIFETIME;
-            cut_off.extend(stays.then(|| key.clone()));
-        });
-        self.resident.remove_if(|key| is_within(key.beginning()) || is_above(key.beginning()) && !cut_off.contains(key));
-    }
-
-    /// Invalidates the listings that reads have found outdated at these objects. Many requests find that together, so a listing in
-    /// flight stays: it is that of the first to start over. If it is outdated too, a read finds that as well.
-    pub(crate) fn invalidate_resident_around(&self, urls: &HashSet<&str>) {
-        self.note_invalidation();
-        let mut outdated = Vec::new();
-        self.resident.for_each_resident(|key, files| {
-            outdated.extend((!files.facts.is_cut_off && key.is_around(urls)).then(|| key.clone()));
-        });
-        for key in outdated {
-            self.resident.remove(&key);
-        }
-    }
-
-    fn note_invalidation(&self) {
-        *self.invalidated_at() = Some(Instant::now());
-    }
-
-    fn invalidated_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.shared.invalidated_at.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn evict_within(&self, folder: &str) {
+        self.resident.remove_if(|key| is_within(key.folder(), folder));
     }
 }
 
@@ -334,7 +301,7 @@ mod tests {
             let policy = Box::new(SegmentedLru { protected_share: 0.8 });
             let memory =
                 Memory::new(MemoryConfig { capacity_bytes, reserve_bytes: 0, reserve_timeout: Duration::from_secs(1), policy });
-            Self { listings: ListingCache::new(&memory), sources }
+            Self { listings: ListingCache::new(&memory, &Arc::default()), sources }
         }
 
         async fn list(&self, url: &str) -> Result<Pinned<ListedFiles>> {
@@ -379,10 +346,10 @@ mod tests {
         let lake = Lake::new(8 << 20).await;
         let many = lake.list(MANY).await.unwrap();
         let few = lake.list(FEW).await.unwrap();
-        lake.listings.refresh("s3://lake/many/3/3.parquet");
+        lake.listings.changes.record("s3://lake/many/3/3.parquet", Demand::Check);
         assert!(!Arc::ptr_eq(&many, &lake.list(MANY).await.unwrap()));
         assert!(Arc::ptr_eq(&few, &lake.list(FEW).await.unwrap()));
-        lake.listings.invalidate_if(|_| true, |_| false);
+        lake.listings.changes.record("", Demand::Check);
         assert!(!Arc::ptr_eq(&few, &lake.list(FEW).await.unwrap()));
     }
 }

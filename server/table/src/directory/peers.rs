@@ -39,7 +39,7 @@ struct ListingRequest {
     extent: Extent,
     /// The listing has to be younger than this.
     max_age: Duration,
-    /// So long ago the asking node last invalidated a listing.
+    /// The age of the last change of the whole table that the requesting node knows.
     invalidated: Option<Duration>,
 }
 
@@ -56,12 +56,13 @@ fn is_remote(table: &Pattern) -> bool {
     !table.url().starts_with("file://") && !table.url().starts_with(SCRATCH_ROOT)
 }
 
-/// The owner's listing, if it keeps the bound and was requested after `invalidated_at`.
+/// The owner's listing, if it keeps the bound and was requested after the last change. That a table is large need only be known
+/// since the last change of the whole table.
 pub(super) async fn of_owner(
     peers: Arc<dyn ListingPeers>,
     target: &Listable,
     bound: Bound,
-    invalidated_at: Option<Instant>,
+    [changed_at, table_changed_at]: [Option<Instant>; 2],
     meter: &Arc<ScanMeter>,
 ) -> Option<ListedFiles> {
     // Without a time to live, the owner would have to list for each request.
@@ -69,14 +70,13 @@ pub(super) async fn of_owner(
         return None;
     }
     let sent_at = Instant::now();
-    let invalidated = invalidated_at.map(|at| sent_at - at);
     let request = ListingRequest {
         version: VERSION,
         table: target.table.url().to_owned(),
         folder: target.part.url().strip_prefix(target.table.url())?.to_owned(),
         extent: target.extent,
-        max_age: bound.ttl.saturating_add(sent_at - bound.arrived_at).min(invalidated.unwrap_or(Duration::MAX)),
-        invalidated,
+        max_age: bound.ttl.saturating_add(sent_at - bound.arrived_at).min(changed_at.map_or(Duration::MAX, |at| sent_at - at)),
+        invalidated: table_changed_at.map(|at| sent_at - at),
     };
     let answer = peers.listing(target.part.url().to_owned(), serde_json::to_vec(&request).ok()?, Arc::clone(meter)).await?;
     let ListingAnswer { age, facts, files } = serde_json::from_slice(&answer).ok()?;
@@ -93,7 +93,7 @@ impl Tables {
     /// Has listings taken from their owners. Only the first call counts.
     #[doc(hidden)]
     pub fn share_listings(&self, peers: Arc<dyn ListingPeers>) {
-        let _ = self.listings.shared.peers.set(peers);
+        let _ = self.listings.peers.set(peers);
     }
 
     /// Answers another node's request for a listing, from the cache or else from the store. That node has checked its caller's

@@ -100,7 +100,7 @@ impl ListedDirectory {
             if std::mem::replace(&mut is_confirmed, true) {
                 return Err(error);
             }
-            listings.invalidate_table(table.url());
+            listings.relist(table.url());
             whole = listings.list(ListingKey::of(&whole.target), whole.target.clone(), bound, meter).await?;
         }
     }

@@ -288,7 +288,7 @@ impl Tree {
     async fn list(&self, path: &str, extent: Extent, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
         let listed = self.listings.list_part(self.target(path, extent), self.bound, meter).await?;
         let Some(format) = listed.facts.format else { return Ok(listed) };
-        self.listings.invalidate_table(self.table.url());
+        self.listings.relist(self.table.url());
         Err(Error::new(ErrorKind::Changed, format!("{}: it has become a table of {format}", self.table.url())))
     }
 

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::ledger::Ledger;
-use flightcache_object::SourceRegistry;
+use flightcache_object::{ChangeLog, Demand, SourceRegistry};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -118,8 +118,8 @@ struct Search {
     found: Option<Found>,
     /// When the last search began.
     began: Instant,
-    has_changed: bool,
-    /// A refresh may have named a new table. The next search keeps no pause, and replaces one that is in flight.
+    changes: Arc<ChangeLog>,
+    /// An unknown name was refreshed. The next search keeps no pause, and replaces one that is in flight.
     is_demanded: bool,
     /// When the search began that `found` is of.
     found_at: Option<Instant>,
@@ -154,10 +154,26 @@ impl Search {
         let is_allowed =
             |found: &Found| self.fruitless.allows(now, found.requests) || self.has_failed(found) && now - self.began >= RETRY;
         let has_paused = now - self.began >= self.pause(misses_name)
-            && (!misses_name || self.has_changed || self.found.as_ref().is_none_or(is_allowed));
+            && (!misses_name || self.has_changed() || self.found.as_ref().is_none_or(is_allowed));
         // A refused search costs one request, as a refused query of a URL does. The first query after a correction must work.
         (has_paused || self.found.as_ref().is_some_and(|found| found.is_refused))
             && self.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
+    }
+
+    /// Returns whether the log has a change in the source since the last search began.
+    fn has_changed(&self) -> bool {
+        self.changes.overlapping(self.walk.root(), &[Demand::Check, Demand::Drop]) >= Some(self.began)
+    }
+
+    /// Returns whether a URL outside the known tables was refreshed since the last search began.
+    fn may_have_refreshed_new_table(&self) -> bool {
+        let root = self.walk.root();
+        let is_new = |(url, at): &(String, Instant)| {
+            let mut paths = self.found.iter().flat_map(|found| &found.paths);
+            *at >= self.began && overlaps(url, root) && !paths.any(|(table, it)| it.is_listed() && is_within(url, table))
+        };
+        self.changes.overlapping(root, &[Demand::Check]) >= Some(self.began)
+            && self.changes.records(&[Demand::Check]).iter().any(is_new)
     }
 
     fn has_failed(&self, found: &Found) -> bool {
@@ -168,7 +184,7 @@ impl Search {
     fn pause(&self, misses_name: bool) -> Duration {
         let Some(found) = &self.found else { return Duration::ZERO };
         let ttl = match self.walk.ttl() {
-            _ if self.has_changed => Duration::ZERO,
+            _ if self.has_changed() => Duration::ZERO,
             ttl if self.has_failed(found) => ttl.min(RETRY),
             ttl => ttl,
         };
@@ -179,7 +195,14 @@ impl Search {
 
 impl Discovery {
     /// Begins to search the sources with these roots, in the current runtime. The folders in `excluded` are left out.
-    pub(crate) fn start(self: &Arc<Self>, sources: &SourceRegistry, roots: &[String], excluded: &[String], ledger: &Arc<Ledger>) {
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        sources: &SourceRegistry,
+        roots: &[String],
+        excluded: &[String],
+        ledger: &Arc<Ledger>,
+        changes: &Arc<ChangeLog>,
+    ) {
         // A source within another is searched as a folder of that one, unless an excluded one lies between them.
         let is_outermost = |root: &&String| {
             let around = roots.iter().chain(excluded).filter(|other| other != root && root.starts_with(*other));
@@ -189,7 +212,7 @@ impl Discovery {
             walk: Arc::new(Walk::new(sources, root, excluded, ledger)),
             found: None,
             began: Instant::now(),
-            has_changed: false,
+            changes: Arc::clone(changes),
             is_demanded: false,
             found_at: None,
             fruitless: FruitlessSearches(Instant::now()),
@@ -252,25 +275,15 @@ impl Discovery {
         }
     }
 
-    /// Makes the search of each source due in which this server has changed something.
-    pub(crate) fn expire(&self, url: &str) {
-        self.searches().iter_mut().for_each(|search| search.has_changed |= url.starts_with(search.walk.root()));
-    }
-
-    /// Has the next request that needs a search see a new table at a refreshed URL, or else anywhere. The latter is for
-    /// an unknown name, so its rate is bounded.
-    pub(crate) fn demand_search(&self, url: Option<&str>) {
-        for search in self.searches().iter_mut().filter(|search| url.is_none_or(|url| overlaps(url, search.walk.root()))) {
-            if url.is_none() {
-                let (now, requests) = (Instant::now(), search.found.as_ref().map_or(0, |found| found.requests));
-                if !search.demands.allows(now, requests) {
-                    continue;
-                }
+    /// Has the next request that needs a search see a new table anywhere. This is for an unknown name, so its rate is bounded.
+    pub(crate) fn demand_search(&self) {
+        let now = Instant::now();
+        for search in self.searches().iter_mut() {
+            let requests = search.found.as_ref().map_or(0, |found| found.requests);
+            if search.demands.allows(now, requests) {
                 search.demands.add(now, requests);
+                search.is_demanded = true;
             }
-            let mut tables = search.found.iter().flat_map(|found| &found.paths);
-            search.is_demanded |= !url.is_some_and(|url| tables.any(|(table, it)| it.is_listed() && is_within(url, table)));
-            search.has_changed = true;
         }
     }
 
@@ -292,9 +305,8 @@ impl Discovery {
             if caller.readable_within(search.walk.root()).is_empty() {
                 continue;
             }
-            let is_demanded = std::mem::take(&mut search.is_demanded);
+            let is_demanded = std::mem::take(&mut search.is_demanded) || search.may_have_refreshed_new_table();
             if is_demanded || search.is_due(now, misses_name) {
-                search.has_changed = false;
                 search.began = now;
                 let ended = CancellationToken::new();
                 search.running =

@@ -16,7 +16,6 @@ use tokio::time::Instant;
 
 use super::TableState;
 use super::format::Format;
-use crate::refresh::Refreshes;
 
 const PARTITIONS: usize = 8;
 /// Locations whose format is remembered.
@@ -35,7 +34,6 @@ type AnyValue = Arc<dyn Any + Send + Sync>;
 pub(crate) struct MetadataCache {
     resident: Arc<Cache<Arc<str>, AnyValue, Error>>,
     known: Mutex<LruCache<String, KnownTable>>,
-    pub(crate) refreshes: Refreshes,
 }
 
 /// What was last seen at a location. It outlasts the table's metadata.
@@ -47,8 +45,6 @@ struct KnownTable {
     identities: [Option<u64>; 2],
     /// When one of them last changed, or was first seen.
     known_since: Option<Instant>,
-    /// A head from before this time is not fresh.
-    expired_at: Option<Instant>,
 }
 
 impl KnownTable {
@@ -90,11 +86,7 @@ impl<T: TableState + 'static> Cached<T> {
 
 impl MetadataCache {
     pub(crate) fn new(memory: &Arc<Memory>) -> Self {
-        Self {
-            resident: Cache::of_metadata(memory, PARTITIONS),
-            known: Mutex::new(LruCache::new(MAX_KNOWN)),
-            refreshes: Refreshes::default(),
-        }
+        Self { resident: Cache::of_metadata(memory, PARTITIONS), known: Mutex::new(LruCache::new(MAX_KNOWN)) }
     }
 
     pub(super) fn memory(&self) -> &Arc<Memory> {
@@ -206,34 +198,9 @@ impl MetadataCache {
         self.known().peek(location).filter(|table| table.identities[format as usize] == Some(identity))?.known_since
     }
 
-    /// Has the next request revalidate the head of a location. The head stays, so only what has changed is read.
-    pub(crate) fn expire(&self, location: &str) {
-        if let Some(table) = self.known().peek_mut(location) {
-            table.expired_at = Some(Instant::now());
-        }
-    }
-
-    pub(super) fn expired_at(&self, location: &str) -> Option<Instant> {
-        self.refreshes.last(location).max(self.known().peek(location).and_then(|table| table.expired_at))
-    }
-
     /// Notes that a location no longer has a table.
     pub(crate) fn note_dropped(&self, location: &str) {
         self.known().pop(location);
-    }
-
-    /// Has the next request ask the store for the newest metadata of these locations. A load in flight stays: it is that of the first
-    /// request to start over.
-    pub(crate) fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {
-        let mut outdated = Vec::new();
-        self.resident.for_each_resident(|key, _| {
-            if key.split_once(SEPARATOR).is_some_and(|(location, what)| what == HEAD && is_outdated(location)) {
-                outdated.push(Arc::clone(key));
-            }
-        });
-        for key in outdated {
-            self.resident.remove(&key);
-        }
     }
 
     /// Evicts all that comes from URLs that match.

@@ -13,7 +13,9 @@ use bytes::Bytes;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::url::canonical;
-use flightcache_object::{FetchLimits, ListedName, NameRange, ObjectRef, Source, SourceRegistry, Subject};
+use flightcache_object::{
+    ChangeLog, FetchLimits, ListedName, NameRange, ObjectRef, Observed, Source, SourceRegistry, Subject, Validity,
+};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use flightcache_tiers::memory::{Charge, Memory};
 use futures::future::BoxFuture;
@@ -34,6 +36,7 @@ pub(crate) struct ReadContext {
     pub(crate) sources: SourceRegistry,
     pub(crate) limits: FetchLimits,
     pub(crate) cache: Arc<MetadataCache>,
+    pub(crate) changes: Arc<ChangeLog>,
     pub(crate) files: Arc<dyn DataFileReader>,
     pub(crate) caller: Caller,
     pub(crate) meter: Arc<ScanMeter>,
@@ -52,8 +55,6 @@ pub(crate) struct MetadataReader {
     source: Arc<Source>,
     /// The store has to confirm the head, even during an outage.
     is_of_now: bool,
-    /// A head that was confirmed before this is too old.
-    fresh_since: Option<Instant>,
     /// Starting over would find no newer state.
     is_current: bool,
 }
@@ -70,29 +71,24 @@ impl MetadataReader {
     pub(crate) fn new(context: &Arc<ReadContext>, format: Format, location: &str, now: bool) -> Result<Self> {
         let inside = context.sources.object(&format!("{location}metadata"), &context.caller)?;
         context.caller.check_read(location)?;
-        let ttl = if now { std::time::Duration::ZERO } else { inside.source().freshness().listing_ttl() };
-        let fresh_since = context.arrived_at.checked_sub(ttl);
         Ok(Self {
             context: Arc::clone(context),
             format,
             location: location.into(),
             source: Arc::clone(inside.source()),
             is_of_now: now,
-            fresh_since,
             is_current: false,
         })
     }
 
     /// A reader of one metadata file that the caller may read, before the table's location is known.
     pub(crate) fn of_file(context: &Arc<ReadContext>, format: Format, file: &ObjectRef) -> Self {
-        let fresh_since = context.arrived_at.checked_sub(file.source().freshness().listing_ttl());
         Self {
             context: Arc::clone(context),
             format,
             location: file.shared_url(),
             source: Arc::clone(file.source()),
             is_of_now: false,
-            fresh_since,
             is_current: false,
         }
     }
@@ -113,11 +109,6 @@ impl MetadataReader {
     /// Whether the table's definition says that it was moved or copied here.
     pub(crate) fn is_moved(&self) -> bool {
         self.context.is_moved
-    }
-
-    /// Whether what the store said at this time is as fresh as the source asks.
-    fn is_fresh(&self, asked_at: Instant) -> bool {
-        asked_at >= self.context.arrived_at || self.fresh_since.is_none_or(|since| asked_at > since)
     }
 
     /// The object at a URL that the table's metadata names. No I/O.
@@ -260,40 +251,32 @@ impl MetadataReader {
         T: Send + Sync + 'static,
         F: Future<Output = Result<(T, u64)>> + Send + 'static,
     {
-        let ReadContext { cache, meter, arrived_at, .. } = &*self.context;
-        let revalidation = self.source.revalidation();
-        let expired_at = cache.expired_at(&self.location);
-        let is_fresh = move |reader: &Self, value: &T| {
-            let asked_at = asked_at(value);
-            since.map_or_else(|| reader.is_fresh(asked_at) && Some(asked_at) >= expired_at, |since| asked_at >= since)
-        };
-        if !revalidation.is_on() {
-            return cache.get(key, meter.number(), |value: &T| is_fresh(self, value), |stale| load(self.clone(), stale)).await;
-        }
-        let ttl = self.source.freshness().listing_ttl();
-        let is_covered = |value: &Cached<T>| revalidation.covers(ttl, arrived_at.duration_since(asked_at(value)));
-        let may_serve_stale = match cache.cached::<T>(&key, meter.number()) {
-            Some(value) if is_fresh(self, &value) => return Ok(value),
-            value => !self.is_of_now && value.as_ref().is_some_and(is_covered),
-        };
-        let revalidate: BoxFuture<'static, Result<Cached<T>>> = {
+        let ReadContext { cache, changes, meter, arrived_at, .. } = &*self.context;
+        let ttl = if self.is_of_now { std::time::Duration::ZERO } else { self.source.freshness().listing_ttl() };
+        let validity = Validity::new(changes, Arc::clone(&self.location), Observed::Contents, *arrived_at, ttl);
+        let validity = since.into_iter().fold(validity, Validity::since);
+        let revalidate = || -> BoxFuture<'static, Result<Cached<T>>> {
             let reader = self.clone();
             let key = Arc::clone(&key);
+            let validity = validity.clone();
             Box::pin(async move {
                 let ReadContext { cache, meter, .. } = &*reader.context;
-                let is_usable = |value: &T| is_fresh(&reader, value);
-                let loaded = cache.get(Arc::clone(&key), meter.number(), is_usable, |stale| load(reader.clone(), stale)).await;
+                let is_fresh = |value: &T| validity.is_fresh(asked_at(value));
+                let load = |stale: Option<Cached<T>>| load(reader.clone(), stale.filter(|it| !validity.is_dropped(asked_at(it))));
+                let loaded = cache.get(Arc::clone(&key), meter.number(), is_fresh, load).await;
                 if loaded.as_ref().is_err_and(|error| reader.source.revalidation().is_invalidated_by(error)) {
                     cache.invalidate(&key);
                 }
                 loaded
             })
         };
-        if !may_serve_stale {
-            return revalidate.await;
-        }
-        let cached = || cache.cached::<T>(&key, meter.number()).filter(is_covered);
-        revalidation.serve(revalidation.store(), Subject::Metadata(Arc::clone(&key)), revalidate, cached, meter).await
+        let cached = || {
+            let value = cache.cached::<T>(&key, meter.number()).filter(|_| !self.is_of_now)?;
+            let asked_at = asked_at(&value);
+            Some((value, asked_at))
+        };
+        let source = self.source.revalidation();
+        validity.read(source, (source.store(), Subject::Metadata(Arc::clone(&key))), cached, revalidate, meter).await
     }
 
     /// A value that `url` and `what` determine. `load` returns it with its bytes.

@@ -74,6 +74,8 @@ pub(super) struct Directory {
     /// The ids of the erasures that earlier processes applied to this directory. `None` if those processes left no
     /// segment.
     pub(super) erased_before: Option<HashSet<u64>>,
+    /// The URLs that earlier processes refreshed.
+    pub(super) refreshed_before: Vec<String>,
     /// Whether the indexes of the segments that earlier processes wrote have been loaded.
     restored: watch::Sender<bool>,
     /// Tombstones of invalidated objects that are not yet on the device. Each invalidation writes all pending
@@ -161,6 +163,7 @@ impl Directory {
         }
 
         let erased_before = (!segments.is_empty()).then(|| erase::read_applied(&files));
+        let refreshed_before = super::refreshed::read(&files);
         let state = Arc::new(DirectoryState {
             tombstones: TombstoneFile::default(),
             files,
@@ -189,6 +192,7 @@ impl Directory {
             finished_reads,
             threads,
             erased_before,
+            refreshed_before,
             restored,
             unwritten,
             writing_tombstones,
@@ -454,6 +458,19 @@ impl Directory {
             return Err(self.may_return(&"a segment could not be read, or not removed"));
         }
         Ok(())
+    }
+
+    /// Replaces the file of refreshed URLs. It takes turns with the writes of tombstones, and has their timeout.
+    pub(super) async fn write_refreshed(&self, urls: &(dyn Fn() -> Vec<String> + Sync)) {
+        let write = async {
+            let writing = Arc::clone(&self.writing_tombstones).lock_owned().await;
+            let state = Arc::clone(&self.state);
+            let urls = urls();
+            self.threads.run(move || super::refreshed::write(&state.files, urls).map(|()| drop(writing))).await?
+        };
+        if let Err(error) = timeout(FORGET_TIMEOUT, write).await.unwrap_or_else(|late| Err(late.into())) {
+            flightcache_base::log!(warn, directory = %self.path().display(), %error, "a refresh may not outlast a restart");
+        }
     }
 
     fn may_return(&self, cause: &dyn Display) -> Error {

@@ -38,6 +38,7 @@ mod files;
 mod health;
 mod index;
 mod moved;
+mod refreshed;
 mod room;
 mod segment;
 #[cfg(test)]

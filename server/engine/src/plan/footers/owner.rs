@@ -175,8 +175,8 @@ impl Catalog {
             is_asked_for && !known.is_overwritten() || known.confirmed_at() >= arrived_at
         };
         let of_peers = self.footer_of_peers(object, None, meter);
-        let peer_read = |forgotten_at| {
-            let query = PeerFooterQuery { since: since.max(forgotten_at), ..query.clone() };
+        let peer_read = |dropped_at| {
+            let query = PeerFooterQuery { since: since.max(dropped_at), ..query.clone() };
             let answer = of_peers(query.clone());
             Some(PeerFooterRead { answer, query, confirmed_at: None, is_immutable: since.is_none(), table })
         };

@@ -15,7 +15,7 @@ use crate::plan::packed::PackedFooter;
 use crate::plan::schema::SchemaInterner;
 
 /// Longer ago than any bound on staleness.
-pub(super) const LONG_AGO: Duration = Duration::from_hours(24 * 365 * 10);
+pub(crate) const LONG_AGO: Duration = Duration::from_hours(24 * 365 * 10);
 
 /// A footer that somebody else has: the bytes it is parsed of, the version they are of, and since when that is known to be current.
 pub struct PeerFooter {
@@ -74,15 +74,15 @@ impl PeerFooterRead {
     pub(super) fn new(
         freshness: Freshness,
         arrived_at: Instant,
-        forgotten_at: Option<Instant>,
+        dropped_at: Option<Instant>,
         listed: Option<(&Version, Instant)>,
         of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
     ) -> Option<Self> {
         let since = match freshness {
             Freshness::Always => return None,
-            Freshness::Immutable => forgotten_at,
+            Freshness::Immutable => dropped_at,
             // An age of exactly the TTL is too much.
-            Freshness::Ttl(ttl) => forgotten_at.max(Some(arrived_at.checked_sub(ttl)? + Duration::from_nanos(1))),
+            Freshness::Ttl(ttl) => dropped_at.max(Some(arrived_at.checked_sub(ttl)? + Duration::from_nanos(1))),
         };
         let listed = listed.filter(|(_, asked_at)| since.is_none_or(|since| *asked_at >= since));
         let query = match listed {

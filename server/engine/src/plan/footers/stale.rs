@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{ObjectRef, Subject};
+use flightcache_object::{Freshness, ObjectRef, Observed, Subject, Validity};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
+use futures::FutureExt as _;
 use tokio::time::Instant;
 
 use super::{FooterCache, FooterLoad, ObjectSize, PeerFooterRead, ResidentFooter};
@@ -28,30 +30,33 @@ impl ResidentFooter {
 }
 
 impl FooterCache {
-    /// The footer that the store confirms, or the resident one if the store does not respond.
-    pub(super) async fn revalidate(
+    /// Returns a footer that is fresh by its source's bound and by the log, or the resident one if the store does not respond.
+    pub(in crate::plan) async fn revalidate(
         self: &Arc<Self>,
         object: &ObjectRef,
         arrived_at: Instant,
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<PackedFooter>> {
-        let revalidation = object.source().revalidation();
-        let confirm = {
+        let freshness = object.source().freshness();
+        let ttl = if freshness == Freshness::Immutable { Duration::MAX } else { freshness.listing_ttl() };
+        let validity = Validity::new(&self.changes, object.shared_url(), Observed::Version, arrived_at, ttl);
+        let confirm = || {
             let footers = Arc::clone(self);
             let object = object.clone();
             let meter = Arc::clone(meter);
-            async move {
-                let freshness = object.source().freshness();
-                let is_fresh = |known: &ResidentFooter| known.is_fresh(freshness, arrived_at, None);
+            let validity = validity.clone();
+            let confirm = async move {
+                let is_fresh = |known: &ResidentFooter| validity.is_fresh(known.confirmed_at());
                 Ok(Arc::clone(&footers.usable(&object, is_fresh, |_| None, ObjectSize::Unknown, &meter).await?.footer))
-            }
+            };
+            confirm.boxed()
         };
         let cached = || {
-            let extended = revalidation.extend(object.source().freshness());
-            let known = self.resident.peek(&object.shared_url())?;
-            (!known.is_overwritten() && known.is_fresh(extended, arrived_at, None)).then(|| Arc::clone(&known.footer))
+            let known = self.resident.peek(&object.shared_url()).filter(|known| !known.is_overwritten())?;
+            Some((Arc::clone(&known.footer), known.confirmed_at()))
         };
-        revalidation.serve(revalidation.store(), Subject::Footer(object.shared_url()), confirm, cached, meter).await
+        let source = object.source().revalidation();
+        validity.read(source, (source.store(), Subject::Footer(object.shared_url())), cached, confirm, meter).await
     }
 
     /// Invalidates a resident footer that the store has refused to confirm. Other servers learn of a deleted object.

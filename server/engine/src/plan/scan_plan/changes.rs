@@ -5,7 +5,6 @@
 //! 3. [`Catalog::confirm`] makes that rare: it asks the store before the first row leaves, if a later row would have to come from there.
 
 use std::borrow::Borrow;
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
@@ -41,7 +40,7 @@ impl Catalog {
         match kind {
             ErrorKind::NotFound => self.deleted(&footer.object).into(),
             ErrorKind::Changed => {
-                self.invalidate_object(&footer.object);
+                self.footers.invalidate_everywhere(footer.object.url());
                 error
             }
             // Encrypted columns are refused whoever sent the footer.
@@ -58,7 +57,7 @@ impl Catalog {
 
     /// Invalidates an object that a listing, a plan or a ticket names and the store no longer has. Returns the error to report.
     pub(super) fn deleted(&self, object: &ObjectRef) -> Error {
-        self.invalidate_object(object);
+        self.footers.invalidate_everywhere(object.url());
         Error::new(
             ErrorKind::Changed,
             format!("{}: no such object any more; it was deleted since the scan was planned", object.url()),
@@ -68,14 +67,7 @@ impl Catalog {
     /// Invalidates objects on this server alone, and the listings that name them, when one of them has turned out outdated. The server that
     /// found that reports the one that changed.
     pub fn invalidate_objects<'a>(&self, urls: impl Iterator<Item = &'a str>) {
-        let urls: HashSet<&str> = urls.collect();
-        self.footers.invalidate_urls(&urls);
-        self.tables.invalidate_around(&urls);
-    }
-
-    fn invalidate_object(&self, object: &ObjectRef) {
-        self.footers.invalidate_everywhere(object.url());
-        self.tables.invalidate_around(&HashSet::from([object.url()]));
+        self.footers.invalidate_urls(&urls.collect());
     }
 
     /// Plans a scan again on the current versions: all of it, or its objects from `first` on. The answer's schema has to stay.

@@ -1,6 +1,5 @@
 //! The rows of Parquet files, for table formats: delete files, and the key columns of data files. They come through the chunk cache.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -55,10 +54,11 @@ impl DataFileReader for CachedDataFiles {
     }
 
     fn invalidate_table(&self, location: &str) {
-        self.catalog.tables.invalidate_around(&HashSet::from([location]));
+        self.catalog.tables.invalidate(location);
     }
 
     fn invalidate_files(&self, location: &str) {
-        self.catalog.footers.invalidate_if(|url| url.starts_with(location));
+        self.catalog.tables.changes().record(location, flightcache_object::Demand::Drop);
+        self.catalog.footers.remove_if(|url| url.starts_with(location));
     }
 }

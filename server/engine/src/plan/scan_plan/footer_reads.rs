@@ -105,7 +105,9 @@ impl FooterReads {
                 let listed = file.listed.as_ref().map(|(version, at)| (version, *at));
                 match catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await {
                     // A version that a listing or a ticket names is as fresh as that is.
-                    Ok(footer) if listed.is_none() && named.is_none() => catalog.since_refresh(object, footer, meter).await,
+                    Ok(footer) if listed.is_none() && named.is_none() => {
+                        catalog.since_refresh(object, footer, self.arrived_at, meter).await
+                    }
                     footer => footer,
                 }
             }
@@ -122,7 +124,7 @@ impl FooterReads {
         let footer = self.found(file, footer, is_of_many)?;
         if let Some(kept) = &self.kept {
             // The listing may still be the cached one, which a statement that starts over must not find again.
-            kept.check(file, footer.version()).inspect_err(|_| catalog.tables.invalidate_around(&[object.url()].into()))?;
+            kept.check(file, footer.version()).inspect_err(|_| catalog.tables.invalidate(object.url()))?;
         }
         Ok(footer)
     }

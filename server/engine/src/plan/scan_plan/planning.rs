@@ -339,8 +339,9 @@ impl Catalog {
 
     /// The footer of an object, as fresh as its source asks.
     pub(crate) async fn footer(&self, object: &ObjectRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
+        let arrived_at = tokio::time::Instant::now();
         let footer = self.footers.get(object, None, self.footer_of_peers(object, None, meter), meter).await?;
-        self.since_refresh(object, footer, meter).await?.open().await
+        self.since_refresh(object, footer, arrived_at, meter).await?.open().await
     }
 }
 

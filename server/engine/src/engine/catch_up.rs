@@ -1,0 +1,133 @@
+//! Brings the changes that users asked for to nodes that missed them, and carries refreshes across a restart.
+//!
+//! A write, a delete, an eviction and a refresh are sent to all nodes at once. Each node also keeps them in a small log:
+//!
+//! 1. A node sends that log to each node that appears in its slot map, or that one of its notices did not reach. It repeats this
+//!    until it succeeds. So the node that took the user's request need not survive.
+//! 2. A starting node fetches the log of one peer before it is ready. If no peer responds, it checks everything again.
+//! 3. A change travels with its age, which the receiver counts back from the message's arrival. That time is never too early, so
+//!    no two clocks are compared, and a change that arrives twice costs next to nothing.
+//!
+//! Tests: `server/tests/it/changes.rs`, `ci/tests/test_missed_changes.py`.
+
+use std::time::Duration;
+
+use flightcache_object::{Demand, Freshness};
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, ErrorKind, Node, Result, SlotMap, action};
+use futures::FutureExt as _;
+use futures::future::{join_all, select_ok};
+use tokio::time::{Instant, sleep};
+
+use super::Engine;
+use crate::plan::LONG_AGO;
+use crate::write::{MissedChanges, Notice};
+
+/// Maximum number of URLs in the log that nodes exchange. It keeps a message within gRPC's limit.
+pub(super) const MAX_SHARED_URLS: usize = 1_024;
+const VERSION: u32 = 1;
+/// How long a node may take to respond.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The time between two attempts to reach a node that has missed a change.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Returns a time for a change that is older than this process. Only footers on disks are older still, as they count as confirmed
+/// [`LONG_AGO`].
+fn before_start() -> Instant {
+    Instant::now().checked_sub(LONG_AGO / 2).unwrap_or_else(Instant::now)
+}
+
+impl Engine {
+    /// Keeps a change that a user asked for, for the nodes that miss its notice. Datasets need none, as each read checks them.
+    pub(super) fn share(&self, url: &str, demand: Demand) {
+        if !url.starts_with(SCRATCH_ROOT) {
+            self.shared_changes.record(url, demand);
+        }
+    }
+
+    /// Records a change that this process has missed. `at` is `None` if the time is unknown.
+    pub(super) fn record_missed(&self, url: &str, at: Option<Instant>) {
+        let at = at.filter(|at| at.into_std() >= self.started_at).unwrap_or_else(before_start);
+        self.catalog.tables().changes().record_at(url, Demand::Check, at);
+        self.shared_changes.record_at(url, Demand::Check, at);
+    }
+
+    /// Stores the refreshed URLs beside the footers on disk. Only those of immutable sources are trusted after a restart.
+    pub(super) async fn store_refreshes(&self) {
+        if self.catalog.sources().iter().any(|source| source.freshness() == Freshness::Immutable) {
+            let urls = || self.shared_changes.records(&[Demand::Check]).into_iter().map(|(url, _)| url).collect();
+            self.store.disk().store_refreshed(&urls).await;
+        }
+    }
+
+    pub(super) fn changes_for_peers(&self) -> MissedChanges {
+        let with_age = |(url, at): (String, Instant)| (url, at.elapsed().as_micros() as u64);
+        MissedChanges { version: VERSION, changes: self.shared_changes.records(Demand::ALL).into_iter().map(with_age).collect() }
+    }
+
+    pub(super) async fn take_missed(&self, MissedChanges { version, changes }: MissedChanges) -> Result<()> {
+        if version != VERSION {
+            return Err(Error::invalid(format!("the list of missed changes has version {version}, not {VERSION}")));
+        }
+        let arrived_at = Instant::now();
+        for (url, age_us) in &changes {
+            // The sender's clock may run a little faster than this one.
+            self.record_missed(url, arrived_at.checked_sub(Duration::from_micros(age_us - age_us / 1_000)));
+        }
+        if !changes.is_empty() {
+            self.store_refreshes().await;
+        }
+        Ok(())
+    }
+
+    /// Sends a notice, and takes the changes in its response. A node of an earlier release refuses it, which is no failure.
+    async fn exchange_changes(&self, node: &Node, map: &SlotMap, notice: Notice) -> Result<()> {
+        let internal = |error: serde_json::Error| Error::internal(error.to_string());
+        match self.peers.act_on(node, map, action::WRITTEN, serde_json::to_vec(&notice).map_err(internal)?, PATIENCE).await {
+            Err(error) if error.kind == ErrorKind::InvalidRequest => Ok(()),
+            response => match response?.first() {
+                Some(body) => self.take_missed(serde_json::from_slice(body).map_err(internal)?).await,
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// Fetches the changes that this node has missed before its start, from the first peer that responds.
+    #[doc(hidden)]
+    pub async fn catch_up_changes(&self) {
+        let map = self.cluster().all_zones_map();
+        let others = map.nodes().iter().filter(|node| node.id != self.cluster().node_id());
+        let fetches: Vec<_> = others.map(|node| self.exchange_changes(node, &map, Notice::Started).boxed()).collect();
+        if !fetches.is_empty() && select_ok(fetches).await.is_err() {
+            self.catalog.tables().changes().record_at("", Demand::Check, before_start());
+        }
+    }
+
+    /// Sends the shared changes to each node that may have missed one, for as long as it is polled.
+    #[doc(hidden)]
+    pub async fn replicate_changes(&self) {
+        let mut informed = self.peers.informed.subscribe();
+        loop {
+            let map = &self.cluster().all_zones_map();
+            let mut behind: Vec<&Node> = map.nodes().iter().filter(|node| node.id != self.cluster().node_id()).collect();
+            self.peers.keep_informed(behind.iter().copied());
+            informed.mark_unchanged();
+            // A node counts as informed before the log is read, so a notice that fails meanwhile removes it again.
+            self.peers.informed.send_if_modified(|informed| {
+                behind.retain(|node| informed.insert(node.id.clone(), node.incarnation) != Some(node.incarnation));
+                false
+            });
+            let send = |node| async move {
+                let missed = self.changes_for_peers();
+                if !missed.changes.is_empty() && self.exchange_changes(node, map, Notice::Missed(missed)).await.is_err() {
+                    self.peers.informed.send_modify(|informed| _ = informed.remove(&node.id));
+                }
+            };
+            join_all(behind.into_iter().map(send).collect::<Vec<_>>()).await;
+            tokio::select! {
+                _ = self.cluster().until(|now| now.nodes() != map.nodes()) => {}
+                () = informed.changed().then(|_| sleep(PAUSE)) => {}
+            }
+        }
+    }
+}

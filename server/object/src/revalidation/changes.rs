@@ -1,0 +1,202 @@
+//! The log of changes: where and when the stores may have changed.
+//!
+//! Every cause of invalidation records a URL and a [`Demand`] here. A cache of what a store said compares the time of its value
+//! with the log whenever it is read (`validity.rs`). So a change also reaches values that were in flight, on disk or at a peer.
+//!
+//! The log is a tree of URL segments, and keeps only the latest time of each demand for each URL. When the tree is full, the
+//! least recently changed URL is merged into its parent. A change then covers more than it must, but is never lost.
+
+use std::sync::{PoisonError, RwLock};
+
+use lru::LruCache;
+use tokio::time::Instant;
+
+/// Default maximum number of URLs in a log, including the folders above the changed ones.
+const MAX_URLS: usize = 16_384;
+/// A change of a URL with more segments or more bytes is recorded for a folder above it.
+const MAX_SEGMENTS: usize = 32;
+const MAX_URL_BYTES: usize = 2 << 10;
+
+/// What a change demands of the values that were observed before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Demand {
+    /// Listings and table metadata must be checked again. They may still be served during an outage.
+    Poll,
+    /// Like `Poll`, but the versions of objects and the discovered tables must be checked again too.
+    Check,
+    /// Listings and table metadata must not be used again, not even during an outage.
+    Relist,
+    /// Like `Relist`, but it also applies to the versions of objects and to the discovered tables.
+    Drop,
+}
+
+impl Demand {
+    pub const ALL: &[Self] = &[Self::Poll, Self::Check, Self::Relist, Self::Drop];
+}
+
+/// The latest time of each [`Demand`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Times([Option<Instant>; Demand::ALL.len()]);
+
+impl Times {
+    fn merge(&mut self, other: &Self) {
+        self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own = other.max(*own));
+    }
+
+    fn latest(&self, demands: &[Demand]) -> Option<Instant> {
+        demands.iter().filter_map(|&demand| self.0[demand as usize]).max()
+    }
+}
+
+#[derive(Debug, Default)]
+struct UrlChanges {
+    /// The changes of this URL, which cover everything below it.
+    own: Times,
+    /// The changes of any URL below it.
+    below: Times,
+}
+
+/// A bounded record of changes. All its times are of this process's clock.
+///
+/// A closing slash makes no difference to a URL, and the empty URL covers everything.
+#[derive(Debug)]
+pub struct ChangeLog {
+    /// A folder is always more recent than its contents. No other lock is taken while this lock is held.
+    urls: RwLock<LruCache<String, UrlChanges>>,
+    max_urls: usize,
+}
+
+impl Default for ChangeLog {
+    fn default() -> Self {
+        Self::new(MAX_URLS)
+    }
+}
+
+/// Returns the empty URL, each folder above `url`, and `url` itself, all without closing slashes.
+fn path_to(url: &str) -> impl Iterator<Item = &str> {
+    let folders = url.match_indices('/').map(|(end, _)| &url[..end]).chain([url]);
+    let named = folders.filter(|folder| !folder.is_empty() && !folder.ends_with('/'));
+    std::iter::once("").chain(named.take(MAX_SEGMENTS).take_while(|folder| folder.len() <= MAX_URL_BYTES))
+}
+
+impl ChangeLog {
+    pub fn new(max_urls: usize) -> Self {
+        Self { urls: RwLock::new(LruCache::unbounded()), max_urls: max_urls.max(1) }
+    }
+
+    /// Records that the object at `url`, or anything below it, may have changed just now.
+    pub fn record(&self, url: &str, demand: Demand) {
+        self.record_at(url, demand, Instant::now());
+    }
+
+    /// Records a change that happened no later than `at`.
+    pub fn record_at(&self, url: &str, demand: Demand, at: Instant) {
+        let mut change = Times::default();
+        change.0[demand as usize] = Some(at);
+        let path: Vec<&str> = path_to(url).collect();
+        let mut urls = self.urls.write().unwrap_or_else(PoisonError::into_inner);
+        for (height, url) in path.into_iter().rev().enumerate() {
+            let UrlChanges { own, below } = urls.get_or_insert_mut_ref(url, UrlChanges::default);
+            Times::merge(if height == 0 { own } else { below }, &change);
+        }
+        while urls.len() > self.max_urls
+            && let Some((oldest, changes)) = urls.pop_lru()
+        {
+            let parent = path_to(&oldest).filter(|folder| folder.len() < oldest.len()).last();
+            if let Some(parent) = parent.and_then(|parent| urls.peek_mut(parent)) {
+                parent.own.merge(&changes.own);
+            }
+        }
+    }
+
+    /// Returns the time of the latest change of `url` or of a folder above it, among those with one of `demands`.
+    pub fn covering(&self, url: &str, demands: &[Demand]) -> Option<Instant> {
+        self.at(url).own.latest(demands)
+    }
+
+    /// Like [`ChangeLog::covering`], but also counts the changes below `url`.
+    pub fn overlapping(&self, url: &str, demands: &[Demand]) -> Option<Instant> {
+        let UrlChanges { own, below } = self.at(url);
+        own.latest(demands).max(below.latest(demands))
+    }
+
+    fn at(&self, url: &str) -> UrlChanges {
+        let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
+        let mut found = UrlChanges::default();
+        for folder in path_to(url) {
+            let Some(changes) = urls.peek(folder) else { return UrlChanges { below: Times::default(), ..found } };
+            found.own.merge(&changes.own);
+            found.below = changes.below;
+        }
+        found
+    }
+
+    /// Returns each URL that has a change with one of `demands`, and the latest such time. The least recent URL comes first.
+    pub fn records(&self, demands: &[Demand]) -> Vec<(String, Instant)> {
+        let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
+        urls.iter().rev().filter_map(|(url, changes)| changes.own.latest(demands).map(|at| (url.clone(), at))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_change_counts_by_whole_segments_and_by_its_demand() {
+        let log = ChangeLog::default();
+        log.record("s3://lake/t/day=1", Demand::Check);
+        for (path, is_covered, overlaps) in [
+            ("t/day=1", true, true),
+            ("t/day=1/", true, true),
+            ("t/day=1/a.parquet", true, true),
+            ("t/", false, true),
+            ("t2/", false, false),
+            ("t/day=10/", false, false),
+            ("t/day=", false, false),
+        ] {
+            let url = format!("s3://lake/{path}");
+            assert_eq!(log.covering(&url, Demand::ALL).is_some(), is_covered, "{url}");
+            assert_eq!(log.overlapping(&url, Demand::ALL).is_some(), overlaps, "{url}");
+            assert_eq!(log.overlapping(&url, &[Demand::Drop]), None, "{url}");
+        }
+    }
+
+    #[test]
+    fn many_writes_to_one_table_leave_the_others_alone() {
+        let log = ChangeLog::new(100);
+        (0..1_000).for_each(|part| log.record(&format!("file:///lake/t/{part}.parquet"), Demand::Drop));
+        let long = format!("file:///lake/t/{}", "x/".repeat(10_000));
+        log.record(&long, Demand::Check);
+        assert!(log.covering(&long, &[Demand::Check]).is_some());
+        assert!(log.covering("file:///lake/t/0.parquet", Demand::ALL).is_some());
+        assert_eq!(log.overlapping("file:///lake/u/", Demand::ALL), None);
+    }
+
+    proptest! {
+        #[test]
+        fn a_full_log_loses_no_change(
+            max_urls in 1..60_usize,
+            changes in prop::collection::vec(("s3://([abc]/){1,3}", 0..100_u64), 0..40),
+            url in "s3://([abc]/){1,3}",
+        ) {
+            let start = Instant::now();
+            let time = |seconds: u64| start + Duration::from_secs(seconds);
+            let log = ChangeLog::new(max_urls);
+            for (changed, seconds) in &changes {
+                log.record_at(changed, Demand::Check, time(*seconds));
+            }
+            let latest = |counts: &dyn Fn(&str) -> bool| changes.iter().filter(|it| counts(&it.0)).map(|it| time(it.1)).max();
+            let above = latest(&|changed| url.starts_with(changed));
+            let expected = (above, above.max(latest(&|changed| changed.starts_with(&url))));
+            let found = (log.covering(&url, Demand::ALL), log.overlapping(&url, Demand::ALL));
+            let urls = log.urls.read().unwrap().len();
+            prop_assert!(found.0 >= expected.0 && found.1 >= expected.1 && urls <= max_urls);
+            prop_assert!(urls == max_urls || found == expected);
+        }
+    }
+}
