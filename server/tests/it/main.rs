@@ -8,6 +8,7 @@ mod access;
 mod aggregates;
 mod answers;
 mod catalogs;
+mod changes;
 mod chunk_sets;
 mod cluster;
 mod conjuncts;
