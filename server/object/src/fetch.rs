@@ -68,6 +68,9 @@ impl ObjectRef {
             if !matches!(self.source.backend, Backend::Remote(_)) {
                 limits.counter.count_request(Verb::Read);
             }
+            if matches!(self.source.backend, Backend::Files(_)) {
+                limits.counter.waive_request(Verb::Read);
+            }
             let answer: GetResult = self.source.store.get_opts(&self.path, options).await?;
             let (meta, bytes) = (answer.meta.clone(), if has_body { answer.range.end - answer.range.start } else { 0 });
             let read = read(answer).await?;

@@ -266,7 +266,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         slots: owned.total,
         share: f64::from(owned.preferred) / f64::from(flightcache_proto::SLOT_COUNT),
     });
-    let used = engine.metrics().store_use();
+    let used = engine.ledger().store_use(engine.metrics());
     let prices = engine.ledger().prices();
     json(&Figures {
         node: engine.cluster().node_id(),

@@ -34,6 +34,8 @@ type RowKey = (Option<Arc<str>>, bool);
 struct State {
     users: HashMap<Arc<str>, HashMap<RowKey, (Totals, StoreUse)>>,
     rows: usize,
+    /// Number of reads that the requests for local tables would have needed without a cache.
+    free_needed: u64,
     prices: StorePrices,
 }
 
@@ -68,8 +70,20 @@ impl Ledger {
         }
     }
 
-    fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals, used: StoreUse) {
-        let State { users, rows, .. } = &mut *self.lock();
+    /// Returns this node's total store usage for pricing. Unlike the metrics, the ledger knows which tables are local.
+    #[doc(hidden)]
+    pub fn store_use(&self, metrics: &Metrics) -> StoreUse {
+        let mut used = metrics.store_use();
+        used.free_needed = self.lock().free_needed;
+        used
+    }
+
+    fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals, mut used: StoreUse) {
+        let State { users, rows, free_needed, .. } = &mut *self.lock();
+        if key.0.as_ref().is_some_and(|url| url.starts_with("file://")) {
+            used.free_needed = used.needed.requests;
+            *free_needed += used.free_needed;
+        }
         let user = if users.len() < MAX_USERS || users.contains_key(user) { Arc::clone(user) } else { OTHER_USERS.into() };
         let own = users.entry(user).or_default();
         let key = if *rows < MAX_ROWS || own.contains_key(&key) { key } else { (None, key.1) };

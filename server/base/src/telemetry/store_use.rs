@@ -2,7 +2,7 @@
 //!
 //! The transport counts each request with a [`StoreCounter`] when it sends the request. The request is charged to the meter in
 //! whose [`ScanMeter::paying`](super::meter::ScanMeter::paying) it runs. A request without a payer, such as the check of a
-//! source, is charged to the server.
+//! source, is charged to the server. Requests that no store bills are counted too, but have no price.
 //!
 //! Savings are net: the reads that callers *needed* for their column chunks, minus all reads and listings that were sent.
 //! Writes and deletes would also be sent without a cache, so they do not affect savings. The cost of bytes sent between zones
@@ -41,6 +41,10 @@ const VERBS: [&str; 4] = ["read", "list", "write", "delete"];
 pub struct StoreUse {
     /// Number of requests sent, indexed by [`Verb`].
     sent: [u64; 4],
+    /// Number of the sent requests that have no price, indexed by [`Verb`].
+    free: [u64; 4],
+    /// Number of the needed reads that are of local tables, and so would have had no price.
+    pub(super) free_needed: u64,
     /// Bytes that were read.
     pub bytes: u64,
     /// The reads that the requested column chunks would have needed without a cache.
@@ -73,8 +77,18 @@ impl StoreUse {
         self.sent.iter().sum()
     }
 
+    fn priced(&self, verb: Verb) -> f64 {
+        self.sent(verb).saturating_sub(self.free[verb as usize]) as f64
+    }
+
+    /// Returns the average price of a needed read.
+    #[doc(hidden)]
+    pub fn price_per_needed_read(&self, prices: StorePrices) -> f64 {
+        prices.per_read * (1.0 - self.free_needed as f64 / self.needed.requests.max(1) as f64).max(0.0)
+    }
+
     pub fn cost(&self, prices: StorePrices) -> f64 {
-        let in_reads = self.sent(Verb::Read) as f64 + LISTING_IN_READS * (self.sent(Verb::List) + self.sent(Verb::Write)) as f64;
+        let in_reads = self.priced(Verb::Read) + LISTING_IN_READS * (self.priced(Verb::List) + self.priced(Verb::Write));
         in_reads * prices.per_read + self.bytes as f64 * prices.per_byte
     }
 
@@ -84,7 +98,8 @@ impl StoreUse {
     }
 
     pub fn saved_cost(&self, prices: StorePrices) -> f64 {
-        let in_reads = self.saved_requests() as f64 - (LISTING_IN_READS - 1.0) * self.sent(Verb::List) as f64;
+        let needed = self.needed.requests.saturating_sub(self.free_needed) as f64;
+        let in_reads = needed - self.priced(Verb::Read) - LISTING_IN_READS * self.priced(Verb::List);
         in_reads * prices.per_read + (self.needed.bytes as f64 - self.bytes as f64) * prices.per_byte
             - self.cross_zone_bytes as f64 * prices.per_cross_zone_byte
     }
@@ -99,6 +114,8 @@ impl StoreUse {
     pub fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             sent: std::array::from_fn(|verb| combine(self.sent[verb], other.sent[verb])),
+            free: std::array::from_fn(|verb| combine(self.free[verb], other.free[verb])),
+            free_needed: combine(self.free_needed, other.free_needed),
             bytes: combine(self.bytes, other.bytes),
             needed: StoreReads {
                 requests: combine(self.needed.requests, other.needed.requests),
@@ -120,6 +137,7 @@ impl AddAssign for StoreUse {
 #[derive(Clone, Debug)]
 pub struct StoreCounter {
     sent: [IntCounter; 4],
+    free: [IntCounter; 4],
     bytes: IntCounter,
     /// Store usage that no meter pays for. The lock guards only this field.
     unpaid: Arc<Mutex<StoreUse>>,
@@ -128,13 +146,23 @@ pub struct StoreCounter {
 impl StoreCounter {
     pub fn new(metrics: &Metrics) -> Self {
         let sent = VERBS.map(|verb| metrics.store_verbs.with_label_values(&[verb]));
-        Self { sent, bytes: metrics.store_bytes.clone(), unpaid: Arc::clone(&metrics.unpaid_store_use) }
+        let free = VERBS.map(|verb| metrics.store_free_verbs.with_label_values(&[verb]));
+        Self { sent, free, bytes: metrics.store_bytes.clone(), unpaid: Arc::clone(&metrics.unpaid_store_use) }
     }
 
     pub fn count_request(&self, verb: Verb) {
         self.sent[verb as usize].inc();
         let mut used = StoreUse::default();
         used.sent[verb as usize] = 1;
+        self.charge(used);
+    }
+
+    /// Removes the price of a request that has been counted.
+    #[doc(hidden)]
+    pub fn waive_request(&self, verb: Verb) {
+        self.free[verb as usize].inc();
+        let mut used = StoreUse::default();
+        used.free[verb as usize] = 1;
         self.charge(used);
     }
 
@@ -159,6 +187,8 @@ impl Metrics {
             needed: StoreReads { requests: self.needed_requests.get(), bytes: self.needed_bytes.get() },
             saved_bytes: self.saved_bytes.get(),
             sent: VERBS.map(|verb| self.store_verbs.with_label_values(&[verb]).get()),
+            free: VERBS.map(|verb| self.store_free_verbs.with_label_values(&[verb]).get()),
+            free_needed: 0,
             bytes: self.store_bytes.get(),
             cross_zone_bytes: self.cross_zone_bytes.get(),
         }

@@ -42,7 +42,7 @@ impl Engine {
 
     /// The real use of the store since the capacity was set, and the curves around it.
     fn curves(&self, history: &SizingHistory) -> (StoreUse, Curves) {
-        let used = self.metrics.store_use().zip(history.before_resizing, u64::saturating_sub);
+        let used = self.ledger.store_use(&self.metrics).zip(history.before_resizing, u64::saturating_sub);
         let extra = self.store.sizing().extra_misses();
         (used, [extra.memory, extra.disk].map(|extra| extra.map(|bytes| used.bytes as f64 + bytes)))
     }
@@ -51,7 +51,7 @@ impl Engine {
     pub(super) fn restart_sizing(&self) {
         let mut history = self.sizing_history();
         self.store.sizing().restart(self.store.memory());
-        *history = SizingHistory { before_resizing: self.metrics.store_use(), ..SizingHistory::default() };
+        *history = SizingHistory { before_resizing: self.ledger.store_use(&self.metrics), ..SizingHistory::default() };
     }
 
     /// Notes the curve, so that it can later be told from what is recent. It has to be called regularly.
@@ -75,7 +75,7 @@ impl Engine {
         let point = |tier: usize, scale: usize| {
             let extra_bytes = curves[tier][scale].clamp(0.0, asked_bytes as f64) - used.bytes as f64;
             let extra_reads = (extra_bytes * requests_per_byte).round().max(-(used.sent(Verb::Read) as f64));
-            let extra_cost = extra_reads * prices.per_read + extra_bytes * prices.per_byte;
+            let extra_cost = extra_reads * used.price_per_needed_read(prices) + extra_bytes * prices.per_byte;
             let mut point = SizingPoint::default();
             point.tier = tiers[tier].0;
             point.scale = SCALES[scale];

@@ -87,7 +87,7 @@ impl Engine {
             values_reused: Some(self.results.counters(ResultKind::Values).reused.get()),
             indexes_used: Some(self.results.counters(ResultKind::Index).reused.get()),
             index_bytes: Some(self.metrics.index_bytes.get().cast_unsigned()),
-            ..self.metrics.store_use().with_savings(stats, self.ledger.prices())
+            ..self.ledger.store_use(&self.metrics).with_savings(stats, self.ledger.prices())
         }
     }
 

@@ -36,7 +36,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use http::Method;
-use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use prometheus::IntCounter;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -252,10 +252,19 @@ fn verb_of(request: &HttpRequest) -> Verb {
 }
 
 impl Shared {
-    /// Counts one attempt in the metrics, regardless of its outcome.
-    fn count(&self, request: &HttpRequest) {
+    /// Sends and counts one attempt. Stores bill neither their own errors nor requests that never reached them.
+    async fn execute(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         self.requests.inc();
         self.counter.count_request(verb_of(request));
+        let outcome = self.client.execute(request.clone()).await;
+        let is_free = match &outcome {
+            Ok(response) => response.status().is_server_error(),
+            Err(error) => error.kind() == HttpErrorKind::Connect,
+        };
+        if is_free {
+            self.counter.waive_request(verb_of(request));
+        }
+        outcome
     }
 
     /// Sends one HTTP request, and reports its outcome to the admission control through `ticket`.
@@ -265,9 +274,8 @@ impl Shared {
         mut ticket: Ticket,
         progress: Progress,
     ) -> Result<HttpResponse, Failure> {
-        self.count(&request);
         progress.count_attempt();
-        let response = timeout(self.policy.timeout, self.client.execute(request.clone()));
+        let response = timeout(self.policy.timeout, self.execute(&request));
         tokio::pin!(response);
         let response = tokio::select! {
             biased;
