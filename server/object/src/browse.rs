@@ -139,7 +139,7 @@ fn matches(pattern: Pattern) -> EntryPages {
     let pages = async_stream::try_stream! {
         let source = Arc::clone(&pattern.source);
         let beginning = pattern.fixed_beginning()[source.base.len()..].to_owned();
-        let mut metas = metas_beginning(&source, &beginning, None);
+        let mut metas = metas_beginning(&source, &beginning, None, None);
         let mut page = Vec::new();
         let mut has_matched = false;
         while let Some(meta) = metas.try_next().await.map_err(|error| store_error(&pattern.url, "listing", &error))? {

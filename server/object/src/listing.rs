@@ -111,7 +111,7 @@ impl Listing {
 
 /// Lists all objects whose URLs start with the pattern's literal prefix. Yields each object with its URL, in any order.
 pub fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObject)>> + Send {
-    let metas = metas_beginning(&pattern.source, key_beginning(pattern), None);
+    let metas = metas_beginning(&pattern.source, key_beginning(pattern), None, None);
     let metas = metas.map_err(|error| store_error(&pattern.url, "listing", &error));
     metas.try_filter_map(move |meta| std::future::ready(Ok(listed(pattern, meta))))
 }
@@ -216,17 +216,18 @@ fn listed(pattern: &Pattern, meta: ObjectMeta) -> Option<(String, ListedObject)>
 }
 
 /// Lists the objects whose keys start with `beginning` and sort after the key `after`. The result may include other objects
-/// too.
+/// too. `first_page_keys` shortens the first page of a store that lists in order.
 pub(super) fn metas_beginning<'a>(
     source: &'a Source,
     beginning: &'a str,
     after: Option<String>,
+    first_page_keys: Option<usize>,
 ) -> BoxStream<'a, object_store::Result<ObjectMeta>> {
     let (directory, name) = beginning.rsplit_once('/').unwrap_or(("", beginning));
     match (&source.backend, Path::parse(directory)) {
         (_, Err(error)) => futures::stream::iter([Err(error.into())]).boxed(),
         (Backend::Remote(remote), _) if remote.is_directory_bucket => {
-            pages(&*remote.pages, &beginning[..beginning.len() - name.len()], None)
+            pages(&*remote.pages, &beginning[..beginning.len() - name.len()], None, None)
         }
         // `object_store` omits a blob whose name equals the prefix, so list with a prefix that is one character shorter.
         (Backend::Remote(Remote { cloud: Cloud::Azure, pages: store, .. }), _) => {
@@ -235,19 +236,19 @@ pub(super) fn metas_beginning<'a>(
             let metas = async_stream::try_stream! {
                 // OneLake responds to `startFrom` with an empty listing, so an empty listing is repeated without the offset.
                 let mut is_in_doubt = after.is_some();
-                for await meta in pages(&**store, beginning, after) {
+                for await meta in pages(&**store, beginning, after, first_page_keys) {
                     is_in_doubt = false;
                     yield meta?;
                 }
                 if is_in_doubt {
-                    for await meta in pages(&**store, beginning, None) {
+                    for await meta in pages(&**store, beginning, None, None) {
                         yield meta?;
                     }
                 }
             };
             metas.boxed()
         }
-        (Backend::Remote(remote), _) => pages(&*remote.pages, beginning, after),
+        (Backend::Remote(remote), _) => pages(&*remote.pages, beginning, after, first_page_keys),
         (Backend::Files(files), Ok(directory)) => files.list_beginning(&directory, name),
         (Backend::Other, Ok(path)) => source.store.list((!directory.is_empty()).then_some(&path)),
     }
@@ -259,11 +260,13 @@ fn pages<'a>(
     store: &'a dyn PaginatedListStore,
     beginning: &'a str,
     mut after: Option<String>,
+    mut first_page_keys: Option<usize>,
 ) -> BoxStream<'a, object_store::Result<ObjectMeta>> {
     let metas = async_stream::try_stream! {
         let mut page_token = None;
         loop {
-            let options = PaginatedListOptions { page_token, offset: after.take(), ..PaginatedListOptions::default() };
+            let max_keys = first_page_keys.take();
+            let options = PaginatedListOptions { page_token, offset: after.take(), max_keys, ..PaginatedListOptions::default() };
             let page = store.list_paginated((!beginning.is_empty()).then_some(beginning), options).await?;
             for meta in page.result.objects {
                 yield meta;

@@ -73,6 +73,12 @@ impl Source {
         self.freshness
     }
 
+    /// Returns whether the store lists keys in order from a given key on. Other stores read the whole directory for any listing.
+    #[doc(hidden)]
+    pub fn lists_ranges(&self) -> bool {
+        matches!(&self.backend, Backend::Remote(remote) if !remote.is_directory_bucket)
+    }
+
     /// Returns the policy that decides what is served from the cache while the store is down.
     pub fn revalidation(&self) -> &Arc<Revalidation> {
         &self.revalidation

@@ -8,6 +8,7 @@ use flightcache_proto::{Error, ErrorKind, Result, Version};
 use futures::TryStreamExt as _;
 use object_store::{GetOptions, GetResult};
 
+use super::PAGE_KEYS;
 use super::fetch::{FetchLimits, store_error};
 use super::listing::metas_beginning;
 use super::source::ObjectRef;
@@ -66,7 +67,7 @@ impl ObjectRef {
         let directory = format!("{}/", self.key());
         let beginning = format!("{directory}{}", range.beginning);
         let after = (!range.after.is_empty()).then(|| format!("{directory}{}", range.after));
-        let mut metas = metas_beginning(&self.source, &beginning, after);
+        let mut metas = metas_beginning(&self.source, &beginning, after, Some(range.limit).filter(|&limit| limit < PAGE_KEYS));
         let mut count = 0;
         while count < range.limit {
             let meta = meter.paying(metas.try_next()).await.map_err(|error| store_error(&self.url, "listing", &error))?;

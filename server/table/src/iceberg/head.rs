@@ -1,18 +1,21 @@
 //! Which files of `metadata/` are listed to find the newest one. `newest.rs` chooses among them.
 //!
-//! A folder of few keys is listed whole. A long history is searched by number, because names do not sort by age:
+//! A folder of few keys is listed whole, and so is any folder of a store that cannot list a range of names. A long history is
+//! searched by number, because names do not sort by age:
 //!
 //! 1. The search begins at the last known file, which has to be unchanged, or else at the hint.
 //! 2. It lists the *window* of that number in both namings. For 5042, that is `v50` after `v5042`, and `050` after `05042`.
 //!    It goes on to the next window until a number is missing.
 //! 3. Without a hint, it also looks for new files of the numbers 0 to 9. A table that is made beside a dropped one's files has those.
-//! 4. On any doubt, the whole folder is listed. Only the files that decide are kept.
+//!    And it lists some keys beyond the first window, which show a commit after a gap.
+//! 4. On any doubt, the whole folder is listed. Only the files that decide are kept. Without a hint, a refresh casts doubt.
 //!
 //! Any writer may convert the table to Delta. No one key has to exist in a Delta log, so only a listing of `_delta_log/` shows that.
 //!
 //! Tests: `ci/tests/test_warm_equals_fresh.py`, `ci/tests/test_large_iceberg.py`.
 
 use std::collections::HashSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use flightcache_object::{ListedName, NameRange, PAGE_KEYS};
@@ -29,6 +32,10 @@ const FOLDER: &str = "metadata";
 const HINT: &str = "version-hint.text";
 /// A folder of more keys takes more than one page to list, and has a long history.
 const FEW_KEYS: usize = PAGE_KEYS - 1;
+/// Maximum number of keys that are listed at once in a store that cannot list a range of names.
+const MAX_UNORDERED_KEYS: usize = 500_000;
+/// Number of keys that are listed from the last known number on, in each naming. They span about 200 numbers or more.
+const KEYS_AHEAD: usize = 25;
 /// So many files of the first numbers are remembered.
 const MAX_FIRST_FILES: usize = 100;
 /// A window has the numbers that differ in their last two digits only.
@@ -52,8 +59,8 @@ pub(super) struct Head {
 
 /// What the store showed beside the newest file.
 enum Seen {
-    /// The metadata files and the hint of a folder of few keys. While a listing has the same, the newest file is the same.
-    All(Vec<ListedName>),
+    /// The hash of all metadata files and the hint. While a listing has the same hash, the newest file is the same.
+    All(u64),
     /// The hint of a long history, and the files of its first numbers that have been considered. The search last began
     /// without a known file at `began_at`.
     Part { hint: Option<String>, first: Vec<ListedName>, began_at: Instant },
@@ -71,8 +78,8 @@ async fn load(reader: MetadataReader, before: Option<Cached<Head>>) -> Result<(H
     let log = reader.visit(delta::LOG, NameRange { limit: 1, ..NameRange::default() }, |_| is_delta = true);
     let (log, found) = join(log, find(&reader, before.as_deref())).await;
     log?;
-    let (newest, seen) = if is_delta { (None, Seen::All(Vec::new())) } else { found? };
-    let (Seen::All(files) | Seen::Part { first: files, .. }) = &seen;
+    let (newest, seen) = if is_delta { (None, Seen::All(0)) } else { found? };
+    let files = if let Seen::Part { first, .. } = &seen { first.as_slice() } else { &[] };
     let bytes = files.iter().chain(newest.iter().map(|newest| &newest.listed)).map(|file| 160 + file.name.len() as u64).sum();
     Ok((Head { asked_at, newest, seen }, bytes))
 }
@@ -86,19 +93,21 @@ async fn find(reader: &MetadataReader, before: Option<&Head>) -> Result<Found> {
             _ => {}
         }
     }
-    if let Some(listed) = list(reader, "", "", FEW_KEYS).await? {
-        let is_same = |before: &&Head| matches!(&before.seen, Seen::All(seen) if *seen == listed);
+    let max_keys = if reader.source().lists_ranges() { FEW_KEYS } else { MAX_UNORDERED_KEYS };
+    if let Some(listed) = list(reader, "", "", max_keys).await? {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&listed);
+        let is_same = |before: &&Head| matches!(&before.seen, Seen::All(seen) if *seen == hash);
         if let Some(before) = before.filter(is_same).filter(|_| listed.iter().all(|file| file.version.is_some())) {
-            return Ok((before.newest.clone(), Seen::All(listed)));
+            return Ok((before.newest.clone(), Seen::All(hash)));
         }
         let files: Vec<_> = listed.iter().filter(|file| file.name != HINT).cloned().collect();
         let hint = if files.len() < listed.len() { read_hint(reader).await? } else { None };
-        return Ok((choose(reader, &files, hint.as_deref()).await?, Seen::All(listed)));
+        return Ok((choose(reader, &files, hint.as_deref()).await?, Seen::All(hash)));
     }
     let hint = read_hint(reader).await?;
     if let Some(text) = &hint
         && let Some(start) = number(text)
-        && let Some((files, _)) = windows(reader, start).await?
+        && let Some((files, _)) = windows(reader, start, false).await?
         && hinted(text, &files).is_some()
     {
         return Ok((choose(reader, &files, Some(text)).await?, Seen::Part { hint, first: Vec::new(), began_at: Instant::now() }));
@@ -114,12 +123,15 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
     let Some(start) = number(&known.listed.name).filter(|&start| start > 0 && known.listed.version.is_some()) else {
         return Ok(None);
     };
+    if !known.is_hinted && reader.is_refreshed_since(before.asked_at) {
+        return Ok(None);
+    }
+    let later = windows(reader, start, !known.is_hinted && reader.source().lists_ranges());
     // A job may try to create its table at each run. Then the files of number 0 are as many as the commits, and are skipped.
     let after = if known_first.len() > MAX_FIRST_FILES { "00001" } else { "" };
     let first =
         async { if known.is_hinted { Ok(Some(Vec::new())) } else { list(reader, FIRST_NUMBERS, after, MAX_WINDOW_KEYS).await } };
-    let (hint, Some((mut files, last)), Some(mut first)) = try_join3(read_hint(reader), windows(reader, start), first).await?
-    else {
+    let (hint, Some((mut files, last)), Some(mut first)) = try_join3(read_hint(reader), later, first).await? else {
         return Ok(None);
     };
     if !files.contains(&known.listed) {
@@ -153,7 +165,7 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
 }
 
 /// The metadata files from a number on, and the last number before a missing one. `None` if there are too many.
-async fn windows(reader: &MetadataReader, start: u64) -> Result<Option<(Vec<ListedName>, u64)>> {
+async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Result<Option<(Vec<ListedName>, u64)>> {
     let mut files = Vec::new();
     let mut numbers = HashSet::new();
     let mut last = start;
@@ -163,14 +175,12 @@ async fn windows(reader: &MetadataReader, start: u64) -> Result<Option<(Vec<List
         let from = end;
         end = (from - from % WINDOW).saturating_add(WINDOW);
         let ranges = [format!("v{from:02}"), format!("{from:05}")];
-        let lists = ranges.iter().map(|name| {
-            let beginning = &name[..name.len() - 2];
-            // `v10` sorts before `v9`.
-            list(reader, beginning, if from < WINDOW { "" } else { name }, MAX_WINDOW_KEYS)
-        });
+        let lists = ranges.iter().map(|name| window(reader, name, looks_ahead && from == start));
         let Some(lists) = try_join_all(lists).await?.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
         for file in lists.into_iter().flatten() {
-            if let Some(number) = number(&file.name).filter(|number| (from..end).contains(number)) {
+            if let Some(number) = number(&file.name).filter(|&number| number >= from && (number < end || looks_ahead))
+                && !files.contains(&file)
+            {
                 numbers.insert(number);
                 files.push(file);
             }
@@ -178,8 +188,27 @@ async fn windows(reader: &MetadataReader, start: u64) -> Result<Option<(Vec<List
         while numbers.contains(&last) && numbers.contains(&(last + 1)) {
             last += 1;
         }
-        if !numbers.contains(&last) || last + 1 < end {
+        // `v1000` sorts before `v999`, so the keys ahead do not show it.
+        let gains_digit = looks_ahead && from >= WINDOW && end.ilog10() > from.ilog10();
+        if !numbers.contains(&last) || last + 1 < end && !gains_digit {
             return Ok(Some((files, last)));
+        }
+    }
+    Ok(None)
+}
+
+/// Lists the metadata files from `name` to the end of its window. With `looks_ahead`, the same request also returns later files.
+async fn window(reader: &MetadataReader, name: &str, looks_ahead: bool) -> Result<Option<Vec<ListedName>>> {
+    let beginning = &name[..name.len() - 2];
+    // The first window has all names that begin with `v`, and `v10` sorts before `v9`.
+    if !looks_ahead || beginning == "v" {
+        return list(reader, beginning, if beginning == "v" { "" } else { name }, MAX_WINDOW_KEYS).await;
+    }
+    for limit in [KEYS_AHEAD, PAGE_KEYS] {
+        let mut keys = Vec::new();
+        reader.visit(FOLDER, NameRange { beginning: "", after: name, limit }, |key| keys.push(key)).await?;
+        if keys.get(limit - 1).is_none_or(|last| !last.name.starts_with(beginning)) {
+            return Ok(Some(keys.into_iter().filter(is_commit).collect()));
         }
     }
     Ok(None)

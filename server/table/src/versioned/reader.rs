@@ -14,7 +14,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::url::canonical;
 use flightcache_object::{
-    ChangeLog, FetchLimits, ListedName, NameRange, ObjectRef, Observed, Source, SourceRegistry, Subject, Validity,
+    ChangeLog, Demand, FetchLimits, ListedName, NameRange, ObjectRef, Observed, Source, SourceRegistry, Subject, Validity,
 };
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use flightcache_tiers::memory::{Charge, Memory};
@@ -100,6 +100,14 @@ impl MetadataReader {
 
     pub(crate) fn location(&self) -> &str {
         &self.location
+    }
+
+    pub(crate) fn source(&self) -> &Source {
+        &self.source
+    }
+
+    pub(crate) fn is_refreshed_since(&self, at: Instant) -> bool {
+        self.context.changes.overlapping(&self.location, &[Demand::Check]) >= Some(at)
     }
 
     pub(crate) fn files(&self) -> &Arc<dyn DataFileReader> {
