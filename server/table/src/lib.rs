@@ -233,7 +233,7 @@ impl Tables {
             self.names.catch_up().await;
             let name = TableDefinition::parse(table).map(|asked| asked.url().to_owned()).unwrap_or_default();
             if self.catalogs.parse(&name).is_none() && matches!(self.names.find(&name, &Caller::everybody()), Ok(None)) {
-                self.names.discover_missing(caller).await;
+                self.names.discover_missing(&[name], caller).await;
             }
         }
     }

@@ -209,7 +209,7 @@ impl Definitions {
         if self.tables.get(name, &everybody).is_some_and(|named| named.is_created) {
             return false;
         }
-        self.tables.discover_missing(&everybody).await;
+        self.tables.discover_missing(&[name.to_owned()], &everybody).await;
         let is_of_writer = |named: NamedDefinition| {
             named.text.starts_with(SCRATCH_ROOT)
                 || (named.is_created && NameKind::of(&named.text) == NameKind::View && !has_owner(&named.text))

@@ -41,6 +41,8 @@ pub(crate) struct Names {
     pub(crate) is_of_owner: bool,
     /// The statement has met a name that no longer has the location which a view recorded.
     has_displaced_name: Arc<AtomicBool>,
+    /// The unknown names that were looked up, since a query that fails is planned again. The lock guards set operations only.
+    missed: Arc<Mutex<BTreeSet<Vec<String>>>>,
     /// The lock guards map operations only.
     used: Mutex<UsedNames>,
 }
@@ -56,12 +58,23 @@ struct UsedNames {
 
 impl Names {
     pub(crate) fn new(registry: Arc<TableRegistry>, caller: Caller, given: BTreeMap<String, String>) -> Self {
-        Self { registry, caller, given, is_of_owner: false, has_displaced_name: Arc::default(), used: Mutex::default() }
+        Self {
+            registry,
+            caller,
+            given,
+            is_of_owner: false,
+            has_displaced_name: Arc::default(),
+            missed: Arc::default(),
+            used: Mutex::default(),
+        }
     }
 
     /// The same names, of which none is used yet.
     pub(super) fn unused(&self) -> Self {
-        Self::new(Arc::clone(&self.registry), self.caller.clone(), self.given.clone())
+        Self {
+            missed: Arc::clone(&self.missed),
+            ..Self::new(Arc::clone(&self.registry), self.caller.clone(), self.given.clone())
+        }
     }
 
     /// The names within a view, with its owner's rights. Fails unless the caller has a grant, and the owner may read the tables.
@@ -138,12 +151,17 @@ impl Names {
         schema.split(SCHEMA_SEPARATOR).filter_map(in_schema).find(|name| !matches!(self.named(name), Ok(None)))
     }
 
-    /// Has the sources searched again, if a name of the server's own catalog is unknown.
+    /// Looks in the sources for a name of the server's own catalog, if that name is unknown.
     pub(crate) async fn discover(&self, schema: &str, table: &str) {
         let is_known =
             |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
         if self.registry.discovers() && !is_url(table) && !self.registered_name(schema, table).is_some_and(is_known) {
-            self.registry.discover_missing(&self.caller).await;
+            let in_schema = |schema: &str| if schema == SCHEMA { table.to_owned() } else { name_in_schema(schema, table) };
+            let names: Vec<String> = schema.split(SCHEMA_SEPARATOR).map(in_schema).collect();
+            if !lock(&self.missed).contains(&names) {
+                self.registry.discover_missing(&names, &self.caller).await;
+                lock(&self.missed).insert(names);
+            }
         }
     }
 

@@ -5,14 +5,15 @@
 //! ```
 //!
 //! Each node searches by itself, and stores nothing. The first search begins with the server. A later one begins when a request
-//! misses a name, or lists tables that are older than the source's listings may be. An idle server thus costs nothing. Nor does
-//! a caller who may read nothing of a source.
+//! lists tables that are older than the source's listings may be. An unknown name lists only a few folders (`lookup.rs`). An idle
+//! server thus costs nothing. Nor does a caller who may read nothing of a source.
 //!
 //! A search runs in a task of its own, so a request that leaves disturbs nobody. If it panics, the earlier tables stay.
 //!
 //! Tests: `ci/tests/test_discovery.py`.
 
 mod folder;
+mod lookup;
 mod naming;
 mod runs;
 #[cfg(test)]
@@ -20,7 +21,7 @@ mod tests;
 mod verdict;
 mod walk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -41,13 +42,13 @@ use crate::refresh::{is_within, overlaps};
 const FIRST_WAIT: Duration = Duration::from_secs(10);
 /// … and for a later one until it has run for so long. Then they go on with the tables that are known.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// An unknown name begins a search once the last one is older than this for each request that it made.
+/// The pause after a lookup or a search, for each request that it made.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Other searches keep the same pause, for the requests beyond so many.
+/// Number of requests of a search that cause no pause.
 const FREE_REQUESTS: usize = 100;
-/// Unknown names may begin so many searches in a row that find no change, …
+/// New unknown names may spend the requests of this many searches in vain, …
 const FRUITLESS_BURST: u32 = 3;
-/// … and then one in this time for each request of a search, within these bounds.
+/// … and then those of one search in this time for each request of a search, within these bounds.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(2);
 const MIN_FRUITLESS_PAUSE: Duration = Duration::from_secs(10);
 const MAX_FRUITLESS_PAUSE: Duration = Duration::from_mins(10);
@@ -124,6 +125,12 @@ struct Search {
     /// When the search began that `found` is of.
     found_at: Option<Instant>,
     fruitless: FruitlessSearches,
+    /// The requests of fruitless lookups that do not yet add up to one search in `fruitless`.
+    fruitless_requests: usize,
+    /// The latest unknown names.
+    missed: VecDeque<String>,
+    /// A lookup's task holds this lock until it ends or panics, and takes the lock of the searches after it.
+    last_lookup: Arc<tokio::sync::Mutex<Option<lookup::LastLookup>>>,
     /// The refreshes of unknown names since a search last found a change. They have their own bucket, which readers cannot empty.
     demands: FruitlessSearches,
     /// The search in flight: its end, and until when requests wait for that.
@@ -151,10 +158,8 @@ impl FruitlessSearches {
 impl Search {
     fn is_due(&self, now: Instant, misses_name: bool) -> bool {
         // After an error the tables are in doubt, and the name may well exist.
-        let is_allowed =
-            |found: &Found| self.fruitless.allows(now, found.requests) || self.has_failed(found) && now - self.began >= RETRY;
-        let has_paused = now - self.began >= self.pause(misses_name)
-            && (!misses_name || self.has_changed() || self.found.as_ref().is_none_or(is_allowed));
+        let has_paused =
+            now - self.began >= self.pause() && (!misses_name || self.found.as_ref().is_none_or(|it| self.has_failed(it)));
         // A refused search costs one request, as a refused query of a URL does. The first query after a correction must work.
         (has_paused || self.found.as_ref().is_some_and(|found| found.is_refused))
             && self.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
@@ -181,15 +186,14 @@ impl Search {
     }
 
     /// The time from the last search to the next.
-    fn pause(&self, misses_name: bool) -> Duration {
+    fn pause(&self) -> Duration {
         let Some(found) = &self.found else { return Duration::ZERO };
         let ttl = match self.walk.ttl() {
             _ if self.has_changed() => Duration::ZERO,
             ttl if self.has_failed(found) => ttl.min(RETRY),
             ttl => ttl,
         };
-        let usual = ttl.max(PAUSE * found.requests.saturating_sub(FREE_REQUESTS) as u32);
-        if misses_name { usual.min(PAUSE * found.requests as u32) } else { usual }
+        ttl.max(PAUSE * found.requests.saturating_sub(FREE_REQUESTS) as u32)
     }
 }
 
@@ -216,6 +220,9 @@ impl Discovery {
             is_demanded: false,
             found_at: None,
             fruitless: FruitlessSearches(Instant::now()),
+            fruitless_requests: 0,
+            missed: VecDeque::new(),
+            last_lookup: Arc::default(),
             demands: FruitlessSearches(Instant::now()),
             running: None,
         };
@@ -313,9 +320,9 @@ impl Discovery {
                     Some((ended.clone(), now + if search.found.is_some() && !is_demanded { LATER_WAIT } else { FIRST_WAIT }));
                 let (discovery, walk, ends) = (Arc::downgrade(self), Arc::clone(&search.walk), ended.drop_guard());
                 runtime.spawn(async move {
-                    let found = walk.run().await;
+                    let found = walk.run(None).await;
                     if let Some(discovery) = discovery.upgrade() {
-                        discovery.publish(at, found, now, misses_name);
+                        discovery.publish(at, found, now);
                     }
                     drop(ends);
                 });
@@ -325,7 +332,7 @@ impl Discovery {
         running.filter(|(ended, deadline)| !ended.is_cancelled() && now < *deadline).collect()
     }
 
-    fn publish(&self, at: usize, mut found: Found, began: Instant, misses_name: bool) {
+    fn publish(&self, at: usize, mut found: Found, began: Instant) {
         let mut searches = self.searches();
         let search = &mut searches[at];
         if search.found_at > Some(began) {
@@ -341,8 +348,6 @@ impl Discovery {
         }
         if found.paths != earlier.paths {
             search.demands = FruitlessSearches(began);
-        } else if misses_name && !found.is_refused {
-            search.fruitless.add(began, found.requests);
         }
         let source = search.walk.root();
         if let Some(cause) = found.gap.as_ref().filter(|_| found.gap != earlier.gap) {
@@ -353,6 +358,10 @@ impl Discovery {
             flightcache_base::log!(info, source, tables, requests = found.requests, "discovered tables");
         }
         search.found = Some(found);
+        self.publish_names(&searches);
+    }
+
+    fn publish_names(&self, searches: &[Search]) {
         let names = naming::names(searches.iter().filter_map(|search| Some((search.walk.root(), &search.found.as_ref()?.paths))));
         let known = self.names();
         for cause in names.iter().filter(|(name, _)| !known.contains_key(*name)).filter_map(|(name, table)| table.clash(name)) {

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::folder::ANY_DATE;
+use super::folder::{ANY_DATE, Subfolder};
 use super::verdict::{Standing, Verdicts};
 use super::{Discovered, Names};
 use crate::directory::has_parquet_extension;
@@ -67,6 +67,18 @@ fn name_of(root: &str, url: &str) -> (String, bool) {
         reserved if RESERVED_SCHEMAS.contains(&reserved) => (name_in_schema(&format!("{schema}_"), &table), false),
         _ => (name_in_schema(&schema, &table), is_exact),
     }
+}
+
+/// Returns whether the folder at `url` may be or hold the table `name`. Separators are ignored, as many paths spell one name.
+pub(super) fn may_lead_to(root: &str, url: &str, name: &str) -> bool {
+    let letters = |name: &str| name.replace(['_', '/'], "");
+    let leads = |url: &str| letters(name).starts_with(&letters(&name_of(root, url).0));
+    // The runs of a table decide how it is read, so they are listed with all their folders.
+    let is_in_run = |(end, _): (usize, &str)| {
+        let (table, below) = url.split_at(end + 1);
+        table.len() >= root.len() && below.split('/').next().map(Subfolder::of) == Some(Subfolder::Run) && leads(table)
+    };
+    leads(url) || leads(&format!("{url}_")) || url.match_indices('/').any(is_in_run)
 }
 
 /// A name without Parquet's extension and a codec's. Spark gives folders such names too.

@@ -1,7 +1,10 @@
 use std::collections::BTreeSet;
 
+use flightcache_object::Freshness;
 use flightcache_proto::Result;
 use futures::StreamExt as _;
+use object_store::memory::InMemory;
+use object_store::{ObjectStoreExt as _, PutPayload};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -43,8 +46,12 @@ impl Store for BTreeSet<String> {
 }
 
 fn found(keys: impl IntoIterator<Item = String>) -> (Names, Found) {
+    found_for(keys, None)
+}
+
+fn found_for(keys: impl IntoIterator<Item = String>, names: Option<&[String]>) -> (Names, Found) {
     let url = |key: String| format!("{ROOT}{}", key.replace("RUN1", RUNS[0]).replace("RUN2", RUNS[1]).replace('#', ".parquet"));
-    let found = futures::executor::block_on(search(&keys.into_iter().map(url).collect::<BTreeSet<_>>(), ROOT, &[]));
+    let found = futures::executor::block_on(search(&keys.into_iter().map(url).collect::<BTreeSet<_>>(), ROOT, &[], names));
     (naming::names([(ROOT, &found.paths)].into_iter()), found)
 }
 
@@ -95,6 +102,89 @@ fn a_limit_that_hides_evidence_is_a_gap() {
     assert!(found(days(10_200)).1.gap.is_some_and(|gap| gap.contains("partitions of s3://lake/t/")));
 }
 
+#[test]
+fn a_lookup_lists_only_the_folders_that_its_name_could_mean() {
+    for (key, name, requests) in [
+        ("vat#", "vat", 1),
+        ("public/t/a#", "t", 3),
+        ("shop/orders/a#", "shop/orders", 3),
+        ("system/queries#", "system_/queries", 2),
+        ("Raw/sales.db/line-items.snappy#/part-0#", "raw_sales/line_items", 4),
+        ("dbt/orders/RUN1/a#", "dbt/orders", 4),
+        ("d/2026-05-01/seats/part-0#", "d/seats", 3),
+    ] {
+        let others = (0..20).flat_map(|at| [format!("other{at}/a#"), format!("shop/other{at}/a#")]);
+        let (names, lookup) = found_for(others.chain([key.to_owned()]), Some(&[name.to_owned()]));
+        assert_eq!((names.contains_key(name), lookup.requests), (true, requests), "{key}");
+    }
+}
+
+/// A searched source that began with the table `shop.old`.
+struct Lake {
+    store: Arc<InMemory>,
+    changes: Arc<ChangeLog>,
+    discovery: Arc<Discovery>,
+}
+
+impl Lake {
+    async fn new() -> Self {
+        let lake = Self { store: Arc::default(), changes: Arc::default(), discovery: Arc::default() };
+        lake.put("shop/old/a.parquet").await;
+        let freshness = Freshness::Ttl(Duration::from_hours(1));
+        let sources = SourceRegistry::default().with_store(ROOT, Arc::clone(&lake.store) as _, freshness).unwrap();
+        lake.discovery.start(&sources, &[ROOT.to_owned()], &[], &Arc::default(), &lake.changes);
+        lake.discovery.finish().await;
+        lake
+    }
+
+    async fn put(&self, key: &str) {
+        self.store.put(&key.into(), PutPayload::from_static(b"rows")).await.unwrap();
+    }
+
+    async fn finds(&self, name: &str) -> bool {
+        self.discovery.look_up([name.to_owned()].into(), &Caller::everybody()).await;
+        self.discovery.names().contains_key(name)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_polled_name_is_found_at_once_at_a_bounded_rate_and_without_a_search() {
+    let lake = Lake::new().await;
+    let start = Instant::now();
+    for _ in 0..50 {
+        assert!(!lake.finds("shop/new").await);
+    }
+    lake.put("shop/new/a.parquet").await;
+    lake.put("other/a.parquet").await;
+    assert!(lake.finds("shop/new").await);
+    // Each lookup has listed two folders, and the first 20 listings needed no pause.
+    assert_eq!(start.elapsed().as_secs(), 8);
+    assert_eq!(listed(&lake.discovery.names()), "shop/new shop/old");
+    assert!(lake.finds("other").await, "polling has not used up the budget for new names");
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_many_wrong_names_a_lookup_needs_a_second_request_or_a_write() {
+    let lake = Lake::new().await;
+    for at in 0..20 {
+        assert!(!lake.finds(&format!("wrong{at}")).await);
+    }
+    lake.put("uploaded/a.parquet").await;
+    assert_eq!([lake.finds("uploaded").await, lake.finds("uploaded").await], [false, true]);
+    lake.put("written/a.parquet").await;
+    lake.changes.record("s3://lake/written/a.parquet", Demand::Drop);
+    assert!(lake.finds("written").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_prefix_leaves_the_next_list() {
+    let lake = Lake::new().await;
+    lake.store.delete(&"shop/old/a.parquet".into()).await.unwrap();
+    lake.changes.record("s3://lake/shop/", Demand::Drop);
+    lake.discovery.refresh(false, &Caller::everybody()).await;
+    assert_eq!(listed(&lake.discovery.names()), "");
+}
+
 fn key() -> impl Strategy<Value = String> {
     let folders = vec!["t", "shop", "errors", "tmp", "dt=1", "dt=2", "2025", "05", "2026-05-02", "1001", "RUN1", "RUN2"];
     let files =
@@ -106,6 +196,14 @@ fn key() -> impl Strategy<Value = String> {
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 200, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_lookup_finds_each_listed_table_of_a_search(keys in vec(key(), 1..16)) {
+        for (name, table) in found(keys.clone()).0.iter().filter(|(_, table)| table.verdict.is_listed()) {
+            let (names, _) = found_for(keys.clone(), Some(std::slice::from_ref(name)));
+            prop_assert_eq!(names.get(name).map(Discovered::text), Some(table.text()), "{}", name);
+        }
+    }
 
     #[test]
     fn adding_files_never_removes_or_repoints_a_name(keys in vec(key(), 1..16)) {

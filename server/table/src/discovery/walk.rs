@@ -19,6 +19,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::folder::{Evidence, Folder, Partitions, Subfolder};
+use super::naming::may_lead_to;
 use super::verdict::{Verdicts, judge};
 
 /// A search makes at most so many requests, …
@@ -89,13 +90,14 @@ impl Walk {
     }
 
     /// All callers share a search, so it is charged to a user of its own.
-    pub(super) async fn run(&self) -> Found {
+    pub(super) async fn run(&self, names: Option<&[String]>) -> Found {
         let user = Caller::new(CallerKind::Server, "(discovery)".to_owned(), "", Vec::new(), ());
-        ScanMeter::charged_to(&self.ledger, &user).paying(search(&self.sources, &self.root, &self.excluded)).await
+        ScanMeter::charged_to(&self.ledger, &user).paying(search(&self.sources, &self.root, &self.excluded, names)).await
     }
 }
 
-pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String]) -> Found {
+/// Searches all folders of a source, or only those that may lead to one of `names`.
+pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String], names: Option<&[String]>) -> Found {
     let search = Search { store, root, excluded, requests: AtomicUsize::new(0) };
     let mut found = Found::default();
     let mut folders = BTreeMap::new();
@@ -108,7 +110,8 @@ pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String]) 
             match folder {
                 Ok(mut folder) => {
                     found.gap = found.gap.or(folder.gap.take());
-                    let below = search.below(&url, &folder, &mut found);
+                    let mut below = search.below(&url, &folder, &mut found);
+                    below.retain(|url| names.is_none_or(|names| names.iter().any(|name| may_lead_to(root, url, name))));
                     let rank = rank.saturating_mul(below.len());
                     queue.extend(below.into_iter().map(|url| (rank, url)));
                     // One more than can be listed shows that the requests have run out.

@@ -6,7 +6,7 @@ use flightcache_base::caller::Caller;
 use flightcache_guard::{exempt, exempt_future};
 use flightcache_proto::Error;
 
-use super::{TableRegistry, name_in_schema};
+use super::{MAX_NAME_BYTES, TableRegistry, name_in_schema};
 use crate::DiscoveryReport;
 
 impl TableRegistry {
@@ -23,11 +23,13 @@ impl TableRegistry {
         }
     }
 
-    /// Looks for a table whose name is unknown. That search is due sooner than one for a list.
+    /// Looks for the table of an unknown name, given as each `table`, `schema.table` or `schema/table` that it may stand for.
     #[doc(hidden)]
-    pub async fn discover_missing(&self, caller: &Caller) {
+    pub async fn discover_missing(&self, names: &[String], caller: &Caller) {
         if self.discovers() {
-            exempt_future(self.discovery.refresh(true, caller)).await;
+            let names = names.iter().filter(|name| name.len() <= MAX_NAME_BYTES);
+            let names = exempt(|| names.map(|name| name.to_lowercase().replace('.', "/")).collect());
+            exempt_future(self.discovery.look_up(names, caller)).await;
         }
     }
 

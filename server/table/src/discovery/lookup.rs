@@ -1,0 +1,104 @@
+//! Looks up an unknown name by listing only the folders that it could mean: for `shop.orders`, the root, `shop/` and `shop/orders/`.
+//!
+//! The lookups of one source take turns at a bounded rate. A request waits for its turn, so it sees every earlier upload. A name
+//! that is missed for the first time is probably a typing error, so such names also share a small budget.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_base::caller::Caller;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::verdict::Standing;
+use super::walk::Found;
+use super::{Discovery, LATER_WAIT, PAUSE, Search, naming};
+
+/// Number of unknown names that each source remembers.
+const MAX_MISSED_NAMES: usize = 1_024;
+/// How far lookups may run ahead of their rate of one request in each [`PAUSE`].
+const BURST: Duration = Duration::from_secs(2);
+
+/// The latest lookup of a source.
+#[derive(Debug)]
+pub(super) struct LastLookup {
+    names: Arc<[String]>,
+    began: Instant,
+    /// When the pauses for the requests of all lookups so far have passed.
+    paused_until: Instant,
+}
+
+impl Discovery {
+    /// Looks for tables with these names, which are in lower case. A lookup that outlasts its request continues in the background.
+    pub(crate) async fn look_up(self: &Arc<Self>, names: Arc<[String]>, caller: &Caller) {
+        let (Some(runtime), Some(last_name)) = (self.runtime.get(), names.last()) else { return };
+        let known = self.names();
+        self.refresh(true, caller).await;
+        let is_new = |name: &String| !known.contains_key(name) && self.names().contains_key(name);
+        if names.iter().any(is_new) {
+            return;
+        }
+        let now = Instant::now();
+        let mut lookups = Vec::new();
+        for (at, search) in self.searches().iter_mut().enumerate() {
+            let is_readable = !caller.readable_within(search.walk.root()).is_empty();
+            let Some(found) = search.found.as_ref().filter(|found| is_readable && !found.is_refused) else { continue };
+            let is_repeated = search.missed.contains(last_name);
+            if is_repeated || search.has_changed() || search.fruitless.allows(now, found.requests) {
+                lookups.push(runtime.spawn(Arc::clone(self).look_up_in(at, Arc::clone(&names), now, is_repeated)));
+            }
+            if !is_repeated {
+                search.missed.push_front(last_name.clone());
+                search.missed.truncate(MAX_MISSED_NAMES);
+            }
+        }
+        // A statement's threads have no timer.
+        let _ = runtime.spawn(async move { timeout(LATER_WAIT, join_all(lookups)).await }).await;
+    }
+
+    async fn look_up_in(self: Arc<Self>, at: usize, names: Arc<[String]>, arrived_at: Instant, is_repeated: bool) {
+        let walk = Arc::clone(&self.searches()[at].walk);
+        let turn = Arc::clone(&self.searches()[at].last_lookup);
+        let Ok(mut last) = timeout(LATER_WAIT, turn.lock()).await else { return };
+        if last.as_ref().is_some_and(|last| last.names == names && last.began > arrived_at) {
+            return;
+        }
+        let paused_until = last.as_ref().map_or(arrived_at, |last| last.paused_until);
+        sleep((paused_until - Instant::now()).saturating_sub(BURST)).await;
+        let began = Instant::now();
+        let seen = walk.run(Some(&names)).await;
+        let paused_until = paused_until.max(began) + PAUSE * seen.requests as u32;
+        let mut searches = self.searches();
+        if searches[at].add_lookup(&names, &seen, is_repeated) {
+            self.publish_names(&searches);
+        }
+        *last = Some(LastLookup { names, began, paused_until });
+    }
+}
+
+impl Search {
+    /// Adds the tables with these names, and returns whether any is new. The lookup saw too little to judge other paths.
+    fn add_lookup(&mut self, names: &[String], seen: &Found, is_repeated: bool) -> bool {
+        let has_failed = self.has_failed(seen);
+        let Some(found) = &mut self.found else { return false };
+        if has_failed {
+            found.failed.clone_from(&seen.failed);
+            found.gap.clone_from(&seen.gap);
+            found.is_refused = seen.is_refused;
+        }
+        let mut tables = naming::names([(self.walk.root(), &seen.paths)].into_iter());
+        tables.retain(|name, table| {
+            names.contains(name) && found.paths.get(&table.url).is_none_or(|known| known.standing == Standing::NoTable)
+        });
+        let has_new = !tables.is_empty();
+        found.paths.extend(tables.into_values().map(|table| (table.url, table.verdict)));
+        if !has_new && !is_repeated {
+            self.fruitless_requests += seen.requests;
+            if self.fruitless_requests >= found.requests {
+                self.fruitless_requests = 0;
+                self.fruitless.add(Instant::now(), found.requests);
+            }
+        }
+        has_new
+    }
+}
