@@ -92,7 +92,7 @@ def upload(folder: pathlib.Path) -> None:
 
 def test_a_polled_table_is_found_at_once_at_every_door(local: tuple[Clients, pathlib.Path]) -> None:
     clients, root = local
-    with psycopg.connect(clients.server.postgres, options="-csearch_path=other,by_path", autocommit=True) as connection:
+    with psycopg.connect(clients.server.postgres, options="-csearch_path=by_path,public", autocommit=True) as connection:
         doors = {
             "by_scan": lambda: clients.server.scan("By_Scan.T"),
             "by_sql": lambda: clients.sql("FROM by_sql.t"),

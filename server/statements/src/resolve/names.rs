@@ -155,9 +155,17 @@ impl Names {
     pub(crate) async fn discover(&self, schema: &str, table: &str) {
         let is_known =
             |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
-        if self.registry.discovers() && !is_url(table) && !self.registered_name(schema, table).is_some_and(is_known) {
+        // Monitors poll these built-in tables, whose names are first tried among the users' tables.
+        let is_built_in = schema == "system" || table == "pg_stat_activity";
+        if self.registry.discovers()
+            && !is_built_in
+            && !is_url(table)
+            && !self.registered_name(schema, table).is_some_and(is_known)
+        {
             let in_schema = |schema: &str| if schema == SCHEMA { table.to_owned() } else { name_in_schema(schema, table) };
-            let names: Vec<String> = schema.split(SCHEMA_SEPARATOR).map(in_schema).collect();
+            // An unqualified name arrives in `public` as long as the other schemas of the search path are unknown.
+            let path = self.caller.postgres().filter(|_| schema == SCHEMA).into_iter().flat_map(|session| &session.search_path);
+            let names: Vec<String> = path.map(String::as_str).chain(schema.split(SCHEMA_SEPARATOR)).map(in_schema).collect();
             if !lock(&self.missed).contains(&names) {
                 self.registry.discover_missing(&names, &self.caller).await;
                 lock(&self.missed).insert(names);

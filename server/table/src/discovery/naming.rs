@@ -76,7 +76,9 @@ pub(super) fn may_lead_to(root: &str, url: &str, name: &str) -> bool {
     // The runs of a table decide how it is read, so they are listed with all their folders.
     let is_in_run = |(end, _): (usize, &str)| {
         let (table, below) = url.split_at(end + 1);
-        table.len() >= root.len() && below.split('/').next().map(Subfolder::of) == Some(Subfolder::Run) && leads(table)
+        table.len() >= root.len()
+            && below.split('/').next().map(Subfolder::of) == Some(Subfolder::Run)
+            && name_of(root, table).0 == name
     };
     leads(url) || leads(&format!("{url}_")) || url.match_indices('/').any(is_in_run)
 }
