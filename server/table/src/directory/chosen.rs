@@ -1,23 +1,19 @@
 //! What a table's layout makes of one listing: the files and folders that are the table's, and what its readers are told.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::{LEFT_OUT, OFF_SHAPE, ScanMeter};
 use flightcache_object::{HiveColumns, NamePatterns, Pattern, hive_directories};
-use lru::LruCache;
 
+use super::extensions::has_parquet_extension;
 use super::folder_time::{TimeLevels, has_date};
-use super::keys::has_parquet_extension;
 use super::layout::{Folder, Shape, copies, runs};
 use super::listed::{Extent, ListedFiles};
 use super::partitions::directories;
 
-/// Tables at one URL may differ in `exclude`. A listing remembers its choices for so many of those settings.
-pub(super) const VARIANTS: NonZeroUsize = NonZeroUsize::new(4).unwrap();
 /// A warning names so many folders, and counts the rest.
 const MAX_NAMED: usize = 5;
 
@@ -30,7 +26,7 @@ pub(super) struct Layout {
 }
 
 #[derive(Debug)]
-pub(super) struct Chosen {
+pub(crate) struct Chosen {
     /// It marks the files of the listing, and then its folders.
     pub(super) marked: BooleanBuffer,
     pub(super) files: usize,
@@ -51,29 +47,9 @@ pub(super) type PaddedKeys = BTreeMap<String, String>;
 #[derive(Clone, Debug, Default)]
 struct Remark(BTreeSet<String>, usize);
 
-/// The lock guards map operations only.
-#[derive(Debug)]
-pub(super) struct Choices(Mutex<LruCache<(u64, u64), Arc<Chosen>>>);
-
-impl Choices {
-    pub(super) fn new() -> Self {
-        Self(Mutex::new(LruCache::new(VARIANTS)))
-    }
-}
-
 impl Layout {
-    pub(super) fn choose(&self, listed: &ListedFiles) -> Arc<Chosen> {
-        let remembered = || listed.choices.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (self.exclude.id, self.sampled.as_ref().map_or(0, |(id, _)| *id));
-        if let Some(chosen) = remembered().get(&key) {
-            return Arc::clone(chosen);
-        }
-        let chosen = Arc::new(self.judge(listed));
-        remembered().put(key, Arc::clone(&chosen));
-        chosen
-    }
-
-    fn judge(&self, listed: &ListedFiles) -> Chosen {
+    /// Returns the files and folders of a listing that belong to the table, and what their paths show.
+    pub(super) fn choose(&self, listed: &ListedFiles) -> Chosen {
         let (listing, table) = (&listed.listing, &listed.target.table);
         // A file such as `README` has no extension either.
         let is_data = |at: usize| {

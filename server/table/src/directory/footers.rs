@@ -8,12 +8,16 @@ use flightcache_proto::{ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::FOOTERS_AT_A_TIME;
-use super::keys::has_parquet_extension;
+use super::entry::lock;
+use super::extensions::has_parquet_extension;
 use super::prefix::{ListedDirectory, too_many_files};
 use super::schema::OpenedFile;
 use super::tree::{ListedFile, Walk};
 use crate::{DataFile, FileHead, FooterReader};
+
+/// Maximum number of files whose footers a scan keeps in memory. A larger scan with a limit reads at least this many footers.
+pub const FEW_FILES: usize = 64;
+pub const FOOTERS_AT_A_TIME: usize = 32;
 
 /// A file of a listing, and what its footer says.
 pub(super) struct ReadFile {
@@ -31,7 +35,7 @@ pub(super) fn opened<'a>(read: impl IntoIterator<Item = &'a ReadFile>) -> Vec<Op
     opened
 }
 
-/// Reads the footers of files. If any `rows` will do, stops once at `least` so many files have as many.
+/// Reads the footers of `files`. If `rows` is set, stops once it has read `least` footers and found that many rows.
 pub(super) async fn read_files(
     files: BoxStream<'_, Result<ListedFile>>,
     is_of_many: bool,
@@ -89,7 +93,7 @@ pub(super) async fn read_file(
     is_of_many: bool,
     footers: &dyn FooterReader,
 ) -> Result<Option<ReadFile>> {
-    if listed.not_parquet().contains(&at) {
+    if lock(&listed.entry.not_parquet).contains(&at) {
         return Ok(None);
     }
     let (object, version) = listed.listing.object(at);
@@ -106,7 +110,7 @@ pub(super) async fn read_file(
                 && !has_parquet_extension(file.object.url())
                 && !footers.begins_as_parquet(&file).await? =>
         {
-            listed.not_parquet().insert(at);
+            lock(&listed.entry.not_parquet).insert(at);
             Ok(None)
         }
         None | Some(ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {

@@ -3,7 +3,7 @@
 use flightcache_proto::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 
-use super::keys::{file_extension, has_parquet_extension};
+use super::extensions::{file_extension, has_parquet_extension};
 use crate::{DataFile, FooterReader};
 
 /// `flightcache put` reads these, and not the others.
@@ -26,6 +26,10 @@ pub(super) struct ForeignFiles {
 }
 
 impl ForeignFiles {
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     /// Takes a file that is not read as Parquet, unless its name says that it has no rows.
     pub(super) fn add(&mut self, url: &str) {
         self.add_if(url, |format| LOADABLE.contains(&format) || OTHERS.contains(&format));

@@ -6,17 +6,13 @@ use flightcache_object::{KeyMatch, ListedObject, MAX_OBJECTS, Pattern, unreadabl
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
+use super::extensions::{Extension, extension, has_parquet_extension};
 use super::folder_time::folders;
 use super::foreign::ForeignFiles;
 use super::layout::FolderKind;
 use crate::LeftOut;
 use crate::iceberg::is_metadata_file;
 use crate::versioned::Format;
-
-const PARQUET_EXTENSIONS: [&str; 3] = ["parquet", "parq", "pq"];
-const CODEC_SUFFIXES: [&str; 11] = ["br", "brotli", "gz", "gzip", "lz4", "lz4_raw", "lzo", "snappy", "sz", "zst", "zstd"];
-/// A longer end of a name is no extension.
-const MAX_EXTENSION_BYTES: usize = 12;
 
 const HIDDEN: &str = "hidden: a name begins with _ or .";
 const EMPTY: &str = "empty, or a directory's marker";
@@ -58,7 +54,7 @@ pub(super) struct KeyFacts {
     pub(super) left_out: LeftOut,
     pub(super) foreign: ForeignFiles,
     /// The symbolic links that are not followed, and might lead to rows. Older nodes do not send this field.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "ForeignFiles::is_empty")]
     pub(super) links: ForeignFiles,
     /// The pattern names the files or their extension, so each has to be Parquet.
     pub(super) are_named: bool,
@@ -66,15 +62,6 @@ pub(super) struct KeyFacts {
     pub(super) format: Option<Format>,
     /// The directories of one level that are not hidden, by their paths in the source, in ascending order.
     pub(super) folders: Vec<String>,
-    /// The listing was given up, as it has too many files. Then there are no objects.
-    pub(super) is_cut_off: bool,
-}
-
-#[derive(PartialEq, Eq)]
-enum Extension {
-    Parquet,
-    None,
-    Other,
 }
 
 impl<'a> KeySorter<'a> {
@@ -216,36 +203,8 @@ pub(super) fn no_files(url: &str, left_out: &LeftOut, foreign: &ForeignFiles) ->
     Error::new(ErrorKind::NotFound, format!("{url}: no Parquet objects there{}{foreign}", reasons.concat()))
 }
 
-pub(crate) fn has_parquet_extension(url: &str) -> bool {
-    extension(url) == Extension::Parquet
-}
-
-pub(crate) fn has_no_extension(url: &str) -> bool {
-    extension(url) == Extension::None
-}
-
 pub(crate) fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || name.starts_with('_') && !name.contains('=')
-}
-
-fn is_among(known: &[&str], end: &str) -> bool {
-    known.iter().any(|known| end.eq_ignore_ascii_case(known))
-}
-
-fn extension(url: &str) -> Extension {
-    let kind = |end| if is_among(&PARQUET_EXTENSIONS, end) { Extension::Parquet } else { Extension::Other };
-    file_extension(url).map_or(Extension::None, kind)
-}
-
-/// The extension of a URL's last segment, before a codec's suffix. Numbers are none, as in `part.0001`, nor is Spark's `.c000`.
-pub(super) fn file_extension(url: &str) -> Option<&str> {
-    let name = url.rsplit('/').next().unwrap_or_default();
-    let name = name.rsplit_once('.').filter(|(_, end)| is_among(&CODEC_SUFFIXES, end)).map_or(name, |(name, _)| name);
-    let (_, end) = name.rsplit_once('.')?;
-    let is_number =
-        end.strip_prefix('c').filter(|rest| !rest.is_empty()).unwrap_or(end).bytes().all(|byte| byte.is_ascii_digit());
-    let is_word = !is_number && end.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    (is_word && end.len() <= MAX_EXTENSION_BYTES).then_some(end)
 }
 
 /// The format of the directory, if a key shows that it is a table. Hudi and `DuckLake` tables are refused, and so is a directory

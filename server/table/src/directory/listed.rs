@@ -1,11 +1,11 @@
-//! One listing: what it covers, how it is read from the store, and what it has found.
+//! A listing as an immutable value, and how it is read from the store.
 //!
-//! The size of a listing is unknown until it ends. So listings in flight may take a small part of the memory, all together, and one
-//! that finds no room there fails.
+//! The size of a listing is unknown until it ends. So all listings in flight share a small part of the memory, and a listing that
+//! finds no room there fails.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{
@@ -13,17 +13,14 @@ use flightcache_object::{
 };
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_tiers::memory::{Charge, Memory, Pinned};
+use flightcache_tiers::memory::{Charge, Memory};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::chosen::{Choices, VARIANTS};
-use super::foreign::ForeignFiles;
-use super::keys::{KeyFacts, KeySorter, file_extension, has_parquet_extension, is_hidden};
-use super::partitions::{REMEMBERED, Selections};
-use super::sample::LastSample;
+use super::extensions::{file_extension, has_parquet_extension};
+use super::keys::{KeyFacts, KeySorter, is_hidden};
 use crate::versioned::Format;
 
 /// A partitioned table of more files is *large*, and listed folder by folder.
@@ -41,11 +38,11 @@ const METADATA_FOLDERS: [(&str, usize); 3] = [(".hoodie", 1), ("_delta_log", 1),
 /// How far a listing reaches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Extent {
-    /// It has all files of a prefix or a glob. It is cut off if they are a large table.
+    /// All files of a prefix or a glob, unless they are a large table.
     Table,
-    /// It has all files below a folder of a large table. It is cut off above [`max_flat_files`].
+    /// All files below a folder of a large table, unless they are more than [`max_flat_files`].
     Folder,
-    /// It has the files and folders that lie directly in such a folder.
+    /// The files and folders that lie directly in a folder.
     Level,
 }
 
@@ -58,7 +55,22 @@ pub(super) struct Listable {
     pub(super) extent: Extent,
 }
 
-/// The files of a listing.
+/// A request accepts a listing that was requested after `arrived_at`, or less than `ttl` before.
+#[derive(Clone, Copy)]
+pub(super) struct Bound {
+    pub(super) arrived_at: Instant,
+    pub(super) ttl: Duration,
+}
+
+/// What the store said of a table or a folder at one time.
+#[derive(Debug)]
+pub(super) enum Listed {
+    Small(Arc<ListedFiles>),
+    /// The target had too many files to list at once, so it has to be listed folder by folder.
+    Large(Box<Listable>, Instant),
+}
+
+/// A complete listing.
 #[derive(Debug)]
 pub(crate) struct ListedFiles {
     pub(super) target: Listable,
@@ -66,16 +78,8 @@ pub(crate) struct ListedFiles {
     pub(super) facts: KeyFacts,
     /// A hash of the folders, and of the files' keys, versions and sizes.
     pub(super) id: u64,
-    pub(super) choices: Choices,
-    /// It states the version of every file.
+    /// Whether the listing states the version of every file.
     pub(super) has_versions: bool,
-    /// The places of the files that have turned out not to be Parquet. The lock guards set operations only.
-    not_parquet: Mutex<BTreeSet<usize>>,
-    pub(super) selections: Selections,
-    /// A large table's listing is cut off, and holds this instead of files.
-    pub(super) sample: LastSample,
-    /// A request has begun to refresh it. If that fails, nobody tries again before the listing is stale.
-    pub(super) is_refreshed: AtomicBool,
 }
 
 impl std::fmt::Debug for Listable {
@@ -84,59 +88,31 @@ impl std::fmt::Debug for Listable {
     }
 }
 
-impl ListedFiles {
-    pub(super) fn new(target: Listable, objects: Vec<ListedObject>, facts: KeyFacts, asked_at: Instant) -> Self {
+impl Listed {
+    pub(super) fn small(target: Listable, objects: Vec<ListedObject>, facts: KeyFacts, asked_at: Instant) -> Self {
         let listing = Listing::new(&target.table, objects, asked_at);
         let mut id = Xxh3Default::new();
         for (at, object) in listing.listed().iter().enumerate() {
             id.update(format!("{} {:?} {};", listing.path_in_source(at), object.version, object.size).as_bytes());
         }
         facts.folders.iter().for_each(|folder| id.update(folder.as_bytes()));
-        Self {
-            id: id.digest(),
-            choices: Choices::new(),
-            has_versions: listing.listed().iter().all(|object| object.version.is_some()),
-            not_parquet: Mutex::default(),
-            selections: Selections::new(),
-            sample: LastSample::default(),
-            is_refreshed: AtomicBool::new(false),
-            target,
-            listing,
-            facts,
+        let has_versions = listing.listed().iter().all(|object| object.version.is_some());
+        Self::Small(Arc::new(ListedFiles { target, listing, facts, id: id.digest(), has_versions }))
+    }
+
+    pub(super) fn files(&self) -> Option<&Arc<ListedFiles>> {
+        if let Self::Small(files) = self { Some(files) } else { None }
+    }
+
+    pub(super) fn object_count(&self) -> usize {
+        self.files().map_or(0, |files| files.listing.object_count())
+    }
+
+    pub(super) fn asked_at(&self) -> Instant {
+        match self {
+            Self::Small(files) => files.listing.asked_at,
+            Self::Large(_, asked_at) => *asked_at,
         }
-    }
-
-    /// Reads a listing from the store. An `earlier` one tells how to divide the work.
-    pub(super) async fn read(
-        target: Listable,
-        earlier: Option<Pinned<Self>>,
-        mut growing: GrowingListing,
-        meter: &ScanMeter,
-    ) -> Result<Self> {
-        let asked_at = Instant::now();
-        let found = target.read(earlier.as_ref().map(|earlier| &earlier.listing), &mut growing, meter);
-        let found = meter.paying(Box::pin(found)).await;
-        meter.store_request("list objects", asked_at.into_std(), target.part.url(), "all", &[]);
-        let (objects, facts) = found?;
-        Ok(Self::new(target, objects, facts, asked_at))
-    }
-
-    /// Its weight in the cache. Each file and folder has a bit in each selection and each choice.
-    pub(super) fn bytes(&self) -> u64 {
-        let folders = self.facts.folders.iter().map(|folder| size_of::<String>() + folder.len()).sum::<usize>();
-        let selections = (self.listing.object_count() + self.facts.folders.len()) * (REMEMBERED.get() + VARIANTS.get()) / 8;
-        self.listing.weight_bytes() + (size_of::<Self>() + self.target.part.url().len() + folders + selections) as u64
-    }
-
-    pub(super) fn not_parquet(&self) -> MutexGuard<'_, BTreeSet<usize>> {
-        self.not_parquet.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The files that their names or their contents have shown not to be Parquet.
-    pub(super) fn foreign_files(&self) -> ForeignFiles {
-        let mut files = self.facts.foreign.clone();
-        self.not_parquet().iter().for_each(|&at| files.add(self.listing.object(at).0.url()));
-        files
     }
 }
 
@@ -145,12 +121,9 @@ impl Listable {
         Self { table: pattern.clone(), part: pattern, extent: Extent::Table }
     }
 
-    async fn read(
-        &self,
-        earlier: Option<&Listing>,
-        growing: &mut GrowingListing,
-        meter: &ScanMeter,
-    ) -> Result<(Vec<ListedObject>, KeyFacts)> {
+    /// Reads the listing from the store. An `earlier` listing shows how to divide the work.
+    pub(super) async fn read(&self, earlier: Option<&Listing>, mut growing: GrowingListing, meter: &ScanMeter) -> Result<Listed> {
+        let asked_at = Instant::now();
         let Self { table, part, extent } = self;
         // A dataset changes all at once, so it needs one listing.
         let has_parts = table.is_prefix() && !table.url().starts_with(SCRATCH_ROOT);
@@ -182,8 +155,9 @@ impl Listable {
                     Extent::Folder => max_flat_files(room_bytes(&growing.memory)),
                 };
                 if has_parts && sorter.has_more_than(max_files) {
-                    let format = sorter.finish(true)?.1.format;
-                    return Ok((Vec::new(), KeyFacts { is_cut_off: format.is_none(), format, ..KeyFacts::default() }));
+                    let (objects, facts) = sorter.finish(true)?;
+                    let other_format = facts.format.map(|_| Listed::small(self.clone(), objects, facts, asked_at));
+                    return Ok(other_format.unwrap_or_else(|| Listed::Large(Box::new(self.clone()), asked_at)));
                 }
             }
             growing.grow(batch.folders.iter().map(|folder| folder.len() as u64).sum(), table.url())?;
@@ -206,7 +180,7 @@ impl Listable {
         folders.retain(|folder| folder.strip_prefix(own).is_some_and(|name| !name.is_empty() && !is_hidden(name)));
         folders.sort_unstable();
         folders.dedup();
-        Ok((objects, KeyFacts { folders, ..facts }))
+        Ok(Listed::small(self.clone(), objects, KeyFacts { folders, ..facts }, asked_at))
     }
 
     /// Shows the sorter the first keys of those folders of metadata that may be there.

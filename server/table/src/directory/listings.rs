@@ -1,4 +1,4 @@
-//! The cache of listings. They rest in the server's memory, and concurrent requests share one.
+//! The cache of listings. They are kept in the server's memory, and concurrent requests share one.
 //!
 //! A listing of a table, or of as many files as a large table has, is refreshed in the background if it is used in the second half
 //! of its time to live. Those of a large table's folders are not, as that would double their number.
@@ -14,37 +14,15 @@ use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Pinn
 use futures::FutureExt as _;
 use tokio::time::Instant;
 
-use super::listed::{Extent, GrowingListing, Listable, ListedFiles, SMALL_TABLE_FILES, room_bytes};
-use super::peers::{ListingPeers, of_owner};
+use super::entry::{CachedFiles, ListingEntry};
+use super::listed::{Bound, Extent, GrowingListing, Listable, Listed, SMALL_TABLE_FILES, room_bytes};
+use super::peers::{ListingPeers, decode_request, encode_response, of_owner};
+use crate::Tables;
 use crate::refresh::is_within;
 
 const PARTITIONS: usize = 4;
-/// For at least so long, a table's listing that was cut off is not tried again. It names no file, so it makes no answer stale.
-const CUT_OFF_LIFETIME: Duration = Duration::from_hours(1);
-
-/// A request takes a listing that was requested after it arrived, or less than `ttl` before.
-#[derive(Clone, Copy)]
-pub(crate) struct Bound {
-    pub(crate) arrived_at: Instant,
-    pub(crate) ttl: Duration,
-}
-
-/// The listings of one key that a request accepts. The fact that a table is large holds longer than the names of its files.
-struct Accepted {
-    files: Validity,
-    /// `None` for a folder of a table.
-    large_table: Option<Validity>,
-}
-
-impl Accepted {
-    fn of(&self, files: &ListedFiles) -> &Validity {
-        self.large_table.as_ref().filter(|_| files.facts.is_cut_off).unwrap_or(&self.files)
-    }
-
-    fn is_fresh(&self, files: &ListedFiles) -> bool {
-        self.of(files).is_fresh(files.listing.asked_at)
-    }
-}
+/// Minimum time for which a table counts as large. That fact names no file, so it makes no result stale.
+const LARGE_LIFETIME: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ListingKey {
@@ -79,10 +57,10 @@ impl CacheKey for ListingKey {
 /// Clones share their listings.
 #[derive(Clone)]
 pub(crate) struct ListingCache {
-    resident: Arc<Cache<ListingKey, ListedFiles, Error>>,
+    resident: Arc<Cache<ListingKey, ListingEntry, Error>>,
     in_flight_bytes: Arc<AtomicU64>,
     changes: Arc<ChangeLog>,
-    pub(super) peers: Arc<OnceLock<Arc<dyn ListingPeers>>>,
+    peers: Arc<OnceLock<Arc<dyn ListingPeers>>>,
 }
 
 impl ListingCache {
@@ -91,25 +69,21 @@ impl ListingCache {
         Self { resident, in_flight_bytes: Arc::default(), changes: Arc::clone(changes), peers: Arc::default() }
     }
 
-    fn accepted(&self, key: &ListingKey, Bound { arrived_at, ttl }: Bound) -> Accepted {
-        let validity = |observed, ttl| Validity::new(&self.changes, key.folder().into(), observed, arrived_at, ttl);
-        let large_table = (key.extent == Extent::Table).then(|| validity(Observed::Size, ttl.max(CUT_OFF_LIFETIME)));
-        Accepted { files: validity(Observed::Contents, ttl), large_table }
+    /// Returns the rule for a small or a large listing. The fact that a table is large holds longer than the names of its files.
+    fn validity(&self, key: &ListingKey, Bound { arrived_at, ttl }: Bound, is_large: bool) -> Validity {
+        let is_size = is_large && key.extent == Extent::Table;
+        let (observed, ttl) = if is_size { (Observed::Size, ttl.max(LARGE_LIFETIME)) } else { (Observed::Contents, ttl) };
+        Validity::new(&self.changes, key.folder().into(), observed, arrived_at, ttl)
     }
 
-    /// A listing that keeps the bound: from the cache, from its owner or from the store.
-    pub(super) async fn list(
-        &self,
-        key: ListingKey,
-        target: Listable,
-        bound: Bound,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<Pinned<ListedFiles>> {
-        self.list_from(self.peers.get(), key, target, bound, meter).await
+    /// Returns a test of whether a listing is fresh. Changes after this call do not affect the test.
+    fn freshness(&self, key: &ListingKey, bound: Bound) -> impl Fn(&Listed) -> bool + Send + Sync + use<> {
+        let [small, large] = [false, true].map(|is_large| self.validity(key, bound, is_large));
+        move |listed| listed.files().map_or(&large, |_| &small).is_fresh(listed.asked_at())
     }
 
-    /// The same for a part of a large table. During an outage of the store, it may be stale.
-    pub(super) async fn list_part(&self, target: Listable, bound: Bound, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
+    /// Lists a folder, or returns `None` if it has too many files. During an outage of the store, the listing may be stale.
+    pub(super) async fn list_part(&self, target: Listable, bound: Bound, meter: &Arc<ScanMeter>) -> Result<Option<CachedFiles>> {
         let key = ListingKey::of(&target);
         let revalidation = Arc::clone(target.table.revalidation());
         let list = |bound: Bound| {
@@ -120,39 +94,37 @@ impl ListingCache {
             // Nobody cancels it: it ends with the store's response or timeout. Its result matters only as it is cached.
             tokio::spawn(list(Bound { arrived_at: Instant::now(), ttl: bound.ttl / 2 }));
         }
-        let cached = || {
-            let files = self.resident.get(&key, meter.number())?;
-            let asked_at = files.listing.asked_at;
-            Some((files, asked_at))
-        };
+        let cached = || self.resident.get(&key, meter.number()).map(|entry| (Arc::clone(&entry), entry.listing.asked_at()));
         let origin = (revalidation.store(), Subject::Listing(format!("{key:?}").into()));
-        self.accepted(&key, bound).files.read(&revalidation, origin, cached, || list(bound).boxed(), meter).await
+        let validity = self.validity(&key, bound, false);
+        validity.read(&revalidation, origin, cached, || list(bound).boxed(), meter).await.map(CachedFiles::of)
     }
 
-    pub(super) async fn list_from(
+    /// Returns a listing that keeps the bound: from the cache, from its owner or from the store.
+    pub(super) async fn list(
         &self,
-        peers: Option<&Arc<dyn ListingPeers>>,
         key: ListingKey,
         target: Listable,
         bound: Bound,
         meter: &Arc<ScanMeter>,
-    ) -> Result<Pinned<ListedFiles>> {
+    ) -> Result<Pinned<ListingEntry>> {
         let abandoned = || Error::internal(format!("{}: its listing ended without a result", key.url));
-        let accepted = self.accepted(&key, bound);
+        let is_fresh = self.freshness(&key, bound);
+        let key_bytes = key.url.len() as u64;
         let mut has_waited = false;
         loop {
             let group = LoadGroup::new();
-            let (found, earlier) = self.resident.lookup_usable(&key, meter.number(), &group, |files| accepted.is_fresh(files));
+            let (found, earlier) = self.resident.lookup_usable(&key, meter.number(), &group, |entry| is_fresh(&entry.listing));
             let load = match found {
                 Lookup::Hit { entry, .. } => return Ok(entry),
                 Lookup::Wait { load, .. } => load,
                 Lookup::Lead(permit, load) => {
-                    let (listings, peers, meter) = (self.clone(), peers.cloned(), Arc::clone(meter));
+                    let (listings, meter) = (self.clone(), Arc::clone(meter));
                     group.spawn(async move {
-                        match listings.load(peers, target, earlier, bound, &meter).await {
-                            Ok(files) => {
-                                let bytes = files.bytes();
-                                permit.complete(files, bytes, None);
+                        match listings.load(target, earlier, bound, &meter).await.map(ListingEntry::new) {
+                            Ok(entry) => {
+                                let bytes = key_bytes + entry.bytes();
+                                permit.complete(entry, bytes, None);
                             }
                             Err(error) => permit.fail(error),
                         }
@@ -163,7 +135,7 @@ impl ListingCache {
             };
             // The first listing that a request joins may have begun before it arrived, or be a peer's older one.
             match load.wait().await {
-                Ok(files) if accepted.is_fresh(&files) => return Ok(files),
+                Ok(entry) if is_fresh(&entry.listing) => return Ok(entry),
                 Err(error) if has_waited => return Err(error.or_abandoned(abandoned)),
                 _ => has_waited = true,
             }
@@ -172,31 +144,32 @@ impl ListingCache {
 
     async fn load(
         &self,
-        peers: Option<Arc<dyn ListingPeers>>,
         target: Listable,
-        earlier: Option<Pinned<ListedFiles>>,
+        earlier: Option<Pinned<ListingEntry>>,
         bound: Bound,
         meter: &Arc<ScanMeter>,
-    ) -> Result<ListedFiles> {
+    ) -> Result<Listed> {
         let key = ListingKey::of(&target);
-        let accepted = self.accepted(&key, bound);
-        if let Some(peers) = peers {
+        if let Some(peers) = self.peers.get().cloned() {
+            let is_fresh = self.freshness(&key, bound);
             // The owner may not have heard of a change yet.
             let changed_at =
                 [Observed::Contents, Observed::Size].map(|observed| observed.changed_at(&self.changes, key.folder()));
-            if let Some(files) = of_owner(peers, &target, bound, changed_at, meter).await.filter(|files| accepted.is_fresh(files))
-            {
+            if let Some(files) = of_owner(peers, &target, bound, changed_at, meter).await.filter(is_fresh) {
                 return Ok(files);
             }
         }
-        let table = target.table.clone();
-        let earlier = earlier.filter(|files| !accepted.of(files).is_dropped(files.listing.asked_at));
+        let earlier = earlier.as_ref().map(|entry| &entry.listing);
+        let earlier = earlier.filter(|it| !self.validity(&key, bound, it.files().is_none()).is_dropped(it.asked_at()));
         let may_be_cached = earlier.is_some() || target.extent != Extent::Table;
         let growing = GrowingListing::new(Arc::clone(self.resident.memory()), Arc::clone(&self.in_flight_bytes));
-        let files = ListedFiles::read(target, earlier, growing, meter).await;
-        files.inspect_err(|error| {
-            if may_be_cached && table.revalidation().is_invalidated_by(error) {
-                self.relist(table.url());
+        let earlier = earlier.and_then(Listed::files).map(|files| &files.listing);
+        let began_at = Instant::now().into_std();
+        let listed = meter.paying(Box::pin(target.read(earlier, growing, meter))).await;
+        meter.store_request("list objects", began_at, target.part.url(), "all", &[]);
+        listed.inspect_err(|error| {
+            if may_be_cached && target.table.revalidation().is_invalidated_by(error) {
+                self.relist(target.table.url());
             }
         })
     }
@@ -205,54 +178,43 @@ impl ListingCache {
         room_bytes(self.resident.memory())
     }
 
-    /// Whether [`ListingCache::list`] would find a cached listing.
+    /// Returns whether [`ListingCache::list`] would find a cached listing.
     pub(super) fn is_fresh(&self, key: &ListingKey, bound: Bound) -> bool {
-        self.resident.peek(key).is_some_and(|files| self.accepted(key, bound).is_fresh(&files))
+        self.resident.peek(key).is_some_and(|entry| self.freshness(key, bound)(&entry.listing))
     }
 
-    /// A listing that is at hand and no reason to ask the store: a fresh one, or a stale one for a request that has met an outage.
-    pub(super) async fn at_hand(&self, target: Listable, bound: Bound, meter: &Arc<ScanMeter>) -> Option<Pinned<ListedFiles>> {
+    /// Returns a cached listing that has files, if it is fresh or if the request has already met an outage.
+    pub(super) async fn at_hand(&self, target: Listable, bound: Bound, meter: &Arc<ScanMeter>) -> Option<CachedFiles> {
         let key = ListingKey::of(&target);
-        let has_files = |files: &Pinned<ListedFiles>| files.listing.object_count() > 0;
-        let cached = self.resident.peek(&key).filter(has_files)?;
-        if self.accepted(&key, bound).is_fresh(&cached) {
-            return Some(cached);
+        let cached = self.resident.peek(&key).filter(|entry| entry.listing.object_count() > 0)?;
+        if self.freshness(&key, bound)(&cached.listing) {
+            return CachedFiles::of(cached);
         }
         self.stale(&key, target.table.revalidation(), bound, meter).filter(|_| meter.snapshot().stale)?;
-        self.list_part(target, bound, meter).await.ok().filter(has_files)
+        self.list_part(target, bound, meter).await.ok()?.filter(|files| files.listing.object_count() > 0)
     }
 
-    /// The cached listing, if it may be served during an outage.
+    /// Returns the cached listing if it may be served during an outage.
     pub(super) fn stale(
         &self,
         key: &ListingKey,
-        revalidation: &Revalidation,
+        source: &Revalidation,
         bound: Bound,
         meter: &ScanMeter,
-    ) -> Option<Pinned<ListedFiles>> {
-        let files = self.resident.get(key, meter.number())?;
-        let accepted = self.accepted(key, bound);
-        let validity = accepted.of(&files);
-        let asked_at = files.listing.asked_at;
-        (validity.may_be_stale(asked_at, revalidation) || files.facts.is_cut_off && !validity.is_dropped(asked_at))
-            .then_some(files)
+    ) -> Option<Pinned<ListingEntry>> {
+        self.resident.get(key, meter.number()).filter(|entry| match &entry.listing {
+            Listed::Small(files) => self.validity(key, bound, false).may_be_stale(files.listing.asked_at, source),
+            Listed::Large(_, asked_at) => !self.validity(key, bound, true).is_dropped(*asked_at),
+        })
     }
 
-    /// Whether the caller has to refresh a listing that is still fresh. That is so for its first use in the second half of its
-    /// time to live.
+    /// Returns whether the caller must refresh a listing, because it is the first to use it in the second half of `ttl`.
     pub(super) fn claim_refresh(&self, key: &ListingKey, ttl: Duration) -> bool {
-        let is_due = |files: &ListedFiles| {
+        self.resident.peek(key).and_then(CachedFiles::of).is_some_and(|files| {
             (ttl / 2..ttl).contains(&files.listing.asked_at.elapsed())
-                && (key.extent == Extent::Table && !files.facts.is_cut_off || files.listing.object_count() > SMALL_TABLE_FILES)
-        };
-        self.resident.peek(key).is_some_and(|files| is_due(&files) && !files.is_refreshed.swap(true, Ordering::Relaxed))
-    }
-
-    /// Drops a listing that was requested before a peer's invalidation.
-    pub(super) fn forget_if_older(&self, key: &ListingKey, invalidated_at: Option<Instant>) {
-        if self.resident.peek(key).is_some_and(|files| files.facts.is_cut_off && Some(files.listing.asked_at) < invalidated_at) {
-            self.resident.remove(key);
-        }
+                && (key.extent == Extent::Table || files.listing.object_count() > SMALL_TABLE_FILES)
+                && !files.entry.is_refreshed.swap(true, Ordering::Relaxed)
+        })
     }
 
     pub(super) fn invalidate(&self, key: &ListingKey) {
@@ -266,6 +228,30 @@ impl ListingCache {
 
     pub(crate) fn evict_within(&self, folder: &str) {
         self.resident.remove_if(|key| is_within(key.folder(), folder));
+    }
+}
+
+impl Tables {
+    /// Makes this node request listings from their owners. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn share_listings(&self, peers: Arc<dyn ListingPeers>) {
+        let _ = self.listings.peers.set(peers);
+    }
+
+    /// Responds to a peer's request for a listing, from the cache or the store. The peer has checked its caller's rights.
+    #[doc(hidden)]
+    pub async fn listing_for_peer(&self, request: &[u8], meter: &Arc<ScanMeter>) -> Result<Vec<u8>> {
+        let arrived_at = Instant::now();
+        let (target, ttl, change_age) = decode_request(request, &self.sources)?;
+        let key = ListingKey::of(&target);
+        // The owner never forwards a request, so requests cannot cycle.
+        let own = ListingCache { peers: Arc::default(), ..self.listings.clone() };
+        // A table counts as large for longer than `ttl`, but not after a change that only the peer knows of.
+        let changed_at = change_age.and_then(|age| arrived_at.checked_sub(age));
+        if own.resident.peek(&key).is_some_and(|entry| matches!(entry.listing, Listed::Large(_, at) if Some(at) < changed_at)) {
+            own.invalidate(&key);
+        }
+        encode_response(&own.list(key, target, Bound { arrived_at, ttl }, meter).await?.listing, arrived_at)
     }
 }
 
@@ -304,7 +290,7 @@ mod tests {
             Self { listings: ListingCache::new(&memory, &Arc::default()), sources }
         }
 
-        async fn list(&self, url: &str) -> Result<Pinned<ListedFiles>> {
+        async fn list(&self, url: &str) -> Result<Pinned<ListingEntry>> {
             let Ok(UrlTarget::Many(pattern)) = self.sources.resolve(url, &Caller::everybody()) else {
                 panic!("{url} is a prefix")
             };
@@ -321,7 +307,8 @@ mod tests {
         let usage = memory.usage();
         assert_eq!((usage.resident, usage.total()), (first.weight_bytes(), first.weight_bytes()));
         assert!((100..200).contains(&(first.weight_bytes() / OBJECTS as u64)), "{} bytes", first.weight_bytes());
-        let urls: Vec<String> = (0..first.listing.object_count()).map(|at| first.listing.object(at).0.url().to_owned()).collect();
+        let listing = &first.listing.files().unwrap().listing;
+        let urls: Vec<String> = (0..listing.object_count()).map(|at| listing.object(at).0.url().to_owned()).collect();
         assert!(urls.len() == OBJECTS && urls.is_sorted() && urls[0] == "s3://lake/many/0/0.parquet");
         assert!(Arc::ptr_eq(&first, &lake.list(MANY).await.unwrap()));
         drop(first);

@@ -11,11 +11,13 @@ use flightcache_object::{Freshness, NamePatterns, ObjectRef, Pattern, Revalidati
 use flightcache_proto::{ErrorKind, Result};
 use flightcache_tiers::memory::Pinned;
 
-use super::Directory;
+use super::entry::ListingEntry;
+use super::extensions::has_parquet_extension;
+use super::files::Directory;
 use super::foreign::{ForeignFiles, explained};
-use super::keys::{has_parquet_extension, no_files};
-use super::listed::{Extent, Listable, ListedFiles};
-use super::listings::{Bound, ListingCache, ListingKey};
+use super::keys::no_files;
+use super::listed::{Bound, Extent, Listable};
+use super::listings::{ListingCache, ListingKey};
 use super::prefix::ListedDirectory;
 use crate::versioned::Format;
 use crate::{DataFile, FooterReader, LeftOut, Tables};
@@ -30,7 +32,7 @@ pub(crate) enum Found {
 /// What the store or the cache says of a URL.
 enum Answer {
     Object(ObjectRef),
-    Listing(Pinned<ListedFiles>),
+    Listing(Pinned<ListingEntry>),
     StaleFormat(Format),
 }
 
@@ -76,7 +78,7 @@ impl Tables {
         let UrlTarget::Many(table) = self.sources.resolve(url, caller)? else { return Ok(Default::default()) };
         let bound = Bound { arrived_at: footers.arrived_at(), ttl: table.freshness().listing_ttl() };
         let target = Listable { table: table.clone(), part: table.clone(), extent: Extent::Level };
-        let level = self.listings.list_part(target, bound, footers.meter()).await?;
+        let Some(level) = self.listings.list_part(target, bound, footers.meter()).await? else { return Ok(Default::default()) };
         let folders = level.facts.folders.iter().map(|path| table.folder(path).url().to_owned());
         let files = level.listing.listed().iter().filter_map(|file| file.key().rsplit('/').next()).map(str::to_owned);
         Ok([folders.collect(), files.collect()])
@@ -136,7 +138,7 @@ impl Lookup {
             let found = self.find(ttl, &listings, &*footers).await;
             if !matches!(&found, Err(error) if error.kind == ErrorKind::Unavailable) {
                 let listed = if let Ok(Answer::Listing(listed)) = &found { Some(listed) } else { None };
-                metadata.invalidate_format_unless(&location, listed.and_then(|listed| listed.facts.format));
+                metadata.invalidate_format_unless(&location, listed.and_then(|entry| entry.listing.files()?.facts.format));
                 if listed.is_none() {
                     listings.invalidate(&key);
                 }

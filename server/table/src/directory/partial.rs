@@ -13,11 +13,13 @@ use flightcache_proto::Result;
 use futures::TryStreamExt as _;
 
 use super::chosen::padded_keys;
-use super::footers::{ReadFile, read_ends, read_file};
+use super::files::Directory;
+use super::folder_time::TimeLevels;
+use super::footers::{FEW_FILES, ReadFile, read_ends, read_file};
 use super::partitions::{directories, text_of, values_of};
 use super::prefix::ListedDirectory;
+use super::scan::Ends;
 use super::tree::{Branch, Walk};
-use super::{Directory, Ends, FEW_FILES, TimeLevels};
 use crate::field_names::position;
 use crate::{FooterReader, PartitionFilter, Snapshot, Table, TableFiles, Wanted};
 
@@ -25,17 +27,16 @@ use crate::{FooterReader, PartitionFilter, Snapshot, Table, TableFiles, Wanted};
 #[derive(Clone, Copy)]
 pub struct PartialDirectory<'a> {
     table: &'a Table,
-    directory: &'a Directory,
     listed: &'a ListedDirectory,
 }
 
 impl Table {
-    /// `None` unless it is a directory whose columns are neither declared nor set to come from all files.
+    /// Returns `None` unless the table is a directory whose columns are neither declared nor set to come from all files.
     #[doc(hidden)]
     pub fn partial_directory(&self) -> Option<PartialDirectory<'_>> {
-        let TableFiles::Directory(directory @ Directory::Listed(listed)) = &self.files else { return None };
-        let is_fixed = self.definition.full_schema || listed.has_full_schema() || self.definition.declaration().ok()?.is_complete;
-        (!is_fixed).then_some(PartialDirectory { table: self, directory, listed })
+        let TableFiles::Directory(Directory::Listed(listed)) = &self.files else { return None };
+        let is_fixed = listed.has_full_schema(&self.definition) || self.definition.declaration().ok()?.is_complete;
+        (!is_fixed).then_some(PartialDirectory { table: self, listed })
     }
 
     /// The partition columns of a listed directory.
@@ -56,19 +57,15 @@ impl Table {
     #[doc(hidden)]
     pub async fn list(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<()> {
         let Some(listed) = self.directory().and_then(Directory::listed) else { return Ok(()) };
-        listed.list_for(&self.definition, filter, footers).await
+        listed.scan(&self.definition, footers).list_for(filter).await
     }
 
     /// Gives a large directory the keys of its whole listing, unless its columns are declared. The keys of its sample keep their
     /// types unless `with_types` is set. Returns whether its partition columns differ from those of its sample.
     #[doc(hidden)]
     pub async fn list_all_keys(&self, with_types: bool, footers: &dyn FooterReader) -> Result<bool> {
-        match self.directory().and_then(Directory::listed).filter(|listed| listed.sample().is_some()) {
-            Some(_) if self.definition.declaration()?.is_complete => Ok(false),
-            Some(listed) if with_types => listed.type_all_keys(footers.meter()).await,
-            Some(listed) => listed.list_all_keys(footers.meter()).await,
-            None => Ok(false),
-        }
+        let Some(ListedDirectory::Large(large)) = self.directory().and_then(Directory::listed) else { return Ok(false) };
+        Ok(!self.definition.declaration()?.is_complete && large.list_all_keys(with_types, footers.meter()).await?)
     }
 
     /// Returns the partition keys that have a value with leading zeros, such as `month=05`, each in lower case and with such a value.
@@ -84,11 +81,11 @@ impl Table {
     /// Returns what [`PartialDirectory::extreme`] does, also for a directory with declared columns or with `full_schema`.
     #[doc(hidden)]
     pub async fn extreme(&self, column: &Field, is_greatest: bool, footers: &dyn FooterReader) -> Result<Option<ScalarValue>> {
-        let TableFiles::Directory(directory @ Directory::Listed(listed)) = &self.files else { return Ok(None) };
+        let TableFiles::Directory(Directory::Listed(listed)) = &self.files else { return Ok(None) };
         if !listed.partitions(&self.definition).iter().any(|key| key.name().to_lowercase() == column.name().to_lowercase()) {
             return Ok(None);
         }
-        PartialDirectory { table: self, directory, listed }.extreme(column, is_greatest, footers).await
+        PartialDirectory { table: self, listed }.extreme(column, is_greatest, footers).await
     }
 }
 
@@ -96,32 +93,34 @@ impl PartialDirectory<'_> {
     /// Whether it has more files than a request may open. Then its sample stands for all files wherever those would give columns.
     #[doc(hidden)]
     pub async fn has_sampled_schema(&self, footers: &dyn FooterReader) -> Result<bool> {
-        self.listed.has_sampled_schema(&self.table.definition, footers).await
+        self.listed.scan(&self.table.definition, footers).has_sampled_schema().await
     }
 
     /// Keeps the sample's types even when all files are opened. The caller must call [`Self::fit_key_types`] before it reads rows.
     #[doc(hidden)]
     pub fn defer_key_types(&self) {
-        self.listed.defer_key_types();
+        if let ListedDirectory::Large(large) = self.listed {
+            large.defers_types.store(true, std::sync::atomic::Ordering::Relaxed);
+        }
     }
 
     /// Returns whether the directory is known to have a file that does not fit the types of its partition columns.
     #[doc(hidden)]
     pub fn has_misfit_keys(&self) -> bool {
-        self.listed.has_misfit_keys()
+        matches!(self.listed, ListedDirectory::Large(large) if large.has_misfit_keys())
     }
 
     /// Gives the partition columns types that fit all files, if `filter` keeps a file that does not fit. Returns whether it did.
     #[doc(hidden)]
     pub async fn fit_key_types(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<bool> {
-        self.listed.fit_key_types(&self.table.definition, filter, footers).await
+        self.listed.scan(&self.table.definition, footers).fit_key_types(filter).await
     }
 
-    /// The files that a filter may match, with the columns of the sample alone.
+    /// Returns the files that a filter may match, with the columns of the sample alone.
     #[doc(hidden)]
     pub async fn sampled_snapshot(&self, filter: &dyn PartitionFilter, footers: &dyn FooterReader) -> Result<Snapshot> {
         let wanted = Wanted { names_columns: true, rows: None, filter: Some(filter) };
-        self.directory.snapshot(&self.table.definition, wanted, Ends::Alone, footers).await
+        Box::pin(self.listed.scan(&self.table.definition, footers).snapshot(wanted, Ends::Alone)).await
     }
 
     /// It differs between two states of the directory, unless that [is large](Self::is_large).
@@ -129,24 +128,24 @@ impl PartialDirectory<'_> {
         self.listed.first_id()
     }
 
-    /// Whether it is listed folder by folder. Then its id tells only of its sample.
+    /// Returns whether the directory is listed folder by folder. Its id then covers only its sample.
     #[doc(hidden)]
     pub fn is_large(&self) -> bool {
-        self.listed.sample().is_some()
+        matches!(self.listed, ListedDirectory::Large(_))
     }
 
-    /// The files of a large directory are not counted.
+    /// Returns the number of files, or `usize::MAX` for a large directory, whose files are not counted.
     pub fn file_count(&self) -> usize {
-        if self.is_large() { usize::MAX } else { self.listed.chosen.files }
+        if let ListedDirectory::Small { chosen, .. } = self.listed { chosen.files } else { usize::MAX }
     }
 
     pub fn partitions(&self) -> &[Field] {
         self.listed.partitions(&self.table.definition)
     }
 
-    /// The files that are wanted. There are none if 0 rows are.
+    /// Returns the files that are wanted. The snapshot has no files if no rows are wanted.
     pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
-        self.directory.snapshot(&self.table.definition, wanted, Ends::Read, footers).await
+        Box::pin(self.listed.scan(&self.table.definition, footers).snapshot(wanted, Ends::Read)).await
     }
 
     /// The greatest or least value that a row has in a partition column. `None` if the directories and a few footers do not prove
@@ -154,9 +153,9 @@ impl PartialDirectory<'_> {
     pub async fn extreme(&self, column: &Field, is_greatest: bool, footers: &dyn FooterReader) -> Result<Option<ScalarValue>> {
         let has_column =
             |read: &ReadFile| read.head.as_ref().is_ok_and(|head| position(head.schema.fields(), column.name()).is_some());
-        let has_full_schema = self.table.definition.full_schema || self.listed.has_full_schema();
-        let checked = if has_full_schema && !self.table.definition.declaration()?.is_complete {
-            Box::pin(self.listed.read(None, &[], (None, 0), footers)).await?
+        let checked = if self.listed.has_full_schema(&self.table.definition) && !self.table.definition.declaration()?.is_complete
+        {
+            Box::pin(self.listed.scan(&self.table.definition, footers).read(None, &[], (None, 0))).await?
         } else {
             read_ends(self.listed, footers).await?
         };
@@ -164,7 +163,7 @@ impl PartialDirectory<'_> {
         if self.listed.is_repeated(column) || checked.iter().any(has_column) {
             return Ok(None);
         }
-        let tree = &self.listed.tree;
+        let tree = self.listed.tree();
         let backward = Walk { is_backward: true, files: Some(1), ..Walk::default() };
         let mut parts = vec![Part { bound: None, is_exact: false, branch: tree.root() }];
         let mut tried = 0;
@@ -208,7 +207,7 @@ impl PartialDirectory<'_> {
         is_greatest: bool,
         footers: &dyn FooterReader,
     ) -> Result<Option<Vec<Part>>> {
-        let tree = &self.listed.tree;
+        let tree = self.listed.tree();
         let time = self.partitions().last().filter(|last| last.name() == column.name()).and_then(TimeLevels::of);
         let url = |path: &str| [tree.table.root(), path].concat();
         let tells = |path: &str| match time {

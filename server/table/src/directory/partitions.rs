@@ -1,8 +1,7 @@
 //! Pruning by `key=value` and dated directories, before any file is opened.
 
-use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, RecordBatch, StringArray, TimestampMicrosecondArray, UInt32Array};
 use arrow::buffer::BooleanBuffer;
@@ -11,43 +10,16 @@ use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::ScalarValue;
 use flightcache_object::{HiveColumns, ListedObject, Listing, hive_directories};
 use flightcache_proto::{Error, Result};
-use lru::LruCache;
 
-use super::super::field_names::position;
-use super::super::mapping::{misfit, partition_value};
-use super::super::{DataFile, FileHead, FileMatches, PartitionFilter};
-use super::TimeLevels;
+use super::folder_time::TimeLevels;
 use super::listed::ListedFiles;
-use super::schema::OpenedFile;
+use super::schema::{OpenedFile, named};
+use crate::field_names::position;
+use crate::mapping::{misfit, partition_value};
+use crate::{DataFile, FileHead, FileMatches, PartitionFilter};
 
-/// Selections that are remembered of one listing.
-pub(super) const REMEMBERED: NonZeroUsize = NonZeroUsize::new(32).unwrap();
-
-/// The files and folders of a listing that recent filters may match. The lock guards map operations only.
-#[derive(Debug)]
-pub(super) struct Selections(Mutex<LruCache<(u64, Vec<Field>), BooleanBuffer>>);
-
-impl Selections {
-    pub(super) fn new() -> Self {
-        Self(Mutex::new(LruCache::new(REMEMBERED)))
-    }
-
-    /// The files of a listing, and then its folders, that may match a filter, judged by these partition columns.
-    pub(super) fn may_match(&self, listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
-        let remembered = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (filter.hash(), columns.to_vec());
-        if let Some(files) = remembered().get(&key) {
-            return files.clone();
-        }
-        let FileMatches { files, depends_on_time } = may_match(listed, columns, filter);
-        if !depends_on_time {
-            remembered().put(key, files.clone());
-        }
-        files
-    }
-}
-
-fn may_match(listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilter) -> FileMatches {
+/// Marks the files of a listing, and then its folders, that may match `filter`, judged by the partition `columns`.
+pub(super) fn may_match(listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilter) -> FileMatches {
     let listing = &listed.listing;
     let files = directories(listing, 0..listing.object_count()).map(|files| (listing.path_in_source(files.start), files.len()));
     let (paths, counts): (Vec<_>, Vec<_>) = files.chain(listed.facts.folders.iter().map(|path| (path.as_str(), 1))).unzip();
@@ -115,14 +87,12 @@ pub(super) fn check_fit(sampled: &HiveColumns, inferred: &[Field], file: &DataFi
     let path = file.object.path_in_source();
     let mut with_it = sampled.clone();
     with_it.add(path);
-    let is_retyped = |column: &Field, other: &Field| {
-        other.name().to_lowercase() == column.name().to_lowercase() && other.data_type() != column.data_type()
-    };
     let with_it = with_it.fields();
     let is_of_path = |column: &Field| head.is_some_and(|head| position(head.schema.fields(), column.name()).is_none());
     for column in inferred.iter().filter(|column| !column.data_type().is_string() && is_of_path(column)) {
         let text = ScalarValue::Utf8(text_of(path, column.name()).flatten());
-        if with_it.iter().any(|other| is_retyped(column, other)) && partition_value(column, &text).is_ok() {
+        let is_retyped = named(&with_it, column.name()).any(|other| other.data_type() != column.data_type());
+        if is_retyped && partition_value(column, &text).is_ok() {
             return Err(Error::invalid(format!("{}: {}", file.object.url(), misfit(column, &text).message)));
         }
     }

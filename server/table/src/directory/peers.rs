@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{ListedObject, Pattern, UrlTarget};
+use flightcache_object::{ListedObject, Pattern, SourceRegistry, UrlTarget};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Result};
 use futures::future::BoxFuture;
@@ -17,16 +17,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::keys::KeyFacts;
-use super::listed::{Extent, Listable, ListedFiles};
-use super::listings::{Bound, ListingKey};
-use crate::Tables;
+use super::listed::{Bound, Extent, Listable, Listed};
 
 /// The version of the messages. It has to change whenever other keys become a table's files.
 const VERSION: u32 = 1;
 
 /// The other nodes of a cluster.
 pub trait ListingPeers: Send + Sync {
-    /// What [`Tables::listing_for_peer`] returns at the node that owns this URL. `None` if that is this node, or if it fails.
+    /// Calls [`crate::Tables::listing_for_peer`] at the owner of `url`. Returns `None` if this node is the owner, or on failure.
     fn listing(self: Arc<Self>, url: String, request: Vec<u8>, meter: Arc<ScanMeter>) -> BoxFuture<'static, Option<Bytes>>;
 }
 
@@ -46,9 +44,17 @@ struct ListingRequest {
 #[derive(Serialize, Deserialize)]
 struct ListingAnswer {
     age: Duration,
-    facts: KeyFacts,
+    facts: SentFacts,
     /// Each file's key, version, size and time of writing.
     files: Vec<(String, Option<String>, u64, i64)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SentFacts {
+    #[serde(flatten)]
+    facts: KeyFacts,
+    /// Whether the listing is [`Listed::Large`].
+    is_cut_off: bool,
 }
 
 /// Local files and datasets are listed for free, so their listings are not shared.
@@ -56,15 +62,15 @@ fn is_remote(table: &Pattern) -> bool {
     !table.url().starts_with("file://") && !table.url().starts_with(SCRATCH_ROOT)
 }
 
-/// The owner's listing, if it keeps the bound and was requested after the last change. That a table is large need only be known
-/// since the last change of the whole table.
+/// Requests a listing that keeps the bound and is newer than the last change. The fact that a table is large only has to be
+/// newer than the last change of the whole table.
 pub(super) async fn of_owner(
     peers: Arc<dyn ListingPeers>,
     target: &Listable,
     bound: Bound,
     [changed_at, table_changed_at]: [Option<Instant>; 2],
     meter: &Arc<ScanMeter>,
-) -> Option<ListedFiles> {
+) -> Option<Listed> {
     // Without a time to live, the owner would have to list for each request.
     if bound.ttl.is_zero() || !is_remote(&target.table) {
         return None;
@@ -79,51 +85,47 @@ pub(super) async fn of_owner(
         invalidated: table_changed_at.map(|at| sent_at - at),
     };
     let answer = peers.listing(target.part.url().to_owned(), serde_json::to_vec(&request).ok()?, Arc::clone(meter)).await?;
-    let ListingAnswer { age, facts, files } = serde_json::from_slice(&answer).ok()?;
+    let ListingAnswer { age, facts: SentFacts { facts, is_cut_off }, files } = serde_json::from_slice(&answer).ok()?;
+    if is_cut_off {
+        return Some(Listed::Large(Box::new(target.clone()), sent_at.checked_sub(age)?));
+    }
     let own = target.part.path_in_source();
     let is_below = |folder: &String| folder.len() > own.len() && folder.starts_with(own) && folder.ends_with('/');
     let object = |(key, version, size, modified_ms): (String, Option<String>, u64, i64)| {
         target.part.listed_object(&key, version.map(|version| version.parse()).transpose().ok()?, size, modified_ms)
     };
     let objects = files.into_iter().map(object).collect::<Option<_>>().filter(|_| facts.folders.iter().all(is_below))?;
-    Some(ListedFiles::new(target.clone(), objects, facts, sent_at.checked_sub(age)?))
+    Some(Listed::small(target.clone(), objects, facts, sent_at.checked_sub(age)?))
 }
 
-impl Tables {
-    /// Has listings taken from their owners. Only the first call counts.
-    #[doc(hidden)]
-    pub fn share_listings(&self, peers: Arc<dyn ListingPeers>) {
-        let _ = self.listings.peers.set(peers);
-    }
+/// Returns what a peer wants listed, the listing's maximum age, and the age of the last change of the whole table.
+pub(super) fn decode_request(request: &[u8], sources: &SourceRegistry) -> Result<(Listable, Duration, Option<Duration>)> {
+    let invalid = |why: &dyn std::fmt::Display| Error::invalid(format!("a request for a listing: {why}"));
+    let ListingRequest { version, table, folder, extent, max_age, invalidated } =
+        serde_json::from_slice(request).map_err(|error| invalid(&error))?;
+    let UrlTarget::Many(table) = sources.resolve(&table, &Caller::everybody())? else {
+        return Err(invalid(&"it names no directory"));
+    };
+    let is_folder = folder.ends_with('/') && !folder.split_terminator('/').any(|name| matches!(name, "" | "." | ".."));
+    let target = match extent {
+        _ if version != VERSION => return Err(invalid(&format!("its version is {version}, not {VERSION}"))),
+        Extent::Table => Listable::table(table),
+        _ if table.is_prefix() && is_remote(&table) && (is_folder || folder.is_empty()) => {
+            Listable { part: table.folder(&format!("{}{folder}", table.path_in_source())), table, extent }
+        }
+        _ => return Err(invalid(&"it names no folder of its table")),
+    };
+    Ok((target, max_age, invalidated))
+}
 
-    /// Answers another node's request for a listing, from the cache or else from the store. That node has checked its caller's
-    /// rights.
-    #[doc(hidden)]
-    pub async fn listing_for_peer(&self, request: &[u8], meter: &Arc<ScanMeter>) -> Result<Vec<u8>> {
-        let arrived_at = Instant::now();
-        let invalid = |why: &dyn std::fmt::Display| Error::invalid(format!("a request for a listing: {why}"));
-        let ListingRequest { version, table, folder, extent, max_age, invalidated } =
-            serde_json::from_slice(request).map_err(|error| invalid(&error))?;
-        let UrlTarget::Many(table) = self.sources.resolve(&table, &Caller::everybody())? else {
-            return Err(invalid(&"it names no directory"));
-        };
-        let is_folder = folder.ends_with('/') && !folder.split_terminator('/').any(|name| matches!(name, "" | "." | ".."));
-        let target = match extent {
-            _ if version != VERSION => return Err(invalid(&format!("its version is {version}, not {VERSION}"))),
-            Extent::Table => Listable::table(table),
-            _ if table.is_prefix() && is_remote(&table) && (is_folder || folder.is_empty()) => {
-                Listable { part: table.folder(&format!("{}{folder}", table.path_in_source())), table, extent }
-            }
-            _ => return Err(invalid(&"it names no folder of its table")),
-        };
-        let key = ListingKey::of(&target);
-        self.listings.forget_if_older(&key, invalidated.and_then(|ago| arrived_at.checked_sub(ago)));
-        let listed = self.listings.list_from(None, key, target, Bound { arrived_at, ttl: max_age }, meter).await?;
-        let file = |object: &ListedObject| {
-            (object.key().to_owned(), object.version.as_ref().map(ToString::to_string), object.size, object.modified_ms)
-        };
-        let files = listed.listing.listed().iter().map(file).collect();
-        let answer = ListingAnswer { age: arrived_at - listed.listing.asked_at, facts: listed.facts.clone(), files };
-        serde_json::to_vec(&answer).map_err(|error| Error::internal(error.to_string()))
-    }
+pub(super) fn encode_response(listed: &Listed, arrived_at: Instant) -> Result<Vec<u8>> {
+    let file = |object: &ListedObject| {
+        (object.key().to_owned(), object.version.as_ref().map(ToString::to_string), object.size, object.modified_ms)
+    };
+    let (facts, files, is_cut_off) = match listed {
+        Listed::Small(small) => (small.facts.clone(), small.listing.listed().iter().map(file).collect(), false),
+        Listed::Large(..) => (KeyFacts::default(), Vec::new(), true),
+    };
+    let answer = ListingAnswer { age: arrived_at - listed.asked_at(), facts: SentFacts { facts, is_cut_off }, files };
+    serde_json::to_vec(&answer).map_err(|error| Error::internal(error.to_string()))
 }

@@ -1,23 +1,26 @@
 //! The snapshot of a listed directory for one scan: which footers are read, and which of those files the scan gets.
 
-use arrow::datatypes::Field;
-use flightcache_base::telemetry::meter::LEFT_OUT;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arrow::datatypes::{Field, Schema};
+use flightcache_base::telemetry::meter::{LEFT_OUT, ScanMeter};
 use flightcache_datafusion::schema::conflict;
 use flightcache_proto::Result;
 use futures::StreamExt as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::footers::{ReadFile, opened, read_end, read_ends, read_files};
+use super::folder_time::{FOLDER_TIME, TimeLevels};
+use super::footers::{FEW_FILES, ReadFile, opened, read_end, read_ends, read_files};
 use super::foreign::explained;
 use super::keys::{NOT_PARQUET, no_files};
 use super::partitions::{as_in_files, check_fit, directories};
 use super::prefix::ListedDirectory;
-use super::schema::{OpenedFile, declared_fields};
+use super::schema::{OpenedFile, declared_fields, merged, named};
 use super::tree::{FileRun, Walk};
-use super::{FEW_FILES, assemble};
 use crate::definition::{Declaration, TableDefinition};
 use crate::field_names::position;
-use crate::{FooterReader, PartitionFilter, Snapshot, Wanted};
+use crate::{DataFile, FooterReader, MappingRules, PartitionFilter, Snapshot, Wanted};
 
 /// What a table's first and last file are to a snapshot's schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,177 +33,167 @@ pub(crate) enum Ends {
     Alone,
 }
 
+/// A listed directory, with the definition and the request that it is read for.
+pub(super) struct DirectoryScan<'a> {
+    listed: &'a ListedDirectory,
+    definition: &'a TableDefinition,
+    footers: &'a dyn FooterReader,
+    meter: &'a Arc<ScanMeter>,
+}
+
 impl ListedDirectory {
-    /// Whether its columns come from its sample where those of a smaller table come from all files.
-    pub(crate) async fn has_sampled_schema(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<bool> {
-        let is_inferred = !definition.full_schema && !self.has_full_schema() && !definition.declaration()?.is_complete;
-        Ok(is_inferred && self.is_above_limit(footers.meter()).await?)
+    pub(super) fn scan<'a>(&'a self, definition: &'a TableDefinition, footers: &'a dyn FooterReader) -> DirectoryScan<'a> {
+        DirectoryScan { listed: self, definition, footers, meter: footers.meter() }
+    }
+
+    /// Lists a large table whole if its declared columns leave the type of a partition column open. The schema of such a table is
+    /// announced before any scan could correct it.
+    pub(crate) async fn type_declared_keys(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<()> {
+        let Self::Large(large) = self else { return Ok(()) };
+        let is_open = |field: &Field| field.data_type().is_null() && conflict(field).is_none();
+        if definition.declaration().is_ok_and(|it| it.is_complete && it.fields.iter().any(is_open)) {
+            large.list_all_keys(true, footers.meter()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl DirectoryScan<'_> {
+    fn partitions(&self) -> &[Field] {
+        self.listed.partitions(self.definition)
+    }
+
+    /// Returns whether the columns come from the sample, because the table has more files than a request may open.
+    pub(super) async fn has_sampled_schema(&self) -> Result<bool> {
+        let is_inferred = !self.listed.has_full_schema(self.definition) && !self.definition.declaration()?.is_complete;
+        let ListedDirectory::Large(large) = self.listed else { return Ok(false) };
+        Ok(is_inferred && large.is_above_limit(self.meter).await?)
     }
 
     /// Lists the folders that a filter keeps, as a snapshot would.
-    pub(super) async fn list_for(
-        &self,
-        definition: &TableDefinition,
-        filter: Option<&dyn PartitionFilter>,
-        footers: &dyn FooterReader,
-    ) -> Result<()> {
-        if self.sample().is_some() {
-            self.select(filter, &pruning_columns(self.partitions(definition), &definition.declaration()?), footers.meter())
-                .await?;
+    pub(super) async fn list_for(&self, filter: Option<&dyn PartitionFilter>) -> Result<()> {
+        if matches!(self.listed, ListedDirectory::Large(_)) {
+            self.listed.select(filter, &pruning_columns(self.partitions(), &self.definition.declaration()?), self.meter).await?;
             if filter.is_none() {
-                self.correct_for_all_files(definition, None, footers).await?;
+                self.correct_for_all_files(None).await?;
             }
-            self.warn(footers.meter());
+            self.listed.warn(self.meter);
         }
         Ok(())
     }
 
     /// Corrects the sample for a request that opens all files, and reads the rows of those that `filter` keeps.
-    async fn correct_for_all_files(
-        &self,
-        definition: &TableDefinition,
-        filter: Option<&dyn PartitionFilter>,
-        footers: &dyn FooterReader,
-    ) -> Result<()> {
-        self.list_all_keys(footers.meter()).await?;
-        if definition.full_schema || self.has_full_schema() {
-            self.type_all_keys(footers.meter()).await?;
-        } else if !self.defers_key_types() {
-            Box::pin(self.fit_key_types(definition, filter, footers)).await?;
+    async fn correct_for_all_files(&self, filter: Option<&dyn PartitionFilter>) -> Result<()> {
+        let ListedDirectory::Large(large) = self.listed else { return Ok(()) };
+        large.list_all_keys(self.listed.has_full_schema(self.definition), self.meter).await?;
+        if !large.defers_types.load(Ordering::Relaxed) {
+            Box::pin(self.fit_key_types(filter)).await?;
         }
         Ok(())
     }
 
     /// Takes the types of the whole listing if a file that `filter` keeps does not fit the sample's. Returns whether it did.
-    pub(super) async fn fit_key_types(
-        &self,
-        definition: &TableDefinition,
-        filter: Option<&dyn PartitionFilter>,
-        footers: &dyn FooterReader,
-    ) -> Result<bool> {
-        let Some(sample) = self.sample().filter(|_| self.has_misfit_keys()) else { return Ok(false) };
-        let columns = pruning_columns(self.partitions(definition), &definition.declaration()?);
-        let runs = self.select(filter, &columns, footers.meter()).await?;
+    pub(super) async fn fit_key_types(&self, filter: Option<&dyn PartitionFilter>) -> Result<bool> {
+        let ListedDirectory::Large(large) = self.listed else { return Ok(false) };
+        let Some(sample) = large.has_misfit_keys().then(|| large.sample()) else { return Ok(false) };
+        let columns = pruning_columns(self.partitions(), &self.definition.declaration()?);
+        let runs = self.listed.select(filter, &columns, self.meter).await?;
         let mut paths = Vec::new();
         for run in &runs {
             let kept = directories(&run.listed.listing, run.range()).filter(|files| run.within(files.clone()).count() > 0);
             paths.extend(kept.map(|files| run.listed.listing.path_in_source(files.start)));
         }
         let fits = sample.misfits(paths.into_iter()).is_empty();
-        Ok(!fits && self.type_all_keys(footers.meter()).await?)
-    }
-
-    /// Lists a large table whole if its declared columns leave the type of a partition column open. The schema of such a table is
-    /// announced before any scan could correct it.
-    pub(crate) async fn type_declared_keys(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<()> {
-        let is_open = |field: &Field| field.data_type().is_null() && conflict(field).is_none();
-        if self.sample().is_some() && definition.declaration().is_ok_and(|it| it.is_complete && it.fields.iter().any(is_open)) {
-            self.type_all_keys(footers.meter()).await?;
-        }
-        Ok(())
+        Ok(!fits && large.list_all_keys(true, self.meter).await?)
     }
 
     /// Makes the snapshot of one scan. It starts over if the partition columns of a large table were corrected meanwhile.
-    pub(super) async fn snapshot(
-        &self,
-        definition: &TableDefinition,
-        wanted: Wanted<'_>,
-        ends: Ends,
-        footers: &dyn FooterReader,
-    ) -> Result<Snapshot> {
+    pub(super) async fn snapshot(&self, wanted: Wanted<'_>, ends: Ends) -> Result<Snapshot> {
         loop {
-            let id = self.id();
-            let snapshot = self.try_snapshot(definition, wanted, ends, footers).await;
-            if self.id() == id {
+            let id = self.listed.id();
+            let snapshot = self.try_snapshot(wanted, ends).await;
+            if self.listed.id() == id {
                 return snapshot;
             }
         }
     }
 
-    async fn try_snapshot(
-        &self,
-        definition: &TableDefinition,
-        mut wanted: Wanted<'_>,
-        mut ends: Ends,
-        footers: &dyn FooterReader,
-    ) -> Result<Snapshot> {
-        let declaration = definition.declaration()?;
-        let filter = wanted.filter.filter(|_| !self.partitions(definition).is_empty());
-        if (definition.full_schema || self.has_full_schema()) && !declaration.is_complete {
+    async fn try_snapshot(&self, mut wanted: Wanted<'_>, mut ends: Ends) -> Result<Snapshot> {
+        let declaration = self.definition.declaration()?;
+        let filter = wanted.filter.filter(|_| !self.partitions().is_empty());
+        if self.listed.has_full_schema(self.definition) && !declaration.is_complete {
             wanted = Wanted { names_columns: false, rows: None, ..wanted };
-        } else if !wanted.names_columns && filter.is_some() && self.has_sampled_schema(definition, footers).await? {
+        } else if !wanted.names_columns && filter.is_some() && self.has_sampled_schema().await? {
             (wanted.names_columns, ends) = (true, Ends::Read);
         }
         let first_filter = filter.filter(|_| declaration.is_complete || wanted.names_columns);
-        let assumed = pruning_columns(self.partitions(definition), &declaration);
+        let assumed = pruning_columns(self.partitions(), &declaration);
         // These files only tell columns. They may be of other listings than the scan's.
-        let mut others = if ends == Ends::Skipped { Vec::new() } else { read_ends(self, footers).await? };
+        let mut others = if ends == Ends::Skipped { Vec::new() } else { read_ends(self.listed, self.footers).await? };
         // The last file counts among the few.
         let limit = (wanted.rows, FEW_FILES - usize::from(ends != Ends::Skipped));
         let mut scanned = match wanted.rows {
             Some(0) if ends != Ends::Skipped => Vec::new(),
-            _ => self.read(first_filter, &assumed, limit, footers).await?,
+            _ => self.read(first_filter, &assumed, limit).await?,
         };
         // Without any file, nothing would tell the types of the scan's columns.
         if !declaration.is_complete && others.iter().chain(&scanned).all(|read| read.head.is_err()) {
-            others.extend(read_end(self, false, |read| read.head.is_ok(), footers).await?);
+            others.extend(read_end(self.listed, false, |read| read.head.is_ok(), self.footers).await?);
         }
         let told_by_ends = opened(&others);
         if filter.is_some() && (first_filter.is_some() || others.iter().chain(&scanned).any(|read| read.head.is_err())) {
             let columns = as_in_files(&assumed, &opened(scanned.iter().chain(&others)), declaration.is_complete);
             if first_filter.is_none() || columns != assumed {
                 others.append(&mut scanned);
-                scanned = self.read(filter, &columns, limit, footers).await?;
+                scanned = self.read(filter, &columns, limit).await?;
             }
         }
         let mut opened = opened(scanned.iter().chain(&others));
-        let (left_out, foreign) = self.left_out();
-        self.warn(footers.meter());
+        let (left_out, foreign) = self.listed.left_out();
+        self.listed.warn(self.meter);
         if opened.is_empty() && !declaration.is_complete {
             return Err(match others.into_iter().chain(scanned).find_map(|read| Some((read.head.err()?, read.file))) {
-                Some((error, file)) => explained(error, &file, footers).await,
-                None => no_files(self.url(), &left_out, &foreign),
+                Some((error, file)) => explained(error, &file, self.footers).await,
+                None => no_files(self.listed.url(), &left_out, &foreign),
             });
         }
-        let mut id = self.id();
-        let is_partial = if let Some(sample) = self.sample() {
-            let is_typed = |column: &Field, declared: &Field| {
-                declared.name().to_lowercase() == column.name().to_lowercase() && !declared.data_type().is_null()
-            };
-            let is_inferred = |column: &Field| !declaration.fields.iter().any(|declared| is_typed(column, declared));
-            let is_partial = first_filter.is_some() || wanted.rows.is_some();
-            if !declaration.is_complete && is_partial {
-                let folders = scanned.chunk_by(|a, b| folder_of(a) == folder_of(b));
-                let mut misfits = sample.misfits(folders.map(|same| same[0].file.object.path_in_source()));
-                misfits.retain(is_inferred);
-                if misfits.iter().any(|key| sample.key(key.name()).is_some()) {
-                    self.type_all_keys(footers.meter()).await?;
-                } else if !misfits.is_empty() {
-                    self.list_all_keys(footers.meter()).await?;
+        let mut id = self.listed.id();
+        let is_partial = match self.listed {
+            ListedDirectory::Large(large) => {
+                let sample = large.sample();
+                let is_inferred = |key: &Field| named(&declaration.fields, key.name()).all(|it| it.data_type().is_null());
+                let is_partial = first_filter.is_some() || wanted.rows.is_some();
+                if !declaration.is_complete && is_partial {
+                    let folders = scanned.chunk_by(|a, b| folder_of(a) == folder_of(b));
+                    let mut misfits = sample.misfits(folders.map(|same| same[0].file.object.path_in_source()));
+                    misfits.retain(is_inferred);
+                    if !misfits.is_empty() {
+                        large.list_all_keys(misfits.iter().any(|key| sample.key(key.name()).is_some()), self.meter).await?;
+                    }
+                } else if !declaration.is_complete {
+                    self.correct_for_all_files(filter).await?;
                 }
-            } else if !declaration.is_complete {
-                self.correct_for_all_files(definition, filter, footers).await?;
+                let inferred: Vec<Field> = assumed.into_iter().filter(is_inferred).collect();
+                for same in scanned.chunk_by(|a, b| folder_of(a) == folder_of(b)) {
+                    check_fit(&sample.columns, &inferred, &same[0].file, same[0].head.as_deref().ok())?;
+                    id = xxh3_64_with_seed(&same[0].listing_id.to_le_bytes(), id);
+                }
+                is_partial
             }
-            let mut inferred = assumed.clone();
-            inferred.retain(is_inferred);
-            for same in scanned.chunk_by(|a, b| folder_of(a) == folder_of(b)) {
-                check_fit(&sample.columns, &inferred, &same[0].file, same[0].head.as_deref().ok())?;
-                id = xxh3_64_with_seed(&same[0].listing_id.to_le_bytes(), id);
+            ListedDirectory::Small { chosen, .. } => {
+                let mut read: Vec<&str> = scanned.iter().chain(&others).map(|read| read.file.object.url()).collect();
+                read.sort_unstable();
+                read.dedup();
+                read.len() + left_out.get(NOT_PARQUET).map_or(0, |&files| files as usize) < chosen.files
             }
-            is_partial
-        } else {
-            let mut read: Vec<&str> = scanned.iter().chain(&others).map(|read| read.file.object.url()).collect();
-            read.sort_unstable();
-            read.dedup();
-            read.len() + left_out.get(NOT_PARQUET).map_or(0, |&files| files as usize) < self.chosen.files
         };
         if ends == Ends::Alone {
-            self.warn_of_lost_columns(&told_by_ends, &opened, self.partitions(definition), &declaration, footers);
+            self.warn_of_lost_columns(&told_by_ends, &opened, self.partitions(), &declaration);
             opened = told_by_ends;
         }
         let is_partial = is_partial && !declaration.is_complete;
         let files = scanned.into_iter().map(|read| read.file).collect();
-        let mut snapshot = assemble(id, files, opened, self.partitions(definition).to_vec(), definition, declaration);
+        let mut snapshot = assemble(id, files, opened, self.partitions().to_vec(), self.definition, declaration);
         snapshot.left_out = left_out;
         snapshot.is_partial = is_partial;
         Ok(snapshot)
@@ -212,26 +205,19 @@ impl ListedDirectory {
         filter: Option<&dyn PartitionFilter>,
         columns: &[Field],
         limit: (Option<u64>, usize),
-        footers: &dyn FooterReader,
     ) -> Result<Vec<ReadFile>> {
-        if filter.is_none() && limit.0.is_some() && self.sample().is_some() {
-            let files = self.tree.files(self.tree.root(), Walk { files: Some(limit.1), ..Walk::default() }, footers.meter());
-            return read_files(files, true, limit, footers).await;
+        if filter.is_none() && limit.0.is_some() && matches!(self.listed, ListedDirectory::Large(_)) {
+            let tree = self.listed.tree();
+            let files = tree.files(tree.root(), Walk { files: Some(limit.1), ..Walk::default() }, self.meter);
+            return read_files(files, true, limit, self.footers).await;
         }
-        let runs = self.select(filter, columns, footers.meter()).await?;
+        let runs = self.listed.select(filter, columns, self.meter).await?;
         let is_of_many = runs.iter().map(FileRun::count).sum::<usize>() > FEW_FILES;
         let files: Vec<_> = runs.into_iter().flat_map(|run| run.files(false)).map(Ok).collect();
-        read_files(futures::stream::iter(files).boxed(), is_of_many, limit, footers).await
+        read_files(futures::stream::iter(files).boxed(), is_of_many, limit, self.footers).await
     }
 
-    fn warn_of_lost_columns(
-        &self,
-        told: &[OpenedFile],
-        read: &[OpenedFile],
-        partitions: &[Field],
-        declared: &Declaration,
-        footers: &dyn FooterReader,
-    ) {
+    fn warn_of_lost_columns(&self, told: &[OpenedFile], read: &[OpenedFile], partitions: &[Field], declared: &Declaration) {
         let is_known = |name: &String| {
             told.iter().any(|(_, head)| position(head.schema.fields(), name).is_some())
                 || partitions.iter().chain(&declared.fields).any(|field| field.name().eq_ignore_ascii_case(name))
@@ -243,9 +229,9 @@ impl ListedDirectory {
         if let Some((file, column)) = lost {
             let message = format!(
                 "column {column:?} of {file} is left out, as the first and the last file of {} lack it; declare the table's columns",
-                self.url()
+                self.listed.url()
             );
-            footers.meter().warn_of_table(self.url(), LEFT_OUT, file, &message);
+            self.meter.warn_of_table(self.listed.url(), LEFT_OUT, file, &message);
         }
     }
 }
@@ -254,12 +240,40 @@ fn folder_of(read: &ReadFile) -> &str {
     read.file.object.url().rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
-/// The partition columns, with the declared names and types.
+/// Returns the partition columns, with the declared names and types.
 fn pruning_columns(partitions: &[Field], declaration: &Declaration) -> Vec<Field> {
     let declared = declared_fields(declaration, partitions);
-    let column = |partition: &Field| {
-        let declared = declared.iter().find(|field| field.name().to_lowercase() == partition.name().to_lowercase());
-        declared.or((!declaration.is_complete).then_some(partition)).cloned()
-    };
+    let column = |key: &Field| named(&declared, key.name()).next().or((!declaration.is_complete).then_some(key)).cloned();
     partitions.iter().filter_map(column).collect()
+}
+
+/// Returns the snapshot of `files`. Its schema is the declared one, or else is merged from the `opened` files.
+pub(super) fn assemble(
+    id: u64,
+    files: Vec<DataFile>,
+    opened: Vec<OpenedFile>,
+    mut partitions: Vec<Field>,
+    definition: &TableDefinition,
+    declaration: Declaration,
+) -> Snapshot {
+    let is_declared = definition.is_declared();
+    let id = if is_declared { xxh3_64_with_seed(definition.to_string().as_bytes(), id) } else { id };
+    // A column of the files wins over `folder_time`.
+    let is_in_files = || opened.iter().any(|(_, head)| position(head.schema.fields(), FOLDER_TIME).is_some());
+    partitions.pop_if(|last| TimeLevels::of(last).is_some() && !declaration.is_complete && is_in_files());
+    let id = partitions.last().and_then(TimeLevels::of).map_or(id, |_| xxh3_64_with_seed(FOLDER_TIME.as_bytes(), id));
+    let names = partitions.iter().map(|field| field.name().clone()).collect();
+    let opened: Arc<[OpenedFile]> = if declaration.is_complete { Arc::default() } else { opened.into() };
+    let merged_from = Arc::clone(&opened);
+    let mut snapshot = Snapshot::new(id, files, move || {
+        if declaration.is_complete {
+            Arc::new(Schema::new(declared_fields(&declaration, &partitions)))
+        } else {
+            merged(&opened, &partitions, &declaration)
+        }
+    });
+    snapshot.partitions = names;
+    snapshot.merged_from = merged_from;
+    snapshot.rules = MappingRules { is_declared, ..MappingRules::default() };
+    snapshot
 }

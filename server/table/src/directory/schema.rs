@@ -6,13 +6,12 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use flightcache_datafusion::schema::{conflict, conflicting_field};
 
-use super::super::common_type::{common_field, common_type};
-use super::super::definition::Declaration;
-use super::super::field_names::{by_name, position};
-use super::super::file_metadata;
-use super::super::mapping::partition_value;
-use super::super::snapshot::{DataFile, FileHead, TimestampNeed};
-use super::TimeLevels;
+use super::folder_time::TimeLevels;
+use crate::common_type::{common_field, common_type};
+use crate::definition::Declaration;
+use crate::field_names::{by_name, position};
+use crate::mapping::partition_value;
+use crate::{DataFile, FileHead, TimestampNeed, file_metadata};
 
 /// A file, and what its footer says.
 pub(crate) type OpenedFile = (DataFile, Arc<FileHead>);
@@ -57,7 +56,7 @@ pub(super) fn declared_fields(declared: &Declaration, partitions: &[Field]) -> V
         if !field.data_type().is_null() || conflict(field).is_some() {
             return field.clone();
         }
-        let inferred = partitions.iter().find(|partition| partition.name().to_lowercase() == field.name().to_lowercase());
+        let inferred = named(partitions, field.name()).next();
         field.clone().with_data_type(inferred.map_or(DataType::Utf8, |partition| partition.data_type().clone()))
     };
     let time = partitions.last().filter(|last| TimeLevels::of(last).is_some());
@@ -159,6 +158,11 @@ fn with_partition(field: &Field, partition: &Field, files: &[OpenedFile]) -> Fie
         },
         |common| Field::new(field.name(), common, true),
     )
+}
+
+/// Returns the fields that have this name in any letter case.
+pub(super) fn named<'a>(fields: &'a [Field], name: &str) -> impl Iterator<Item = &'a Field> {
+    fields.iter().filter(move |field| field.name().to_lowercase() == name.to_lowercase())
 }
 
 fn nullable(field: &FieldRef) -> FieldRef {

@@ -7,32 +7,26 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use arrow::buffer::BooleanBuffer;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{MAX_OBJECTS, PAGE_KEYS, Pattern, unreadable_key};
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_tiers::memory::Pinned;
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::chosen::Layout;
-use super::listed::{Extent, FILE_BYTES, Listable, ListedFiles, max_flat_files, no_room};
-use super::listings::{Bound, ListingCache};
+use super::chosen::{Chosen, Layout};
+use super::entry::{CachedFiles, lock};
+use super::listed::{Bound, Extent, FILE_BYTES, Listable, max_flat_files, no_room};
+use super::listings::ListingCache;
+use super::sample::{FolderSize, depth};
 
 /// Folders that a walk lists at a time.
 const FOLDERS_AT_A_TIME: usize = 32;
 
-/// What a folder at one depth is expected to hold.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct FolderSize {
-    /// The files in it and below it.
-    pub(super) files: usize,
-    pub(super) folders: usize,
-}
-
-pub(super) struct Tree {
+pub(crate) struct Tree {
     listings: ListingCache,
     pub(super) table: Pattern,
     /// No walk takes what this leaves out.
@@ -40,19 +34,13 @@ pub(super) struct Tree {
     bound: Bound,
     /// By depth. Without them, all is listed level by level.
     sizes: Arc<[FolderSize]>,
-    /// The lock guards map operations only.
-    listed: Mutex<ListedFolders>,
-}
-
-#[derive(Default)]
-struct ListedFolders {
-    /// By their paths in the source.
-    by_path: BTreeMap<String, Pinned<ListedFiles>>,
-    bytes: u64,
+    /// The listings so far, by their paths in the source. The lock guards map operations only.
+    listed: Mutex<BTreeMap<String, CachedFiles>>,
+    listed_bytes: AtomicU64,
 }
 
 /// Marks the files of a listing, and then its folders, that a walk takes.
-pub(super) type Keep<'a> = &'a (dyn Fn(&ListedFiles) -> BooleanBuffer + Sync);
+pub(super) type Keep<'a> = &'a (dyn Fn(&CachedFiles) -> BooleanBuffer + Sync);
 
 /// Which files a walk finds, and in which order.
 #[derive(Clone, Copy, Default)]
@@ -76,13 +64,13 @@ pub(super) enum Branch {
 /// The marked files among some that follow each other in a listing.
 #[derive(Clone)]
 pub(super) struct FileRun {
-    pub(super) listed: Pinned<ListedFiles>,
+    pub(super) listed: CachedFiles,
     start: usize,
     marked: BooleanBuffer,
 }
 
 /// A listing, and the place of a file in it.
-pub(super) type ListedFile = (Pinned<ListedFiles>, usize);
+pub(super) type ListedFile = (CachedFiles, usize);
 
 impl FileRun {
     pub(super) fn count(&self) -> usize {
@@ -94,24 +82,20 @@ impl FileRun {
     }
 
     pub(super) fn within(&self, range: Range<usize>) -> Self {
-        Self {
-            listed: Arc::clone(&self.listed),
-            start: range.start,
-            marked: self.marked.slice(range.start - self.start, range.len()),
-        }
+        Self { listed: self.listed.clone(), start: range.start, marked: self.marked.slice(range.start - self.start, range.len()) }
     }
 
     pub(super) fn files(self, is_backward: bool) -> impl Iterator<Item = ListedFile> + Send {
         let Self { listed, start, marked } = self;
         let count = marked.len();
         let places = (0..count).map(move |step| if is_backward { count - 1 - step } else { step });
-        places.filter(move |&at| marked.value(at)).map(move |at| (Arc::clone(&listed), start + at))
+        places.filter(move |&at| marked.value(at)).map(move |at| (listed.clone(), start + at))
     }
 }
 
 impl Tree {
     pub(super) fn new(listings: ListingCache, table: Pattern, layout: Layout, bound: Bound) -> Self {
-        Self { listings, table, layout, bound, sizes: Arc::default(), listed: Mutex::default() }
+        Self { listings, table, layout, bound, sizes: Arc::default(), listed: Mutex::default(), listed_bytes: AtomicU64::new(0) }
     }
 
     /// A tree of the same table and request, of which nothing is listed yet.
@@ -119,41 +103,39 @@ impl Tree {
         Self { sizes, ..Self::new(self.listings.clone(), self.table.clone(), self.layout.clone(), self.bound) }
     }
 
-    /// Makes a listing of the whole table that of its root.
-    pub(super) fn with_root(self, whole: Pinned<ListedFiles>) -> Self {
-        let listed =
-            ListedFolders { bytes: whole.weight_bytes(), by_path: [(self.table.path_in_source().to_owned(), whole)].into() };
-        Self { listed: Mutex::new(listed), ..self }
-    }
-
     pub(super) fn root(&self) -> Branch {
         Branch::Folder(self.table.path_in_source().to_owned())
     }
 
-    /// The listings so far, in the order of their folders.
-    pub(super) fn listings(&self) -> Vec<Pinned<ListedFiles>> {
-        self.listed().by_path.values().cloned().collect()
+    /// Uses `listed` for the folder at `path`, unless the tree already has a listing of that folder. Returns the listing in use.
+    pub(super) fn add(&self, path: &str, listed: CachedFiles) -> CachedFiles {
+        lock(&self.listed).entry(path.to_owned()).or_insert(listed).clone()
     }
 
-    /// The innermost listing so far that a path lies in.
-    pub(super) fn listing_around(&self, path: &str) -> Option<Pinned<ListedFiles>> {
-        let listed = self.listed();
+    /// Returns the listings so far, in the order of their folders.
+    pub(super) fn listings(&self) -> Vec<CachedFiles> {
+        lock(&self.listed).values().cloned().collect()
+    }
+
+    /// Returns the innermost listing so far that a path lies in.
+    pub(super) fn listing_around(&self, path: &str) -> Option<CachedFiles> {
+        let listed = lock(&self.listed);
         let mut folders = path.rmatch_indices('/').map(|(at, _)| &path[..=at]).chain([self.table.path_in_source()]);
-        folders.find_map(|folder| listed.by_path.get(folder)).cloned()
+        folders.find_map(|folder| listed.get(folder)).cloned()
     }
 
-    /// How many folders lie between the table and the end of a path.
-    pub(super) fn depth(&self, path: &str) -> usize {
-        path[self.table.path_in_source().len()..].matches('/').count()
+    /// Returns what the layout chooses from each of the listings so far.
+    pub(super) fn chosen(&self) -> Vec<Arc<Chosen>> {
+        self.listings().iter().map(|listed| listed.chosen(&self.layout)).collect()
     }
 
-    /// All files of a walk. `None` if they are more than a request may open.
+    /// Returns all files of a walk, or `None` if they are more than a request may open.
     pub(super) async fn runs(&self, keep: Option<Keep<'_>>, meter: &Arc<ScanMeter>) -> Result<Option<Vec<FileRun>>> {
         // Where folders are small, a flat listing shows at less cost that they are too many.
         let root = self.table.path_in_source();
         let max_flat_files = max_flat_files(self.listings.room_bytes());
         let is_counted_flat = self.sizes.first().is_some_and(|size| size.is_cheaper_to_count_flat(max_flat_files));
-        if keep.is_none() && is_counted_flat && self.list(root, Extent::Folder, meter).await?.facts.is_cut_off {
+        if keep.is_none() && is_counted_flat && self.list(root, Extent::Folder, meter).await?.is_none() {
             return Ok(None);
         }
         let mut branches = self.walk(self.root(), Walk { keep, ..Walk::default() }, meter);
@@ -214,7 +196,7 @@ impl Tree {
         branches.boxed()
     }
 
-    /// What a walk takes of a folder. Any other branch stays as it is.
+    /// Returns what a walk takes of a folder. Any other branch stays as it is.
     async fn enter(&self, branch: Branch, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Vec<Branch>> {
         let listed = match &branch {
             Branch::Folder(path) if !walk.stops_at(path) => self.listing(path, walk, meter).await?,
@@ -222,7 +204,7 @@ impl Tree {
         };
         let files = listed.listing.object_count();
         let marked = self.marked(walk, &listed);
-        let all = FileRun { listed: Arc::clone(&listed), start: 0, marked: marked.slice(0, files) };
+        let all = FileRun { listed: listed.clone(), start: 0, marked: marked.slice(0, files) };
         let mut branches = Vec::new();
         let mut start = 0;
         let folders = listed.facts.folders.iter().enumerate().filter(|(at, _)| marked.value(files + at));
@@ -239,29 +221,28 @@ impl Tree {
         Ok(branches)
     }
 
-    fn marked(&self, walk: Walk<'_>, listed: &ListedFiles) -> BooleanBuffer {
-        let chosen = &self.layout.choose(listed).marked;
+    fn marked(&self, walk: Walk<'_>, listed: &CachedFiles) -> BooleanBuffer {
+        let chosen = &listed.chosen(&self.layout).marked;
         walk.keep.map_or_else(|| chosen.clone(), |keep| &keep(listed) & chosen)
     }
 
-    /// The listing of a folder that this request uses.
-    pub(super) async fn listing(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
-        if let Some(listed) = self.listed().by_path.get(path) {
-            return Ok(Arc::clone(listed));
+    /// Returns the listing of a folder that this request uses.
+    pub(super) async fn listing(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<CachedFiles> {
+        if let Some(listed) = lock(&self.listed).get(path) {
+            return Ok(listed.clone());
         }
         let found = Box::pin(self.list_cheapest(path, walk, meter)).await?;
         let room_bytes = self.listings.room_bytes();
-        let mut listed = self.listed();
-        listed.bytes += found.weight_bytes();
-        if listed.bytes > room_bytes {
+        let bytes = found.entry.weight_bytes();
+        if self.listed_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > room_bytes {
             return Err(no_room(self.table.url(), room_bytes));
         }
-        Ok(Arc::clone(listed.by_path.entry(path.to_owned()).or_insert(found)))
+        Ok(self.add(path, found))
     }
 
-    async fn list_cheapest(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
-        let size = self.sizes.get(self.depth(path)).copied().unwrap_or_default();
-        let flat = || self.list(path, Extent::Folder, meter).map_ok(|flat| Some(flat).filter(|flat| !flat.facts.is_cut_off));
+    async fn list_cheapest(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<CachedFiles> {
+        let size = self.sizes.get(depth(&self.table, path)).copied().unwrap_or_default();
+        let flat = || self.list(path, Extent::Folder, meter);
         if size.folders > 0
             && let Some(flat) = self.listings.at_hand(self.target(path, Extent::Folder), self.bound, meter).await
         {
@@ -272,7 +253,8 @@ impl Tree {
         {
             return Ok(flat);
         }
-        let level = self.list(path, Extent::Level, meter).await?;
+        let room_bytes = self.listings.room_bytes();
+        let level = self.list(path, Extent::Level, meter).await?.ok_or_else(|| no_room(self.table.url(), room_bytes))?;
         // No request can name such a folder. The flat listing tells whether it holds files of the table.
         if let Some(odd) = level.facts.folders.iter().find_map(|folder| unreadable_key(folder)) {
             let message = format!("{}: the folder {odd:?} cannot be listed; rename it", self.table.url());
@@ -280,24 +262,19 @@ impl Tree {
         }
         let kept = self.marked(walk, &level).slice(level.listing.object_count(), level.facts.folders.len());
         let entered = kept.set_indices().filter(|&at| !walk.stops_at(&level.facts.folders[at])).count();
-        let room_bytes = self.listings.room_bytes();
         let fits = size.files <= max_flat_files(room_bytes).min((room_bytes / FILE_BYTES) as usize);
         if fits && size.is_cheaper_flat(entered, walk.files) { Ok(flat().await?.unwrap_or(level)) } else { Ok(level) }
     }
 
-    async fn list(&self, path: &str, extent: Extent, meter: &Arc<ScanMeter>) -> Result<Pinned<ListedFiles>> {
+    async fn list(&self, path: &str, extent: Extent, meter: &Arc<ScanMeter>) -> Result<Option<CachedFiles>> {
         let listed = self.listings.list_part(self.target(path, extent), self.bound, meter).await?;
-        let Some(format) = listed.facts.format else { return Ok(listed) };
+        let Some(format) = listed.as_ref().and_then(|listed| listed.facts.format) else { return Ok(listed) };
         self.listings.relist(self.table.url());
         Err(Error::new(ErrorKind::Changed, format!("{}: it has become a table of {format}", self.table.url())))
     }
 
     fn target(&self, path: &str, extent: Extent) -> Listable {
         Listable { table: self.table.clone(), part: self.table.folder(path), extent }
-    }
-
-    fn listed(&self) -> MutexGuard<'_, ListedFolders> {
-        self.listed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
