@@ -97,3 +97,20 @@ def test_exceptions_are_few_and_needed_and_have_reasons(tmp_path):
     assert "at most 5" in findings(tmp_path / "six", with_exceptions(6, "A reason."))
     assert BACK in findings(tmp_path / "unexplained", with_exceptions(1, ""))
     assert "not needed" in findings(tmp_path / "unused", with_exceptions(1, "A reason.") | {SRC + "parse/f0.rs": ""})
+
+
+@pytest.mark.parametrize(
+    "file, text, message",
+    [
+        ("scan.rs", "use super::keys::Key; use crate::Tables; mod tests { use super::*; }", ""),
+        ("keys.rs", "use super::scan::Ends;", "names scan.rs, which comes later"),
+        ("keys.rs", "use super::Ends;", "names scan.rs, which comes later"),
+        ("keys.rs", "use crate::Ends;", "names scan.rs, which comes later"),
+        ("keys.rs", "use super::*;", "hides which file"),
+        ("loose.rs", "", "differ: ['loose.rs']"),
+    ],
+)
+def test_the_files_of_directory_are_in_order(tmp_path: pathlib.Path, file: str, text: str, message: str) -> None:
+    files = {"mod.rs": "//! | `keys.rs`, `scan.rs` | jobs |\npub use self::scan::Ends;", "keys.rs": "", "scan.rs": "", file: text}
+    found = findings(tmp_path, {f"server/table/src/directory/{name}": code for name, code in files.items()})
+    assert message in found and bool(found) == bool(message)
