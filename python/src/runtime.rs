@@ -3,12 +3,14 @@
 //! No thread may wait in `parking_lot` while the process forks. That library has one table of all waiting threads, and a child
 //! crashes on the entries of those that it lacks. tokio's threads wait there if any crate of the build asks for it, and one of the
 //! server's does. So callers wait by the standard library, and [`hold_threads()`] has tokio's threads do the same during a fork.
+//!
+//! Nor may a thread wait by `std::thread::park`, which the standard library's channels use too. On macOS, that waits on the thread's
+//! Mach semaphore, which a forked child does not inherit. Each wait here has a new [`Event`] instead.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use flightcache::{Error, Result, Warning};
@@ -26,8 +28,8 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runtimes are never dropped: that would wait for their threads, which a fork does not have.
 static RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 
-/// Each of these holds one thread, until it is dropped.
-static HOLDS: Mutex<Vec<mpsc::Sender<()>>> = Mutex::new(Vec::new());
+/// One thread waits for each of these events, which are set after the fork.
+static HOLDS: Mutex<Vec<Arc<Event>>> = Mutex::new(Vec::new());
 
 /// Servers' warnings arrive on threads that must not wait for the GIL, so the next wait to end logs them.
 static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -56,11 +58,30 @@ pub(crate) fn wait<T: Send>(py: Python<'_>, work: impl Future<Output = Result<T>
     home.wait_for(py, async { work.await.map_err(Failure::from) }).map_err(|failure| failure.into_exception(py))
 }
 
-struct Unpark(Thread);
+/// A flag for which one thread waits. Its lock is held only to read or write the flag.
+#[derive(Default)]
+struct Event {
+    is_set: Mutex<bool>,
+    changed: Condvar,
+}
 
-impl Wake for Unpark {
+impl Event {
+    fn set(&self) {
+        *lock(&self.is_set) = true;
+        self.changed.notify_one();
+    }
+
+    /// Waits until the flag is set or the timeout passes. Clears the flag, and returns whether it was set.
+    fn wait(&self, timeout: Duration) -> bool {
+        let waited = self.changed.wait_timeout_while(lock(&self.is_set), timeout, |is_set| !*is_set);
+        let (mut is_set, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *is_set)
+    }
+}
+
+impl Wake for Event {
     fn wake(self: Arc<Self>) {
-        self.0.unpark();
+        self.set();
     }
 }
 
@@ -106,14 +127,15 @@ impl ProcessRuntime {
         py.check_signals()?;
         let done = py.detach(|| {
             let _entered = runtime.enter();
-            let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+            let woken = Arc::new(Event::default());
+            let waker = Waker::from(Arc::clone(&woken));
             let mut work = std::pin::pin!(work);
             let mut checked_at = Instant::now();
             loop {
                 if let Poll::Ready(done) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
                     return done;
                 }
-                std::thread::park_timeout(SIGNALS_EVERY);
+                woken.wait(SIGNALS_EVERY);
                 if checked_at.elapsed() >= SIGNALS_EVERY {
                     Python::try_attach(|py| py.check_signals()).ok_or_else(|| Error::internal("Python has ended"))??;
                     checked_at = Instant::now();
@@ -133,19 +155,25 @@ pub(crate) fn hold_threads() {
     let Some(ProcessRuntime { runtime, threads, .. }) = home else { return };
     let workers = runtime.metrics().num_workers();
     let deadline = Instant::now() + HOLD_TIMEOUT;
-    let (arrive, arrivals) = mpsc::channel();
     while lock(&HOLDS).len() < threads.load(Ordering::SeqCst).max(workers) && Instant::now() < deadline {
         let known_threads = threads.load(Ordering::SeqCst);
-        let (release, released) = mpsc::channel();
-        let arrive = arrive.clone();
-        let hold = move || _ = arrive.send(()).map(|()| released.recv());
+        let arrived = Arc::new(Event::default());
+        let released = Arc::new(Event::default());
+        let hold = {
+            let arrived = Arc::clone(&arrived);
+            let released = Arc::clone(&released);
+            move || {
+                arrived.set();
+                while !released.wait(HOLD_TIMEOUT) {}
+            }
+        };
         if lock(&HOLDS).len() < workers {
             runtime.spawn(async move { hold() });
         } else {
             runtime.spawn_blocking(hold);
         }
-        lock(&HOLDS).push(release);
-        let _ = arrivals.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        lock(&HOLDS).push(released);
+        arrived.wait(deadline.saturating_duration_since(Instant::now()));
         // The pool has started a thread for the task, so its others are busy.
         if threads.load(Ordering::SeqCst) > known_threads {
             std::thread::sleep(Duration::from_millis(10));
@@ -159,6 +187,10 @@ pub(crate) fn release_threads(is_child: bool) {
     let holds = std::mem::take(&mut *lock(&HOLDS));
     if is_child {
         std::mem::forget(holds);
+    } else {
+        for released in holds {
+            released.set();
+        }
     }
 }
 
