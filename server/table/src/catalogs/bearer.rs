@@ -81,7 +81,9 @@ impl Bearer {
         match self {
             Self::Token(token) => header_of(&token.read().await?),
             Self::OAuth(oauth) => {
-                let is_fresh = |token: &AccessToken, age: Duration| age < token.refresh_after && Some(&token.header) != rejected;
+                let is_fresh = |token: &AccessToken, asked_at: tokio::time::Instant| {
+                    asked_at.elapsed() < token.refresh_after && Some(&token.header) != rejected
+                };
                 Ok(oauth.token.get(is_fresh, oauth.fetch(client, signer)).await?.0.header)
             }
         }

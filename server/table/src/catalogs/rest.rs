@@ -138,7 +138,7 @@ impl RestCatalog {
     }
 
     async fn config(&self) -> Result<Arc<ServerConfig>> {
-        Ok(self.config.get(|_, age| age < CONFIG_TTL, self.fetch_config()).await?.0)
+        Ok(self.config.get(|_, asked_at| asked_at.elapsed() < CONFIG_TTL, self.fetch_config()).await?.0)
     }
 
     async fn fetch_config(&self) -> Result<Arc<ServerConfig>> {
