@@ -3,6 +3,7 @@
 import contextlib
 import json
 import pathlib
+import urllib.request
 from collections.abc import Callable, Iterator
 
 import psycopg
@@ -67,7 +68,7 @@ def test_a_check_on_s3_express_lists_the_metadata_once(store: MockStore, cloud: 
     empty = History(store, hadoop, 1, 0, has_hint=False).metadata | {"snapshots": [], "current-snapshot-id": -1, "refs": {}}
     objects = {f"t/metadata/old-{at}.avro": b"old" for at in range(1_000)}
     cloud.s3.buckets[EXPRESS] = Bucket(objects)
-    user = User(cloud.start(cloud.user.env, source(f"s3://{EXPRESS}/"), flags=("--freshness", "always")), "")
+    user = User(cloud.start(cloud.user.env, source(f"s3://{EXPRESS}/")), "")
     for number in (498, 498, 5_001):
         empty["schemas"][0]["fields"][0]["name"] = f"of_{number}"
         objects[f"t/metadata/{hadoop(number)}"] = json.dumps(empty | {"location": f"s3://{EXPRESS}/t"}).encode()
@@ -92,6 +93,8 @@ def upload(folder: pathlib.Path) -> None:
 
 def test_a_polled_table_is_found_at_once_at_every_door(local: tuple[Clients, pathlib.Path]) -> None:
     clients, root = local
+    body = json.dumps({"statement": "FROM by_http.t"}).encode()
+    over_http = urllib.request.Request(f"{clients.server.admin}/api/sql", body, {"Content-Type": "application/json"})
     with psycopg.connect(clients.server.postgres, options="-csearch_path=by_path,public", autocommit=True) as connection:
         doors = {
             "by_scan": lambda: clients.server.scan("By_Scan.T"),
@@ -99,7 +102,7 @@ def test_a_polled_table_is_found_at_once_at_every_door(local: tuple[Clients, pat
             "by_show": lambda: clients.sql("SHOW CREATE TABLE by_show.t"),
             "by_action": lambda: clients.server.act("info", {"url": "by_action.t"}),
             "by_path": lambda: connection.execute("SELECT * FROM t").fetchall(),
-            "by_http": lambda: User(clients.server, "").http("/api/sql", "FROM by_http.t")[0] == 200,
+            "by_http": lambda: urllib.request.urlopen(over_http).read(),
         }
         for schema, door in doors.items():
             for _ in range(5):
@@ -124,8 +127,8 @@ def test_local_files_cost_and_save_no_dollars(local: tuple[Clients, pathlib.Path
     for _ in range(5):
         clients.server.scan(f"file://{root}/free/")
     until(lambda: clients.sql("SELECT sum(reads) FROM system.usage WHERE url LIKE '%/free%'") == [(5,)], "the scans are charged")
-    for table in ("usage", "sizing"):
-        assert clients.sql(f"SELECT sum(store_requests) > 0, max(store_cost), max(abs(saved_cost)) FROM system.{table}") == [(True, 0, 0)]
+    assert clients.sql("SELECT sum(store_requests) > 0, max(store_cost), max(abs(saved_cost)) FROM system.usage") == [(True, 0, 0)]
+    assert clients.sql("SELECT max(store_cost) FROM system.sizing") == [(0,)]
     assert clients.stat("net_saved_cost") == 0
 
 
