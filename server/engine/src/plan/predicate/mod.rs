@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Field, SchemaRef};
 use chrono::DateTime;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DataFusionError, ScalarValue};
@@ -190,6 +190,24 @@ impl Predicate {
         let read = || Binder { planner, table, asked_at_us, is_deep, is_text: false }.predicate(exact, hints, columns);
         guarded_if(needs_guard, typed.map_or(bytes.len(), TypedPredicate::estimated_bytes), || on_stack(is_deep, read))
             .map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
+    }
+
+    /// Returns whether a sent predicate compares text with one of these columns that has another type.
+    pub(crate) fn takes_for_text(bytes: &[u8], columns: &[Field]) -> bool {
+        let is_text = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Utf8(_), _));
+        let has_other_type = |expr: &Expr| {
+            expr.try_as_col()
+                .is_some_and(|column| columns.iter().any(|it| *it.name() == column.name && !it.data_type().is_string()))
+        };
+        let compares = |expr: &Expr| match expr {
+            Expr::BinaryExpr(BinaryExpr { left, right, .. }) => {
+                has_other_type(left) && is_text(right) || is_text(left) && has_other_type(right)
+            }
+            Expr::InList(list) => has_other_type(&list.expr) && list.list.iter().any(is_text),
+            _ => false,
+        };
+        let Ok((exact, hints)) = read_parts(bytes, None) else { return false };
+        exact.iter().chain(&hints).any(|part| part.exists(|expr| Ok(compares(expr))).unwrap_or(false))
     }
 
     /// The conjuncts of a request's filter and predicate that can be bound to these columns alone.

@@ -29,6 +29,7 @@ use super::super::calls::BoundCalls;
 use super::super::footer::Footer;
 use super::super::partition_filter::RequestFilter;
 use super::super::plan_cache::PlanKind;
+use super::super::predicate::Predicate;
 use super::changes::restart_on_change;
 use super::footer_reads::FooterReads;
 use super::objects::{OpenTable, Purpose, ScannedObject, bare_limit, with_footers};
@@ -156,6 +157,14 @@ impl Catalog {
         ticket: &Ticket,
         kind: PlanKind,
     ) -> Result<Arc<ScanPlan>> {
+        // A client writes its predicate for the table's description, which has the key types of the whole listing.
+        if let Some(predicate) = &ticket.request().predicate
+            && let Some(directory) = open.table.partial_directory()
+            && directory.is_large()
+            && Predicate::takes_for_text(predicate, directory.partitions())
+        {
+            open.list_all_keys(true).await?;
+        }
         let mut plan = self.try_plan_table(open, ticket, kind, false).await;
         // The sample of a large table may lack a key that the scan names, or give a key a type that its filter does not fit.
         for (failure, with_types) in [(ErrorKind::NotFound, false), (ErrorKind::InvalidRequest, true)] {
