@@ -229,6 +229,7 @@ def test_the_users_tables_are_read_and_released(lake, tmp_path):
     ("EXPLAIN SELECT * FROM staff", "not a query"),
     ("SELECT * FROM staff JOIN remote USING (id)", "remote needs an object store"),
     ("SELECT * FROM staff JOIN packed USING (id)", "packed has compressed"),
+    ("SELECT * FROM staff JOIN matched USING (id)", "matched is a local folder or glob"),
     ("SELECT * FROM staff, information_schema.schemata", "system table"),
     ("SELECT concat(id::TEXT, nullif(id::TEXT, '1')) FROM staff", "function concat"),
 ])
@@ -236,6 +237,8 @@ def test_what_cannot_be_pushed_down_is_returned_with_a_warning(lake, tmp_path, c
     _, ctx = sessions(lake, ["staff"])
     (tmp_path / "t.csv").write_bytes(gzip.compress(b"id\n1\n"))
     ctx.register_csv("packed", tmp_path / "t.csv", file_compression_type="gzip")
+    (tmp_path / "a1.parquet").write_bytes(parquet(pa.table({"id": [1]})))
+    ctx.register_parquet("matched", f"{tmp_path}/a*.parquet")
     ctx.register_parquet("remote", "s3://lake/staff/")
     ctx.enable_spark_functions()
     df = ctx.sql(text)

@@ -7,7 +7,7 @@ use arrow::datatypes::Schema;
 use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, plan_err};
-use datafusion::datasource::listing::ListingTable;
+use datafusion::datasource::listing::{ListingTable, ListingTableUrl};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::utils::conjunction;
@@ -88,6 +88,10 @@ fn other_scan(mut scan: TableScan, table: &Arc<dyn TableProvider>, codec: &FFI_L
     } else if let Some(files) = table.downcast_ref::<ListingTable>() {
         if files.table_paths().iter().any(|path| path.scheme() != "file") {
             return plan_err!("{name} needs an object store of the session; register it with Cache.table instead");
+        }
+        // Protobuf keeps only the folder of a glob, so a folder may have files that the user's table lacks.
+        if files.table_paths().iter().any(ListingTableUrl::is_collection) {
+            return plan_err!("{name} is a local folder or glob; register a single file, or a pyarrow dataset");
         }
         if files.options().format.compression_type().is_some_and(|compression| compression.is_compressed()) {
             return plan_err!("{name} has compressed text files");
