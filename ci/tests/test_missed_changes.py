@@ -127,3 +127,30 @@ def test_a_node_that_was_away_returns_what_the_writers_meant(tmp_path, seed, abs
                 until(lambda: all(ids(nodes.servers[away], url) == rows for url, rows in expected.items()), "the node has caught up")  # noqa: B023
             for at in (away, *range(3)):
                 check(at, expected)
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(30)
+def test_a_refresh_reaches_a_paused_node_after_the_others_were_restarted(tmp_path):
+    with running(3, tmp_path) as nodes:
+        nodes.store.objects["t/1.parquet"] = by_pyarrow({"id": [1]})
+        assert ids(nodes.servers[2], "t/") == [1]
+        with nodes.without(2, "pause") as other:
+            nodes.store.objects["t/2.parquet"] = by_pyarrow({"id": [2]})
+            other.act("refresh", {"url": "s3://lake/t/"})
+            for at in (0, 1):
+                nodes.servers[at].process.kill()
+                nodes.servers[at].process.wait()
+                nodes.start(at)
+                nodes.await_members([0, 1])
+        until(lambda: ids(nodes.servers[2], "t/") == [1, 2], "the paused node has caught up")
+
+
+def test_evicting_a_glob_leaves_the_tables_beside_it_alone(tmp_path):
+    with running(1, tmp_path) as nodes:
+        server = nodes.servers[0]
+        nodes.store.objects |= dict.fromkeys(["t/1.parquet", "tmp_1.parquet"], by_pyarrow({"id": [1]}))
+        assert ids(server, "t/") == ids(server, "tmp_*.parquet") == [1]
+        nodes.store.objects |= dict.fromkeys(["t/2.parquet", "tmp_1.parquet", "tmp_2.parquet"], by_pyarrow({"id": [2]}))
+        server.act("evict", {"url": "s3://lake/tmp_*.parquet"})
+        assert (ids(server, "t/"), ids(server, "tmp_*.parquet")) == ([1], [2, 2])

@@ -372,7 +372,7 @@ impl Tables {
 
     /// Invalidates the listings and states that may have an object whose URL begins with one of these.
     pub fn invalidate_overlapping<'a>(&self, beginnings: impl Iterator<Item = &'a str>) {
-        beginnings.for_each(|beginning| self.invalidate(beginning.trim_end_matches(|letter| letter != '/')));
+        beginnings.for_each(|beginning| self.invalidate(&format!("{beginning}*")));
     }
 
     /// Evicts the metadata that was read from URLs that match.

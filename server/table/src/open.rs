@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
-use flightcache_object::{Demand, ObjectRef, UrlTarget, fixed_folder};
+use flightcache_object::{Demand, ObjectRef, UrlTarget};
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
@@ -47,7 +47,7 @@ impl Tables {
             self.changes.record(&name.url_in_log(), Demand::Poll);
         }
         let (url, _) = self.locate(table, caller).await?;
-        self.changes.record(fixed_folder(&url), Demand::Poll);
+        self.changes.record(&url, Demand::Poll);
         Ok(url)
     }
 

@@ -47,9 +47,10 @@ impl Engine {
 
     /// Records a change that this process has missed. `at` is `None` if the time is unknown.
     pub(super) fn record_missed(&self, url: &str, at: Option<Instant>) {
-        let at = at.filter(|at| at.into_std() >= self.started_at).unwrap_or_else(before_start);
-        self.catalog.tables().changes().record_at(url, Demand::Check, at);
-        self.shared_changes.record_at(url, Demand::Check, at);
+        let since_start = at.filter(|at| at.into_std() >= self.started_at);
+        self.catalog.tables().changes().record_at(url, Demand::Check, since_start.unwrap_or_else(before_start));
+        // A node that was away may be older than this process, so it needs the real time.
+        self.shared_changes.record_at(url, Demand::Check, at.unwrap_or_else(before_start));
     }
 
     /// Stores the refreshed URLs beside the footers on disk. Only those of immutable sources are trusted after a restart.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use flightcache_base::caller::Caller;
 use flightcache_base::clock::now_ms;
-use flightcache_object::{UrlTarget, fixed_folder};
+use flightcache_object::UrlTarget;
 use flightcache_proto::action::{self, Erased, TablesRequest, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{Erasure, MAX_ERASURES};
@@ -168,9 +168,8 @@ impl Engine {
         let erased = Arc::new(ErasedUrls::new(urls.iter().copied(), sources));
         if !urls.is_empty() {
             disk.restored().await;
-            let folders: Vec<&str> = urls.iter().map(|url| fixed_folder(url)).collect();
             // Tombstones may fail on a full device. An erased record fails its checksum without them.
-            let _evicted = self.drop_urls(&folders, &|url| erased.matches(url)).await;
+            let _evicted = self.drop_urls(&urls, &|url| erased.matches(url)).await;
         }
         self.cluster().set_erasures(digest(&known));
         if !known.iter().any(is_new) {

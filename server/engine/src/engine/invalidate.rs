@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use flightcache_base::caller::Caller;
-use flightcache_object::{Demand, UrlTarget, fixed_folder};
+use flightcache_object::{Demand, UrlTarget};
 use flightcache_proto::action::{self, Evicted, MAX_RENEWED, RenewedRequest, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
 
@@ -28,7 +28,7 @@ impl Engine {
         let Some(targets) = found else { return Ok(Evicted::default()) };
         let urls = targets.iter().map(|target| match target {
             UrlTarget::Object(object) => object.url(),
-            UrlTarget::Many(pattern) => fixed_folder(pattern.url()),
+            UrlTarget::Many(pattern) => pattern.url(),
         });
         let urls: Vec<&str> = urls.collect();
         for url in &urls {

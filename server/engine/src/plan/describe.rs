@@ -94,9 +94,13 @@ impl Catalog {
     /// Has the next request for a table ask the store.
     pub(crate) async fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
         let (url, target) = self.tables.locate(table, caller).await?;
-        self.tables.invalidate(flightcache_object::fixed_folder(&url));
-        if !matches!(target, UrlTarget::Many(pattern) if pattern.url().ends_with('/')) {
-            self.footers.invalidate(&url);
+        self.tables.invalidate(&url);
+        // The URL may be a folder without its closing slash, whose footers on disk must stay usable.
+        if matches!(target, UrlTarget::Object(_)) {
+            self.tables.changes().record(&url, flightcache_object::Demand::Check);
+            if self.footers.resident_of(&url).is_some() {
+                self.footers.invalidate(&url);
+            }
         }
         Ok(())
     }

@@ -11,6 +11,8 @@ use std::sync::{PoisonError, RwLock};
 use lru::LruCache;
 use tokio::time::Instant;
 
+use crate::fixed_beginning;
+
 /// Default maximum number of URLs in a log, including the folders above the changed ones.
 const MAX_URLS: usize = 16_384;
 /// A change of a URL with more segments or more bytes is recorded for a folder above it.
@@ -54,11 +56,14 @@ struct UrlChanges {
     own: Times,
     /// The changes of any URL below it.
     below: Times,
+    /// The length of the longest fixed beginning among the changed globs directly below this URL.
+    glob_bytes: usize,
 }
 
 /// A bounded record of changes. All its times are of this process's clock.
 ///
-/// A closing slash makes no difference to a URL, and the empty URL covers everything.
+/// A closing slash makes no difference to a URL, and the empty URL covers everything. A glob covers all URLs that begin with
+/// its part before the first wildcard.
 #[derive(Debug)]
 pub struct ChangeLog {
     /// A folder is always more recent than its contents. No other lock is taken while this lock is held.
@@ -93,11 +98,17 @@ impl ChangeLog {
     pub fn record_at(&self, url: &str, demand: Demand, at: Instant) {
         let mut change = Times::default();
         change.0[demand as usize] = Some(at);
-        let path: Vec<&str> = path_to(url).collect();
+        let beginning = fixed_beginning(url);
+        let glob = (beginning != url && !beginning.is_empty() && !beginning.ends_with('/')).then(|| format!("{beginning}*"));
+        let path: Vec<&str> = path_to(glob.as_deref().unwrap_or(beginning)).collect();
+        let keeps_glob = path.last().copied() == glob.as_deref();
         let mut urls = self.urls.write().unwrap_or_else(PoisonError::into_inner);
         for (height, url) in path.into_iter().rev().enumerate() {
-            let UrlChanges { own, below } = urls.get_or_insert_mut_ref(url, UrlChanges::default);
+            let UrlChanges { own, below, glob_bytes } = urls.get_or_insert_mut_ref(url, UrlChanges::default);
             Times::merge(if height == 0 { own } else { below }, &change);
+            if height == 1 && keeps_glob {
+                *glob_bytes = beginning.len().max(*glob_bytes);
+            }
         }
         while urls.len() > self.max_urls
             && let Some((oldest, changes)) = urls.pop_lru()
@@ -116,7 +127,7 @@ impl ChangeLog {
 
     /// Like [`ChangeLog::covering`], but also counts the changes below `url`.
     pub fn overlapping(&self, url: &str, demands: &[Demand]) -> Option<Instant> {
-        let UrlChanges { own, below } = self.at(url);
+        let UrlChanges { own, below, .. } = self.at(url);
         own.latest(demands).max(below.latest(demands))
     }
 
@@ -127,6 +138,11 @@ impl ChangeLog {
             let Some(changes) = urls.peek(folder) else { return UrlChanges { below: Times::default(), ..found } };
             found.own.merge(&changes.own);
             found.below = changes.below;
+            for beginning in (folder.len() + 1..=changes.glob_bytes).filter_map(|end| url.get(..end)) {
+                if let Some(glob) = urls.peek(&format!("{beginning}*")) {
+                    found.own.merge(&glob.own);
+                }
+            }
         }
         found
     }
@@ -163,6 +179,25 @@ mod tests {
             assert_eq!(log.covering(&url, Demand::ALL).is_some(), is_covered, "{url}");
             assert_eq!(log.overlapping(&url, Demand::ALL).is_some(), overlaps, "{url}");
             assert_eq!(log.overlapping(&url, &[Demand::Drop]), None, "{url}");
+        }
+    }
+
+    #[test]
+    fn a_glob_covers_the_urls_with_its_fixed_beginning() {
+        let (log, copy) = (ChangeLog::default(), ChangeLog::default());
+        for glob in ["tmp_?.parquet", "\u{e9}*/a.parquet", "u/*.parquet"] {
+            log.record(&format!("s3://lake/{glob}"), Demand::Drop);
+        }
+        for (url, at) in log.records(Demand::ALL) {
+            copy.record_at(&url, Demand::Drop, at);
+        }
+        for log in [log, copy] {
+            for path in ["tmp_1.parquet", "tmp_/a.parquet", "\u{e9}t\u{e9}/a.parquet", "u/", "u/a.parquet"] {
+                assert!(log.covering(&format!("s3://lake/{path}"), Demand::ALL).is_some(), "{path}");
+            }
+            for path in ["t/", "tmp/", "u2/"] {
+                assert_eq!(log.overlapping(&format!("s3://lake/{path}"), Demand::ALL), None, "{path}");
+            }
         }
     }
 

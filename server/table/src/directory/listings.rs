@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{ChangeLog, Demand, Observed, Revalidation, Subject, Validity, fixed_folder};
+use flightcache_object::{ChangeLog, Demand, Observed, Revalidation, Subject, Validity, fixed_beginning, fixed_folder};
 use flightcache_proto::{Error, Result};
 use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Pinned};
 use futures::FutureExt as _;
@@ -223,11 +223,11 @@ impl ListingCache {
 
     /// Records that the store has contradicted the listings of a table.
     pub(super) fn relist(&self, table: &str) {
-        self.changes.record(fixed_folder(table), Demand::Relist);
+        self.changes.record(table, Demand::Relist);
     }
 
     pub(crate) fn evict_within(&self, folder: &str) {
-        self.resident.remove_if(|key| is_within(key.folder(), folder));
+        self.resident.remove_if(|key| *key.url == *folder || is_within(key.folder(), fixed_beginning(folder)));
     }
 }
 

@@ -158,8 +158,8 @@ impl FruitlessSearches {
 impl Search {
     fn is_due(&self, now: Instant, misses_name: bool) -> bool {
         // After an error the tables are in doubt, and the name may well exist.
-        let has_paused =
-            now - self.began >= self.pause() && (!misses_name || self.found.as_ref().is_none_or(|it| self.has_failed(it)));
+        let has_paused = now - self.began >= self.pause()
+            && (!misses_name || self.has_changed() || self.found.as_ref().is_none_or(|it| self.has_failed(it)));
         // A refused search costs one request, as a refused query of a URL does. The first query after a correction must work.
         (has_paused || self.found.as_ref().is_some_and(|found| found.is_refused))
             && self.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
