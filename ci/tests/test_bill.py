@@ -104,7 +104,7 @@ def test_each_request_is_charged_once_to_whoever_caused_it(tmp_path, nodes, fres
             lake.store.objects[f"more/{at}/a.parquet"] = ONE
         work = {
             "a statement": ("bi", lambda: bi.sql(f"SELECT sum(n) FROM '{orders}'")),
-            "a scan with retries": ("bi", lambda: (lake.store.failures.extend([503, 503]), bi.get("s3://lake/shop/parts/"))),
+            "a scan with retries": ("bi", lambda: (lake.store.failures.extend([429, 429]), bi.get("s3://lake/shop/parts/"))),
             "a missing table": ("bi", lambda: bi.sql("FROM 's3://lake/nothing'")),
             "info": ("bi", lambda: bi.act("info", url="s3://lake/more/0/")),
             "ls": ("bi", lambda: bi.ls("s3://lake/shop")),
