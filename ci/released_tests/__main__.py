@@ -23,7 +23,7 @@ LISTS = Path("ci/released_tests")
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 # These tests build the checkout that they are in, or check its scripts or its list of settings. In a release's checkout they say nothing of today.
 OF_THE_CHECKOUT = (
-    *(f"ci/tests/test_{name}.py::" for name in ("builds", "delta", "install")),
+    *(f"ci/tests/test_{name}.py::" for name in ("builds", "datafusion56", "delta", "install", "wheel_licences")),
     *(f"ci/tests/test_{name}.py::" for name in ("harness", "records", "release", "release_accounts", "rust_api", "slices", "structure")),
     "ci/tests/test_docs.py::test_all_settings_are_in_the_reference",
     "ci/tests/test_docs.py::test_the_table_of_settings_is_current",
