@@ -54,6 +54,12 @@ impl Discovery {
         }
         // A statement's threads have no timer.
         let _ = runtime.spawn(async move { timeout(LATER_WAIT, join_all(lookups)).await }).await;
+        // The other tables of a new schema may hide known tables on a search path, so their names would never be missed.
+        let is_in_new_schema =
+            |name: &String| name.find('/').is_some_and(|end| !known.keys().any(|it| it.starts_with(&name[..=end])));
+        if names.iter().any(|name| is_new(name) && is_in_new_schema(name)) {
+            self.refresh(false, caller).await;
+        }
     }
 
     async fn look_up_in(self: Arc<Self>, at: usize, names: Arc<[String]>, arrived_at: Instant, is_repeated: bool) {
