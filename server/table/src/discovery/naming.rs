@@ -73,12 +73,14 @@ fn name_of(root: &str, url: &str) -> (String, bool) {
 pub(super) fn may_lead_to(root: &str, url: &str, name: &str) -> bool {
     let letters = |name: &str| name.replace(['_', '/'], "");
     let leads = |url: &str| letters(name).starts_with(&letters(&name_of(root, url).0));
+    // A table has a suffix only if the lookup also sees the table that has won its name.
+    let is_wanted = |own: &str| own == name || name.rsplit_once('_').is_some_and(|(won, suffix)| won == own && suffix.len() == 6);
     // The runs of a table decide how it is read, so they are listed with all their folders.
     let is_in_run = |(end, _): (usize, &str)| {
         let (table, below) = url.split_at(end + 1);
         table.len() >= root.len()
             && below.split('/').next().map(Subfolder::of) == Some(Subfolder::Run)
-            && name_of(root, table).0 == name
+            && is_wanted(&name_of(root, table).0)
     };
     leads(url) || leads(&format!("{url}_")) || url.match_indices('/').any(is_in_run)
 }
