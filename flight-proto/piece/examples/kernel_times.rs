@@ -1,4 +1,4 @@
-//! Nanoseconds for each row of a piece, by kernel and by instruction set, for the columns of a Parquet file.
+//! Prints the nanoseconds per row that each kernel takes with each instruction set, for the columns of a Parquet file.
 //!
 //! `cargo run --release --example kernel_times -- lineitem.parquet [PART_OF_A_COLUMN_NAME]`
 
@@ -17,7 +17,7 @@ use flightcache_piece::{
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 
 const BATCH_ROWS: usize = 8 << 10;
-/// The fastest of so many rounds counts, which leaves out what else the machine does.
+/// Number of times that each kernel is run. The fastest run is reported, to exclude interference from other processes.
 const ROUNDS: usize = 40;
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -1,6 +1,6 @@
-//! One array from the rows of several pieces.
+//! Builds one array from the rows of several pieces.
 //!
-//! Kernels append to the buffers of the result. Only what arrives as a finished array has to be concatenated.
+//! Kernels append directly to the buffers of the result. Only rows that arrive as a finished array have to be concatenated.
 
 use std::sync::Arc;
 
@@ -19,22 +19,23 @@ use crate::lane::each_lane;
 use crate::offsets::Offsets;
 use crate::rows::Rows;
 
-/// Shorter strings are copied as if they had this length, which takes no call and no branch on the length.
+/// Strings of up to this many bytes are copied with this fixed length, which avoids a call of `memcpy` and a branch on each
+/// length.
 pub(crate) const COPY_BYTES: usize = 32;
 
-/// An array in the making.
+/// A builder for an array whose rows come from one or more pieces.
 pub(crate) struct Assembly<'a> {
     data_type: &'a DataType,
-    /// Rows that are still to come.
+    /// Number of rows that have not been appended yet.
     rows_left: usize,
     parts: Vec<ArrayRef>,
-    /// The rows behind `parts`.
+    /// The buffers of the rows that follow the finished arrays in `parts`.
     open: Option<(Values, NullBufferBuilder)>,
 }
 
-/// The buffers of an array.
+/// The value buffers of an array that is being built.
 pub(crate) enum Values {
-    /// Of up to eight bytes, as their bits.
+    /// Numbers of up to eight bytes, stored as their bit patterns in unsigned integers of the same width.
     Narrow(Offsets),
     Wide(Vec<i128>),
     Texts(Texts),
@@ -63,7 +64,8 @@ impl<'a> Assembly<'a> {
         self.parts.is_empty() && self.open.is_none()
     }
 
-    /// Appends the NULLs of so many rows. The caller appends their values. Only for numbers, `Utf8` and `Binary`.
+    /// Appends the validity of `rows` rows, and returns the buffers to which the caller must append their values. The assembly's
+    /// type must be a number, `Utf8` or `Binary`.
     pub(crate) fn extend(&mut self, rows: usize, nulls: Option<&NullBuffer>) -> &mut Values {
         let capacity = self.rows_left;
         self.rows_left = capacity.saturating_sub(rows);
@@ -80,7 +82,7 @@ impl<'a> Assembly<'a> {
         if let Values::Texts(texts) = self.extend(rows, nulls) { Ok(texts) } else { Err(failed(&"text is read as numbers")) }
     }
 
-    /// Appends rows of an array of numbers, which has the assembly's type. Those of `nulls` become NULL too.
+    /// Appends the given rows of a numeric array that has the assembly's type. Rows that are NULL in `nulls` also become NULL.
     pub(crate) fn copy_numbers(&mut self, array: &dyn Array, rows: &Rows, nulls: Option<&NullBuffer>) {
         fn copy<T: ArrowNativeType>(data: &ArrayData, rows: &Rows, out: &mut Vec<T>) {
             let values: &[T] = &stored(data);
@@ -127,7 +129,7 @@ impl<'a> Assembly<'a> {
             }
             Values::Wide(values) => numbers(Buffer::from_vec(values)).nulls(nulls).build().map(make_array),
             Values::Texts(Texts { offsets, mut bytes }) => {
-                // The budget counts capacity.
+                // The memory budget counts a buffer's capacity, not its length, so large spare capacity is released.
                 if bytes.capacity() > bytes.len() + bytes.len() / 8 {
                     bytes.shrink_to_fit();
                 }
@@ -159,7 +161,8 @@ impl Values {
 }
 
 impl Texts {
-    /// Appends the offsets of rows; their bytes in all. The caller appends those.
+    /// Appends the offsets for values of the given lengths, and returns their total length in bytes. The caller must append the
+    /// bytes.
     pub(crate) fn push_lengths(&mut self, lengths: impl ExactSizeIterator<Item = u32>) -> Result<usize> {
         let start = self.bytes.len() as u64;
         let mut end = start;
@@ -173,17 +176,18 @@ impl Texts {
     }
 }
 
-/// Whether kernels write the type as numbers.
+/// Returns whether kernels write values of this type as fixed-width numbers.
 pub(crate) fn is_number(data_type: &DataType) -> bool {
     is_integer_like(data_type) || data_type.is_floating()
 }
 
-/// Whether kernels write the type as [`Texts`].
+/// Returns whether kernels write values of this type as [`Texts`].
 pub(crate) fn is_text(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Utf8 | DataType::Binary)
 }
 
-/// The type of [`Texts`] that has the values of a type of strings or of bytes.
+/// Returns the type of [`Texts`], `Utf8` or `Binary`, that can hold the values of a string or binary type. Returns `None` for
+/// other types.
 pub(crate) fn bytes_type(data_type: &DataType) -> Option<DataType> {
     match data_type {
         DataType::Binary | DataType::LargeBinary | DataType::BinaryView => Some(DataType::Binary),
@@ -191,7 +195,7 @@ pub(crate) fn bytes_type(data_type: &DataType) -> Option<DataType> {
     }
 }
 
-/// The offsets and the bytes of a `Utf8` or `Binary` array.
+/// Returns the offsets and the value bytes of a `Utf8` or `Binary` array, or `None` for other types.
 pub(crate) fn text_parts(array: &dyn Array) -> Option<(&[i32], &[u8])> {
     match array.as_string_opt::<i32>() {
         Some(strings) => Some((strings.value_offsets(), strings.value_data())),
@@ -199,7 +203,7 @@ pub(crate) fn text_parts(array: &dyn Array) -> Option<(&[i32], &[u8])> {
     }
 }
 
-/// Fills `out` with ranges of `source`, each a start and a length.
+/// Fills `out` with the concatenated `ranges` of `source`. Each range is a start and a length.
 pub(crate) fn copy_ranges(source: &[u8], ranges: impl Iterator<Item = (u32, u32)>, mut out: &mut [u8]) {
     vectorized(
         #[inline(always)]
@@ -217,7 +221,8 @@ pub(crate) fn copy_ranges(source: &[u8], ranges: impl Iterator<Item = (u32, u32)
     );
 }
 
-/// Not inlined, or the compiler would merge both copies into one call of `memcpy`.
+/// Copies `from` to the start of `out`. If this function were inlined, the compiler would merge it with the caller's fixed-length
+/// copy into one call of `memcpy`.
 #[inline(never)]
 fn copy_exactly(from: &[u8], out: &mut [u8]) {
     out[..from.len()].copy_from_slice(from);

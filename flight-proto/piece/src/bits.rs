@@ -1,4 +1,4 @@
-//! Masks as words of 64 rows. The bits behind the last row are zero.
+//! Operations on row masks that are stored as 64-bit words, with one bit per row. The bits after the last row are zero.
 
 use arrow::buffer::{BooleanBuffer, Buffer};
 
@@ -77,7 +77,7 @@ pub(crate) fn subtract(words: &mut [u64], other: &[u64]) {
     }
 }
 
-/// Copies `words` to bit `start` of `all`, which has only zeros from there on.
+/// Copies `words` into `all`, starting at bit `start`. All bits of `all` from `start` on must be zero.
 pub(crate) fn place(words: &[u64], start: usize, all: &mut [u64]) {
     let all = &mut all[start / 64..];
     let shift = start % 64;
@@ -91,9 +91,9 @@ pub(crate) fn place(words: &[u64], start: usize, all: &mut [u64]) {
     }
 }
 
-/// The positions of the set bits, counted from `first`.
+/// Returns the positions of the set bits, where the first bit of `words` has the position `first`.
 ///
-/// Both loops write more positions than they keep, which spares a mispredicted branch for each word.
+/// Both loops write more positions than they keep, which avoids a mispredicted branch for each word.
 pub(crate) fn positions(words: &[u64], first: usize) -> Vec<u32> {
     let count = count(words);
     let mut positions = vec![0_u32; count + 72];
@@ -117,7 +117,7 @@ pub(crate) fn positions(words: &[u64], first: usize) -> Vec<u32> {
                 }
             } else {
                 for &(mut word) in words {
-                    // With room for a whole word, the compiler drops the check for each byte.
+                    // This slice has room for a whole word's positions, so the compiler omits the bounds check for each byte.
                     let room = &mut out[at..][..72];
                     let mut used = 0_usize;
                     for _ in 0..8 {
@@ -141,14 +141,15 @@ pub(crate) fn keep_flagged(words: &mut [u64], flags: &[u8]) {
     for (word, flags) in words.iter_mut().zip(flags.as_chunks::<64>().0) {
         let mut found = 0;
         for (at, &eight) in flags.as_chunks::<8>().0.iter().enumerate() {
-            // The product has the lowest bits of all eight bytes in its highest byte.
+            // The multiplication gathers the lowest bit of each of the eight bytes in the product's highest byte.
             found |= (u64::from_le_bytes(eight).wrapping_mul(0x0102_0408_1020_4080) >> 56) << (8 * at);
         }
         *word &= found;
     }
 }
 
-/// Sets only those of `candidates`, which are counted from `first`, whose bit in `found` is set.
+/// Overwrites `words` with a mask of the rows `candidates[i]` for which bit `i` of `found` is set. The first bit of `words`
+/// stands for row `first`.
 pub(crate) fn keep_found(words: &mut [u64], first: usize, candidates: &[u32], found: &[u64]) {
     words.fill(0);
     for at in positions(found, 0) {
@@ -157,7 +158,7 @@ pub(crate) fn keep_found(words: &mut [u64], first: usize, candidates: &[u32], fo
     }
 }
 
-/// Narrows `mask` by `found`, which has one bit for each of its set bits.
+/// Returns a copy of `mask` in which the n-th set bit stays set only if bit n of `found` is set.
 pub fn expand_mask(mask: &BooleanBuffer, found: &BooleanBuffer) -> BooleanBuffer {
     let mut words = words_of(mask);
     let candidates = positions(&words, 0);
@@ -165,7 +166,8 @@ pub fn expand_mask(mask: &BooleanBuffer, found: &BooleanBuffer) -> BooleanBuffer
     mask_of(words, mask.len())
 }
 
-/// The position behind the first `rows` set bits, of which there is one at least; the mask's length if it has fewer.
+/// Returns the position just after the first `rows` set bits, or the mask's length if fewer bits are set. `rows` must be at least
+/// 1.
 pub(crate) fn end_of_first(mask: &BooleanBuffer, mut rows: usize) -> usize {
     vectorized(
         #[inline(always)]

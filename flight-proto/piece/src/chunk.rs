@@ -1,4 +1,4 @@
-//! A column chunk in whichever form it has.
+//! A column chunk, held either as Parquet pages or as encoded pieces.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,34 +18,35 @@ use crate::piece::Piece;
 use crate::rows::Rows;
 use crate::selection::Selection;
 
-/// Rows of a piece, unless they take more than `MAX_PIECE_BYTES`.
+/// Maximum number of rows in a piece. A piece has fewer rows if they would take more than `MAX_PIECE_BYTES`.
 pub const PIECE_ROWS: usize = 64 << 10;
-/// Bytes that a piece's rows may take as Arrow, unless a single row does.
+/// Maximum size of a piece's rows as Arrow, in bytes, unless a single row is larger.
 const MAX_PIECE_BYTES: usize = 16 << 20;
-/// Fewer rows are not cut into pieces of their own for being long.
+/// An array with at most this many rows is not split further, even if it exceeds `MAX_PIECE_BYTES`.
 const MIN_PIECE_ROWS: usize = 64;
-/// Rows that take so many bytes of Parquet each are cut into pieces of at most `WIDE_PIECE_BYTES` of it, since a disk is read by pieces.
+/// Minimum Parquet bytes per row at which a chunk is cut into smaller pieces, of at most `WIDE_PIECE_BYTES` of Parquet each. The
+/// disk tier reads whole pieces, so large pieces would make reads of a few rows expensive.
 const WIDE_ROW_BYTES: usize = 128;
 const WIDE_PIECE_BYTES: usize = 256 << 10;
-/// A larger dictionary is decoded again for each batch.
+/// Maximum size of a decoded dictionary that a reader keeps between batches. A larger dictionary is decoded again for each batch.
 const MAX_KEPT_DICTIONARY_BYTES: usize = 64 << 10;
-/// First rows that take as many bytes as they may are decoded in about so many steps.
+/// Approximate number of decoding steps in which `Chunk::of_first_rows` reaches its byte limit.
 const FIRST_ROWS_STEPS: u64 = 4;
 
 /// One column, or one field of a column, of one row group.
 #[derive(Clone, Debug)]
 pub enum Chunk {
-    /// As it was read.
+    /// The Parquet pages, as they were read from the object.
     Parquet(ParquetChunk),
-    /// In pieces that follow each other.
+    /// The rows in consecutive pieces.
     Pieces(PieceList),
 }
 
-/// Pieces that follow each other.
+/// Consecutive pieces of one column chunk.
 #[derive(Clone, Debug)]
 pub struct PieceList {
     pieces: Arc<[Piece]>,
-    /// The first row of each, and behind the last one their number.
+    /// The first row of each piece, followed by the total number of rows.
     starts: Arc<[usize]>,
 }
 
@@ -61,29 +62,29 @@ impl FromIterator<Piece> for PieceList {
 }
 
 impl PieceList {
-    /// They themselves.
+    /// Returns the pieces in row order.
     pub fn as_slice(&self) -> &[Piece] {
         &self.pieces
     }
 
-    /// Rows.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> usize {
         self.starts.last().copied().unwrap_or(0)
     }
 
-    /// The first row of each piece, and behind the last one their number.
+    /// Returns the first row of each piece, followed by the total number of rows.
     pub fn starts(&self) -> &[usize] {
         &self.starts
     }
 
-    /// Those that begin within a range of rows.
+    /// Returns the pieces whose first row is in `rows`.
     #[must_use]
     pub fn between(&self, rows: Range<usize>) -> Self {
         let at = |row: usize| self.starts[..self.pieces.len()].partition_point(|&start| start < row);
         self.pieces[at(rows.start)..at(rows.end)].iter().cloned().collect()
     }
 
-    /// Bytes they take as Arrow.
+    /// Returns the size in bytes that the pieces have as Arrow arrays.
     fn plain_bytes(&self) -> usize {
         let plain = |piece: &Piece| match piece {
             Piece::Encoded(encoded) => encoded.plain_bytes(),
@@ -92,12 +93,12 @@ impl PieceList {
         self.pieces.iter().map(plain).sum()
     }
 
-    /// Bytes of memory they take.
+    /// Returns the bytes of memory that the pieces occupy.
     pub fn weight_bytes(&self) -> usize {
         self.pieces.iter().map(Piece::weight_bytes).sum()
     }
 
-    /// Selected rows as an array.
+    /// Returns the selected rows as an array of `data_type`.
     pub fn read(&self, selection: &Selection, data_type: &DataType) -> Result<ArrayRef> {
         self.read_on(selection, &mut None, data_type)
     }
@@ -108,7 +109,8 @@ impl PieceList {
         assembly.finish()
     }
 
-    /// Appends rows of `range`. `select` gets each piece's part of it and the piece's first row, and gives the rows of that piece.
+    /// Appends selected rows of `range` to `assembly`. For each piece, `select` receives the part of `range` that lies in the
+    /// piece and the piece's first row, and returns the rows to read from that piece.
     pub(crate) fn append(
         &self,
         range: Range<usize>,
@@ -125,12 +127,12 @@ impl PieceList {
                 self.pieces[at].append(&rows, decoded, assembly)?;
             }
         }
-        // A reader that pauses holds this beyond what is accounted for it.
+        // A paused reader keeps the decoded dictionary, whose memory is not accounted for, so a large dictionary is dropped.
         last.take_if(|(_, decoded)| decoded.weight_bytes() > MAX_KEPT_DICTIONARY_BYTES);
         Ok(())
     }
 
-    /// Rows in any order, repeats included.
+    /// Returns the rows at the given positions, which may be in any order and may repeat.
     pub fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
         if let [piece] = &*self.pieces {
             return piece.take(rows.values().to_vec(), data_type);
@@ -160,23 +162,24 @@ impl PieceList {
         if parts.is_empty() { Ok(new_empty_array(data_type)) } else { interleave(&parts, &places).map_err(|e| failed(&e)) }
     }
 
-    /// The rows whose value compares so with that of `value`, an array of one row. Never `None`: [`PieceList::rows_comparing`] replaces it.
+    /// Returns a mask of the rows for which `row <comparison> value` is true, where `value` is an array of one row. The result is
+    /// never `None`. [`PieceList::rows_comparing`] supersedes this method.
     pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Option<Result<BooleanBuffer>> {
         Some(self.rows_comparing(comparison, value, None))
     }
 
-    /// Whether all of them are dictionaries, and best read as such.
+    /// Returns whether all pieces are dictionary-encoded, so that reading them as a dictionary is cheapest.
     pub fn is_dictionary(&self) -> bool {
         self.pieces.iter().all(|piece| matches!(piece, Piece::Encoded(encoded) if encoded.is_dictionary()))
     }
 }
 
 impl Chunk {
-    /// The first rows of a chunk of which the first pages may be all there is: `rows` of them, or fewer once they take `max_bytes` as
-    /// Arrow, but one at least. CPU-bound.
+    /// Decodes the first `rows` rows of a Parquet chunk, which may hold only its first pages. Stops early once the rows take
+    /// `max_bytes` as Arrow, but always decodes at least one row. This function is CPU-bound.
     ///
-    /// A page of a few bytes may refer to a long value of a dictionary in each row. So rows are decoded in steps, each of which takes a
-    /// small part of `max_bytes`, until there is enough.
+    /// A page of a few bytes may refer to a long dictionary value in each row. So the rows are decoded in steps, each of which
+    /// takes a small part of `max_bytes`, until either limit is reached.
     pub fn of_first_rows(chunk: &ParquetChunk, rows: usize, max_bytes: usize, data_type: &DataType) -> Result<Self> {
         let first = Selection::all(chunk.rows()).split_front(rows);
         let mut reader = chunk.read_in_steps(&first, first.len(), max_bytes as u64 / FIRST_ROWS_STEPS, data_type)?;
@@ -184,7 +187,7 @@ impl Chunk {
         Ok(Self::Pieces([Piece::Arrow(compact(array))].into_iter().collect()))
     }
 
-    /// Rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         match self {
             Self::Parquet(chunk) => chunk.rows(),
@@ -192,7 +195,7 @@ impl Chunk {
         }
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the bytes of memory that the chunk occupies.
     pub fn weight_bytes(&self) -> usize {
         match self {
             Self::Parquet(chunk) => chunk.weight_bytes(),
@@ -200,19 +203,19 @@ impl Chunk {
         }
     }
 
-    /// Single rows, which ascend and are distinct. CPU-bound.
+    /// Returns the rows at the given positions, which must be ascending and distinct. This method is CPU-bound.
     pub fn pick(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
         match self {
             Self::Pieces(pieces) => pieces.take(rows, data_type),
             Self::Parquet(chunk) => {
                 let selection = Selection::of_rows(rows.values().iter().map(|&row| row as usize), chunk.rows());
-                // Views would keep whole pages.
+                // Without compaction, view arrays would keep whole pages in memory.
                 chunk.read(&selection, rows.len(), data_type)?.next(rows.len()).map(compact)
             }
         }
     }
 
-    /// Bytes a row takes as Arrow, about.
+    /// Returns the approximate size of one row as Arrow, in bytes.
     pub fn row_bytes(&self) -> u64 {
         match self {
             Self::Parquet(chunk) => chunk.row_bytes(),
@@ -220,7 +223,8 @@ impl Chunk {
         }
     }
 
-    /// The same in buffers that hold nothing else: what came in one message would stay in memory together.
+    /// Copies the chunk into buffers of its own. Otherwise, a chunk that arrived in a message would keep the whole message in
+    /// memory.
     pub fn into_own_memory(self) -> Result<Self> {
         match self {
             Self::Parquet(chunk) => Ok(Self::Parquet(chunk.into_own_memory())),
@@ -234,7 +238,8 @@ impl Chunk {
         }
     }
 
-    /// Whether its strings are a dictionary's, and best read as such where they are only looked at.
+    /// Returns whether the chunk is dictionary-encoded. A caller that only inspects its strings should then read them as a
+    /// dictionary.
     pub fn is_dictionary(&self) -> bool {
         match self {
             Self::Parquet(chunk) => chunk.is_dictionary(),
@@ -243,7 +248,7 @@ impl Chunk {
     }
 }
 
-/// Selected rows of one chunk, some at a time.
+/// Reads the selected rows of one chunk, batch by batch.
 pub struct ColumnReader {
     source: ChunkSource,
     data_type: DataType,
@@ -254,11 +259,11 @@ enum ChunkSource {
     Pieces(PieceList, LastDictionary),
 }
 
-/// The piece that was read last, and what is decoded of its dictionary.
+/// The index of the piece that was read last, and the decoded values of its dictionary.
 type LastDictionary = Option<(usize, DecodedValues)>;
 
 impl ColumnReader {
-    /// A reader of `selection`, whose rows come as `data_type`, about `batch_rows` at a time.
+    /// Opens a reader that returns the rows of `selection` as `data_type`, in batches of about `batch_rows` rows.
     pub fn open(chunk: &Chunk, selection: &Selection, batch_rows: usize, data_type: &DataType) -> Result<Self> {
         let source = match chunk {
             Chunk::Parquet(chunk) => ChunkSource::Parquet(Box::new(chunk.read(selection, batch_rows, data_type)?)),
@@ -267,7 +272,8 @@ impl ColumnReader {
         Ok(Self { source, data_type: data_type.clone() })
     }
 
-    /// Rows that should be read at a time at most, as some may be much longer than the footer lets expect.
+    /// Returns the maximum number of rows that the caller should read at a time, because some values may be much longer than the
+    /// footer suggests.
     pub fn max_rows(&self) -> usize {
         match &self.source {
             ChunkSource::Parquet(reader) => reader.max_rows(),
@@ -275,7 +281,8 @@ impl ColumnReader {
         }
     }
 
-    /// The rows of `next`, which follows on what was read last. CPU-bound.
+    /// Returns the rows of `next`, which must be the part of the selection that follows the previous read. This method is
+    /// CPU-bound.
     pub fn read(&mut self, next: &Selection) -> Result<ArrayRef> {
         match &mut self.source {
             ChunkSource::Parquet(reader) => reader.next(next.len()),
@@ -284,15 +291,15 @@ impl ColumnReader {
     }
 }
 
-/// A chunk of Parquet on its way into pieces. Each step keeps a core busy for some milliseconds.
+/// Encodes a Parquet chunk into pieces, step by step. Each step keeps a core busy for a few milliseconds.
 pub struct Encoding {
     reader: ParquetReader,
     rows: usize,
-    /// A power of two.
+    /// Maximum number of rows in a piece, which is a power of two.
     piece_rows: usize,
     encoded_rows: usize,
     pieces: Vec<Piece>,
-    /// Bytes of what was read, as Arrow.
+    /// Size in bytes that the rows encoded so far have as Arrow.
     plain_bytes: usize,
 }
 
@@ -301,13 +308,14 @@ impl Encoding {
     pub fn begin(chunk: &ParquetChunk, data_type: &DataType) -> Result<Self> {
         let reader = chunk.read(&Selection::all(chunk.rows()), PIECE_ROWS, data_type)?;
         let row_bytes = chunk.weight_bytes() / chunk.rows().max(1);
-        // Each piece would repeat a dictionary.
+        // A chunk that its dictionary compresses well keeps large pieces, because each piece would repeat the dictionary.
         let is_wide = row_bytes >= WIDE_ROW_BYTES && !(chunk.is_dictionary() && chunk.row_bytes() > 2 * row_bytes as u64);
         let piece_rows = if is_wide { 1 << (WIDE_PIECE_BYTES / row_bytes).max(1).ilog2() } else { PIECE_ROWS };
         Ok(Self { reader, rows: chunk.rows(), piece_rows, encoded_rows: 0, pieces: Vec::new(), plain_bytes: 0 })
     }
 
-    /// Encodes some rows more; whether that were the last ones. A piece ends at each multiple of `PIECE_ROWS`, and earlier if its rows are long.
+    /// Encodes the next rows, and returns whether the chunk is complete. A piece ends at each multiple of `PIECE_ROWS`, and
+    /// earlier if its rows are long.
     pub fn step(&mut self) -> Result<bool> {
         let rows = (self.piece_rows - self.encoded_rows % self.piece_rows).min(self.rows - self.encoded_rows);
         let array = self.reader.next_within(rows, MAX_PIECE_BYTES)?;
@@ -327,17 +335,17 @@ impl Encoding {
         self.pieces.push(Piece::new(array));
     }
 
-    /// Bytes of the pieces so far.
+    /// Returns the bytes of memory that the pieces encoded so far occupy.
     pub fn weight_bytes(&self) -> usize {
         self.pieces.iter().map(Piece::weight_bytes).sum()
     }
 
-    /// Bytes of what was encoded so far, as Arrow.
+    /// Returns the size in bytes that the rows encoded so far have as Arrow.
     pub fn plain_bytes(&self) -> usize {
         self.plain_bytes
     }
 
-    /// The pieces.
+    /// Returns the pieces that have been encoded.
     pub fn finish(self) -> PieceList {
         self.pieces.into_iter().collect()
     }

@@ -34,9 +34,10 @@ use crate::error::failed;
 use crate::rows::Rows;
 use crate::session::SESSION;
 
-/// Longer arrays stay with Vortex. No piece is as long, and positions fit 32 bits.
+/// Maximum number of rows that our kernels read, so that positions fit in 32 bits. Vortex decodes longer arrays, but no piece is
+/// that long.
 const MAX_ROWS: usize = 1 << 20;
-/// Fewer than one in so many rows are decompressed by our kernel even if their type has to be cast.
+/// If fewer than one in this many rows are selected, our FSST kernel decompresses them even if the result then has to be cast.
 const SPARSE_SHARE: usize = 4;
 
 /// An encoded array, ready to be read.
@@ -46,18 +47,19 @@ pub(crate) struct Decoder {
     pub(crate) layout: Layout,
 }
 
-/// What kernels know of an array's encoding.
+/// The encoding of an array, parsed into the structures that our kernels read.
 pub(crate) enum Layout {
     /// Integer-like values or floats, in any nesting of the encodings for numbers.
     Numbers(Box<Numbers>),
     Dictionary(Box<Dictionary>),
     Fsst(Box<Fsst>),
-    /// NULL in each row, or one value that is no number.
+    /// All rows are NULL, or all rows have the same non-numeric value.
     Constant,
     Other,
 }
 
-/// The nesting of encodings that kernels read, such as `dictionary(runs(packed), fsst)`. What Vortex reads has Vortex's name.
+/// Shows the nested encodings that our kernels read, such as `dictionary(runs(packed), fsst)`. An encoding that Vortex reads is
+/// shown by its Vortex name.
 impl std::fmt::Display for Decoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.layout {
@@ -79,7 +81,7 @@ impl Decoder {
         self.array.len()
     }
 
-    /// Bytes that it comes to hold beside the piece's buffer and a few nodes.
+    /// Returns the bytes that the decoder may allocate as it is used, not counting the piece's buffer and a few tree nodes.
     pub(crate) fn weight_bytes(&self) -> usize {
         match &self.layout {
             Layout::Numbers(numbers) => numbers.weight_bytes(),
@@ -89,7 +91,7 @@ impl Decoder {
         }
     }
 
-    /// Its numbers, if they are of this type.
+    /// Returns the numeric layout, if the array has such a layout and its type is `data_type`.
     pub(crate) fn numbers(&self, data_type: &DataType) -> Option<&Numbers> {
         match &self.layout {
             Layout::Numbers(numbers) if self.data_type == *data_type => Some(numbers),
@@ -97,7 +99,7 @@ impl Decoder {
         }
     }
 
-    /// Whether rows are read as this type without Vortex.
+    /// Returns whether our kernels can read the rows as `data_type` without Vortex.
     pub(crate) fn is_direct(&self, data_type: &DataType) -> bool {
         match (&self.layout, data_type) {
             (Layout::Numbers(_), _) => self.data_type == *data_type,
@@ -124,7 +126,7 @@ impl Decoder {
             Layout::Numbers(numbers) if is_direct => numbers.append(rows, assembly),
             Layout::Dictionary(dictionary) if is_direct => dictionary.append(rows, decoded, assembly),
             Layout::Fsst(fsst) if is_direct => fsst.append(rows, assembly),
-            // Vortex makes views faster, but decodes the offsets of all rows of a range.
+            // Vortex builds views faster, but it decodes the offsets of all rows in the range, which is slower for a sparse mask.
             Layout::Fsst(_)
                 if let Some(direct) = bytes_type(assembly.data_type())
                     && matches!(rows, Rows::Masked { range, .. } if rows.len() * SPARSE_SHARE < range.len()) =>

@@ -1,7 +1,7 @@
 //! Arrays in Vortex's encodings: bit-packing, frame of reference, dictionaries, run ends, ALP, FSST.
 //!
-//! What is encoded rests as one buffer of bytes, which are the same in memory, on disk and on the wire, and an array that is opened over
-//! them in place.
+//! An encoded array consists of one buffer, whose bytes are the same in memory, on disk and on the wire, and a Vortex array that
+//! reads this buffer in place.
 
 mod compress;
 
@@ -24,39 +24,41 @@ use crate::error::failed;
 use crate::rows::Rows;
 use crate::session::{READ_CONTEXT, SESSION};
 
-/// Smaller arrays are not worth it: an encoded one costs about as much to open.
+/// Minimum size in bytes of an array that is encoded. For smaller arrays, the overhead of opening the encoding cancels the
+/// saving.
 const MIN_BYTES: usize = 4 << 10;
-/// What an opened array takes beside its buffer, about.
+/// Approximate bytes of memory that an opened array takes in addition to its buffer.
 const OVERHEAD_BYTES: usize = 1 << 10;
-/// An encoding must save an eighth. Otherwise the array is cached, which is served without decoding.
+/// An encoding must save at least one in this many bytes. Otherwise the Arrow array is cached, which is served without decoding.
 const MIN_SAVED_SHARE: usize = 8;
-/// Rows that tell whether floats are worth encoding: the most of these that are a quarter of the array at most.
+/// Sizes, in rows, of the sample that decides whether floats are worth encoding. The largest size that is at most a quarter of
+/// the array is used.
 const SAMPLE_ROWS: [usize; 2] = [4 << 10, 1 << 10];
-/// Buffers begin at multiples of this.
+/// Alignment of encoded buffers, in bytes.
 const ALIGNMENT: usize = 64;
 
-/// How a value is compared with each row's.
+/// An operator that compares each row's value, on the left, with another value, on the right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Comparison {
-    /// Equal.
+    /// The row's value equals the other value.
     Eq,
-    /// Not equal.
+    /// The row's value differs from the other value.
     NotEq,
-    /// The row's is less.
+    /// The row's value is less than the other value.
     Lt,
-    /// The row's is less or equal.
+    /// The row's value is less than or equal to the other value.
     LtEq,
-    /// The row's is greater.
+    /// The row's value is greater than the other value.
     Gt,
-    /// The row's is greater or equal.
+    /// The row's value is greater than or equal to the other value.
     GtEq,
-    /// The row's matches the pattern. Only for strings.
+    /// The row's value matches a `LIKE` pattern. This operator applies only to strings.
     Like,
-    /// The row's does not match the pattern.
+    /// The row's value does not match a `LIKE` pattern.
     NotLike,
 }
 
-/// Rows of a column, encoded.
+/// Rows of one column in a compressed encoding, which can be read and filtered in place.
 #[derive(Clone)]
 pub struct EncodedArray {
     decoder: Arc<Decoder>,
@@ -71,15 +73,15 @@ impl std::fmt::Debug for EncodedArray {
 }
 
 impl EncodedArray {
-    /// Encodes an array; `None` where that cannot be, or does not make it an eighth smaller.
+    /// Encodes an array. Returns `None` if the array cannot be encoded, or if the encoding saves less than an eighth of its size.
     ///
-    /// CPU-bound: 0.5 GB/s.
+    /// This function is CPU-bound, and encodes about 0.5 GB/s.
     pub fn encode(array: &ArrayRef) -> Option<Self> {
         let plain_bytes = copied_bytes(array);
         if !is_encodable(array.data_type()) || plain_bytes < MIN_BYTES {
             return None;
         }
-        // Measurements seldom shrink, and finding that out hashes every value. So a sample is tried first.
+        // Floats from measurements seldom compress, and finding that out hashes every value. So a sample is tried first.
         if let Some(rows) = SAMPLE_ROWS.into_iter().find(|rows| array.data_type().is_floating() && array.len() >= 4 * rows) {
             let sample = array.slice(array.len() / 2, rows);
             let bytes = copied_bytes(&sample);
@@ -93,15 +95,15 @@ impl EncodedArray {
         Self::open(bytes.freeze(), array.len(), array.data_type(), plain_bytes).ok()
     }
 
-    /// Opens what [`EncodedArray::bytes`] gave, of so many rows, which take `plain_bytes` as Arrow.
+    /// Opens bytes that [`EncodedArray::bytes`] returned for an array of `rows` rows, which take `plain_bytes` as Arrow.
     ///
-    /// The bytes have to be those that were written: they are checked by whoever takes them from outside.
+    /// The bytes must be exactly those that were written. A caller that receives them from outside the process must verify them.
     pub fn from_bytes(bytes: Buffer, rows: usize, data_type: &DataType, plain_bytes: usize) -> Result<Self> {
         let bytes = ByteBuffer::from_arrow_buffer(bytes, Alignment::none()).aligned(Alignment::new(ALIGNMENT));
         Self::open(bytes, rows, data_type, plain_bytes)
     }
 
-    /// The same in a buffer that holds nothing else.
+    /// Returns a copy of the array in a buffer of its own.
     pub(crate) fn to_own_memory(&self) -> Result<Self> {
         let mut bytes = ByteBufferMut::with_capacity_aligned(self.bytes.len(), Alignment::new(ALIGNMENT));
         bytes.extend_from_slice(&self.bytes);
@@ -119,43 +121,43 @@ impl EncodedArray {
         &self.decoder
     }
 
-    /// The bytes it rests as, shared.
+    /// Returns the encoded bytes, without copying them.
     pub fn bytes(&self) -> Buffer {
         self.bytes.clone().into_arrow_buffer()
     }
 
-    /// Rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         self.decoder.rows()
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the bytes of memory that the array occupies.
     pub fn weight_bytes(&self) -> usize {
         self.bytes.len() + self.decoder.weight_bytes() + OVERHEAD_BYTES
     }
 
-    /// Bytes it takes as Arrow, about.
+    /// Returns the approximate size in bytes that the rows have as Arrow.
     pub fn plain_bytes(&self) -> usize {
         self.plain_bytes
     }
 
-    /// Whether its values are a dictionary's: then it can be read as one.
+    /// Returns whether the array is dictionary-encoded, and can therefore be read as a dictionary.
     pub fn is_dictionary(&self) -> bool {
         self.decoder.array.is::<Dict>()
     }
 
-    /// Some of its rows as an array: those of `rows` for which `mask`, which begins with the first of them, is true.
+    /// Returns the rows in `rows` for which `mask` is true, as an array. The first bit of `mask` stands for `rows.start`.
     pub fn read(&self, rows: Range<usize>, mask: Option<&BooleanBuffer>, data_type: &DataType) -> Result<ArrayRef> {
         self.decoder.read(&Rows::new(rows, mask), data_type)
     }
 
-    /// Rows in any order, repeats included.
+    /// Returns the rows at the given positions, which may be in any order and may repeat.
     pub fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
         self.decoder.read(&Rows::Listed(rows.values().to_vec()), data_type)
     }
 }
 
-/// Types whose values come back as they were: seen for each by a test.
+/// Returns whether values of this type survive encoding and decoding unchanged. A test checks the round trip of each listed type.
 fn is_encodable(data_type: &DataType) -> bool {
     use DataType::{
         Binary, BinaryView, Boolean, Date32, Date64, Decimal128, Float32, Float64, Int8, Int16, Int32, Int64, LargeBinary,

@@ -1,7 +1,8 @@
 //! Filters on pieces.
 //!
-//! Each takes the rows that are still in question, `within`, and returns those of them that pass. Both masks have a bit for each row of the
-//! list. Rows that are out of question are mostly not decoded. Values have the column's type, and compare as in Arrow's kernels.
+//! Each filter takes an optional mask of candidate rows, `within`, and returns a mask of the candidates that pass. Both masks
+//! have a bit for each row of the piece list. Most other rows are not decoded. Compared values have the column's type, and
+//! compare as in Arrow's kernels.
 //!
 //! Each filter is a test of decoded arrays, which works for any piece (`values.rs`). Most also have a test of keys, which runs on encoded
 //! integers (`keys.rs`).
@@ -37,14 +38,16 @@ use crate::reader::PieceReader;
 use crate::rows::Rows;
 
 impl EncodedArray {
-    /// The rows whose value compares so with that of `value`, an array of one row; none of them NULL.
+    /// Returns a mask of the rows for which `row <comparison> value` is true, where `value` is an array of one row. NULL rows
+    /// never match.
     pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Result<BooleanBuffer> {
         PieceList::from_iter([Piece::Encoded(self.clone())]).rows_comparing(comparison, value, None)
     }
 }
 
 impl PieceList {
-    /// The rows whose value compares so with that of `value`, an array of one row. NULL passes no comparison.
+    /// Returns a mask of the rows for which `row <comparison> value` is true, where `value` is an array of one row. A comparison
+    /// with NULL is never true.
     pub fn rows_comparing(
         &self,
         comparison: Comparison,
@@ -64,7 +67,8 @@ impl PieceList {
         }
     }
 
-    /// The rows between two values, each an array of one row. One bound at least is needed.
+    /// Returns a mask of the rows between `low` and `high`, each of which is an array of one row. At least one bound must be
+    /// given.
     pub fn rows_between(
         &self,
         low: Bound<&ArrayRef>,
@@ -102,7 +106,7 @@ impl PieceList {
         })
     }
 
-    /// The rows for which `IN (list)` is true, or `NOT IN (list)`, as in SQL.
+    /// Returns a mask of the rows for which SQL's `IN (list)` is true, or `NOT IN (list)` if `is_negated` is set.
     pub fn rows_in_list(&self, list: &ArrayRef, is_negated: bool, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
         if is_negated && list.logical_null_count() > 0 {
             return Ok(BooleanBuffer::new_unset(self.rows()));
@@ -122,7 +126,7 @@ impl PieceList {
         self.narrowed(within, &mut |piece, words| {
             let list = &list;
             let test = |is_negated| move |array: &ArrayRef| Ok(without_nulls(list.matching(array)?, is_negated, array));
-            // Compressed strings have their lengths beside them. Only rows with the length of a listed value are compared.
+            // FSST stores the length of each string, so only rows that have the length of a listed value are compared.
             if let (Some(Layout::Fsst(fsst)), Some(lengths)) = (piece.layout(), &lengths)
                 && let Some(bounds) = fsst.lengths.bounds()
             {
@@ -143,12 +147,13 @@ impl PieceList {
         })
     }
 
-    /// The rows that [`KeySet::contains`] gives.
+    /// Returns a mask of the rows that are in `set`, as [`KeySet::contains`] defines it.
     pub fn rows_in_set(&self, set: &KeySet, data_type: &DataType, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
         self.narrowed_by(data_type, Some(&KeyTest::in_set(set)), within, &mut |array| Ok(set.contains(array)))
     }
 
-    /// The rows whose value compares so with that of `other`, which has the same type and as many rows.
+    /// Returns a mask of the rows for which `self <comparison> other` is true. Both columns must have the same type and number of
+    /// rows.
     pub fn rows_comparing_column(
         &self,
         comparison: Comparison,
@@ -191,10 +196,12 @@ impl PieceList {
         })
     }
 
-    /// The rows for which a deterministic function of their value is true. `test` gives a bit for each row of an array of `data_type`.
+    /// Returns a mask of the rows for which `test` is true. `test` must be a deterministic function of a row's value, and must
+    /// return one bit for each row of an array of `data_type`.
     ///
-    /// Where a piece has few distinct values, `test` sees these and one NULL in place of the rows. So it may see values that no row in
-    /// question has. If it fails on those, it is called again with the rows in question, and only that error counts.
+    /// If a piece has few distinct values, `test` receives those values and one NULL instead of the rows. So it may see values
+    /// that no candidate row has. If it fails on the distinct values, it is called again with the candidate rows, and only an
+    /// error of that call is returned.
     pub fn rows_where(
         &self,
         data_type: &DataType,
@@ -212,7 +219,7 @@ impl PieceList {
             None => compare(array, comparison, &Scalar::new(value)),
         };
         self.narrowed(within, &mut |piece, words| {
-            // Bytes need no check for UTF-8.
+            // Matching on bytes avoids validating the decompressed strings as UTF-8.
             let as_bytes = pattern.is_some() && matches!(piece.layout(), Some(Layout::Fsst(_)));
             values::narrow(piece, if as_bytes { &DataType::Binary } else { value.data_type() }, None, &mut test, words)
         })
@@ -232,7 +239,8 @@ impl PieceList {
         self.narrowed_at(within, &mut |at, words| narrow(&self.as_slice()[at], words))
     }
 
-    /// Lets `narrow` clear bits in the mask of each piece that has rows in question.
+    /// Calls `narrow` with the index and the mask of each piece that has candidate rows, and joins the masks that `narrow`
+    /// leaves.
     fn narrowed_at(
         &self,
         within: Option<&BooleanBuffer>,
@@ -255,7 +263,7 @@ impl PieceList {
     }
 }
 
-/// Clears bits in the mask of a piece.
+/// A filter that clears the bits of the failing rows in a piece's mask.
 type Narrow<'a> = dyn FnMut(&Piece, &mut [u64]) -> Result<()> + 'a;
 
 fn is_null(value: &ArrayRef) -> Result<bool> {

@@ -13,51 +13,51 @@ use crate::keys::{Keys, bounds_of, is_integer_like};
 use crate::lane::{Lane, each_lane};
 use crate::offsets::Offsets;
 
-/// Rows of a column, no further decoded than computing needs.
+/// Rows of a column, decoded only as far as a computation needs.
 #[derive(Clone, Debug)]
 pub enum Form {
-    /// One value in all rows.
+    /// All rows have the same value.
     Constant {
-        /// One row, which may be NULL.
+        /// The value as an array of one row, which may be NULL.
         value: ArrayRef,
-        /// Rows.
+        /// Number of rows.
         rows: usize,
     },
-    /// A row is NULL if its code or its value is.
+    /// Dictionary-encoded rows. A row is NULL if its code or its value is NULL.
     Dictionary {
-        /// Positions in `values`: the base is 0, and `max` is the last position.
+        /// Each row's index into `values`. The base is 0, and `max` is the last index.
         codes: Integers,
-        /// May have values that no row uses, and equal ones. One reader returns the same `Arc` each time.
+        /// The dictionary, which may have unused values and duplicates. A reader returns the same `Arc` for each read.
         values: ArrayRef,
     },
     /// Integer-like values.
     Integers(Integers),
-    /// Runs of integer-like values. None is empty.
+    /// Runs of equal integer-like values. No run is empty.
     Runs {
-        /// The row behind each run.
+        /// The exclusive end row of each run.
         ends: Vec<u32>,
         /// The value of each run.
         values: Integers,
     },
-    /// Floats, booleans, other strings, wide decimals and nested types.
+    /// A decoded array. This form holds floats, booleans, strings without a dictionary, wide decimals and nested types.
     Arrow(ArrayRef),
 }
 
-/// [Keys](is_integer_like) as offsets from a base.
+/// The [keys](is_integer_like) of integer-like rows, stored as offsets from a base.
 #[derive(Clone, Debug)]
 pub struct Integers {
-    /// No key is less, under NULLs neither.
+    /// A lower bound on all keys, including the keys stored for NULL rows.
     pub base: i64,
-    /// No key is greater, under NULLs neither. So offsets can index a table.
+    /// An upper bound on all keys, including the keys stored for NULL rows. Every offset can therefore index a table.
     pub max: i64,
     /// Each row's key minus `base`.
     pub offsets: Offsets,
-    /// The rows that are NULL.
+    /// The validity bitmap, which marks the NULL rows.
     pub nulls: Option<NullBuffer>,
 }
 
 impl Form {
-    /// The form of a decoded array: integers, a dictionary, or the array itself.
+    /// Converts a decoded array to integers or a dictionary if possible, and otherwise wraps the array itself.
     pub fn of_array(array: ArrayRef) -> Self {
         if let Some(dictionary) = array.as_any_dictionary_opt() {
             let values = Arc::clone(dictionary.values());
@@ -71,7 +71,7 @@ impl Form {
         Integers::of_array(&array).map_or(Self::Arrow(array), Self::Integers)
     }
 
-    /// Rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         match self {
             Self::Constant { rows, .. } => *rows,
@@ -83,7 +83,8 @@ impl Form {
 }
 
 impl Integers {
-    /// The keys of an array, with exact bounds. `None` if it is not integer-like, or has a value beyond `i64`.
+    /// Returns the keys of an array, with exact bounds. Returns `None` if the array is not integer-like, or if a value does not
+    /// fit in `i64`.
     pub fn of_array(array: &dyn Array) -> Option<Self> {
         let keys = Keys::of(array).filter(|keys| !keys.has_wide)?;
         let (base, max) = bounds_of(&keys.present()).unwrap_or((0, 0));
@@ -102,34 +103,34 @@ impl Integers {
         Self { base, max, offsets, nulls: keys.nulls }
     }
 
-    /// Rows.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         each_lane!(Offsets, &self.offsets, offsets => offsets.len())
     }
 
-    /// Whether it has no rows.
+    /// Returns whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// `max - base`: no offset is greater.
+    /// Returns `max - base`, which is an upper bound on the offsets.
     pub fn span(&self) -> u64 {
         self.max.abs_diff(self.base)
     }
 
-    /// The key of a row.
+    /// Returns the key of a row.
     #[inline]
     pub fn value(&self, row: usize) -> i64 {
         self.base.wrapping_add(each_lane!(Offsets, &self.offsets, offsets => offsets[row].widen()) as i64)
     }
 
-    /// The keys of all rows.
+    /// Returns the keys of all rows.
     pub fn to_i64(&self) -> Vec<i64> {
         let base = self.base;
         each_lane!(Offsets, &self.offsets, offsets => offsets.iter().map(|offset| base.wrapping_add(offset.widen() as i64)).collect())
     }
 
-    /// The rows as an array of an integer-like type, which holds their keys.
+    /// Returns the rows as an array of `data_type`, which must be an integer-like type that can hold all the keys.
     pub fn to_array(&self, data_type: &DataType) -> Result<ArrayRef> {
         fn narrow<T: Lane>(keys: Vec<i64>, out: &mut Vec<T>) {
             out.extend(keys.into_iter().map(|key| T::truncate(key as u64)));

@@ -1,6 +1,7 @@
 //! An index of one chunk, for `=` and `IN`.
 //!
-//! It knows values only by their hashes. So it may name rows that do not match, and its user still evaluates the filter on those.
+//! The index stores only hashes of values. It may therefore return rows that do not match, and the caller must still evaluate the
+//! filter on the returned rows.
 //!
 //! 1. The first bits of a hash choose a bucket of up to 32 values on average, and the next 16 bits are the value's fingerprint.
 //!    That takes 18 bits for each distinct value, and mistakes at most one absent value in 2,000 for a present one.
@@ -15,10 +16,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::bits;
 use crate::keys::Keys;
 
-/// The low bits of an entry number its block, and the others are those of its hash.
+/// The low bits of an index entry, which hold its block number. The other bits come from the value's hash.
 const BLOCK_MASK: u64 = (1 << 24) - 1;
 const BUCKET_VALUES: usize = 32;
-/// Blocks are listed if a value has so many rows on average.
+/// Minimum average number of rows per distinct value at which the index lists the blocks of each value.
 const MIN_ROWS_PER_VALUE: usize = 4;
 
 /// The hashes of the values that a filter looks for.
@@ -26,7 +27,8 @@ const MIN_ROWS_PER_VALUE: usize = 4;
 pub struct SoughtValues(Vec<u64>);
 
 impl SoughtValues {
-    /// `None` unless an index can find all these values. It knows text, bytes, and integer-like values within `i64`.
+    /// Hashes the values, or returns `None` if an index cannot look up all of them. Indexes support strings, binary values, and
+    /// integer-like values that fit in `i64`.
     pub fn of(values: &dyn Array) -> Option<Self> {
         let mut hashes = Vec::with_capacity(values.len());
         for_each_hash(values, &mut |_, hash| hashes.push(hash))?;
@@ -34,7 +36,7 @@ impl SoughtValues {
     }
 }
 
-/// Visits the rows that have a hash. `None` if their type has none.
+/// Calls `visit` with the position and the hash of each row that has a hash. Returns `None` if the type cannot be hashed.
 fn for_each_hash(values: &dyn Array, visit: &mut dyn FnMut(usize, u64)) -> Option<()> {
     if let Some(keys) = Keys::of(values) {
         let rows = (0..values.len()).filter(|&row| keys.nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)));
@@ -53,27 +55,28 @@ fn for_each_hash(values: &dyn Array, visit: &mut dyn FnMut(usize, u64)) -> Optio
     Some(())
 }
 
-/// Tells which rows of a chunk may have a value.
+/// An index that reports which rows of a chunk may contain a given value.
 #[derive(Debug)]
 pub struct ChunkIndex {
     rows: usize,
-    /// A hash that is shifted right by this has its bucket above its fingerprint.
+    /// Number of bits by which a hash is shifted right to leave its bucket number, followed by its 16-bit fingerprint.
     shift: u32,
     /// Bucket `b` has the fingerprints from `buckets[b]` up to `buckets[b + 1]`, in ascending order.
     buckets: Box<[u32]>,
     fingerprints: Box<[u16]>,
-    /// Fingerprint `f` has the bytes of `gaps` from `lists[f]` up to `lists[f + 1]`. Both are empty if values hardly repeat.
+    /// Fingerprint `f` has its block list in `gaps`, from `lists[f]` up to `lists[f + 1]`. `lists` and `gaps` are empty if values
+    /// hardly repeat.
     lists: Box<[u32]>,
-    /// Each block is written as its distance from the one before, in LEB128.
+    /// The block lists. Each block number is stored as its distance from the previous block, in LEB128.
     gaps: Box<[u8]>,
 }
 
 impl ChunkIndex {
-    /// No larger chunk is indexed. Building takes eight bytes for each row.
+    /// Maximum number of rows in an indexed chunk. Building an index takes eight bytes of memory for each row.
     pub const MAX_ROWS: usize = 4 << 20;
 
-    /// Indexes a chunk of so many rows, which `arrays` have in their order. `None` if they have another number of rows, or a type
-    /// without hashes.
+    /// Builds the index of a chunk of `rows` rows, which `arrays` yields in order. Returns `None` if the chunk is too large, if
+    /// the arrays have a different number of rows, or if their type cannot be hashed.
     pub fn build(rows: usize, arrays: &mut dyn Iterator<Item = ArrayRef>) -> Option<Self> {
         let mut entries = (rows <= Self::MAX_ROWS).then(|| Vec::with_capacity(rows))?;
         let mut first = 0;
@@ -106,17 +109,18 @@ impl ChunkIndex {
         Self { rows, shift, buckets: buckets.into(), fingerprints: fingerprints.into(), lists: lists.into(), gaps: gaps.into() }
     }
 
-    /// The bytes of memory that it takes.
+    /// Returns the bytes of memory that the index occupies.
     pub fn weight_bytes(&self) -> usize {
         size_of::<Self>() + 4 * (self.buckets.len() + self.lists.len()) + 2 * self.fingerprints.len() + self.gaps.len()
     }
 
-    /// Whether no row has any of the values.
+    /// Returns true if the index proves that no row has any of the sought values.
     pub fn rules_out(&self, sought: &SoughtValues) -> bool {
         sought.0.iter().all(|&hash| self.find(hash).is_none())
     }
 
-    /// A mask with at least the rows that have one of the values. `None` if the index lists no blocks.
+    /// Returns a mask that includes every row with a sought value, and possibly other rows. Returns `None` if the index lists no
+    /// blocks.
     pub fn candidates(&self, sought: &SoughtValues) -> Option<BooleanBuffer> {
         self.lists.first()?;
         let mut words = vec![0; self.rows.div_ceil(64)];
@@ -130,7 +134,7 @@ impl ChunkIndex {
         Some(bits::mask_of(words, self.rows))
     }
 
-    /// The position of a hash's fingerprint.
+    /// Returns the position of a hash's fingerprint in `fingerprints`, or `None` if it is absent.
     fn find(&self, hash: u64) -> Option<usize> {
         let key = hash >> self.shift;
         let bucket = (key >> u16::BITS) as usize;
@@ -139,7 +143,7 @@ impl ChunkIndex {
     }
 }
 
-/// Appends the blocks of the entries of one fingerprint, which several values may share.
+/// Appends the block list of one fingerprint to `gaps`. The entries may come from several values that share the fingerprint.
 fn write_blocks(entries: &mut [u64], gaps: &mut Vec<u8>) {
     entries.sort_unstable_by_key(|entry| entry & BLOCK_MASK);
     let mut last = 0;

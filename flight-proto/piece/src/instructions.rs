@@ -1,7 +1,7 @@
-//! The choice of vector instructions, at run time.
+//! Chooses the vector instruction set at run time.
 //!
-//! The program is built for the baseline of its architecture. On x86-64, each kernel is compiled a second time for x86-64-v3 (AVX2, BMI2),
-//! and that copy runs where the processor has these.
+//! The program is built for the baseline of its architecture. On x86-64, each kernel is compiled a second time for x86-64-v3
+//! (AVX2, BMI2), and that copy runs if the processor supports these instructions.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,7 +16,7 @@ fn avx2() -> Option<Avx2> {
     if IS_BASELINE.load(Ordering::Relaxed) { None } else { Level::new().as_avx2() }
 }
 
-/// The instructions that kernels use in this process: `avx2`, `sse2`, `neon` or `portable`.
+/// Returns the name of the instruction set that kernels use in this process: `avx2`, `sse2`, `neon` or `portable`.
 pub fn instruction_set() -> &'static str {
     #[cfg(target_arch = "x86_64")]
     if avx2().is_some() {
@@ -29,7 +29,8 @@ pub fn instruction_set() -> &'static str {
     }
 }
 
-/// Makes all kernels of the process run as on the oldest processor, so that tests and benchmarks reach both copies.
+/// Sets whether all kernels of the process use only baseline instructions, so that tests and benchmarks can run both compiled
+/// copies.
 #[doc(hidden)]
 pub fn use_baseline_instructions(is_baseline: bool) {
     IS_BASELINE.store(is_baseline, Ordering::Relaxed);

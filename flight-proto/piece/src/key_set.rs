@@ -15,7 +15,8 @@ use crate::keys::Keys;
 use crate::lane::Lane;
 use crate::rows::STEP_ROWS;
 
-/// A set of [keys](crate::is_integer_like), as a bitmap from the least to the greatest. It does not know their unit or scale.
+/// A set of [keys](crate::is_integer_like), stored as a bitmap from the minimum to the maximum key. The set does not record the
+/// keys' unit or scale.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeySet {
     len: usize,
@@ -23,7 +24,7 @@ pub struct KeySet {
     bounds: Option<(i64, i64)>,
     /// Key `k` is bit `k & 63` of word `(k >> 6) - first_word`.
     first_word: i64,
-    /// Ends with a word of zeros, which stands for all keys outside the bitmap.
+    /// The bitmap. It ends with an extra word of zeros, which lookups read for all keys outside the bitmap.
     words: Vec<u64>,
 }
 
@@ -36,7 +37,7 @@ impl std::fmt::Debug for KeySet {
     }
 }
 
-/// Leaves out the bitmap: plans hash their expressions often.
+/// The hash omits the bitmap, because query plans hash their expressions often.
 impl Hash for KeySet {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.len, self.bounds).hash(state);
@@ -44,17 +45,17 @@ impl Hash for KeySet {
 }
 
 impl KeySet {
-    /// No bitmap is larger. It spans 134 million keys.
+    /// Maximum size of a bitmap in bytes, which is enough for a range of 134 million keys.
     pub const MAX_BYTES: usize = 16 << 20;
 
-    /// The keys of arrays, without NULLs. `None` if an array is not integer-like, a value is beyond `i64`, or the bitmap would take more
-    /// than `max_bytes`.
+    /// Builds a set from the non-NULL keys of arrays. Returns `None` if an array is not integer-like, a value does not fit in
+    /// `i64`, or the bitmap would take more than `max_bytes`.
     pub fn from_arrays(arrays: &[ArrayRef], max_bytes: usize) -> Option<Self> {
         let mut builder = KeySetBuilder::new(max_bytes);
         arrays.iter().all(|array| builder.add(array)).then(|| builder.finish())?
     }
 
-    /// `None` if the bitmap would take more than `max_bytes`.
+    /// Builds a set from keys. Returns `None` if the bitmap would take more than `max_bytes`.
     pub fn from_keys(keys: impl Iterator<Item = i64> + Clone, max_bytes: usize) -> Option<Self> {
         let Some((min, max)) = keys.clone().min().zip(keys.clone().max()) else { return Some(Self::empty()) };
         let mut words = vec![0; words_between(min, max, max_bytes)? + 1];
@@ -68,37 +69,38 @@ impl KeySet {
         Self { len: 0, bounds: None, first_word: 0, words: vec![0] }
     }
 
-    /// `words` begin with that of `min`, and end with a word of zeros behind that of `max`.
+    /// Wraps a bitmap. `words` must begin with the word that holds `min`, and end with a word of zeros after the word that holds
+    /// `max`.
     fn of_words(words: Vec<u64>, min: i64, max: i64) -> Self {
         Self { len: bits::count(&words), bounds: Some((min, max)), first_word: min >> 6, words }
     }
 
-    /// Distinct keys.
+    /// Returns the number of distinct keys.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it has no key.
+    /// Returns whether the set has no keys.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The least key.
+    /// Returns the smallest key, or `None` if the set is empty.
     pub fn min(&self) -> Option<i64> {
         self.bounds.map(|(min, _)| min)
     }
 
-    /// The greatest key.
+    /// Returns the largest key, or `None` if the set is empty.
     pub fn max(&self) -> Option<i64> {
         self.bounds.map(|(_, max)| max)
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the bytes of memory that the set occupies.
     pub fn weight_bytes(&self) -> usize {
         size_of::<Self>() + self.words.capacity() * 8
     }
 
-    /// The keys, ascending.
+    /// Returns the keys in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = i64> {
         self.words.iter().zip(self.first_word..).flat_map(|(&word, at)| {
             let rests = std::iter::successors(Some(word), |rest| Some(rest & rest.wrapping_sub(1)));
@@ -106,14 +108,15 @@ impl KeySet {
         })
     }
 
-    /// Whether `key` is in the set.
+    /// Returns whether `key` is in the set.
     #[inline]
     pub fn contains_key(&self, key: i64) -> bool {
         let word = self.words.get((key >> 6).wrapping_sub(self.first_word) as usize);
         word.is_some_and(|word| word >> (key & 63) & 1 == 1)
     }
 
-    /// The rows whose key is in the set; no NULL. A set cannot judge an array that is not integer-like, and keeps all its other rows.
+    /// Returns a mask of the rows whose key is in the set. NULL rows never match. If the array is not integer-like, the set
+    /// cannot test it, and all its non-NULL rows match.
     pub fn contains(&self, array: &dyn Array) -> BooleanBuffer {
         let Some(keys) = Keys::of(array) else {
             return array.logical_nulls().map_or_else(|| BooleanBuffer::new_set(array.len()), |nulls| nulls.inner().clone());
@@ -127,7 +130,7 @@ impl KeySet {
         bits::mask_of(words, array.len())
     }
 
-    /// Sets each flag to whether `base` plus its offset is in the set.
+    /// Sets `flags[i]` to 1 if `base + offsets[i]` is in the set, and to 0 otherwise.
     pub(crate) fn flag<T: Lane>(&self, base: i64, offsets: &[T], flags: &mut [u8]) {
         let words = self.words.as_slice();
         let base = base.wrapping_sub(self.first_word << 6) as u64;
@@ -143,7 +146,7 @@ impl KeySet {
         );
     }
 
-    /// Whether some key lies in `min..=max`.
+    /// Returns whether any key of the set lies in `min..=max`.
     pub fn overlaps(&self, min: i64, max: i64) -> bool {
         let Some((least, greatest)) = self.bounds else { return false };
         let from = min.max(least);
@@ -151,13 +154,14 @@ impl KeySet {
         from <= to && (to == greatest || self.words_of(from, to).any(|(word, inside)| word & inside != 0))
     }
 
-    /// Whether every integer of `min..=max` is a key.
+    /// Returns whether every integer in `min..=max` is in the set.
     pub fn covers(&self, min: i64, max: i64) -> bool {
         let is_inside = self.bounds.is_some_and(|(least, greatest)| least <= min && max <= greatest);
         min > max || is_inside && self.words_of(min, max).all(|(word, inside)| word & inside == inside)
     }
 
-    /// The words of a range within the bounds, each with a mask of its bits in that range.
+    /// Returns the bitmap's words for `from..=to`, each with a mask of its bits in that range. The range must lie within the
+    /// set's bounds.
     fn words_of(&self, from: i64, to: i64) -> impl Iterator<Item = (u64, u64)> {
         (from >> 6..=to >> 6).map(move |at| {
             let low = if at == from >> 6 { u64::MAX << (from & 63) } else { u64::MAX };
@@ -167,7 +171,7 @@ impl KeySet {
     }
 }
 
-/// The words of a bitmap over `min..=max`; `None` if they take more than `max_bytes`.
+/// Returns the number of words in a bitmap over `min..=max`, or `None` if they would take more than `max_bytes`.
 fn words_between(min: i64, max: i64, max_bytes: usize) -> Option<usize> {
     usize::try_from((max >> 6) - (min >> 6) + 1).ok().filter(|&words| words <= max_bytes.min(KeySet::MAX_BYTES) / 8)
 }

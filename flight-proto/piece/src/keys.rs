@@ -7,8 +7,8 @@ use arrow::datatypes::{ArrowNativeType, DataType};
 
 use crate::instructions::vectorized;
 
-/// Whether values of the type are stored as integers, and ordered as those: integers, dates, times, timestamps, durations, and decimals of
-/// up to 128 bits. A value's *key* is that integer.
+/// Returns whether values of the type are stored as integers, and sort like those integers. This holds for integers, dates,
+/// times, timestamps, durations, and decimals of up to 128 bits. The stored integer is called the value's *key*.
 pub fn is_integer_like(data_type: &DataType) -> bool {
     use DataType::{Date32, Date64, Decimal32, Decimal64, Decimal128, Duration, Time32, Time64, Timestamp};
     data_type.is_integer()
@@ -29,14 +29,14 @@ pub fn is_integer_like(data_type: &DataType) -> bool {
 /// The keys of an array's rows.
 pub(crate) struct Keys {
     pub(crate) values: ScalarBuffer<i64>,
-    /// Rows without a key: NULLs, and values beyond `i64`.
+    /// Marks the rows that have no key: NULLs, and values that do not fit in `i64`.
     pub(crate) nulls: Option<NullBuffer>,
-    /// Whether some value is beyond `i64`.
+    /// Whether any value does not fit in `i64`.
     pub(crate) has_wide: bool,
 }
 
 impl Keys {
-    /// `None` unless the array is integer-like, or a dictionary of such values.
+    /// Returns the keys of an array, or `None` unless the array is integer-like or a dictionary of integer-like values.
     pub(crate) fn of(array: &dyn Array) -> Option<Self> {
         if let Some(dictionary) = array.as_any_dictionary_opt().filter(|it| is_integer_like(it.values().data_type())) {
             return Self::of(&take(dictionary.values(), dictionary.keys(), None).ok()?);
@@ -69,7 +69,7 @@ impl Keys {
         Some(Self { values, nulls, has_wide })
     }
 
-    /// The keys of the rows that have one.
+    /// Returns the keys, omitting the rows that have no key.
     pub(crate) fn present(&self) -> ScalarBuffer<i64> {
         match &self.nulls {
             None => self.values.clone(),
@@ -78,7 +78,7 @@ impl Keys {
     }
 }
 
-/// The least and the greatest key.
+/// Returns the minimum and maximum key, or `None` if `keys` is empty.
 pub(crate) fn bounds_of(keys: &[i64]) -> Option<(i64, i64)> {
     let first = *keys.first()?;
     Some(vectorized(
@@ -93,7 +93,7 @@ pub(crate) fn bounds_of(keys: &[i64]) -> Option<(i64, i64)> {
     ))
 }
 
-/// The values of an array of fixed width, as any type of that width.
+/// Returns the values of a fixed-width array, reinterpreted as `T`, which must have the same width.
 pub(crate) fn stored<T: ArrowNativeType>(data: &ArrayData) -> ScalarBuffer<T> {
     ScalarBuffer::new(data.buffers()[0].clone(), data.offset(), data.len())
 }

@@ -7,13 +7,13 @@ use std::ops::{BitAnd, BitOr};
 
 use arrow::datatypes::ArrowNativeType;
 
-/// `u8`, `u16`, `u32` or `u64`.
+/// An unsigned integer type that kernels compute in: `u8`, `u16`, `u32` or `u64`.
 pub(crate) trait Lane: ArrowNativeType + Ord + BitAnd<Output = Self> + BitOr<Output = Self> {
     const BITS: usize;
 
     fn truncate(value: u64) -> Self;
     fn widen(self) -> u64;
-    /// Widens a two's complement number.
+    /// Sign-extends the value to 64 bits, treating it as a two's complement number.
     fn widen_signed(self) -> u64;
     fn plus(self, other: Self) -> Self;
     fn minus(self, other: Self) -> Self;

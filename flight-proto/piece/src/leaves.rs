@@ -7,7 +7,7 @@ use arrow::compute::{is_null, nullif};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use arrow::error::ArrowError;
 
-/// The fields directly within a type.
+/// Returns the direct child fields of a type. A type that is not nested has none.
 pub fn children(data_type: &DataType) -> &[FieldRef] {
     use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView, Map, Struct};
     match data_type {
@@ -19,7 +19,7 @@ pub fn children(data_type: &DataType) -> &[FieldRef] {
     }
 }
 
-/// A type with each field directly within it replaced.
+/// Returns a copy of the type in which `replace` has replaced each direct child field.
 pub fn map_children(data_type: &DataType, mut replace: impl FnMut(&FieldRef) -> FieldRef) -> DataType {
     match data_type {
         DataType::List(item) => DataType::List(replace(item)),
@@ -33,7 +33,7 @@ pub fn map_children(data_type: &DataType, mut replace: impl FnMut(&FieldRef) -> 
     }
 }
 
-/// A field with each of its leaves replaced, in order.
+/// Returns a copy of the field in which `replace` has replaced each leaf, in depth-first order.
 pub fn map_leaves(field: &Field, replace: &mut dyn FnMut(&Field) -> Field) -> Field {
     if !field.data_type().is_nested() {
         return replace(field);
@@ -41,7 +41,7 @@ pub fn map_leaves(field: &Field, replace: &mut dyn FnMut(&Field) -> Field) -> Fi
     field.clone().with_data_type(map_children(field.data_type(), |child| Arc::new(map_leaves(child, replace))))
 }
 
-/// The types of a type's leaves, in order.
+/// Returns the types of a type's leaves, in depth-first order.
 pub fn leaf_types(data_type: &DataType) -> Vec<&DataType> {
     if !data_type.is_nested() {
         return vec![data_type];
@@ -49,7 +49,8 @@ pub fn leaf_types(data_type: &DataType) -> Vec<&DataType> {
     children(data_type).iter().flat_map(|child| leaf_types(child.data_type())).collect()
 }
 
-/// The type of a field within a type. Each step is a position in a struct, and lists on the way stay around the field.
+/// Returns the type of the nested field at the path `steps`. Each step is a position in a struct. Any lists along the path remain
+/// around the field in the result.
 ///
 /// In `List<Struct<x: Int32, y: Utf8>>`, the steps `[1]` lead to `List<Utf8>`.
 pub fn field_type(data_type: &DataType, steps: &[usize]) -> DataType {
@@ -60,7 +61,8 @@ pub fn field_type(data_type: &DataType, steps: &[usize]) -> DataType {
     }
 }
 
-/// The values of a field, whose type [`field_type`] gives. The field of a NULL struct is NULL.
+/// Returns the values of the nested field at the path `steps`, in the type that [`field_type`] returns. The field of a NULL
+/// struct is NULL.
 pub fn field_values(array: &ArrayRef, steps: &[usize]) -> Result<ArrayRef, ArrowError> {
     let Some((&at, rest)) = steps.split_first() else { return Ok(Arc::clone(array)) };
     if let Some(structs) = array.as_struct_opt() {
@@ -74,7 +76,8 @@ pub fn field_values(array: &ArrayRef, steps: &[usize]) -> Result<ArrayRef, Arrow
     lists.into_builder().data_type(field_type(array.data_type(), steps)).child_data(vec![items.to_data()]).build().map(make_array)
 }
 
-/// Combines two arrays of the same shape. `combine` is given the leaves whose types differ; all else is the first array's.
+/// Combines two arrays of the same shape. `combine` is called for each pair of leaves whose types differ. Everything else is
+/// taken from the first array.
 pub(crate) fn zip_leaves(
     first: ArrayData,
     second: &ArrayData,

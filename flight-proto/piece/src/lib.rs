@@ -1,4 +1,4 @@
-//! Column chunks as they rest in memory, and travel between servers and to clients.
+//! Column chunks in the formats in which they are cached, and sent between servers and to clients.
 //!
 //! ```text
 //!  Parquet pages --ParquetChunk--+
@@ -6,8 +6,9 @@
 //!        +--Encoding--> Pieces --+
 //! ```
 //!
-//! A chunk is first what was read: Parquet pages. If it is of use again, it is encoded in pieces, which are smaller, are read several times
-//! as fast, and can be filtered, grouped and asked for single rows as they are.
+//! A chunk starts as the Parquet pages that were read from the object. If it is used again, it is encoded in pieces. Pieces are
+//! smaller and several times faster to read, and they support filters, grouping and reads of single rows without being decoded
+//! first.
 //!
 //! Reading order: [`Selection`] (which rows), [`Chunk`], [`ParquetChunk`], [`EncodedArray`], `decoder.rs` (kernels for the encodings),
 //! `filter.rs`, [`PieceReader`] and [`Form`] (what aggregation computes on).

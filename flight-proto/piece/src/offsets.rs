@@ -1,20 +1,20 @@
 //! Unsigned integers in the narrowest type that holds them.
 
-/// Offsets, in the narrowest type that holds `max - base`.
+/// Offsets from a base value, stored in the narrowest unsigned type that holds `max - base`.
 #[derive(Clone, Debug)]
 pub enum Offsets {
-    /// Below 2<sup>8</sup>.
+    /// Offsets below 2<sup>8</sup>.
     U8(Vec<u8>),
-    /// Below 2<sup>16</sup>.
+    /// Offsets below 2<sup>16</sup>.
     U16(Vec<u16>),
-    /// Below 2<sup>32</sup>.
+    /// Offsets below 2<sup>32</sup>.
     U32(Vec<u32>),
-    /// Adding the base wraps.
+    /// Offsets of any size. The base must be added to them with wrapping arithmetic.
     U64(Vec<u64>),
 }
 
 impl Offsets {
-    /// No offsets yet, with room for `rows` of them up to `span`.
+    /// Returns an empty vector with capacity for `rows` offsets, in the narrowest type that holds `span`.
     pub(crate) fn for_span(span: u64, rows: usize) -> Self {
         match span {
             0..=0xff => Self::U8(Vec::with_capacity(rows)),

@@ -1,4 +1,4 @@
-//! A column chunk as the Parquet bytes it was read as.
+//! A column chunk that is held as its original Parquet bytes.
 
 mod field;
 mod two_readings;
@@ -32,44 +32,45 @@ use crate::ByteSegments;
 use crate::leaves::field_values;
 use crate::selection::Selection;
 
-/// Page headers are shorter.
+/// Number of contiguous bytes that are provided for reading a page header. Page headers are assumed to be shorter than this.
 const HEADER_WINDOW_BYTES: u64 = 64 << 10;
-/// Bytes that may be decoded at a time, unless a single row takes more.
+/// Maximum number of bytes that one decoding step produces, unless a single row is larger.
 const MAX_STEP_BYTES: u64 = 64 << 20;
-/// Where few rows are decoded at a time because some values are long, so many steps make one array at most.
+/// Maximum number of decoding steps that are joined into one array, when long values limit each step to a few rows.
 const MAX_STEPS: usize = 4;
-/// Bytes that values are taken for where nothing tells: so many that no step is beyond what 32-bit offsets address, of values that could
-/// be sent as Arrow.
+/// Assumed size in bytes of the longest value, when the metadata does not bound it. This size keeps steps small enough for 32-bit
+/// offsets, for any values that could be sent as Arrow.
 const UNSURE_VALUE_BYTES: u64 = 128 << 10;
-/// Where values take more than this together, a few of them may be most of it.
+/// Maximum total size of a chunk's values at which their mean size is trusted. In a larger chunk, a few values may hold most of
+/// the bytes.
 const SURE_CHUNK_BYTES: u64 = 1 << 30;
-/// What ends Parquet's metadata: its length and four letters.
+/// Size of the trailer after Parquet's metadata, which holds the metadata's length and the four magic bytes.
 const TRAILER_BYTES: usize = 8;
 
-/// A column chunk as Parquet pages, and as much of a footer as it takes to read them: neither statistics nor indexes.
+/// A column chunk as Parquet pages, with only the footer metadata that is needed to read them. It has no statistics or indexes.
 #[derive(Clone, Debug)]
 pub struct ParquetChunk {
-    /// The metadata of a file of this chunk only, whose pages lie where they do in the object.
+    /// The serialized metadata of a file that contains only this chunk. Its page offsets are those of the original object.
     metadata: Bytes,
     pages: ByteSegments,
     rows: usize,
     row_bytes: u64,
-    /// Every data page refers to a dictionary.
+    /// Whether every data page is dictionary-encoded.
     is_dictionary: bool,
     extent: Extent,
 }
 
-/// Which of its pages a chunk has.
+/// Which of a column chunk's pages are held in memory.
 #[derive(Clone, Debug)]
 enum Extent {
     All,
     First,
-    /// Any pages, which the offset index of each leaf finds.
+    /// An arbitrary subset of the pages, which are located through the offset index of each leaf.
     Indexed(Arc<[OffsetIndexMetaData]>),
 }
 
 impl ParquetChunk {
-    /// The chunk of a root column, which consists of `leaves`, in a row group of an object.
+    /// Creates the chunk of a top-level column in one row group of an object. `leaves` is the range of the column's leaf columns.
     pub fn new(
         object: &ParquetMetaData,
         row_group: usize,
@@ -80,7 +81,8 @@ impl ParquetChunk {
         Self::of_leaves(object, row_group, column, &leaves.collect::<Vec<_>>(), pages)
     }
 
-    /// The chunk of some leaves of a root column, in ascending order. It is read as the field that has these leaves.
+    /// Creates a chunk from some leaves of a top-level column, which must be in ascending order. The chunk is read as the nested
+    /// field that consists of these leaves.
     #[doc(hidden)]
     pub fn of_leaves(
         object: &ParquetMetaData,
@@ -100,14 +102,16 @@ impl ParquetChunk {
         Ok(Self { metadata: bytes.into(), pages, rows, row_bytes, is_dictionary, extent: Extent::All })
     }
 
-    /// The same chunk, which has only some pages: those that `offsets` find, or else its first ones. Only their rows may be read.
+    /// Marks the chunk as holding only some of its pages: pages that `offsets` locates, or its first pages if `offsets` is
+    /// `None`. Only the rows of those pages may be read.
     #[doc(hidden)]
     #[must_use]
     pub fn of_some_pages(self, offsets: Option<Arc<[OffsetIndexMetaData]>>) -> Self {
         Self { extent: offsets.map_or(Extent::First, Extent::Indexed), ..self }
     }
 
-    /// One that came from elsewhere.
+    /// Rebuilds a chunk from its serialized metadata and pages, for example from a message. Fails if the metadata is corrupt, or
+    /// does not state `rows` rows.
     pub fn from_parts(metadata: Bytes, pages: ByteSegments, rows: usize, is_dictionary: bool) -> Result<Self> {
         let mut chunk = Self { metadata, pages, rows, row_bytes: 0, is_dictionary, extent: Extent::All };
         if !thrift::is_plausible(&chunk.metadata) {
@@ -121,39 +125,39 @@ impl ParquetChunk {
         Ok(chunk)
     }
 
-    /// The metadata it is read by.
+    /// Returns the serialized Parquet metadata that is needed to read the pages.
     pub fn metadata(&self) -> &Bytes {
         &self.metadata
     }
 
-    /// The pages, where they lie in the object.
+    /// Returns the bytes of the pages, with their offsets in the object.
     pub fn pages(&self) -> &ByteSegments {
         &self.pages
     }
 
-    /// Rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         self.rows
     }
 
-    /// Bytes a row takes as Arrow, about.
+    /// Returns the approximate size of one row as Arrow, in bytes.
     pub fn row_bytes(&self) -> u64 {
         self.row_bytes
     }
 
-    /// Whether every data page refers to a dictionary, so that strings are best read as such.
+    /// Returns whether every data page is dictionary-encoded, so that reading strings as a dictionary is cheapest.
     pub fn is_dictionary(&self) -> bool {
         self.is_dictionary
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the bytes of memory that the chunk occupies.
     pub fn weight_bytes(&self) -> usize {
         let offsets = if let Extent::Indexed(offsets) = &self.extent { &offsets[..] } else { &[] };
         let offsets_bytes: usize = offsets.iter().map(|leaf| size_of_val(&leaf.page_locations()[..])).sum();
         self.pages.len() as usize + self.metadata.len() + offsets_bytes
     }
 
-    /// The same in buffers that hold nothing else.
+    /// Copies the chunk into buffers of its own, so that it keeps no larger allocation alive.
     #[doc(hidden)]
     #[must_use]
     pub fn into_own_memory(self) -> Self {
@@ -166,12 +170,12 @@ impl ParquetChunk {
         ParquetMetaDataReader::decode_metadata(&self.metadata).map_err(|e| parquet_error(&e))
     }
 
-    /// A reader of selected rows, as `data_type`.
+    /// Opens a reader that returns the selected rows as `data_type`.
     pub(crate) fn read(&self, selection: &Selection, batch_rows: usize, data_type: &DataType) -> Result<ParquetReader> {
         self.read_in_steps(selection, batch_rows, MAX_STEP_BYTES, data_type)
     }
 
-    /// The same, which decodes about `step_bytes` at a time at most, unless a single row takes more.
+    /// Opens a reader like `read` does, but limits each decoding step to about `step_bytes`, unless a single row is larger.
     pub(crate) fn read_in_steps(
         &self,
         selection: &Selection,
@@ -200,7 +204,7 @@ impl ParquetChunk {
             if let Some(selection) = selection.for_parquet(self.rows) {
                 reader = reader.with_row_selection(selection);
             }
-            // The other policy decodes the rows between the selected ones too.
+            // The mask policy also decodes the rows between the selected rows, whose pages may be missing here.
             if !matches!(self.extent, Extent::All) {
                 reader = reader.with_row_selection_policy(RowSelectionPolicy::Selectors);
             }
@@ -212,7 +216,8 @@ impl ParquetChunk {
             (open(hinted(first)), second.map(|second| open(hinted(second))))
         } else {
             let direct = match data_type {
-                // The library makes dictionaries of text only of columns that are annotated as plain text, which JSON is not.
+                // The Parquet library reads strings as a dictionary only from columns that are annotated as plain text. JSON
+                // columns are not.
                 DataType::Dictionary(_, values)
                     if parquet.columns().iter().any(|leaf| leaf.converted_type() != ConvertedType::UTF8) =>
                 {
@@ -220,7 +225,7 @@ impl ParquetChunk {
                 }
                 other => other,
             };
-            // What the reader cannot give is cast.
+            // If the reader cannot produce the requested type, it reads its default type, which is cast afterwards.
             let plain = |_| ArrowReaderMetadata::try_new(Arc::clone(&metadata), ArrowReaderOptions::new());
             (
                 open(
@@ -237,33 +242,34 @@ impl ParquetChunk {
     }
 }
 
-/// Rows of a chunk on their way into arrays.
+/// Decodes the selected rows of a Parquet chunk into arrays.
 pub(crate) struct ParquetReader {
     reader: ParquetRecordBatchReader,
-    /// Reads the same rows as other types, see `two_readings.rs`.
+    /// A second reader of the same rows with other types, for values that must be read twice. See `two_readings.rs`.
     second: Option<ParquetRecordBatchReader>,
     /// The number of structs around the field that is read.
     depth: usize,
     data_type: DataType,
-    /// What was decoded beyond what was asked for.
+    /// Rows that have been decoded but not yet requested.
     decoded: Option<ArrayRef>,
-    /// Selected rows that are not handed out yet.
+    /// Number of selected rows that have not been returned yet.
     left: usize,
     max_rows: usize,
 }
 
 impl ParquetReader {
-    /// Rows that should be read at a time at most, as some may be very long.
+    /// Returns the maximum number of rows that the caller should read at a time, because some values may be very long.
     pub(crate) fn max_rows(&self) -> usize {
         self.max_rows
     }
 
-    /// The next `rows` selected rows: there have to be as many.
+    /// Returns the next `rows` selected rows. Fails if fewer rows remain.
     pub(crate) fn next(&mut self, rows: usize) -> Result<ArrayRef> {
         self.next_within(rows, usize::MAX)
     }
 
-    /// The next `rows` selected rows, or fewer once they take `max_bytes`, but one at least. There have to be `rows`.
+    /// Returns the next `rows` selected rows, but stops early, after at least one row, once they take `max_bytes`. At least
+    /// `rows` rows must remain.
     pub(crate) fn next_within(&mut self, rows: usize, max_bytes: usize) -> Result<ArrayRef> {
         let (mut parts, mut found, mut bytes) = (Vec::new(), 0, 0);
         while found < rows && bytes < max_bytes {
@@ -288,7 +294,7 @@ impl ParquetReader {
         }
     }
 
-    /// A part that is not empty.
+    /// Decodes the next non-empty array, or returns `None` after the last row.
     fn decode(&mut self) -> Result<Option<ArrayRef>> {
         loop {
             let Some(mut array) = next_array(&mut self.reader)? else { return Ok(None) };
@@ -315,7 +321,7 @@ fn next_array(reader: &mut ParquetRecordBatchReader) -> Result<Option<ArrayRef>>
     columns.pop().map(Some).ok_or_else(|| Error::new(ErrorKind::Unsupported, "no Arrow type"))
 }
 
-/// Pages, as the Parquet reader wants them.
+/// Adapts a chunk's pages to the Parquet reader's `ChunkReader` trait.
 #[derive(Clone)]
 struct Pages(ByteSegments);
 
@@ -352,7 +358,7 @@ fn outside(start: u64) -> ParquetError {
     ParquetError::EOF(format!("a page at byte {start} reaches beyond its column chunk"))
 }
 
-/// The metadata of a file that has some leaves of one root column of one row group.
+/// Builds the metadata of a file that contains only the given leaves of one top-level column, in one row group.
 fn metadata_of(file: &FileMetaData, group: &RowGroupMetaData, column: usize, leaves: &[usize]) -> ParquetResult<ParquetMetaData> {
     let all = file.schema_descr();
     let root = all.root_schema();
@@ -383,14 +389,16 @@ fn metadata_of(file: &FileMetaData, group: &RowGroupMetaData, column: usize, lea
         .set_total_byte_size(size)
         .set_column_metadata(chunks)
         .build()?;
-    // No embedded Arrow schema: it shows all columns, and what the reader wants is told to it otherwise.
+    // The embedded Arrow schema is omitted, because it describes all columns. The reader gets the requested type as a schema
+    // hint.
     let file = FileMetaData::new(file.version(), group.num_rows(), file.created_by().map(ToOwned::to_owned), None, schema, None);
     Ok(ParquetMetaData::new(file, vec![group]))
 }
 
-/// The same type with only some leaves, and without logical types of later versions, which can be read but not written.
+/// Returns a copy of the type with only some leaves, and without logical types from newer Parquet versions, which the library can
+/// read but not write.
 ///
-/// `keeps_next` is asked about each leaf in turn. `None` if it keeps none.
+/// `keeps_next` is called for each leaf in order, and decides whether that leaf is kept. Returns `None` if no leaf is kept.
 fn writable(column: &TypePtr, keeps_next: &mut dyn FnMut() -> bool) -> ParquetResult<Option<TypePtr>> {
     let info = column.get_basic_info();
     let logical_type = info.logical_type_ref().filter(|known| !matches!(known, LogicalType::_Unknown { .. })).cloned();
@@ -428,19 +436,20 @@ fn writable(column: &TypePtr, keeps_next: &mut dyn FnMut() -> bool) -> ParquetRe
     Ok(Some(Arc::new(built)))
 }
 
-/// Whether every data page of a chunk is dictionary-encoded.
+/// Returns whether every data page of a chunk is dictionary-encoded.
 fn is_dictionary_encoded(chunk: &ColumnChunkMetaData) -> bool {
     use Encoding::{PLAIN_DICTIONARY, RLE_DICTIONARY};
     chunk.dictionary_page_offset().is_some()
         && chunk.page_encoding_stats_mask().is_some_and(|mask| mask.is_only(PLAIN_DICTIONARY) || mask.is_only(RLE_DICTIONARY))
 }
 
-/// Bytes a row takes as Arrow, about: on the high side where that cannot be told.
+/// Estimates the size of one row as Arrow, in bytes. The estimate is on the high side if the metadata does not determine the
+/// size.
 fn row_bytes(group: &RowGroupMetaData) -> u64 {
     let rows = group.num_rows().unsigned_abs().max(1);
     let of_chunk = |chunk| {
         let width = Width::told_by(chunk, MAX_STEP_BYTES);
-        // Values that share their beginnings may be many times what is written of them.
+        // With `DELTA_BYTE_ARRAY`, values that share prefixes may decode to many times their stored size.
         let is_told =
             chunk.unencoded_byte_array_data_bytes().is_some() || !chunk.encodings_mask().is_set(Encoding::DELTA_BYTE_ARRAY);
         (if is_told { width.mean } else { width.most }).saturating_mul(values_a_row(chunk, rows))
@@ -452,7 +461,8 @@ fn values_a_row(chunk: &ColumnChunkMetaData, rows: u64) -> u64 {
     (chunk.num_values().unsigned_abs() / rows).max(1)
 }
 
-/// Rows that are decoded at a time: `batch_rows`, or as many as take no more than `step_bytes` even if all are as long as the longest.
+/// Returns the number of rows to decode at a time. This is `batch_rows`, reduced so that the rows fit in `step_bytes` even if
+/// every value is as long as the longest value.
 fn step_rows(pages: &Pages, group: &RowGroupMetaData, batch_rows: usize, step_bytes: u64) -> ParquetResult<usize> {
     let rows = group.num_rows().unsigned_abs().max(1);
     let mut most = 1_u64;
@@ -466,16 +476,17 @@ fn step_rows(pages: &Pages, group: &RowGroupMetaData, batch_rows: usize, step_by
     Ok((batch_rows as u64).min(step_bytes / most).max(1) as usize)
 }
 
-/// Bytes of a column's values once they are decoded.
+/// The decoded size of a column's values, in bytes per value.
 #[derive(Clone, Copy)]
 struct Width {
     mean: u64,
-    /// Of the longest one, as far as that can be told.
+    /// The size of the longest value, as far as it can be determined.
     most: u64,
 }
 
 impl Width {
-    /// By the metadata alone. Where all values together take `step_bytes` at most, the longest one does not matter.
+    /// Estimates the sizes from the metadata alone. If all values together fit in `step_bytes`, the longest value does not
+    /// matter, and the mean is used for it.
     fn told_by(chunk: &ColumnChunkMetaData, step_bytes: u64) -> Self {
         let fixed = |width| Self { mean: width, most: width };
         match chunk.column_type() {
@@ -494,15 +505,16 @@ impl Width {
         if stated.is_some_and(|bytes| bytes <= step_bytes) {
             return fixed(mean);
         }
-        // A few bytes of a page may stand for any value of a dictionary. What is stated is shared out somehow; what is not may be many
-        // times its encoding, where values share their beginnings.
+        // The longest value may far exceed the mean in three cases. A few bytes of a page may refer to any dictionary value. A
+        // very large total may be spread unevenly. Without a stated size, values that share prefixes may decode to many times
+        // their stored size.
         let is_unsure = chunk.dictionary_page_offset().is_some()
             || bytes > SURE_CHUNK_BYTES
             || (stated.is_none() && chunk.encodings_mask().is_set(Encoding::DELTA_BYTE_ARRAY));
         if is_unsure { Self { mean, most: mean.max(UNSURE_VALUE_BYTES) } } else { fixed(mean) }
     }
 
-    /// The same where a dictionary has the values.
+    /// Refines the size of the longest value by reading the chunk's dictionary page, if it has one.
     fn with_dictionary(self, pages: &Pages, chunk: &ColumnChunkMetaData, rows: u64) -> ParquetResult<Self> {
         let is_sure = chunk.uncompressed_size().unsigned_abs() <= SURE_CHUNK_BYTES
             && !chunk.encodings_mask().is_set(Encoding::DELTA_BYTE_ARRAY);
@@ -515,7 +527,7 @@ impl Width {
     }
 }
 
-/// Bytes of the longest of values that are written one after the other, each behind its length.
+/// Returns the length of the longest value in a buffer of values that are each preceded by a four-byte length.
 fn longest(mut values: &[u8]) -> u64 {
     let mut longest = 0;
     while let Some((length, rest)) = values.split_first_chunk() {
@@ -535,11 +547,11 @@ fn parquet_error(error: &ParquetError) -> Error {
 }
 
 fn arrow_error(error: &ArrowError) -> Error {
-    // The decoder's errors arrive as text.
+    // Arrow wraps the Parquet decoder's errors as strings, so they are classified by their text.
     let kind = match error {
         ArrowError::NotYetImplemented(_) => ErrorKind::Unsupported,
         ArrowError::ParquetError(text) if text.starts_with("NYI: ") => ErrorKind::Unsupported,
-        // There are more than 2 GiB of strings in the fewest rows that are decoded at a time.
+        // Even the smallest decoding step holds more than 2 GiB of strings.
         ArrowError::ParquetError(text) if text.ends_with("index overflow decoding byte array") => ErrorKind::ResourceExhausted,
         _ => ErrorKind::Corrupt,
     };

@@ -6,22 +6,22 @@ use flightcache_size::{compact, held_bytes};
 use crate::decoder::{Decoder, Layout};
 use crate::encoded::EncodedArray;
 
-/// Some rows of a column chunk.
+/// Consecutive rows of a column chunk.
 #[derive(Clone, Debug)]
 pub enum Piece {
-    /// Encoded, which comparisons and single rows need not undo.
+    /// Encoded rows. Comparisons and reads of single rows work without decoding the whole piece.
     Encoded(EncodedArray),
-    /// As an array: few rows, or of a type that has no encoding.
+    /// A plain Arrow array, which is used if there are few rows or the type has no encoding.
     Arrow(ArrayRef),
 }
 
 impl Piece {
-    /// Encodes an array, if that is of use. CPU-bound.
+    /// Encodes an array if that saves enough memory, and otherwise keeps it as Arrow. This function is CPU-bound.
     pub fn new(array: ArrayRef) -> Self {
         EncodedArray::encode(&array).map_or_else(|| Self::Arrow(compact(array)), Self::Encoded)
     }
 
-    /// Rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         match self {
             Self::Encoded(encoded) => encoded.rows(),
@@ -29,7 +29,7 @@ impl Piece {
         }
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the bytes of memory that the piece occupies.
     pub fn weight_bytes(&self) -> usize {
         match self {
             Self::Encoded(encoded) => encoded.weight_bytes(),

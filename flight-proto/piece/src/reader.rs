@@ -1,4 +1,4 @@
-//! Reading one piece several times.
+//! A reader for repeated reads of one piece.
 
 use std::ops::Range;
 
@@ -17,13 +17,15 @@ use crate::keys::is_integer_like;
 use crate::piece::Piece;
 use crate::rows::Rows;
 
-/// A form has the whole dictionary if that has at most so many values for each row, or so few in all.
+/// Maximum number of dictionary values per requested row at which rows are returned as `Form::Dictionary`. A dictionary with at
+/// most `FEW_VALUES` values qualifies for any number of rows.
 const MAX_VALUES_PER_ROW: usize = 16;
 const FEW_VALUES: usize = 256;
 
 /// Reads rows of a piece. It decodes the piece's dictionary once, and keeps it.
 ///
-/// Each method returns the rows of `rows` for which `mask`, which begins with the first of them, is true. All are CPU-bound.
+/// Each method returns the rows in `rows` for which `mask` is true. The first bit of `mask` stands for `rows.start`. All methods
+/// are CPU-bound.
 pub struct PieceReader {
     piece: Piece,
     data_type: DataType,
@@ -31,17 +33,17 @@ pub struct PieceReader {
 }
 
 impl PieceReader {
-    /// A reader of a piece whose type is `data_type`.
+    /// Creates a reader of a piece whose type is `data_type`.
     pub fn new(piece: &Piece, data_type: &DataType) -> Self {
         Self { piece: piece.clone(), data_type: data_type.clone(), decoded: DecodedValues::default() }
     }
 
-    /// Rows as an array.
+    /// Returns the selected rows as an array.
     pub fn read(&mut self, rows: Range<usize>, mask: Option<&BooleanBuffer>) -> Result<ArrayRef> {
         self.array(&self.checked(rows, mask)?)
     }
 
-    /// Rows as integers; `None` if the type is not integer-like, or a value is beyond `i64`.
+    /// Returns the selected rows as integers, or `None` if the type is not integer-like or a value does not fit in `i64`.
     pub fn integers(&mut self, rows: Range<usize>, mask: Option<&BooleanBuffer>) -> Result<Option<Integers>> {
         if !is_integer_like(&self.data_type) {
             return Ok(None);
@@ -55,7 +57,7 @@ impl PieceReader {
         Ok(Integers::of_array(&self.view(&rows)?))
     }
 
-    /// Rows in the form that is cheapest to compute on. An array in it may share the piece's memory.
+    /// Returns the selected rows in the form that is cheapest to compute on. Arrays in the result may share the piece's memory.
     pub fn form(&mut self, rows: Range<usize>, mask: Option<&BooleanBuffer>) -> Result<Form> {
         let rows = self.checked(rows, mask)?;
         match self.encoded_form(&rows)? {
@@ -102,7 +104,7 @@ impl PieceReader {
         Ok(Rows::new(range, mask))
     }
 
-    /// Rows as an array that may keep the whole piece in memory.
+    /// Returns the rows as an array that may keep the whole piece in memory.
     pub(crate) fn view(&mut self, rows: &Rows) -> Result<ArrayRef> {
         match &self.piece {
             Piece::Arrow(array) => as_type(select(array, rows)?, &self.data_type),
@@ -131,13 +133,14 @@ impl Piece {
             return Err(failed(&"a row is out of range"));
         }
         let data_type = assembly.data_type();
-        // A range that is the whole result, and most of the piece, is shared by `compact`.
+        // If one range is the whole result, it is not copied here. `compact` shares the piece's buffer if the range covers most
+        // of it.
         let is_alone = matches!(rows, Rows::Range(_)) && assembly.is_empty() && assembly.rows_left() == rows.len();
         if array.data_type() == data_type && is_number(data_type) && !is_alone {
             assembly.copy_numbers(array, rows, None);
             return Ok(());
         }
-        // Slices and list views would keep the whole piece in memory.
+        // Without compaction, slices and list views would keep the whole piece in memory.
         assembly.push(as_type(compact(select(array, rows)?), data_type)?)
     }
 }

@@ -6,23 +6,24 @@ use arrow::buffer::{BooleanBuffer, NullBuffer};
 
 use crate::bits;
 
-/// Kernels compute so many values at a time, which stay in the first-level cache.
+/// Maximum number of values that a kernel computes at a time, chosen so that they stay in the L1 cache.
 pub(crate) const STEP_ROWS: usize = 2 << 10;
 
-/// Rows of a piece.
+/// A selection of rows within one piece.
 pub(crate) enum Rows {
     Range(Range<usize>),
-    /// `mask` begins with `range`. `positions` are the same rows, counted from the piece's first.
+    /// The rows of `range` for which `mask` is true. The first bit of `mask` stands for `range.start`. `positions` lists the same
+    /// rows, counted from the start of the piece.
     Masked {
         range: Range<usize>,
         mask: BooleanBuffer,
         positions: Vec<u32>,
     },
-    /// In any order, repeats included.
+    /// Row positions, which may be in any order and may repeat.
     Listed(Vec<u32>),
 }
 
-/// At most [`STEP_ROWS`] rows.
+/// The rows that a kernel processes at a time, of which there are at most [`STEP_ROWS`].
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
     Range { start: usize, len: usize },
@@ -31,7 +32,7 @@ pub(crate) enum Step<'a> {
 }
 
 impl Rows {
-    /// The rows of `range` for which `mask`, which begins with the first of them, is true.
+    /// Selects the rows of `range` for which `mask` is true. The first bit of `mask` stands for `range.start`.
     pub(crate) fn new(range: Range<usize>, mask: Option<&BooleanBuffer>) -> Self {
         let Some(mask) = mask else { return Self::Range(range) };
         let words = bits::words_of(mask);
@@ -49,7 +50,7 @@ impl Rows {
         }
     }
 
-    /// Whether a piece of so many rows has them all.
+    /// Returns whether all selected rows exist in a piece of `rows` rows.
     pub(crate) fn are_within(&self, rows: usize) -> bool {
         match self {
             Self::Range(range) => range.start <= range.end && range.end <= rows,
@@ -69,7 +70,8 @@ impl Rows {
         })
     }
 
-    /// Which of them are NULL, given that for the whole piece; `None` if none is.
+    /// Returns the validity of the selected rows, given the validity `all` of the whole piece. Returns `None` if no selected row
+    /// is NULL.
     pub(crate) fn nulls(&self, all: Option<&NullBuffer>) -> Option<NullBuffer> {
         let all = all?;
         let nulls = match self {

@@ -10,28 +10,31 @@ use parquet::arrow::arrow_reader::RowSelection;
 use crate::bits;
 use crate::rows::Rows;
 
-/// More positions would not stay in the processor's cache from one column to the next.
+/// Maximum number of row positions that are computed once and shared by all columns. More positions would not stay in the
+/// processor's cache from one column to the next.
 const MAX_SHARED_POSITIONS: usize = 64 << 10;
 
-/// Rows of a row group, in order: a range of them, or those of a range for which a filter is true. Plain data: a reader that pauses keeps
-/// what is left of it, and nothing else.
+/// The rows to read from a row group, in order: either a whole range, or the rows of a range that match a filter.
+///
+/// A selection is plain data, so a paused reader needs to keep only the rest of its selection.
 #[derive(Clone, Debug)]
 pub struct Selection {
     range: Range<usize>,
-    /// Over the whole row group.
+    /// The filter's result, with one bit for each row of the whole row group.
     mask: Option<BooleanBuffer>,
     selected: usize,
-    /// The set bits of `mask` in `range`. All columns of a batch need them, and the first one finds them.
+    /// The positions of the set bits of `mask` in `range`. The first column of a batch computes them, and the other columns reuse
+    /// them.
     positions: OnceLock<Vec<u32>>,
 }
 
 impl Selection {
-    /// All rows of a row group of so many.
+    /// Selects all rows of a row group that has `rows` rows.
     pub fn all(rows: usize) -> Self {
         Self { range: 0..rows, mask: None, selected: rows, positions: OnceLock::new() }
     }
 
-    /// The rows for which a mask over all of them is true.
+    /// Selects the rows for which `mask` is true. The mask has one bit for each row of the row group.
     pub fn matching(mask: BooleanBuffer) -> Self {
         let selected = mask.count_set_bits();
         if selected == mask.len() {
@@ -41,7 +44,7 @@ impl Selection {
         }
     }
 
-    /// Single rows of a row group of so many.
+    /// Selects the rows at the positions `selected`, in a row group that has `rows` rows.
     pub fn of_rows(selected: impl IntoIterator<Item = usize>, rows: usize) -> Self {
         let mut mask = BooleanBufferBuilder::new(rows);
         mask.append_n(rows, false);
@@ -49,41 +52,42 @@ impl Selection {
         Self::matching(mask.finish())
     }
 
-    /// Selected rows.
+    /// Returns the number of selected rows.
     pub fn len(&self) -> usize {
         self.selected
     }
 
-    /// Whether none is selected.
+    /// Returns whether no row is selected.
     pub fn is_empty(&self) -> bool {
         self.selected == 0
     }
 
-    /// The rows it lies in.
+    /// Returns the range that contains all selected rows.
     pub fn range(&self) -> Range<usize> {
         self.range.clone()
     }
 
-    /// The row behind the last selected one.
+    /// Returns the position just after the last selected row.
     pub fn end(&self) -> usize {
         let Some(words) = self.mask().as_ref().map(bits::words_of) else { return self.range.end };
         let last = words.iter().rposition(|&word| word != 0);
         self.range.start + last.map_or(0, |at| (at + 1) * 64 - words[at].leading_zeros() as usize)
     }
 
-    /// Whether any of these rows is selected.
+    /// Returns whether any row in `rows` is selected.
     pub fn has_any(&self, rows: Range<usize>) -> bool {
         let rows = rows.start.max(self.range.start)..rows.end.min(self.range.end);
         !rows.is_empty()
             && self.mask.as_ref().is_none_or(|mask| mask.slice(rows.start, rows.len()).set_indices().next().is_some())
     }
 
-    /// Of its range; `None` where all of that is selected.
+    /// Returns the mask over the selection's range, or `None` if there is no mask and the whole range is selected.
     pub fn mask(&self) -> Option<BooleanBuffer> {
         self.mask.as_ref().map(|mask| mask.slice(self.range.start, self.range.len()))
     }
 
-    /// The selected rows among `rows`, which lie in its range, for a piece that begins with row `first`.
+    /// Returns the selected rows in `rows`, relative to a piece that begins at row `first`. `rows` must lie in the selection's
+    /// range.
     pub(crate) fn rows_of_piece(&self, rows: Range<usize>, first: usize) -> Rows {
         let range = rows.start - first..rows.end - first;
         let Some(mask) = &self.mask else { return Rows::Range(range) };
@@ -104,14 +108,14 @@ impl Selection {
         }
     }
 
-    /// Leaves out all but the first `rows` selected ones.
+    /// Keeps only the first `rows` selected rows.
     pub fn truncate(&mut self, rows: usize) {
         if rows < self.selected {
             *self = self.split_front(rows);
         }
     }
 
-    /// Takes the first `rows` selected ones off, or as many as there are.
+    /// Removes and returns the first `rows` selected rows, or all selected rows if there are fewer.
     #[must_use]
     pub fn split_front(&mut self, rows: usize) -> Self {
         let rows = rows.min(self.selected);
@@ -129,7 +133,7 @@ impl Selection {
         front
     }
 
-    /// The same for a Parquet reader of a row group of `rows`; `None` where that reads all.
+    /// Converts the selection for a Parquet reader of a row group that has `rows` rows. Returns `None` if all rows are selected.
     pub(crate) fn for_parquet(&self, rows: usize) -> Option<RowSelection> {
         if self.mask.is_none() && self.range == (0..rows) {
             return None;

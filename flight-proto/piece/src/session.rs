@@ -7,7 +7,7 @@ use vortex_edition::{EDITION_DECLARATIONS, EDITION_FAMILIES, EditionSessionExt a
 use vortex_session::VortexSession;
 use vortex_session::registry::{Id, ReadContext};
 
-/// The encodings that may occur, by the numbers that stand for them in the bytes: new ones are added at the end.
+/// The encodings that a piece may use. Serialized pieces refer to an encoding by its index here, so add new encodings at the end.
 pub(crate) const ENCODINGS: &[&str] = &[
     "vortex.null",
     "vortex.bool",
@@ -32,7 +32,7 @@ pub(crate) const ENCODINGS: &[&str] = &[
 pub(crate) static SESSION: LazyLock<VortexSession> = LazyLock::new(|| {
     let session = vortex_array::array_session().with::<vortex_btrblocks::CompressionSession>();
     vortex_arrow::initialize(&session);
-    // Without an edition that is enabled nothing is compressed.
+    // Vortex compresses nothing unless an edition is enabled.
     let editions = session.editions();
     for family in EDITION_FAMILIES {
         editions.declare_family(family).expect("families are declared once");

@@ -1,4 +1,4 @@
-//! Chunk sets: column chunks as the bytes that travel. What announces them is in [`flightcache_proto::chunks`].
+//! Serializes column chunks as chunk sets for the network. Their headers are defined in [`flightcache_proto::chunks`].
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::encoded::EncodedArray;
 use crate::parquet::ParquetChunk;
 use crate::piece::Piece;
 
-/// The bytes of a chunk set, in parts that share the chunks' memory.
+/// Serializes a chunk set, and returns its bytes as a list of buffers that share the chunks' memory.
 pub fn write_chunks(chunks: &[Chunk]) -> Result<Vec<Buffer>> {
     let mut buffers = Vec::new();
     let mut heads = Vec::with_capacity(chunks.len());
@@ -45,7 +45,7 @@ pub fn write_chunks(chunks: &[Chunk]) -> Result<Vec<Buffer>> {
     let head = head.to_vec();
     let mut start = (head.len() as u32).to_le_bytes().to_vec();
     start.extend(head);
-    // The buffers' own places are counted from a multiple of the alignment.
+    // The header is padded, because the offsets of the buffers are counted from an aligned position.
     start.resize(start.len().next_multiple_of(ALIGNMENT_BYTES), 0);
     body.insert(0, start.into());
     Ok(body)
@@ -97,9 +97,10 @@ fn of_ipc(bytes: &[u8]) -> Result<ArrayRef> {
     batch.columns().first().cloned().ok_or_else(|| malformed("no column"))
 }
 
-/// The chunks of a set, of columns of the given types. They share its memory, where that is aligned.
+/// Reads the chunks of a chunk set whose columns have the given types. The chunks share the memory of `set` if it is aligned.
 ///
-/// Decoders trust what is encoded: take it from servers of your own, and call this where a panic is caught.
+/// The decoders trust the encoded bytes. Accept chunk sets only from your own servers, and call this function where panics are
+/// caught.
 pub fn read_chunks(set: &Buffer, rows: usize, types: &[DataType]) -> Result<Vec<Chunk>> {
     let head_len = set.first_chunk().map(|length| u32::from_le_bytes(*length) as usize);
     let head = head_len.and_then(|len| set.get(4..4_usize.checked_add(len)?)).ok_or_else(|| malformed("its head is cut off"))?;
@@ -135,7 +136,7 @@ pub fn read_chunks(set: &Buffer, rows: usize, types: &[DataType]) -> Result<Vec<
     chunks.into_iter().zip(types).map(&mut chunk).collect()
 }
 
-/// A buffer as `Bytes` want it.
+/// Wraps an Arrow buffer so that `Bytes::from_owner` can share it.
 struct BufferOwner(Buffer);
 
 impl AsRef<[u8]> for BufferOwner {
@@ -157,7 +158,7 @@ fn read_parquet(piece: &PieceHead, next: &mut impl FnMut(u64) -> Result<Buffer>)
     ParquetChunk::from_parts(metadata, pages, piece.rows as usize, piece.is_dictionary)
 }
 
-/// One piece that is not Parquet. `next` is given the length of its buffer, and returns that.
+/// Reads one encoded or Arrow piece. `next` is called with the length of the piece's buffer, and must return that buffer.
 #[doc(hidden)]
 pub fn read_piece(piece: &PieceHead, data_type: &DataType, next: &mut impl FnMut(u64) -> Result<Buffer>) -> Result<Piece> {
     let [head] = &piece.buffers[..] else { return Err(malformed("a piece of several buffers")) };

@@ -9,7 +9,7 @@ use parquet::file::properties::WriterProperties;
 use super::*;
 use crate::{ByteSegments, held_bytes};
 
-/// Values as a dictionary, of which the footer does not state how long they are.
+/// Writes `values` as a dictionary-encoded chunk whose footer does not state their decoded size.
 fn dictionary_chunk(values: &ArrayRef) -> ParquetChunk {
     let batch = RecordBatch::try_from_iter([("t", Arc::clone(values))]).unwrap();
     let properties = WriterProperties::builder().set_dictionary_page_size_limit(8 << 20).build();
@@ -31,7 +31,7 @@ fn first_rows_take_bounded_bytes_however_long_values_are() {
         let text = |row: usize| if row < short { row.to_string() } else { long[row % 2].clone() };
         Arc::new(StringArray::from_iter_values((0..60).map(text)))
     };
-    // Some short rows, then rows of 1 MiB each. Of 50 rows that are asked for, there come as many as take about `max_bytes`.
+    // The chunk has `short` short rows, then rows of 1 MiB each. Of the 50 requested rows, only about `max_bytes` are returned.
     for (short, max_bytes, expected) in
         [(60, MAX_BYTES, 50..=50), (0, MAX_BYTES, 8..=20), (25, MAX_BYTES, 33..=45), (0, 1_000, 1..=1)]
     {
@@ -49,7 +49,7 @@ fn long_values_are_encoded_some_at_a_time() {
     let texts = (0..500).map(|row| if row % 2 == 0 { long.as_str() } else { "short" });
     let texts: ArrayRef = Arc::new(StringArray::from_iter_values(texts));
     let mut encoding = Encoding::begin(&dictionary_chunk(&texts), &DataType::Utf8).unwrap();
-    // 64 MiB, of which no step may decode all.
+    // The values take 64 MiB, which one step must not decode at once.
     assert!(!encoding.step().unwrap());
     while !encoding.step().unwrap() {}
     assert!(encoding.finish().read(&Selection::all(500), &DataType::Utf8).unwrap() == texts);
@@ -57,7 +57,7 @@ fn long_values_are_encoded_some_at_a_time() {
 
 #[test]
 fn long_lists_are_cut_by_what_their_own_rows_take() {
-    // 64 KiB a row: 250 rows fit a piece, 500 do not.
+    // Each row takes 64 KiB, so 250 rows fit in a piece and 500 do not.
     let (rows, length) = (500, 8 << 10);
     let item = Arc::new(Field::new("item", DataType::Int64, true));
     let numbers = Arc::new(Int64Array::from(vec![7; rows * length]));

@@ -1,4 +1,4 @@
-//! Codes into a list of values.
+//! Reads dictionary-encoded arrays, in which each row has a code that indexes a list of values.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use crate::bits;
 use crate::error::failed;
 use crate::rows::{Rows, nulls_at};
 
-/// With more than so many values for each wanted row, only the rows' values are decoded.
+/// Maximum number of dictionary values per requested row at which the whole dictionary is decoded. Above this ratio, only the
+/// values of the requested rows are decoded.
 const MAX_VALUES_PER_ROW: usize = 2;
 
 pub(crate) struct Dictionary {
@@ -23,18 +24,18 @@ pub(crate) struct Dictionary {
     pub(super) values: Decoder,
 }
 
-/// What a reader keeps of a dictionary between its reads, which are all of one type.
+/// The decoded values of a dictionary, which a reader keeps between reads. All of those reads must request the same type.
 #[derive(Default)]
 pub(crate) struct DecodedValues {
     array: Option<ArrayRef>,
     texts: Option<TextTable>,
 }
 
-/// Strings, prepared for copying.
+/// The strings of a dictionary, laid out for fast copying.
 struct TextTable {
-    /// The start and the length of each value, and behind them of an empty one for NULL codes.
+    /// The start and the length of each value in `bytes`, followed by an empty range for NULL codes.
     ranges: Vec<(u32, u32)>,
-    /// Padded, so that short strings can be copied with a fixed length.
+    /// The bytes of all values, padded so that short strings can be copied with a fixed length.
     bytes: Vec<u8>,
 }
 
@@ -46,17 +47,17 @@ impl DecodedValues {
 }
 
 impl Dictionary {
-    /// Values.
+    /// Returns the number of values in the dictionary.
     pub(crate) fn len(&self) -> usize {
         self.values.rows()
     }
 
-    /// Whether it pays to decode all values for so many rows.
+    /// Returns whether decoding the whole dictionary is worthwhile for reading `rows` rows.
     pub(crate) fn is_small_for(&self, rows: usize) -> bool {
         self.len() <= rows * MAX_VALUES_PER_ROW
     }
 
-    /// Whether each code has a value, under NULLs too.
+    /// Returns whether every code is a valid index into the values, including the codes stored for NULL rows.
     pub(crate) fn has_all_values(&self) -> bool {
         self.codes.bounds().is_some_and(|(_, max)| (max as usize) < self.len())
     }
@@ -69,7 +70,7 @@ impl Dictionary {
         Ok(Arc::clone(decoded.array.insert(array)))
     }
 
-    /// Appends rows to an assembly of the values' type, or of a dictionary of it with `Int32` keys.
+    /// Appends rows to an assembly whose type is the values' type, or a dictionary of that type with `Int32` keys.
     pub(super) fn append(&self, rows: &Rows, decoded: &mut DecodedValues, assembly: &mut Assembly<'_>) -> Result<()> {
         let mut codes = self.codes.tree.select::<u32>(rows, 0);
         // A slice of the stored bitmap would keep the whole piece in memory.

@@ -1,7 +1,8 @@
 //! Strings that are compressed with FSST (Boncz, Neumann and Leis, VLDB 2020).
 //!
-//! Each byte of a compressed string is the code of a symbol of up to eight bytes, or an escape with one literal byte behind it. The codes of
-//! all wanted rows are decompressed as one string, since a loop for each row would mispredict its end.
+//! Each byte of a compressed string is the code of a symbol of up to eight bytes, or an escape followed by one literal byte. The
+//! codes of all requested rows are decompressed as one string, because a loop per row would mispredict the branch at each row's
+//! end.
 
 use flightcache_proto::Result;
 use vortex_fsst::FSSTArray;
@@ -16,18 +17,18 @@ use crate::rows::{Rows, STEP_ROWS, Step};
 
 const ESCAPE: u8 = 255;
 const MAX_SYMBOL_BYTES: usize = 8;
-/// Eight symbols are written into a window of this size, without a check for each.
+/// Size of an output window into which eight symbols can be written without a bounds check for each symbol.
 const WINDOW_BYTES: usize = 64 + MAX_SYMBOL_BYTES;
 
 pub(crate) struct Fsst {
     pub(super) array: FSSTArray,
-    /// Where each row's codes begin, and behind the last row where they end.
+    /// The offset at which each row's codes begin, followed by the offset at which the last row's codes end.
     pub(super) offsets: Tree,
-    /// Bytes of each row, decompressed. It has the column's NULLs.
+    /// The decompressed length of each row in bytes. This field also holds the column's NULLs.
     pub(crate) lengths: Numbers,
 }
 
-/// Symbols by code.
+/// The symbol table, indexed by code.
 struct Symbols {
     bytes: [[u8; MAX_SYMBOL_BYTES]; 256],
     lengths: [u8; 256],
@@ -40,7 +41,7 @@ impl Fsst {
         let texts = assembly.extend_texts(rows.len(), rows.nulls(self.lengths.nulls()?).as_ref())?;
         let mut row = texts.offsets.len() - 1;
         let bytes = texts.push_lengths(self.lengths.tree.select::<u32>(rows, 0).into_iter())?;
-        // Lengths are trusted only as far as the codes can fill them.
+        // The stored lengths may be corrupt, so the reservation is limited to what the codes can expand to.
         texts.bytes.reserve(bytes.min(self.array.codes_bytes().len() * MAX_SYMBOL_BYTES) + WINDOW_BYTES);
         let mut gathered = Vec::new();
         for step in rows.steps() {
@@ -57,17 +58,17 @@ impl Fsst {
         Ok(())
     }
 
-    /// Clears the rows of a mask that equal none of `texts`. It decompresses no row.
+    /// Clears the bits in `words` of the rows that equal none of `texts`, without decompressing any row.
     ///
-    /// A text has many spellings in codes, so it is not compressed and compared. Instead, a row's first and last code rule most
-    /// rows out, and the others are compared symbol by symbol.
+    /// The same text can be encoded by many code sequences, so comparing compressed bytes would miss matches. Instead, a row's
+    /// first and last code rule out most rows, and the remaining rows are compared symbol by symbol.
     pub(crate) fn keep_equal(&self, texts: &[&[u8]], words: &mut [u64]) -> Result<()> {
         let symbols = self.symbols();
         let table = |fits: &dyn Fn(&[u8], u8) -> bool| -> [bool; 256] {
             std::array::from_fn(|code| texts.iter().any(|text| fits(text, code as u8)))
         };
         let may_begin = table(&|text, code| code == ESCAPE || text.starts_with(symbols.get(code)));
-        // The last byte may follow an escape.
+        // The last byte may be a literal that follows an escape, rather than a code.
         let may_end = table(&|text, code| text.last() == Some(&code) || text.ends_with(symbols.get(code)));
         let all = self.array.codes_bytes().as_slice();
         let rows = self.lengths.rows();
@@ -110,7 +111,7 @@ impl Fsst {
         symbols
     }
 
-    /// The codes of a step's rows, one behind the other.
+    /// Returns the concatenated codes of a step's rows, or `None` if their offsets are out of range.
     fn codes<'a>(&'a self, step: Step<'_>, gathered: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         let all = self.array.codes_bytes().as_slice();
         let rows = match step {
@@ -130,7 +131,7 @@ impl Fsst {
         );
         let ranges = starts.iter().zip(&ends).map(|(&start, &end)| (start, end.wrapping_sub(start)));
         let len = ranges.clone().map(|(_, len)| len as usize).sum();
-        // Only repeated rows can have more codes than the piece.
+        // If rows repeat, the gathered codes can be longer than all codes of the piece, so their length is checked too.
         if starts.iter().zip(&ends).any(|(&start, &end)| start > end || end as usize > all.len()) || len > i32::MAX as usize {
             return None;
         }
@@ -145,7 +146,7 @@ impl Symbols {
         &self.bytes[usize::from(code)][..usize::from(self.lengths[usize::from(code)])]
     }
 
-    /// Whether codes stand for a text.
+    /// Returns whether `codes` decompress to exactly `text`.
     fn spell(&self, mut codes: &[u8], mut text: &[u8]) -> bool {
         loop {
             let (symbol, rest) = match codes {
@@ -153,7 +154,7 @@ impl Symbols {
                 [ESCAPE, byte, rest @ ..] => (std::slice::from_ref(byte), rest),
                 [code, rest @ ..] => (self.get(*code), rest),
             };
-            // A call of `memcmp` would take longer than these few bytes.
+            // A call of `memcmp` would take longer than comparing these few bytes in a loop.
             if symbol.len() > text.len() || symbol.iter().zip(text).any(|(own, other)| own != other) {
                 return false;
             }
@@ -162,7 +163,8 @@ impl Symbols {
         }
     }
 
-    /// The bytes written; `None` if `out` has no room for them and a window more, or the codes end with an escape.
+    /// Decompresses `codes` into `out`, and returns the number of bytes written. Returns `None` if `out` lacks room for those
+    /// bytes plus one window, or if the codes end with an escape.
     fn decompress(&self, mut codes: &[u8], out: &mut [u8]) -> Option<usize> {
         vectorized(
             #[inline(always)]
@@ -189,7 +191,7 @@ impl Symbols {
         )
     }
 
-    /// Writes up to eight symbols, each with all its eight bytes; the bytes that count.
+    /// Writes up to eight symbols, and returns their total length. Each write copies eight bytes, however long the symbol is.
     #[inline(always)]
     fn write(&self, codes: &[u8], window: &mut [u8; WINDOW_BYTES]) -> usize {
         let mut at = 0_usize;
@@ -201,7 +203,7 @@ impl Symbols {
     }
 }
 
-/// The position of the first escape, or 8.
+/// Returns the position of the first escape, or 8 if there is none.
 #[inline(always)]
 fn first_escape(codes: [u8; 8]) -> usize {
     let word = u64::from_le_bytes(codes);

@@ -14,7 +14,7 @@ use crate::session::SESSION;
 pub(super) struct Nulls {
     validity: Validity,
     rows: usize,
-    /// Made at the first use. Threads that race compute the same.
+    /// The decoded bitmap, which is computed on first use. Threads that race compute the same bitmap.
     bitmap: OnceLock<Option<NullBuffer>>,
 }
 
@@ -27,14 +27,15 @@ impl Nulls {
         self.rows
     }
 
-    /// Bytes of the bitmap, unless it is part of the piece's buffer. Runs, for one, store a bit for each run.
+    /// Returns the size of the decoded bitmap in bytes, or 0 if the piece's buffer already holds it. Run-end encoding, for
+    /// example, stores only one bit per run, so its bitmap must be allocated.
     pub(super) fn weight_bytes(&self) -> usize {
         let is_stored =
             self.validity.definitely_no_nulls() || self.validity.as_array().is_some_and(vortex_array::ArrayRef::is::<Bool>);
         if is_stored { 0 } else { self.rows.div_ceil(8) }
     }
 
-    /// `None` if no row is NULL.
+    /// Returns the validity bitmap, or `None` if no row is NULL.
     pub(super) fn get(&self) -> Result<Option<&NullBuffer>> {
         if self.validity.definitely_no_nulls() {
             return Ok(None);

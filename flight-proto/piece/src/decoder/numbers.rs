@@ -21,7 +21,7 @@ pub(crate) struct Numbers {
     nulls: Nulls,
     is_float: bool,
     is_unsigned: bool,
-    /// Found by one pass at the first use. A client that only decodes never pays for it.
+    /// The minimum and maximum key, found in one pass on first use. A client that only decodes never computes them.
     bounds: OnceLock<Option<(i64, i64)>>,
 }
 
@@ -43,7 +43,8 @@ impl Numbers {
         self.nulls.get()
     }
 
-    /// The least and the greatest key, with those that are stored under NULLs. `None` for floats, and if a value is beyond `i64`.
+    /// Returns the minimum and maximum key, including the keys stored for NULL rows. Returns `None` for floats, and if a value
+    /// does not fit in `i64`.
     pub(crate) fn bounds(&self) -> Option<(i64, i64)> {
         *self.bounds.get_or_init(|| {
             if self.is_float {
@@ -64,7 +65,7 @@ impl Numbers {
         })
     }
 
-    /// Rows as offsets from `base`. All keys lie in `base..=max`.
+    /// Returns the given rows as offsets from `base`. All keys must lie in `base..=max`.
     pub(crate) fn integers(&self, rows: &Rows, (base, max): (i64, i64)) -> Result<Integers> {
         Ok(Integers { nulls: rows.nulls(self.nulls()?), ..self.tree.integers(rows, base, max) })
     }
@@ -91,7 +92,7 @@ impl Numbers {
 }
 
 impl Tree {
-    /// Rows as offsets from `base`, without NULLs. All keys lie in `base..=max`.
+    /// Returns the given rows as offsets from `base`, without a validity bitmap. All keys must lie in `base..=max`.
     pub(crate) fn integers(&self, rows: &Rows, base: i64, max: i64) -> Integers {
         let mut offsets = Offsets::for_span(max.abs_diff(base), rows.len());
         each_lane!(Offsets, &mut offsets, offsets => self.append(rows, base.wrapping_neg() as u64, offsets));

@@ -1,4 +1,4 @@
-//! Integers that are stored whole, or bit-packed.
+//! Reads integers that are stored at their full width, or bit-packed.
 //!
 //! Packed integers are in the layout of `FastLanes` (Afroozeh and Boncz, VLDB 2023). A block of 1,024 values is a table of `BITS` rows and
 //! `1024 / BITS` lanes, where `BITS` is the size of a word. Each lane packs its values into `width` words, and the words of all lanes
@@ -13,7 +13,7 @@ use crate::lane::{Lane, each_lane};
 const BLOCK_VALUES: usize = 1024;
 /// The order of a block's groups of 16 values, among the rows of its table.
 const GROUP_ORDER: [u8; 8] = [0, 4, 2, 6, 1, 5, 3, 7];
-/// For each group of a block, the row of the table that would begin with it.
+/// For each group of 16 values in a block, the table row that begins with that group, if a row does.
 static TABLE_ROWS: [u8; BLOCK_VALUES / 16] = {
     let mut rows = [0; BLOCK_VALUES / 16];
     let mut group = 0;
@@ -32,13 +32,13 @@ pub(super) enum Words {
     U64(ScalarBuffer<u64>),
 }
 
-/// A word for each value.
+/// Integers that are stored at their full width, with one word per value.
 pub(super) struct Plain {
     pub(super) words: Words,
     pub(super) is_signed: bool,
 }
 
-/// Whole blocks of values of `width` bits, which is 1 at least and less than a word has.
+/// Bit-packed integers in whole blocks. Each value has `width` bits, which is at least 1 and less than the word size.
 pub(super) struct Packed {
     pub(super) words: Words,
     pub(super) width: usize,
@@ -103,7 +103,8 @@ impl Packed {
     }
 }
 
-/// Where a value lies in its lane: the words with its first and last bit, counted over all blocks, and the position of the first bit.
+/// Locates a value in its lane. Returns the indexes of the words that hold its first and its last bit, counted over all blocks,
+/// and the position of the first bit in its word.
 #[inline(always)]
 fn locate<W: Lane>(width: usize, row: usize) -> (usize, usize, usize) {
     let segment = row % BLOCK_VALUES - row % (BLOCK_VALUES / W::BITS);
@@ -112,7 +113,8 @@ fn locate<W: Lane>(width: usize, row: usize) -> (usize, usize, usize) {
     (bit / W::BITS, bit.wrapping_add(width).wrapping_sub(1) / W::BITS, bit % W::BITS)
 }
 
-/// The bits from `shift` on. If a value lies in one word, `high` is that word too, and its bits land above the value's.
+/// Returns the bits of `low` from `shift` on, followed by the bits of `high`. If a value lies in one word, `high` is the same
+/// word as `low`, and its bits end up above the value's bits.
 #[inline(always)]
 fn joined<W: Lane>(low: W, high: W, shift: usize) -> W {
     low.right(shift) | high.left(W::BITS.wrapping_sub(shift))

@@ -1,6 +1,6 @@
-//! From Vortex's arrays to our layouts. Nothing is decoded here, and all buffers are shared.
+//! Parses Vortex's arrays into the layouts that our kernels read. Nothing is decoded here, and all buffers are shared.
 //!
-//! Whatever is not recognised gives `None`, and stays with Vortex.
+//! The functions return `None` for an encoding that they do not recognise, and Vortex then decodes the array.
 
 use arrow::buffer::{Buffer, ScalarBuffer};
 use arrow::datatypes::DataType;
@@ -37,7 +37,7 @@ const SECONDS_PER_DAY: u64 = 86_400;
 
 pub(super) fn layout(array: &ArrayRef, data_type: &DataType) -> Option<Layout> {
     if let Some(dict) = array.as_opt::<Dict>() {
-        // All values may be decoded at once, so damaged bytes must not claim any number of them.
+        // All values may be decoded at once, so corrupt bytes must not be able to claim more values than there are rows.
         if dict.values().len() > array.len() {
             return None;
         }
@@ -68,7 +68,8 @@ fn tree(array: &ArrayRef) -> Option<Tree> {
         return tree(parts.msp()).filter(|_| parts.lower_parts().is_empty());
     } else if let Some(frame) = array.as_opt::<FoR>() {
         let FoRReferences::Global(base) = frame.references() else { return None };
-        // The base is the least value. An offset from it may exceed the signed type that it is stored as.
+        // The base is the minimum value. Offsets from it are read as unsigned, because they may overflow their signed storage
+        // type.
         Node::Shifted { base: bits_of(base)?, offsets: Box::new(leaf(frame.encoded(), false)?) }
     } else if let Some(zigzag) = array.as_opt::<ZigZag>() {
         Node::ZigZag(child(zigzag.encoded())?)
@@ -97,7 +98,8 @@ fn tree(array: &ArrayRef) -> Option<Tree> {
     Some(Tree(node))
 }
 
-/// Values that are stored themselves. `is_signed` overrides their type.
+/// Parses an array that stores its values directly: constant, plain or bit-packed. `is_signed` overrides the signedness of the
+/// array's type.
 fn leaf(array: &ArrayRef, is_signed: bool) -> Option<Tree> {
     let ptype = ptype_of(array.dtype())?;
     if let Some(constant) = array.as_opt::<Constant>() {
@@ -145,7 +147,8 @@ fn ptype_of(dtype: &DType) -> Option<PType> {
     if let DType::Primitive(ptype, _) = dtype { Some(*ptype) } else { None }
 }
 
-/// A number as a tree's value; `None` for NULL, and for a decimal beyond `i64`.
+/// Returns a number in the 64-bit representation that trees use. Returns `None` for NULL, and for a decimal that does not fit in
+/// `i64`.
 fn bits_of(scalar: &Scalar) -> Option<u64> {
     if let Some(extension) = scalar.as_extension_opt() {
         return bits_of(&extension.to_storage_scalar());

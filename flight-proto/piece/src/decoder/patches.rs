@@ -1,21 +1,22 @@
-//! The few values that an encoding cannot hold, by row.
+//! Patches: the few values that do not fit an encoding, which are stored separately with their row numbers.
 
 use super::tree::Tree;
 use crate::lane::Lane;
 use crate::rows::{Rows, Step};
 
-/// With more patches than this between two wanted rows, searching is faster than merging.
+/// Maximum number of patches per requested row at which rows and patches are merged. With more, a binary search per row is
+/// faster.
 const MAX_MERGED_PER_ROW: usize = 32;
 
 pub(super) struct Patches {
-    /// Ascending.
+    /// The row number of each patch, in ascending order.
     pub(super) rows: Tree,
     pub(super) values: Tree,
     pub(super) len: usize,
 }
 
 impl Patches {
-    /// Overwrites the values of a step's patched rows with their patch, plus `add`.
+    /// Overwrites the value in `out` of each patched row of the step with the patch's value plus `add`.
     pub(super) fn apply<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
         match step {
             Step::Range { start, len } => {

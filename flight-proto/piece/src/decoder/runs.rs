@@ -1,4 +1,4 @@
-//! Runs of equal values, by their ends.
+//! Reads run-end encoded arrays, which store one value and one end position for each run of equal values.
 
 use std::ops::Range;
 
@@ -8,14 +8,14 @@ use crate::instructions::vectorized;
 use crate::lane::Lane;
 use crate::rows::{Rows, Step};
 
-/// With more runs than this between two wanted rows, searching is faster than merging.
+/// Maximum number of runs per requested row at which rows and runs are merged. With more, a binary search per row is faster.
 const MAX_MERGED_PER_ROW: usize = 64;
 
 pub(crate) struct Runs {
-    /// The row behind each run, ascending.
+    /// The exclusive end row of each run, in ascending order.
     pub(super) ends: Tree,
     pub(crate) values: Tree,
-    /// Runs: one at least.
+    /// Number of runs, which is at least 1.
     pub(crate) len: usize,
 }
 
@@ -24,7 +24,7 @@ impl Runs {
         self.ends.lower_bound(self.len - 1, row + 1)
     }
 
-    /// The runs that hold rows of a range, which is not empty.
+    /// Returns the range of runs that overlap `rows`, which must not be empty.
     fn runs_of(&self, rows: Range<usize>) -> Range<usize> {
         self.run_of(rows.start)..self.run_of(rows.end - 1) + 1
     }
@@ -39,7 +39,8 @@ impl Runs {
                 let mut at = 0_usize;
                 for (&end, &value) in ends.iter().zip(&values) {
                     let end = (end as usize).min(out.len());
-                    // A short run is written as if it had this length, and the next one overwrites the excess: lengths are hard to predict.
+                    // Run lengths are hard to predict, so a short run is written with this fixed length, and the next run
+                    // overwrites the excess.
                     let short = if T::BITS == 64 { 8 } else { 16 };
                     if end.wrapping_sub(at) <= short
                         && let Some(run) = out[at..].get_mut(..short)
@@ -56,7 +57,7 @@ impl Runs {
         );
     }
 
-    /// For ascending rows.
+    /// Writes the values of the ascending `rows`, plus `add`, to `out`, by merging the rows with the run ends.
     pub(super) fn merge<T: Lane>(&self, rows: &[u32], add: u64, out: &mut [T]) {
         let &[first, .., last] = rows else { return self.gather(rows, add, out) };
         let runs = self.runs_of(first as usize..last as usize + 1);
@@ -66,7 +67,7 @@ impl Runs {
         let ends = self.ends.select::<u32>(&Rows::Range(runs.clone()), 0);
         let mut at = 0;
         let run_of = |&row: &u32| {
-            // Counting takes no branch on how far the run is.
+            // Counting the passed run ends, eight at a time, avoids a branch on the distance to the row's run.
             while let Some(next) = ends[at..].first_chunk::<8>() {
                 let passed = next.iter().filter(|&&end| end <= row).count();
                 at += passed;
@@ -86,7 +87,8 @@ impl Runs {
         }
     }
 
-    /// The runs that hold some of the rows of `range`, or of `selected` among them, and where each ends among those rows.
+    /// Returns the runs that contain a requested row, and each run's end as a position among the requested rows. The requested
+    /// rows are `selected`, which must lie in `range`, or else all rows of `range`.
     pub(crate) fn cut(&self, range: Range<usize>, selected: Option<&[u32]>) -> (Rows, Vec<u32>) {
         let runs = self.runs_of(range.clone());
         let Some(selected) = selected else {
@@ -111,11 +113,12 @@ impl Runs {
         (Rows::Listed(kept), ends)
     }
 
-    /// Clears the rows of each run whose bit in `found` is not set.
+    /// Clears the bits in `words` of all rows whose run has no bit set in `found`.
     ///
-    /// 1. Find the runs whose bit differs from the next one's. Only their ends are decoded.
+    /// 1. Find the runs whose bit differs from the next run's bit. Only the ends of these runs are decoded.
     /// 2. Mark these ends in a mask of rows.
-    /// 3. A row is found if the marks up to it are odd in number, which is a prefix sum of XOR.
+    /// 3. Compute the prefix XOR of the marks. A row has the first run's bit, inverted if an odd number of marks lie at or before
+    ///    it.
     pub(crate) fn narrow(&self, found: &[u64], words: &mut [u64]) {
         let changed = |at: usize| found[at] ^ (found[at] >> 1 | found.get(at + 1).map_or(0, |next| next << 63));
         let changes: Vec<u64> = (0..found.len()).map(changed).collect();

@@ -1,7 +1,8 @@
-//! Encodings of numbers, which nest.
+//! Nested encodings of numbers, represented as a tree.
 //!
-//! A tree has a 64-bit value for each row, NULL or not: an integer in two's complement, or the bits of a float. It is decoded straight
-//! into the lane that the caller wants, with a constant added, so a frame of reference costs no pass of its own.
+//! A tree has a 64-bit value for each row, NULL or not: an integer in two's complement, or the bits of a float. Values are
+//! decoded directly into the integer type that the caller wants, with a constant added, so a frame of reference needs no separate
+//! pass.
 
 use super::packed::{Packed, Plain};
 use super::patches::Patches;
@@ -16,7 +17,7 @@ pub(super) enum Node {
     Constant(u64),
     Plain(Plain),
     Packed(Packed),
-    /// A frame of reference.
+    /// Frame-of-reference encoding, in which each value is `base` plus an offset.
     Shifted {
         base: u64,
         offsets: Box<Tree>,
@@ -27,13 +28,13 @@ pub(super) enum Node {
         patches: Box<Patches>,
     },
     Runs(Box<Runs>),
-    /// `high * factor + low`: the parts of a timestamp.
+    /// Each value is `high * factor + low`. This encodes timestamps that are split into days, seconds and subseconds.
     Scaled {
         high: Box<Tree>,
         factor: u64,
         low: Box<Tree>,
     },
-    /// ALP: each integer times both factors, in this order.
+    /// ALP encoding, in which each float is an integer multiplied by the first factor and then by the second.
     Doubles {
         integers: Box<Tree>,
         factors: [f64; 2],
@@ -65,14 +66,14 @@ impl Tree {
         if let Node::Runs(runs) = &self.0 { Some(runs) } else { None }
     }
 
-    /// The values of `rows`, plus `add`.
+    /// Returns the values of `rows`, with `add` added to each.
     pub(crate) fn select<T: Lane>(&self, rows: &Rows, add: u64) -> Vec<T> {
         let mut values = Vec::with_capacity(rows.len());
         self.append(rows, add, &mut values);
         values
     }
 
-    /// Appends the values of `rows`, plus `add`.
+    /// Appends the values of `rows` to `out`, with `add` added to each.
     pub(crate) fn append<T: Lane>(&self, rows: &Rows, add: u64, out: &mut Vec<T>) {
         for step in rows.steps() {
             let at = out.len();
@@ -81,7 +82,7 @@ impl Tree {
         }
     }
 
-    /// Writes the values of a step, plus `add`, to `out`, which has its length.
+    /// Writes the values of a step's rows to `out`, with `add` added to each. `out` must have the step's length.
     pub(crate) fn fill<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
         match step {
             Step::Ascending(rows) if self.is_dense(rows) => self.fill_by_windows(rows, add, out),
@@ -89,7 +90,7 @@ impl Tree {
         }
     }
 
-    /// The value of one row.
+    /// Returns the value of one row.
     pub(crate) fn get(&self, row: usize) -> u64 {
         match &self.0 {
             Node::Constant(value) => *value,
@@ -104,7 +105,8 @@ impl Tree {
         }
     }
 
-    /// The first of `len` ascending values that is `value` or more; `len` if there is none.
+    /// Returns the index of the first value that is at least `value`, or `len` if there is none. The tree must have `len`
+    /// ascending values.
     pub(super) fn lower_bound(&self, len: usize, value: usize) -> usize {
         let mut range = 0..len;
         while !range.is_empty() {
@@ -114,7 +116,7 @@ impl Tree {
         range.start
     }
 
-    /// About how many consecutive rows are decoded in the time that one single row takes.
+    /// Returns the approximate cost of decoding one isolated row, as the number of consecutive rows that take the same time.
     fn single_row_cost(&self) -> usize {
         match &self.0 {
             Node::Constant(_) | Node::Plain(_) => 0,
@@ -129,16 +131,16 @@ impl Tree {
         }
     }
 
-    /// Whether it is faster to decode the rows between these too.
+    /// Returns whether `rows` are so close together that it is faster to decode the rows between them too.
     fn is_dense(&self, rows: &[u32]) -> bool {
         matches!(rows, [first, .., last] if ((last - first) as usize) < rows.len() * self.single_row_cost())
     }
 
-    /// Decodes windows of consecutive rows, and picks from them.
+    /// Decodes windows of consecutive rows, and copies the values of `rows` from each window to `out`.
     fn fill_by_windows<T: Lane>(&self, mut rows: &[u32], add: u64, mut out: &mut [T]) {
         let mut window = [T::default(); STEP_ROWS];
         while let Some(&first) = rows.first() {
-            // Aligned windows begin with a whole segment of packed values.
+            // A window that is aligned to 128 rows begins at the start of a segment of packed values.
             let start = first as usize / 128 * 128;
             let (here, later) = rows.split_at(rows.partition_point(|&row| (row as usize) < start + STEP_ROWS));
             let len = here[here.len() - 1] as usize + 1 - start;
@@ -152,7 +154,7 @@ impl Tree {
         }
     }
 
-    /// Computes exactly the rows of a step.
+    /// Decodes exactly the rows of a step into `out`, with `add` added to each value.
     fn evaluate<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
         let added = T::truncate(add);
         match (&self.0, step) {
@@ -170,7 +172,7 @@ impl Tree {
                 patches.apply(step, add, out);
             }
             (Node::ZigZag(folded), _) => {
-                // The shift needs the bits that a narrow lane would drop.
+                // The right shift needs high bits that a narrow lane would drop, so the values are decoded as 64-bit integers.
                 let mut wide = vec![0_u64; out.len()];
                 folded.evaluate(step, 0, &mut wide);
                 combine(out, &wide, move |_, value| T::truncate(value >> 1 ^ (value & 1).wrapping_neg()).plus(added));

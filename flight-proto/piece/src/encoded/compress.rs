@@ -1,4 +1,5 @@
-//! The choice of an array's encodings. Vortex makes it, from a sample of a hundredth of the rows, except where that goes wrong.
+//! Chooses an array's encodings. Vortex chooses them from a sample of 1 % of the rows, except in the cases where its choice is
+//! poor.
 
 use std::sync::LazyLock;
 
@@ -15,19 +16,21 @@ use vortex_buffer::ByteBuffer;
 
 use crate::session::{SESSION, WRITE_CONTEXT};
 
-/// Strings are made a dictionary if there are so many rows for each value.
+/// Minimum average number of rows per distinct value at which strings are dictionary-encoded.
 const MIN_ROWS_PER_VALUE: usize = 4;
-/// Rows that tell whether strings repeat. If a piece has 16K values at most, a ninth of these rows repeat an earlier one.
+/// Number of rows that are sampled to detect repeated strings. If a piece has at most 16K distinct values, at least a ninth of
+/// the sampled rows repeat an earlier value.
 const SAMPLE_ROWS: usize = 4 << 10;
-/// Vortex finds a smaller dictionary by itself.
+/// Minimum number of distinct values at which this module builds a dictionary. Vortex finds smaller dictionaries by itself.
 const MIN_VALUES: usize = 64;
 
 pub(super) static COMPRESSOR: LazyLock<BtrBlocksCompressor> = LazyLock::new(|| schemes().build());
-/// For timestamps with NULLs whose day is the same in all rows. Their days would be a masked constant, which is not among our encodings.
+/// A compressor that does not split timestamps into days, seconds and subseconds. It serves timestamps that have NULLs and all
+/// fall on the same day. Their days would become a masked constant, which is not among our encodings.
 static WITHOUT_PARTS: LazyLock<BtrBlocksCompressor> =
     LazyLock::new(|| schemes().exclude_schemes([temporal::TemporalScheme.id()]).build());
 
-/// Without the schemes that cost twice the time for 4 % of the bytes.
+/// Returns a compressor builder without the schemes that double the encoding time to save 4 % of the bytes.
 fn schemes() -> BtrBlocksCompressorBuilder {
     BtrBlocksCompressorBuilder::from_session(&SESSION).exclude_schemes([
         integer::IntDictScheme.id(),
@@ -43,7 +46,8 @@ fn schemes() -> BtrBlocksCompressorBuilder {
     ])
 }
 
-/// The parts of an array's encoding and their bytes, if these are fewer than `max_bytes`.
+/// Encodes an array, and returns the serialized buffers with their total size. Returns `None` unless that size is below
+/// `max_bytes`.
 pub(super) fn compress(array: &ArrayRef, max_bytes: usize) -> Option<(Vec<ByteBuffer>, usize)> {
     let serialize = |encoded: vortex_array::ArrayRef| {
         encoded.serialize(&WRITE_CONTEXT, &SESSION, &SerializeOptions { offset: 0, include_padding: true }).ok()
@@ -62,8 +66,11 @@ fn with(compressor: &BtrBlocksCompressor, array: ArrayRef) -> Option<vortex_arra
     compressor.compress(&plain, &mut SESSION.create_execution_ctx()).ok()
 }
 
-/// Strings with hundreds or thousands of values, such as paths and cities. They hardly repeat in Vortex's sample, so it would compress each
-/// row. A dictionary is smaller, and is filtered and grouped by its codes.
+/// Dictionary-encodes strings that have hundreds or thousands of distinct values, such as paths and cities. Returns `None` for
+/// other arrays.
+///
+/// Such strings hardly repeat in Vortex's sample, so Vortex would compress each row. A dictionary is smaller, and can be filtered
+/// and grouped by its codes.
 fn as_dictionary(array: &ArrayRef) -> Option<vortex_array::ArrayRef> {
     if !array.data_type().is_string() {
         return None;

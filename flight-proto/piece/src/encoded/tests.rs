@@ -14,7 +14,7 @@ use super::compress::COMPRESSOR;
 use super::*;
 use crate::session::ENCODINGS;
 
-/// Arrays of each type that is encoded, with NULLs, of a length that ends within a block.
+/// Returns arrays of each encodable type, most with NULLs. Callers choose `rows` so that the last bit-packed block is incomplete.
 fn arrays(rows: usize) -> Vec<ArrayRef> {
     use DataType::*;
     let sparse = |row: usize| row % 11 != 3;
@@ -66,7 +66,7 @@ fn arrays(rows: usize) -> Vec<ArrayRef> {
     arrays
 }
 
-/// Equal to the bit: NaN, and zeros of either sign.
+/// Asserts that two arrays are equal bit for bit, including NaNs and the signs of zeros.
 fn assert_same(a: &ArrayRef, b: &ArrayRef, what: &str) {
     assert_eq!(a.data_type(), b.data_type(), "{what}");
     match a.data_type() {
@@ -90,7 +90,7 @@ fn every_type_comes_back_as_it_was() {
             continue;
         };
         let again = EncodedArray::from_bytes(encoded.bytes(), array.len(), data_type, 1).unwrap();
-        // Also where the bytes lie anywhere.
+        // Bytes at an unaligned address must be readable too.
         let moved = Buffer::from([&[0; 3][..], &encoded.bytes()].concat()).slice(3);
         let moved = EncodedArray::from_bytes(moved, array.len(), data_type, 1).unwrap();
         let mask = (0..9_000).map(|row| row % 3 == 0 || row > 8_000).collect::<BooleanBuffer>();
@@ -186,7 +186,7 @@ fn patterns_match_as_those_of_arrays() {
 
 #[test]
 fn only_known_encodings_are_written() {
-    // All that the schemes make has a number.
+    // Every encoding that the schemes produce must be listed in `ENCODINGS`.
     let context = ArrayContext::empty();
     for array in arrays(70_000) {
         let plain = SESSION.arrow().from_arrow_array(array.clone(), true).unwrap();
@@ -198,7 +198,8 @@ fn only_known_encodings_are_written() {
     assert!(unknown.is_empty(), "{unknown:?}");
 }
 
-/// Whoever forges a piece can make its checksum, too. The values are then anything, but the process goes on: callers catch panics.
+/// An attacker who forges a piece can also forge its checksum. The decoded values are then arbitrary, but the process must not
+/// abort. Panics are acceptable, because callers catch them.
 #[test]
 fn forged_bytes_of_any_encoding_end_no_process() {
     forge(&[0xff]);
@@ -215,7 +216,7 @@ fn forge(flips: &[u8]) {
     for array in arrays(rows) {
         let Some(encoded) = EncodedArray::encode(&array) else { continue };
         let (good, data_type) = (encoded.bytes(), array.data_type());
-        // All of what describes the buffers, which comes last, and some of the rest.
+        // Corrupt every byte of the metadata, which comes last, and a sample of the other bytes.
         let described_at = good.len().saturating_sub(600);
         for at in (0..described_at).step_by(described_at / 100 + 1).chain(described_at..good.len()) {
             for flipped in flips {

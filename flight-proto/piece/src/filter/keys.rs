@@ -1,7 +1,7 @@
 //! Tests of integer-like keys and of dictionary codes, on their encoded form.
 //!
-//! 1. The piece's bounds may decide the test for all its rows.
-//! 2. Otherwise the rows in question are unpacked as offsets from the least key, into the narrowest lane, a step at a time.
+//! 1. The piece's minimum and maximum may decide the test for all its rows.
+//! 2. Otherwise, the candidate rows are unpacked step by step, as offsets from the minimum key, into the narrowest integer type.
 //! 3. The test writes a byte for each row, which compilers vectorise, and the bytes are packed into bits.
 
 use std::borrow::Cow;
@@ -16,25 +16,27 @@ use crate::key_set::KeySet;
 use crate::lane::{Lane, narrowest};
 use crate::rows::{STEP_ROWS, Step};
 
-/// So many passes over a step, one for each range, take as long as one pass of look-ups.
+/// Maximum number of ranges that are tested by comparison, in one pass each. This many passes take as long as one pass of
+/// lookups.
 const MAX_COMPARED_RANGES: usize = 6;
-/// A larger bitmap takes longer to make, for each chunk, than it saves.
+/// Maximum size of the bitmap that is built from a list of keys. Building a larger bitmap for each chunk costs more than it
+/// saves.
 const MAX_LIST_BITMAP_BYTES: usize = 256 << 10;
-/// With fewer than one in so many rows in question, only these are compared …
+/// If fewer than one in this many rows are candidates, a comparison decodes only the candidates instead of whole steps.
 const SPARSE_FOR_COMPARING: usize = 24;
-/// … or looked up.
+/// If fewer than one in this many rows are candidates, a lookup decodes only the candidates instead of whole steps.
 const SPARSE_FOR_LOOKUPS: usize = 3;
-/// With more than so many runs for each row in question, the rows are tested and not the runs.
+/// Maximum number of runs per candidate row at which the runs are tested. With more runs, the rows are tested instead.
 const MAX_RUNS_PER_ROW: usize = 48;
 
-/// Which keys pass.
+/// A test of whether an integer key is, or is not, in some ranges or in a set.
 pub(super) struct KeyTest<'a> {
     members: Members<'a>,
     is_negated: bool,
 }
 
 enum Members<'a> {
-    /// Inclusive, ascending, and apart from each other.
+    /// Inclusive ranges in ascending order, which neither overlap nor touch.
     Ranges(Vec<(i64, i64)>),
     Set(Cow<'a, KeySet>),
 }
@@ -44,7 +46,7 @@ impl<'a> KeyTest<'a> {
         Self { members: Members::Set(Cow::Borrowed(set)), is_negated: false }
     }
 
-    /// Passes `low..=high`, which may be empty.
+    /// Returns a test that passes the keys in `low..=high`, which may be empty.
     pub(super) fn between(low: i128, high: i128) -> Self {
         let low = low.max(i64::MIN.into());
         let high = high.min(i64::MAX.into());
@@ -52,7 +54,7 @@ impl<'a> KeyTest<'a> {
         Self { members: Members::Ranges(ranges), is_negated: false }
     }
 
-    /// Passes the keys of an ascending list.
+    /// Returns a test that passes the given keys, which must be in ascending order.
     pub(super) fn in_list(keys: impl Iterator<Item = i64> + Clone) -> Self {
         let mut ranges: Vec<(i64, i64)> = Vec::new();
         for key in keys.clone() {
@@ -69,7 +71,8 @@ impl<'a> KeyTest<'a> {
         Self { is_negated, ..self }
     }
 
-    /// Clears the rows whose key does not pass. NULL rows are kept if `keeps_nulls`. `bounds` are those of `numbers`.
+    /// Clears the bits in `words` of the rows whose key fails the test. NULL rows are kept only if `keeps_nulls` is set. `bounds`
+    /// must be the minimum and maximum key of `numbers`.
     pub(super) fn narrow(&self, numbers: &Numbers, bounds: (i64, i64), keeps_nulls: bool, words: &mut [u64]) -> Result<()> {
         let mut null_rows = Vec::new();
         if let Some(nulls) = numbers.nulls()? {
@@ -120,7 +123,8 @@ impl Members<'_> {
     }
 }
 
-/// `members` have no range outside the tree's bounds, of which `base` is the lower one.
+/// Clears the bits in `words` of the rows whose key is not in `members`. All ranges of `members` must lie within the tree's
+/// bounds, and `base` must be the lower bound.
 fn narrow_offsets<T: Lane>(members: &Members<'_>, tree: &Tree, rows: usize, base: i64, words: &mut [u64]) {
     let is_compared = matches!(members, Members::Ranges(ranges) if ranges.len() <= MAX_COMPARED_RANGES);
     let mut offsets = [T::default(); STEP_ROWS];
@@ -158,7 +162,8 @@ fn flag_range<T: Lane>(offsets: &[T], low: T, span: T, flags: &mut [u8]) {
     );
 }
 
-/// Clears the rows in which two columns do not compare so, or one is NULL. False if one has no keys: then nothing is cleared.
+/// Clears the bits in `words` of the rows for which `left <comparison> right` is false or NULL. Returns false and clears nothing
+/// if either column has no `i64` keys.
 pub(super) fn narrow_by_pairs(left: &Numbers, comparison: Comparison, right: &Numbers, words: &mut [u64]) -> Result<bool> {
     let Some(((left_min, left_max), (right_min, right_max))) = left.bounds().zip(right.bounds()) else { return Ok(false) };
     for nulls in [left.nulls()?, right.nulls()?].into_iter().flatten() {
@@ -191,8 +196,8 @@ fn compare_offsets<T: Lane>(left: &Numbers, comparison: Comparison, right: &Numb
     });
 }
 
-/// Clears the rows for which `flag` writes 0. If fewer than one in `sparse` rows are in question, it sees only these. Otherwise it sees each
-/// step that has one.
+/// Clears the bits in `words` of the rows for which `flag` writes 0. If fewer than one in `sparse` rows are candidates, `flag`
+/// receives only the candidates. Otherwise, it receives each whole step that contains a candidate.
 fn narrow_steps(rows: usize, sparse: usize, words: &mut [u64], flag: &mut dyn FnMut(Step<'_>, &mut [u8])) {
     let mut flags = [0; STEP_ROWS];
     let mut test = |step: Step<'_>, words: &mut [u64]| {

@@ -1,7 +1,7 @@
 //! `LIKE` patterns whose only wildcard is `%`.
 //!
-//! A pattern with a text between two `%` is searched in the bytes of all rows at once. Only rows with a hit are matched one by one. Bytes
-//! can stand for characters here, since no UTF-8 character begins inside another.
+//! If a pattern has a text between two `%`, that text is searched for in the bytes of all rows at once. Only rows with a hit are
+//! then matched one by one. Matching bytes instead of characters is correct, because no UTF-8 character begins inside another.
 
 use arrow::array::Array;
 use arrow::buffer::BooleanBuffer;
@@ -10,7 +10,7 @@ use memchr::memmem::Finder;
 use crate::assembly::text_parts;
 use crate::bits;
 
-/// `prefix%inner%inner%suffix`.
+/// A parsed pattern of the form `prefix%inner%inner%suffix`, with any number of inner texts.
 pub(super) struct Pattern<'a> {
     prefix: &'a [u8],
     inner: Vec<Finder<'a>>,
@@ -18,7 +18,7 @@ pub(super) struct Pattern<'a> {
 }
 
 impl<'a> Pattern<'a> {
-    /// `None` for a pattern without `%`, or with `_` or an escape.
+    /// Parses a pattern. Returns `None` if it has no `%`, or if it has a `_` or an escape character.
     pub(super) fn parse(pattern: &'a str) -> Option<Self> {
         if pattern.contains(['_', '\\']) {
             return None;
@@ -29,7 +29,8 @@ impl<'a> Pattern<'a> {
         Some(Self { prefix: prefix.as_bytes(), inner, suffix: suffix.as_bytes() })
     }
 
-    /// The rows that match, with any bit for NULLs. `None` unless the array is `Utf8` or `Binary`.
+    /// Returns a mask of the matching rows, in which the bits of NULL rows are arbitrary. Returns `None` unless the array is
+    /// `Utf8` or `Binary`.
     pub(super) fn matching(&self, array: &dyn Array) -> Option<BooleanBuffer> {
         let (offsets, bytes) = text_parts(array)?;
         let text = |row: usize| &bytes[offsets[row] as usize..offsets[row + 1] as usize];
@@ -45,7 +46,7 @@ impl<'a> Pattern<'a> {
             while offsets[row + 1] as usize <= hit {
                 row += 1;
             }
-            // A hit that runs into the next row is the first in its row, so no other fits there.
+            // If the row's first hit extends into the next row, no later hit can fit in the row either.
             let is_inside = hit + longest.needle().len() <= offsets[row + 1] as usize;
             words[row / 64] |= u64::from(is_inside && (is_contains || self.matches(text(row)))) << (row % 64);
             row += 1;

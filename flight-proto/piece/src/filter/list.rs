@@ -8,10 +8,10 @@ use flightcache_proto::Result;
 
 use crate::error::failed;
 
-/// A longer list is searched for each row. A shorter one is compared with all rows, value by value.
+/// Maximum length of a list whose values are compared with all rows one by one. A longer list is binary-searched for each row.
 pub(super) const MAX_COMPARED_VALUES: usize = 8;
 
-/// The values of a list, ascending, without NULLs.
+/// The values of an `IN` list in ascending order, without NULLs.
 pub(super) struct SortedList(pub(super) ArrayRef);
 
 impl SortedList {
@@ -20,7 +20,7 @@ impl SortedList {
         Ok(Self(sorted.slice(0, list.len() - list.logical_null_count())))
     }
 
-    /// The rows that are in the list, with any bit for NULLs.
+    /// Returns a mask of the rows whose value is in the list. The bits of NULL rows are arbitrary.
     pub(super) fn matching(&self, array: &ArrayRef) -> Result<BooleanBuffer> {
         let Self(list) = self;
         if list.len() <= MAX_COMPARED_VALUES {

@@ -1,4 +1,4 @@
-//! Any test of a column's values, run on as few values as the piece's encoding allows.
+//! Runs an arbitrary test of a column's values on as few values as the piece's encoding allows.
 
 use arrow::array::{Array as _, ArrayRef, new_null_array};
 use arrow::buffer::BooleanBuffer;
@@ -16,17 +16,19 @@ use crate::piece::Piece;
 use crate::reader::PieceReader;
 use crate::rows::Rows;
 
-/// Rows that are decoded and tested at a time, so that they stay in the second-level cache.
+/// Number of rows that are decoded and tested at a time, chosen so that they stay in the L2 cache.
 const DECODED_ROWS: usize = 4 << 10;
-/// Runs, or all integers between the bounds, are tested in place of rows if there are so many rows for each.
+/// Minimum number of candidate rows per run, or per integer between the bounds, at which the runs or integers are tested instead
+/// of the rows.
 const MIN_ROWS_PER_VALUE: usize = 2;
-/// If one in so many rows of an Arrow piece is in question, testing all is faster than copying those.
+/// If more than one in this many rows of an Arrow piece are candidates, testing all rows is faster than copying the candidates.
 const DENSE_SHARE: usize = 4;
 
-/// Gives a bit for each row of an array.
+/// A predicate that returns one bit for each row of an array.
 pub(super) type Test<'a> = dyn FnMut(&ArrayRef) -> Result<BooleanBuffer> + 'a;
 
-/// Clears the rows of a piece that fail `test`. `keys`, if given, is the same test for keys, and passes no NULL.
+/// Clears the bits in `words` of the piece's rows that fail `test`. If `keys` is given, it must be the same test expressed on
+/// integer keys, and NULL rows must fail that test.
 pub(super) fn narrow(
     piece: &Piece,
     data_type: &DataType,
@@ -62,9 +64,9 @@ pub(super) fn narrow(
     by_rows(piece.rows(), words, &mut |rows| run(test, &reader.view(rows)?))
 }
 
-/// Clears the rows for which `test`, which sees only rows in question, gives false.
+/// Clears the bits in `words` of the rows for which `test` returns false. `test` receives only candidate rows.
 pub(super) fn by_rows(rows: usize, words: &mut [u64], test: &mut dyn FnMut(&Rows) -> Result<BooleanBuffer>) -> Result<()> {
-    // Sparse masks take longer strides, as each call of the test has a fixed cost.
+    // Sparse masks use longer strides, because each call of the test has a fixed cost.
     let stride = DECODED_ROWS * (rows / bits::count(words).max(1)).clamp(1, 16);
     for (start, words) in (0..rows).step_by(stride).zip(words.chunks_mut(stride / 64)) {
         if bits::is_zero(words) {
@@ -86,12 +88,13 @@ fn run(test: &mut Test<'_>, array: &ArrayRef) -> Result<BooleanBuffer> {
     if found.len() == array.len() { Ok(found) } else { Err(failed(&"a filter gave another number of rows")) }
 }
 
-/// Runs a test on values that no row in question may have. So its error does not count: the rows themselves are tested then.
+/// Runs a test on values that might not occur in any candidate row. Returns `None` instead of an error, and the caller then tests
+/// the rows themselves.
 fn attempt(test: &mut Test<'_>, array: &ArrayRef) -> Option<BooleanBuffer> {
     run(test, array).ok()
 }
 
-/// Tests each value of a dictionary once; false if the rows have to be tested.
+/// Filters rows by testing each dictionary value once. Returns false if the caller must test the rows instead.
 fn by_dictionary(dictionary: &Dictionary, data_type: &DataType, test: &mut Test<'_>, words: &mut [u64]) -> Result<bool> {
     if !dictionary.is_small_for(bits::count(words)) || !dictionary.has_all_values() {
         return Ok(false);
@@ -100,7 +103,8 @@ fn by_dictionary(dictionary: &Dictionary, data_type: &DataType, test: &mut Test<
     by_table(&dictionary.codes, 0, values, test, words)
 }
 
-/// Tests each run, or each integer between the bounds, once; false if the rows have to be tested.
+/// Filters rows by testing each run, or each integer between the bounds, once. Returns false if the caller must test the rows
+/// instead.
 fn by_integers(
     numbers: &Numbers,
     (base, max): (i64, i64),
@@ -122,7 +126,8 @@ fn by_integers(
     by_table(numbers, base, all.to_array(data_type)?, test, words)
 }
 
-/// Tests `values`, of which the key `base + i` stands for row `i`, and then looks the keys up.
+/// Filters rows by testing `values` and then looking up each row's key, where the key `base + i` stands for `values[i]`. Returns
+/// false if the caller must test the rows instead.
 fn by_table(keys: &Numbers, base: i64, mut values: ArrayRef, test: &mut Test<'_>, words: &mut [u64]) -> Result<bool> {
     let len = values.len();
     let has_nulls = keys.nulls()?.is_some();

@@ -1,11 +1,11 @@
-//! A key set whose bounds are not known in advance.
+//! Builds a key set whose bounds are not known in advance.
 
 use arrow::array::Array;
 
 use super::{KeySet, insert, words_between};
 use crate::keys::{Keys, bounds_of};
 
-/// Collects keys that arrive batch by batch. Its bitmap takes at most `max_bytes`, and twice that while it is moved.
+/// Collects keys that arrive batch by batch. Its bitmap takes at most `max_bytes`, and twice that while it is reallocated.
 #[derive(Debug)]
 pub struct KeySetBuilder {
     max_bytes: usize,
@@ -16,12 +16,12 @@ pub struct KeySetBuilder {
 }
 
 impl KeySetBuilder {
-    /// A builder that gives up when the bitmap would take more than `max_bytes`, or [`KeySet::MAX_BYTES`].
+    /// Creates a builder that gives up when the bitmap would take more than `max_bytes` or [`KeySet::MAX_BYTES`].
     pub fn new(max_bytes: usize) -> Self {
         Self { max_bytes: max_bytes.min(KeySet::MAX_BYTES), has_given_up: false, bounds: None, first_word: 0, words: Vec::new() }
     }
 
-    /// Adds the keys of an array, without NULLs. False if the builder has given up, which is final.
+    /// Adds the non-NULL keys of an array. Returns false if the builder has given up, after which it accepts no more keys.
     pub fn add(&mut self, array: &dyn Array) -> bool {
         if self.has_given_up {
             return false;
@@ -38,7 +38,7 @@ impl KeySetBuilder {
         true
     }
 
-    /// Adds the keys of a set. False if the builder has given up.
+    /// Adds the keys of a set. Returns false if the builder has given up.
     pub fn add_set(&mut self, set: &KeySet) -> bool {
         let Some((min, max)) = set.bounds.filter(|_| !self.has_given_up) else { return !self.has_given_up };
         if !self.extend_to(min, max) {
@@ -50,7 +50,7 @@ impl KeySetBuilder {
         true
     }
 
-    /// The set, unless the builder has given up.
+    /// Returns the set, or `None` if the builder has given up.
     pub fn finish(self) -> Option<KeySet> {
         if self.has_given_up {
             return None;
@@ -69,12 +69,12 @@ impl KeySetBuilder {
         &self.words[((min >> 6) - self.first_word) as usize..=((max >> 6) - self.first_word) as usize]
     }
 
-    /// Makes room for `min..=max`; false if that takes too much.
+    /// Grows the bitmap to cover `min..=max`. Returns false if the bitmap would exceed its size limit.
     fn extend_to(&mut self, min: i64, max: i64) -> bool {
         let (min, max) = self.bounds.map_or((min, max), |(least, greatest)| (min.min(least), max.max(greatest)));
         let Some(needed) = words_between(min, max, self.max_bytes) else { return false };
         if min >> 6 < self.first_word || max >> 6 >= self.first_word + self.words.len() as i64 {
-            // Spare words on both sides keep the copying linear, whether keys ascend or descend.
+            // Spare words on both sides keep the total cost of copying linear, whether keys ascend or descend.
             let spare = if self.bounds.is_some() { needed.min(self.max_bytes / 8 - needed) } else { 0 };
             let first_word = (min >> 6) - (spare / 2) as i64;
             let mut words = vec![0; needed + spare];

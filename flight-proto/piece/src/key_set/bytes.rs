@@ -1,12 +1,12 @@
-//! A key set on the wire.
+//! The wire format of a key set.
 //!
 //! ```text
 //! version (1)   form   least key   greatest key   body
 //!    u8          u8       i64          i64               all little-endian
 //! ```
 //!
-//! The empty set ends behind its form. The body of a bitmap is its words, from that of the least key to that of the greatest. The body of
-//! gaps is the distance of each later key from the one before it, as LEB128.
+//! An empty set ends after the form byte. In the bitmap form, the body is the bitmap's words, from the word of the least key to
+//! the word of the greatest key. In the gaps form, the body is the distance of each further key from the previous key, as LEB128.
 
 use flightcache_proto::{Error, ErrorKind, Result};
 
@@ -18,13 +18,13 @@ const BITMAP: u8 = 1;
 const GAPS: u8 = 2;
 
 impl KeySet {
-    /// The set as a bitmap or as gaps, whichever is smaller.
+    /// Serializes the set as a bitmap or as gaps between keys, whichever is smaller.
     pub fn to_bytes(&self) -> Vec<u8> {
         let Some((min, max)) = self.bounds else { return vec![VERSION, EMPTY] };
         let header = |form: u8| [&[VERSION, form][..], &min.to_le_bytes(), &max.to_le_bytes()].concat();
         let words = &self.words[..self.words.len() - 1];
         let mut bitmap = header(BITMAP);
-        // A gap takes a byte at least.
+        // Each gap takes at least one byte, so gaps cannot be smaller if there are more keys than bytes in the bitmap.
         if self.len <= size_of_val(words) {
             let mut gaps = header(GAPS);
             let mut last = min;
@@ -51,7 +51,7 @@ impl KeySet {
         Self::from_bytes_within(bytes, Self::MAX_BYTES)
     }
 
-    /// Reads and checks a set, and refuses it before it allocates if its bitmap takes more than `max_bytes`.
+    /// Reads and validates a set. If its bitmap would take more than `max_bytes`, fails before allocating the bitmap.
     pub fn from_bytes_within(bytes: &[u8], max_bytes: usize) -> Result<Self> {
         let (form, rest) = match bytes {
             [VERSION, EMPTY] => return Ok(Self::empty()),

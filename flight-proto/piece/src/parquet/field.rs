@@ -1,4 +1,5 @@
-//! The chunk of a field is read as its column, whose structs have nothing else in them. These structs are then taken off.
+//! Reads the chunk of a nested field. The Parquet library reads it as the top-level column, in which each enclosing struct has
+//! only one field. The enclosing structs are then removed.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use arrow::datatypes::DataType;
 
 use crate::leaves::{children, map_children};
 
-/// The number of structs that the library's type of a chunk has around the type that it is read as.
+/// Returns the number of structs that enclose the `wanted` type in `own`, which is the Parquet library's type for the chunk.
 pub(super) fn depth(own: &DataType, wanted: &DataType) -> usize {
     let structs = |outer: &DataType| {
         let first_types = std::iter::successors(Some(outer), |outer| children(outer).first().map(|inner| inner.data_type()));
@@ -15,7 +16,7 @@ pub(super) fn depth(own: &DataType, wanted: &DataType) -> usize {
     structs(own).saturating_sub(structs(wanted))
 }
 
-/// The wanted type within the first `depth` structs of the library's type.
+/// Returns the `wanted` type, wrapped in the first `depth` structs of `own`, which is the Parquet library's type for the chunk.
 pub(super) fn wrapped(own: &DataType, depth: usize, wanted: &DataType) -> DataType {
     let (depth, wanted) = match own {
         _ if depth == 0 => return wanted.clone(),

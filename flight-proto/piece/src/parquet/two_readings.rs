@@ -1,4 +1,4 @@
-//! Types of which the Parquet library gives only a part in one reading, so they are read twice.
+//! Types that must be read twice, because the Parquet library returns only part of each value in one reading.
 //!
 //! | Parquet | first reading | second reading | result |
 //! |---|---|---|---|
@@ -19,7 +19,8 @@ use parquet::schema::types::SchemaDescriptor;
 
 use crate::leaves::{leaf_types, map_leaves, zip_leaves};
 
-/// The fields to read a column as, where the library's own field would lose what `wanted` has: one field, or two to be combined.
+/// Returns the field to read a column as, and a second field if two readings must be combined. Returns `None` if the library's
+/// default field, `own`, loses nothing that `wanted` can hold.
 ///
 /// All other leaves keep the library's types. They lose nothing, and are cast afterwards.
 pub(super) fn readings(own: &Field, wanted: &DataType, parquet: &SchemaDescriptor) -> Option<(Field, Option<Field>)> {
@@ -68,7 +69,7 @@ fn with_months(rest: &IntervalDayTimeArray, months: &IntervalYearMonthArray) -> 
 
 fn check_range(nanos: &TimestampNanosecondArray, micros: &TimestampMicrosecondArray) -> Result<(), ArrowError> {
     let mut pairs = nanos.iter().zip(micros).filter_map(|(nanos, micros)| nanos.zip(micros));
-    // The two round differently below zero.
+    // The two readings round differently below zero, so they may differ by one microsecond.
     let Some((_, micros)) = pairs.find(|(nanos, micros)| (nanos / 1_000).abs_diff(*micros) > 1) else { return Ok(()) };
     let value = timestamp_us_to_datetime(micros).map_or_else(|| format!("{micros} µs"), |time| time.to_string());
     Err(ArrowError::ArithmeticOverflow(format!(

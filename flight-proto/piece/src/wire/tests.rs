@@ -7,7 +7,7 @@ use parquet::file::properties::WriterProperties;
 use super::*;
 use crate::{ColumnReader, Encoding, Selection};
 
-/// A file of one row group, and what is in it.
+/// Writes a Parquet file with one row group, and returns its rows and its column chunks.
 fn file(rows: i64) -> (RecordBatch, Vec<ParquetChunk>) {
     let numbers: ArrayRef = Arc::new((0..rows).map(|row| (row % 7 != 2).then_some(row / 3)).collect::<Int64Array>());
     let texts: ArrayRef =
@@ -46,7 +46,7 @@ fn encoded(chunk: &ParquetChunk, data_type: &DataType) -> Chunk {
     Chunk::Pieces(encoding.finish())
 }
 
-/// All selected rows, some at a time.
+/// Reads all selected rows, `step` rows at a time.
 fn read(chunks: &[Chunk], batch: &RecordBatch, mut selection: Selection, step: usize) -> RecordBatch {
     let types = batch.schema_ref().fields().iter().map(|field| field.data_type());
     let mut readers: Vec<_> = chunks
@@ -81,12 +81,12 @@ fn chunks_of_every_form_travel_and_are_read_alike() {
         for chunks in [&chunks, &travelled] {
             assert_eq!(read(chunks, &batch, Selection::all(batch.num_rows()), 8_192), batch);
             assert_eq!(read(chunks, &batch, Selection::matching(mask.clone()), 1_000), some);
-            // A reader that paused goes on where it was.
+            // A reader that is reopened with the rest of a selection resumes at the right row.
             let mut rest = Selection::matching(mask.clone());
             let _read = rest.split_front(777);
             assert_eq!(read(chunks, &batch, rest, 4_000), some.slice(777, some.num_rows() - 777));
         }
-        // Whatever is damaged is found.
+        // A flipped bit is detected in any part of the chunk set.
         for at in [0, 5, 60, set.len() / 2, set.len() - 1] {
             let mut damaged = set.to_vec();
             damaged[at] ^= 4;

@@ -1,4 +1,4 @@
-//! Seeded columns that reach each encoding, and masks that reach each way of selecting.
+//! Seeded random columns that exercise each encoding, and masks that exercise each way of selecting rows.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, TimeUnit};
 use flightcache_piece::{Piece, PieceList, use_baseline_instructions};
 
-/// More than two steps of the kernels, and ending within a block.
+/// Number of rows in each column. The rows span more than two kernel steps, and end inside a bit-packed block.
 pub(crate) const ROWS: usize = 9_001;
 
 /// `SplitMix64` (Steele, Lea and Flood, OOPSLA 2014).
 pub(crate) struct Random(u64);
 
 impl Random {
-    /// `KERNELS_SEED` gives other data.
+    /// Creates a generator with the seed 1. Set `KERNELS_SEED` to test with other data.
     pub(crate) fn new() -> Self {
         Self(std::env::var("KERNELS_SEED").map_or(1, |seed| seed.parse().unwrap()))
     }
@@ -42,7 +42,7 @@ impl Random {
         self.below(share) == 0
     }
 
-    /// No mask, or one of any density, at an odd offset. Also chooses the instructions.
+    /// Returns no mask, or a mask with a random density and bit offset. Also switches the kernels to a random instruction set.
     pub(crate) fn mask(&mut self, rows: usize) -> Option<BooleanBuffer> {
         use_baseline_instructions(self.one_in(3));
         let kind = self.below(9);
@@ -63,7 +63,7 @@ impl Random {
 pub(crate) struct Column {
     pub(crate) array: ArrayRef,
     pub(crate) whole: Piece,
-    /// Two long pieces around a short one, which is Arrow. They do not begin at multiples of 64.
+    /// The same rows as two long pieces around a short Arrow piece. The later pieces do not begin at multiples of 64 rows.
     pub(crate) cut: PieceList,
 }
 
@@ -83,7 +83,7 @@ impl Column {
     }
 }
 
-/// Every array of the kinds below, and each again with NULLs.
+/// Returns two columns for each array: one with added NULLs, and one unchanged.
 pub(crate) fn columns(arrays: Vec<ArrayRef>, random: &mut Random) -> Vec<Column> {
     let mut columns = Vec::new();
     for array in arrays {
@@ -99,7 +99,7 @@ fn keys(random: &mut Random, mut key: impl FnMut(&mut Random, i64) -> i64) -> Ar
     Arc::new(Int64Array::from_iter_values((0..ROWS as i64).map(|row| key(random, row))))
 }
 
-/// Repeats each value up to `longest` times.
+/// Returns an array in which each generated value repeats up to `longest` times.
 fn runs(random: &mut Random, longest: usize, mut key: impl FnMut(&mut Random, i64) -> i64) -> ArrayRef {
     let mut left = 0;
     let mut value = 0;
@@ -172,7 +172,7 @@ pub(crate) fn integers(random: &mut Random) -> Vec<ArrayRef> {
     arrays
 }
 
-/// Packed with each width that saves enough, in words of each size.
+/// Returns arrays for each word size and each bit width at which packing saves enough to be used.
 pub(crate) fn widths(random: &mut Random) -> Vec<ArrayRef> {
     let types = [(DataType::UInt8, 5), (DataType::UInt16, 12), (DataType::UInt32, 26), (DataType::UInt64, 52)];
     let widths = types.into_iter().flat_map(|(data_type, widest)| (1..=widest).map(move |width| (data_type.clone(), width)));
@@ -224,7 +224,7 @@ pub(crate) fn texts(random: &mut Random) -> Vec<ArrayRef> {
     arrays
 }
 
-/// All but [`widths`].
+/// Returns all test columns except those of [`widths`].
 pub(crate) fn all(random: &mut Random) -> Vec<Column> {
     let booleans: ArrayRef = Arc::new((0..ROWS).map(|_| random.one_in(3)).collect::<BooleanArray>());
     let no_numbers = arrow::array::new_null_array(&DataType::Int64, ROWS);
@@ -232,7 +232,7 @@ pub(crate) fn all(random: &mut Random) -> Vec<Column> {
     columns(arrays, random)
 }
 
-/// Arrow compares floats by their bits. A failure names the first row that differs.
+/// Asserts that two arrays are equal, comparing floats by their bits. A failure names the first row that differs.
 #[track_caller]
 pub(crate) fn assert_same(found: &dyn Array, expected: &dyn Array, what: &str) {
     assert_eq!((found.data_type(), found.len()), (expected.data_type(), expected.len()), "{what}");

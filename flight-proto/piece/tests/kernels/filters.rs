@@ -23,7 +23,7 @@ const ORDERS: [(Comparison, Kernel); 6] = [
     (Comparison::GtEq, cmp::gt_eq),
 ];
 
-/// Checks a filter on both cuts of a column, each within some mask.
+/// Checks a filter on a column as one piece and as three pieces, each time with a random mask of candidate rows.
 #[track_caller]
 fn check(
     column: &Column,
@@ -50,7 +50,7 @@ fn comparisons_and_ranges_are_those_of_arrays() {
     let mut random = Random::new();
     let columns = columns::all(&mut random);
     for column in &columns {
-        // Values of other columns lie outside the bounds, or between two values.
+        // Values taken from other columns can lie outside this column's bounds, or between two of its values.
         let alike: Vec<&Column> = columns.iter().filter(|other| other.array.data_type() == column.array.data_type()).collect();
         let value = |random: &mut Random| {
             let source = if random.below(4) == 0 { alike[random.below(alike.len())] } else { column };
@@ -167,7 +167,7 @@ fn patterns_match_as_on_arrays() {
     let mut random = Random::new();
     let arrays = columns::texts(&mut random).into_iter().filter(|array| array.data_type().is_string()).collect();
     for column in columns::columns(arrays, &mut random) {
-        // Other types than `Utf8` mostly use Arrow's kernel.
+        // Types other than `Utf8` mostly use Arrow's kernel, so they are tested with fewer patterns.
         for pattern in patterns.iter().step_by(if *column.array.data_type() == DataType::Utf8 { 1 } else { 3 }) {
             let value = cast(&StringArray::from(vec![*pattern]), column.array.data_type()).unwrap();
             let (comparison, kernel) = [(Comparison::Like, like as Kernel), (Comparison::NotLike, nlike)][random.below(2)];

@@ -1,4 +1,4 @@
-//! Each kernel against Arrow's kernels on the array that was encoded, with both sets of instructions.
+//! Compares each kernel, with both instruction sets, against Arrow's kernels on the original array.
 
 mod columns;
 mod filters;

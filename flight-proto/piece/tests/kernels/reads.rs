@@ -101,7 +101,7 @@ fn rows_are_taken_in_any_order() {
     }
 }
 
-/// Also checks what aggregation relies on: the bounds, and the width.
+/// Converts integers to an array, and checks what aggregation relies on: their bounds, and the width of their offsets.
 fn array_of(integers: &Integers, data_type: &DataType) -> ArrayRef {
     assert!(integers.to_i64().iter().all(|key| (integers.base..=integers.max).contains(key)));
     let spans = match integers.offsets {
