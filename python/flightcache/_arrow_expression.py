@@ -1,11 +1,11 @@
-"""pyarrow's expressions as trees.
+"""Parses pyarrow's expressions into trees.
 
-pyarrow has no API that takes an expression apart. Its pickle is an Arrow IPC file: the metadata of the schema lists the nodes in prefix
-order, and the one row holds the literals and options. ``field("a") > 1`` is
+pyarrow has no API that takes an expression apart. But an expression's pickle is an Arrow IPC file: the metadata of the schema
+lists the nodes in prefix order, and the only row holds the literals and options. ``field("a") > 1`` is
 
     call=greater, field_ref=a, literal=0, end=greater
 
-What cannot be read so is evaluated by pyarrow alone, over all columns.
+An expression that cannot be parsed this way is evaluated by pyarrow alone, over all columns.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 
 @dataclass(frozen=True)
 class Field:
-    """A column, and perhaps fields within it."""
+    """A reference to a column, or to a nested field of a column."""
 
     path: tuple[str, ...]
 
@@ -63,9 +63,9 @@ def column_names(node: Node) -> set[str]:
 
 
 def with_nan_greatest(expression: pc.Expression) -> pc.Expression:
-    """A filter of DuckDB's, with DuckDB's meaning: NaN is above all numbers, and a set that has one zero has both.
+    """Rewrites a filter from DuckDB to have DuckDB's meaning: NaN is above all numbers, and a set that has one zero has both.
 
-    DuckDB 1.5 hands over ``x > 1`` as it is and does not check the rows again, so pyarrow alone would lose those with NaN.
+    DuckDB 1.5 passes ``x > 1`` on unchanged and does not check the rows again, so pyarrow alone would drop the rows with NaN.
     """
     node = parse(expression)
     return expression if node is None or not _has_float(node) else _rebuilt(node)
@@ -120,10 +120,10 @@ def _node(key: str, value: str, entries: Iterator[tuple[str, str]], row: pa.Reco
 
 
 def _metadata(schema: pa.Schema) -> Iterator[tuple[str, str]]:
-    """A schema's metadata in its order. ``Schema.metadata`` would keep one entry of each key.
+    """Yields all entries of a schema's metadata in order. ``Schema.metadata`` would keep only one entry for each key.
 
-    The IPC message is a FlatBuffer (Message.fbs and Schema.fbs of the Arrow format): ``Message.header`` is its third field,
-    ``Schema.custom_metadata`` the third of that, and a ``KeyValue`` has the key and then the value.
+    The IPC message is a FlatBuffer (Message.fbs and Schema.fbs of the Arrow format). ``Message.header`` is its third field,
+    ``Schema.custom_metadata`` is the header's third field, and a ``KeyValue`` has the key and then the value.
     """
     buffer = pa.ipc.read_message(schema.serialize()).metadata.to_pybytes()
 

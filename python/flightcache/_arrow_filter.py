@@ -1,4 +1,4 @@
-"""The part of a pyarrow filter that the server evaluates."""
+"""Translates as much of a pyarrow filter as possible into a predicate for the server."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from ._predicate import MIRRORED, Column, Condition, Operator, TextFunction, all
 
 _OPERATORS: dict[str, Operator] = {"equal": "=", "not_equal": "!=", "less": "<", "less_equal": "<=", "greater": ">", "greater_equal": ">="}
 _TEXT_FUNCTIONS: dict[str, TextFunction] = {"starts_with": "starts_with", "ends_with": "ends_with", "match_substring": "contains"}
-# `SetLookupOptions::NullMatchingBehavior`.
+# Values of Arrow's C++ enum `SetLookupOptions::NullMatchingBehavior`.
 _MATCH_NULLS, _SKIP_NULLS = 0, 1
 
 
 def predicate_of(node: Node | None, schema: pa.Schema) -> tuple[bytes | None, bool]:
-    """A predicate that is true of at least the filter's rows, and whether it is true of no others."""
+    """Returns an encoded predicate that matches at least the filter's rows, and whether it matches exactly those rows."""
     if node is None:
         return None, False
     translator = _Translator(schema)
@@ -51,7 +51,7 @@ class _Translator:
                 return negation(self.exact(argument))
             case Call(function, (left, right), _) if function in _OPERATORS:
                 return self._comparison(_OPERATORS[function], left, right)
-            # DuckDB's IN, which is NULL for NULL.
+            # DuckDB writes IN in this form, so that the result is NULL for a NULL input.
             case Call("if_else", (Call("is_valid", (checked,), _), Call("is_in", (Field() as field,), options), Value(otherwise)), _):
                 column = self._column(field)
                 if column and options is not None and checked == field and not otherwise.is_valid:
@@ -77,7 +77,7 @@ class _Translator:
 
 
 def _test(function: str, column: Column, options: dict[str, pa.Scalar]) -> Condition | None:
-    """A function of one column."""
+    """Translates a function call on one column, or returns ``None`` if the server cannot evaluate it."""
 
     def option(name: str) -> object:
         return options[name].as_py() if name in options else None

@@ -1,8 +1,14 @@
-"""The private directory of a server of :func:`flightcache.open`. Its name is ``KEY-VERSION``, or ``KEY`` if release 0.1.4 made it.
+"""The private directory of a server that :func:`flightcache.open` starts.
 
-It has the disk tier, the definitions, the log, the token, the socket, the addresses, and three files whose locks say who is there. ``starting`` is held by
-the one process that looks for the server, starts it or stops it, ``running`` by the server, and ``clients`` by all who have opened it. The system releases a
-lock however its holder ends. A process that holds ``starting`` waits for no lock of another directory.
+Its name is ``KEY-VERSION``, or ``KEY`` if release 0.1.4 created it. It holds the disk tier, the definitions, the log, the token,
+the socket, the addresses, and three lock files:
+
+- ``starting`` is locked by the one process that is looking for the server, starting it or stopping it.
+- ``running`` is locked by the server.
+- ``clients`` has a shared lock from each process that has opened the server.
+
+The operating system releases a lock however its holder ends. A process that holds ``starting`` never waits for a lock in another
+directory.
 """
 
 from __future__ import annotations
@@ -24,14 +30,15 @@ from typing import IO
 
 from .errors import Corrupt, Denied, ResourceExhausted, Unavailable
 
-# Rotating credentials make a new directory each time. Only the servers that were opened last keep their disk tier.
+# Number of most recently opened servers that keep their disk tier. Without a limit, disk tiers would pile up, because each
+# rotation of credentials creates a new directory.
 KEPT_DISKS = 4
-# This is the limit of macOS. Linux allows 107 bytes.
+# Maximum length of a Unix socket's path on macOS. Linux allows 107 bytes.
 MAX_ADDRESS_BYTES = 103
 WAIT_S = 60.0
 
 
-# Programs may catch these failures by the classes that the system gives them.
+# These errors also derive from `OSError`, because programs may catch them by the operating system's exception classes.
 class DirectoryFull(OSError, ResourceExhausted):
     """The cache directory's disk is full."""
 
@@ -82,7 +89,7 @@ def starting(directory: pathlib.Path) -> Iterator[None]:
         try:
             yield
         finally:
-            # Closing would not release it, if another thread has forked meanwhile.
+            # Closing the file would not release the lock if another thread has forked in the meantime.
             fcntl.flock(lock, fcntl.LOCK_UN)
 
 
@@ -100,7 +107,7 @@ def socket_address(directory: pathlib.Path) -> Iterator[str]:
     if len(bytes(directory / "socket")) <= MAX_ADDRESS_BYTES:
         yield str(directory / "socket")
         return
-    # TMPDIR may be too long as well.
+    # The link goes into /tmp, because the path in TMPDIR may be too long as well.
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         os.symlink(directory, f"{folder}/server")
         yield f"{folder}/server/socket"
@@ -124,7 +131,8 @@ def version_of(directory: pathlib.Path) -> list[int]:
 
 
 def inherit(directory: pathlib.Path) -> None:
-    """Gives a new directory a copy of the previous version's definitions, and its disk tier unless that server still runs."""
+    """Copies the previous version's definitions to a new directory, and moves its disk tier there unless its server still runs.
+    """
     versions = [data.parent for data in directory.parent.glob(f"{directory.name.partition('-')[0]}*/data")]
     previous = max((other for other in versions if version_of(other) <= version_of(directory)), key=version_of, default=directory)
     if previous == directory:
@@ -148,6 +156,6 @@ def remove_old_disks(root: pathlib.Path) -> None:
 
 @contextlib.contextmanager
 def _if_stopped(directory: pathlib.Path) -> Iterator[bool]:
-    """Yields whether no server runs there. If so, none starts until the block ends."""
+    """Yields whether the directory's server is stopped. If it is, no server can start there until the block ends."""
     with file(directory / "starting") as starting, file(directory / "running") as running:
         yield try_lock(starting) and try_lock(running)

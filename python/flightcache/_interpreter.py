@@ -1,4 +1,4 @@
-"""What the native module needs of the interpreter around a fork, and at its exit."""
+"""Hooks that keep the native module safe when the interpreter forks or exits."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from ._native import Batches, _hold_threads, _release_threads
 
 
 def _next_batch(self: Batches) -> Any:
-    """pyarrow releases the GIL here, and at exit Python ends a daemon thread that takes it back. With Rust on the stack, that would crash."""
+    """Implements ``Batches.__next__`` in Python, so that pyarrow is called without Rust frames on the stack.
+
+    pyarrow releases the GIL here. At exit, Python terminates a daemon thread that reacquires the GIL, which would crash the
+    process if the thread had Rust frames.
+    """
     import pyarrow
 
     if (batch := self._next()) is None:

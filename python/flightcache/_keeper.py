@@ -1,8 +1,11 @@
-"""Runs one server of :func:`flightcache.open`, and stops it once no process has used it for a while. It imports nothing of the package.
+"""Supervises one server of :func:`flightcache.open`, and stops it once no process has used it for a while.
 
-Arguments: the server's directory, the seconds for which it may be unused, the descriptor of its locked file ``running``, and its command.
-Each client holds a shared lock of the file ``clients``, which the system releases however the client ends. The keeper holds that lock alone
-while the server stops, so a new client waits, and then starts another one. The keeper also stops the server when its file ``pid`` is removed.
+This script imports nothing from the package. Its arguments are the server's directory, the idle timeout in seconds, the
+descriptor of the locked file ``running``, and the server's command.
+
+Each client holds a shared lock on the file ``clients``, which the operating system releases however the client ends. The keeper
+holds that lock exclusively while the server stops, so a new client waits, and then starts another server. The keeper also stops
+the server when the file ``pid`` is removed.
 """
 
 import fcntl
@@ -11,12 +14,12 @@ import pathlib
 import subprocess
 import sys
 
-# Seconds for which requests in flight may go on, after the user has stopped the server.
+# Seconds that requests in flight get to finish after the user has stopped the server.
 DRAIN_S = 5.0
 
 
 def keep(directory: pathlib.Path, idle_s: float, running: int, command: list[str]) -> None:
-    # The server inherits the lock, which therefore says whether that runs.
+    # The server inherits the lock on `running`, so the lock is held for exactly as long as the server runs.
     server = subprocess.Popen(command, stdout=subprocess.PIPE, pass_fds=[running], text=True)
     os.close(running)
     try:
@@ -34,14 +37,14 @@ def watch(server: subprocess.Popen[str], directory: pathlib.Path, idle_s: float)
     (directory / "admin").write_text(addresses["admin"])
     (directory / "location.new").write_text(addresses["flight"])
     (directory / "location.new").rename(directory / "location")
-    # The client that has started this waits for the end of its output.
+    # The client that started the keeper waits until the keeper's standard output is closed.
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     step_s = min(0.25, idle_s / 4)
     unused_s = 0.0
     with (directory / "clients").open() as clients:
         while is_running(server, step_s):
             if os.fstat(clients.fileno()).st_nlink == 0:
-                # The directory was removed. An orderly end would write into that of a successor.
+                # The directory was removed. A graceful shutdown could write into a new server's directory at the same path.
                 server.kill()
             elif not (directory / "pid").exists():
                 server.terminate()
@@ -68,6 +71,6 @@ def is_running(server: subprocess.Popen[str], after_s: float) -> bool:
 
 
 if __name__ == "__main__":
-    # The parent ends at once, so the client has no child to wait for.
+    # The parent exits at once, so the client is left with no child process to reap.
     if os.fork() == 0:
         keep(pathlib.Path(sys.argv[1]), float(sys.argv[2]), int(sys.argv[3]), sys.argv[4:])

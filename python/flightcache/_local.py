@@ -29,16 +29,17 @@ IDLE_S = 600.0
 IDENTITY_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_", "GCS_", "CLOUDSDK_")
 RESTART = "import sys; sys.path.insert(0, sys.argv[1]); from flightcache._local import restart; restart(*sys.argv[2:])"
 
-# The open files `clients` of this process, by directory.
+# The open `clients` lock files that this process holds, by server directory.
 _held: dict[pathlib.Path, IO[str]] = {}
 
 
 def open(source: str | os.PathLike[str]) -> Cache:
     """Connects to a server on this host that finds the tables at a URL such as ``s3://bucket/``, or in a local folder.
 
-    It starts the server, unless you run one already for this source and these credentials. That keeps up to 8 GiB in your cache directory, so a
-    new process starts warm. It demands a token that only you can read, and ends ten minutes after the last process that opened it has exited.
-    If it ends, the connection and its pickles start it again. In SQL, a path such as ``'cities.parquet'`` is relative to the source.
+    The server is started unless you already run one for this source and these credentials. It keeps up to 8 GiB in your cache
+    directory, so a new process starts warm. It requires a token that only you can read, and stops ten minutes after the last
+    process that opened it has exited. If the server stops, the connection and its pickles start it again. In SQL, a path such as
+    ``'cities.parquet'`` is relative to the source.
 
     Raises :class:`flightcache.Unsupported` if the program ``flightcache`` is not installed.
     """
@@ -47,7 +48,10 @@ def open(source: str | os.PathLike[str]) -> Cache:
 
 
 def launcher(location: str, token_file: str | os.PathLike[str]) -> dict[str, object] | None:
-    """Tells ``connect`` how to reach and restart a server, if its arguments are those of ``open``. Pickles hold these arguments."""
+    """Returns what ``connect`` needs to reach and restart a server of ``open``, or ``None`` if the arguments name no such server.
+
+    Pickles of a connection store these two arguments.
+    """
     path = pathlib.Path(token_file)
     if not (location.startswith("grpc+tcp://127.0.0.1:") and path.match(f"flightcache/servers/{'[0-9a-f]' * 32}*/token")):
         return None
@@ -67,8 +71,11 @@ def launcher(location: str, token_file: str | os.PathLike[str]) -> dict[str, obj
 
 
 def restart(root: str, url: str, idle_s: str, cwd: str) -> None:
-    """Runs as a process of its own, with the environment in which the connection was made. Prints the directory of the running server."""
-    # Variables may name files by relative paths.
+    """Starts the server unless it is running, and prints its directory.
+
+    This function runs in a separate process, with the environment in which the connection was made.
+    """
+    # Environment variables may name files by relative paths, so the original working directory is restored.
     with contextlib.suppress(OSError):
         os.chdir(cwd)
     try:
@@ -78,7 +85,7 @@ def restart(root: str, url: str, idle_s: str, cwd: str) -> None:
 
 
 def _ensure_running(root: pathlib.Path, url: str, idle_s: float, search_path: str) -> pathlib.Path:
-    """Returns the directory of a server that is ready."""
+    """Starts the server for ``url`` unless it is running, and returns its directory once it is ready."""
     program, version = _program(search_path)
     variables = sorted(item for item in os.environ.items() if item[0].startswith(IDENTITY_VARIABLES) and not url.startswith("file://"))
     directory = root / f"{hashlib.sha256(json.dumps([url, variables]).encode()).hexdigest()[:32]}-{version}"
@@ -97,8 +104,8 @@ def _ensure_running(root: pathlib.Path, url: str, idle_s: float, search_path: st
 
 
 def _hold(directory: pathlib.Path) -> None:
-    """Keeps the server from ending as idle, until this process exits."""
-    # The user may have cleared the cache directory since.
+    """Keeps the server from stopping for idleness until this process exits."""
+    # The user may have cleared the cache directory since the file was opened.
     if directory not in _held or os.fstat(_held[directory].fileno()).st_nlink == 0:
         _held[directory] = _directory.file(directory / "clients")
     fcntl.flock(_held[directory], fcntl.LOCK_SH)
@@ -120,7 +127,7 @@ def _url_of(source: str | os.PathLike[str]) -> str:
 
 
 def _search_path() -> str:
-    """The wheel's program comes first, as its folder need not be on the PATH."""
+    """Returns the search path for the server program. pip's script folders come first, because they may not be on the PATH."""
     folders = [sysconfig.get_path("scripts"), sysconfig.get_path("scripts", sysconfig.get_preferred_scheme("user")), *os.get_exec_path()]
     return os.pathsep.join(folders)
 
@@ -136,7 +143,7 @@ def _program(search_path: str) -> tuple[str, str]:
 
 
 def _start(directory: pathlib.Path, url: str, program: str, idle_s: float, running: IO[str]) -> None:
-    """Returns when the server is ready."""
+    """Starts the server under a keeper process, and returns when the server is ready."""
     command = [program, "serve", "--config", str(directory / "server.toml"), "--source", url, "--discover", "--log", "warn"]
     command += ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data-directory", str(directory / "data")]
     command += ["--disk", str(directory / "disk"), "--disk-capacity", DISK_CAPACITY]
@@ -144,7 +151,7 @@ def _start(directory: pathlib.Path, url: str, program: str, idle_s: float, runni
     _directory.inherit(directory)
     _directory.remove_old_disks(directory.parent)
     (directory / "location").unlink(missing_ok=True)
-    # Other clients may send the previous token to the previous port, so each run has a new one.
+    # Each run gets a new token, because other clients may still send the previous token to the previous port.
     token = f"fct_{secrets.token_urlsafe(32)}"
     digest = hashlib.sha256(token.encode()).hexdigest()
     role = f'[[access.role]]\nname = "owner"\nread = [{json.dumps(url, ensure_ascii=False)}]\nmanage = true\ntokens = {{owner = "sha256:{digest}"}}\n'
@@ -161,7 +168,7 @@ def _start(directory: pathlib.Path, url: str, program: str, idle_s: float, runni
             [*keeper, *command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, env=env, pass_fds=[running.fileno()], start_new_session=True
         )
     if not (directory / "location").exists():
-        # A full disk keeps the cause out of the log. This write raises it.
+        # If the disk is full, the server could not log the cause. This test write then raises the error instead.
         with tempfile.TemporaryFile(dir=directory) as probe:
             probe.write(os.urandom(1 << 16))
         cause = " ".join((directory / "log").read_text(errors="replace").splitlines())[-2000:]

@@ -32,12 +32,12 @@ def to_pandas(table: pa.Table) -> pd.DataFrame:
 
 
 def _exact_values(column: pa.ChunkedArray) -> Any:
-    """Returns nullable integers, or nested values whose integers are Python's."""
+    """Converts a column to pandas' nullable integers, or to nested values that hold Python integers."""
     return column.to_pandas(types_mapper=_NULLABLE_TYPES.get, integer_object_nulls=True).array
 
 
 def _is_rounded(column: pa.ChunkedArray, has_null_parent: bool = False) -> bool:
-    """Returns whether the column, at any depth, has a NULL beside an integer that no float equals."""
+    """Returns whether the column, at any depth, has both a NULL and an integer that a float cannot represent exactly."""
     data_type = column.type
     has_null = has_null_parent or column.null_count > 0
     if data_type.equals(pa.int64()) or data_type.equals(pa.uint64()):

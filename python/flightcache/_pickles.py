@@ -1,6 +1,7 @@
-"""What pickles call. Stored ones name these functions, so their names and arguments stay.
+"""Functions that unpickling calls. Stored pickles refer to them, so their names and arguments must not change.
 
-``endpoint`` has the arguments of ``connect``. Scans need neither the names nor the settings of their connection, so those are left out.
+``endpoint`` holds the arguments of ``connect``. Scans need neither the registered names nor the settings of their connection, so
+those are left out.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""A table of the cache as a lazy frame of polars.
+"""Exposes a cached table as a polars ``LazyFrame``.
 
-The server gets as much of a predicate as has the same meaning there, read from the predicate's JSON. polars does not promise to keep that
-form, so a node of an unknown shape stays here. polars then applies the whole predicate to the rows that come.
+A predicate is translated from its JSON form, and the server gets the parts that have the same meaning there. polars does not
+promise to keep that form stable, so nodes of an unknown shape are not pushed down. polars then applies the whole predicate to the
+returned rows.
 """
 
 from __future__ import annotations
@@ -67,9 +68,10 @@ def _source(table: RemoteTable, fields: list[pa.Field]) -> pl.LazyFrame:
 
     def frames(columns: list[str] | None, predicate: pl.Expr | None, limit: int | None, _batch_size: int | None) -> Iterator[pl.DataFrame]:
         wanted = schema.names() if columns is None else columns
-        # A frame without columns would not tell its rows.
+        # At least one column is fetched, because a frame without columns has no row count.
         fetched = list(dict.fromkeys(wanted + ([] if predicate is None else predicate.meta.root_names()))) or schema.names()[:1]
-        # polars passes both only for `head(n).filter(...)`, whose limit comes first. It keeps a limit that follows a filter to itself.
+        # polars passes both a predicate and a limit only for `head(n).filter(...)`, where the limit applies first. It does not
+        # push down a limit that follows a filter.
         pushed = None if predicate is None or limit is not None else _Translator(table.schema, schema).predicate_of(predicate)
         enums = [_cast(pl.nth(number), schema[name]) for number, name in enumerate(fetched) if schema[name] != sent[name]]
         with contextlib.closing(table.batches(fetched, pushed, limit)) as batches:
@@ -127,10 +129,11 @@ class _Translator:
         self._schema = schema
 
     def predicate_of(self, predicate: pl.Expr) -> bytes | None:
-        """A predicate that is true of at least the same rows."""
+        """Returns an encoded predicate that matches at least the same rows, or ``None`` if nothing can be pushed down."""
         try:
             return encode(self._wider(json.loads(predicate.meta.serialize(format="json"))))
-        # A Python function in it may not be serialisable, and a literal may have another form in another version.
+        # The predicate may hold a Python function that cannot be serialised, and another polars version may write literals
+        # differently.
         except (pl.exceptions.PolarsError, pa.ArrowException, ValueError, TypeError, OverflowError, RecursionError):
             return None
 
@@ -188,7 +191,8 @@ class _Translator:
         return self._schema.get(node["Column"]) if "Column" in node else None
 
     def _values(self, node: Any, column: Any) -> pa.Array | None:
-        """The items of a literal list, which is an Arrow IPC stream: of the items, or of one row that has the list."""
+        """Returns the items of a list literal. polars stores it as an Arrow IPC stream of the items, or of one row with the list.
+        """
         match node:
             case {"Literal": {"Scalar": {"List": list(stream)}}}:
                 values = _array(stream)
@@ -199,13 +203,17 @@ class _Translator:
         return values if values is not None and self._has_unit(column, values.type) else None
 
     def _has_unit(self, column: Any, value_type: pa.DataType) -> bool:
-        """polars may compare times of two units in the coarser one."""
+        """Returns false if a time column and a value have different units, because polars may then compare in the coarser unit.
+        """
         dtype = self._dtype(column)
         return not isinstance(dtype, pl.Datetime | pl.Duration) or dtype.time_unit == getattr(value_type, "unit", None)
 
 
 def _compare_enum(column: Column, operator: Operator, value: object, categories: list[str]) -> Condition | None:
-    """An enum is ordered by its categories, and the server orders strings. So a range becomes the list of its categories."""
+    """Translates a comparison with an enum value.
+
+    polars orders an enum by its categories, but the server orders strings. So a range becomes the list of the categories in it.
+    """
     if value not in categories:
         return None
     at = categories.index(str(value))
@@ -214,7 +222,10 @@ def _compare_enum(column: Column, operator: Operator, value: object, categories:
 
 
 def _test(function: Any, column: Column, others: list[Any], values: pa.Array | None) -> Condition | None:
-    """A function of a column. ``others`` are its other arguments, and ``values`` the items of the first, if that is a list."""
+    """Translates a function call on a column, or returns ``None`` if the server cannot evaluate it.
+
+    ``others`` are the remaining arguments. ``values`` holds the items of the first of them, if that argument is a list.
+    """
     match function, others:
         case {"Boolean": "IsNull"}, []:
             return column.is_null()
@@ -243,7 +254,9 @@ def _array(stream: list[int]) -> pa.Array:
 
 
 def _scalar(node: Any) -> pa.Scalar | None:
-    """The value of a literal. JSON has null for NaN and the infinities, so those are not known."""
+    """Returns the value of a literal, or ``None`` if it is unknown. JSON writes NaN and the infinities as null, so they are
+    unknown.
+    """
     match node:
         case {"Literal": {"Scalar": dict(scalar)}} if len(scalar) == 1:
             [(kind, value)] = scalar.items()

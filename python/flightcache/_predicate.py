@@ -1,7 +1,8 @@
-"""Filters for the server, as ``flightcache.v1.Predicate`` (flight-proto/proto/flightcache/v1/predicate.proto).
+"""Builds filters for the server, as ``flightcache.v1.Predicate`` (flight-proto/proto/flightcache/v1/predicate.proto).
 
-Names and values travel as they are, and are never quoted into a text. Each function here returns a condition with SQL's three values: true,
-false and NULL. It returns ``None`` where the server might not give the same value for every row, and passes an argument's ``None`` on.
+Names and values are sent as data, and are never quoted into SQL text. Each function here returns a condition with SQL's three
+values: true, false and NULL. A function returns ``None`` if the server might evaluate some row differently, or if one of its
+arguments is ``None``.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ Operator = Literal["=", "!=", "<", "<=", ">", ">="]
 TextFunction = Literal["starts_with", "ends_with", "contains"]
 
 MIRRORED: dict[Operator, Operator] = {"=": "=", "!=": "!=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
-"""The operator for operands in the other order."""
+"""Maps each operator to the operator that gives the same result with the operands swapped."""
 
 _OPERATOR_NUMBERS = {"=": 1, "!=": 2, "<": 3, "<=": 4, ">": 5, ">=": 6}
-# The fields of `Expression`.
+# Field numbers of the protobuf message `Expression`.
 _COLUMN, _LITERAL, _AND, _OR, _NOT, _IS_NULL, _BINARY, _IN_LIST, _CALL = 1, 2, 3, 4, 5, 6, 9, 10, 14
-# Well within what every server reads. Each share's ticket repeats the predicate.
+# Limits on a predicate, which are well below what every server accepts. The ticket of each share repeats the predicate.
 _MAX_DEPTH = 24
 _MAX_LIST_ITEMS = 100_000
 _MAX_BYTES = 1 << 20
@@ -30,7 +31,7 @@ _MAX_BYTES = 1 << 20
 
 @dataclass(frozen=True)
 class Condition:
-    """An ``Expression``: the number of its field, its operands, and what else its kind has."""
+    """A node of an ``Expression``. ``kind`` is its protobuf field number, and some kinds also need ``text`` or ``values``."""
 
     kind: int
     operands: tuple[Condition, ...] = ()
@@ -51,7 +52,8 @@ def any_of(*conditions: Condition | None) -> Condition | None:
 
 
 def known_of(conditions: Iterable[Condition | None]) -> Condition | None:
-    """The conjunction of those that are not ``None``. It is true of at least the rows that match all."""
+    """Returns the conjunction of the conditions that are not ``None``, which matches at least the rows that match all conditions.
+    """
     return all_of(*(condition for condition in conditions if condition is not None))
 
 
@@ -69,10 +71,10 @@ def _chain(kind: int, conditions: Iterable[Condition | None]) -> Condition | Non
 
 
 class Column:
-    """Conditions on a column of the table.
+    """Builds conditions on a column of the table.
 
-    With ``nan_is_greatest``, NaN is above all numbers, as in DuckDB, polars and Spark. Without it, NaN is neither above nor below any, as in
-    pyarrow. The two zeros are equal in all of them.
+    With ``nan_is_greatest``, NaN is above all numbers, as in DuckDB, polars and Spark. Without it, NaN is neither above nor below
+    any number, as in pyarrow. The two zeros are equal in all of these engines.
     """
 
     def __init__(self, field: pa.Field, *, nan_is_greatest: bool) -> None:
@@ -103,20 +105,20 @@ class Column:
         return Condition(_BINARY, (self._reference, other._reference), operator) if is_plain else None
 
     def is_in(self, values: pa.Array) -> Condition | None:
-        """NULL where the column is NULL. NULLs among the values are ignored."""
+        """Returns an ``IN`` condition that is NULL where the column is NULL. NULLs among the values are ignored."""
         items = self._converted(values)
         if items is None or len(items) > _MAX_LIST_ITEMS or items.nbytes > _MAX_BYTES * 0.9:
             return None
         items = items.drop_null()
         if len(items) == 0:
             return all_of(self.is_null(), constant(None))
-        # Engines differ in whether a set tells the zeros, or the NaNs, apart.
+        # Engines differ in whether `IN` distinguishes the two zeros, or different NaNs.
         if self._family == "float" and any(item == 0 or math.isnan(item) for item in items.to_pylist()):
             return None
         return Condition(_IN_LIST, (self._reference,), values=items)
 
     def is_in_matching_null(self, values: pa.Array) -> Condition | None:
-        """Never NULL: a NULL in the column matches a NULL among the values, and nothing else."""
+        """Returns an ``IN`` condition that is never NULL. A NULL in the column matches only a NULL among the values."""
         if values.null_count:
             return any_of(self.is_null(), self.is_in(values))
         return all_of(negation(self.is_null()), self.is_in(values))
@@ -126,7 +128,11 @@ class Column:
         return Condition(_CALL, (self._reference, literal), function) if self._family == "string" else None
 
     def _compare_float(self, operator: Operator, value: float) -> Condition | None:
-        """The server orders floats totally: -NaN < -inf < -0.0 < 0.0 < inf < NaN. So a range has two ends, and names the zero that it means."""
+        """Translates a comparison with a float.
+
+        The server uses a total order: -NaN < -inf < -0.0 < 0.0 < inf < NaN. So each range is bounded at both ends to exclude the
+        NaNs, and a bound of zero is given the right sign.
+        """
         if math.isnan(value):
             return None
         least = -0.0 if value == 0 else value
@@ -146,7 +152,7 @@ class Column:
         return Condition(_BINARY, (self._reference, Condition(_LITERAL, values=pa.array([value], self._type))), operator)
 
     def _converted(self, values: pa.Array) -> pa.Array | None:
-        """The same values in the column's type, so that the server casts neither side. ``None`` if one of them would change."""
+        """Casts values to the column's type, so that the server casts neither side. Returns ``None`` if a value would change."""
         family = _family(values.type)
         is_number = family == "integer" and self._family in ("float", "decimal")
         if self._family is None or not (family == self._family or is_number):
@@ -157,14 +163,17 @@ class Column:
             if is_number and self._family == "decimal":
                 values = values.cast(pa.decimal128(20, 0))
             converted = values.cast(self._type)
-            # A safe cast refuses every loss but that of a float's digits.
+            # pyarrow's safe cast rejects every loss except that of a float's precision, so floats are cast back and compared.
             return converted if family != "float" or converted.cast(values.type).equals(values) else None
         except pa.ArrowException:
             return None
 
 
 def _family(data_type: pa.DataType) -> str | None:
-    """Values of the types of one family compare by what they stand for. ``None`` for the types that are not compared at the server."""
+    """Returns the family of a type, or ``None`` if the type is not compared at the server.
+
+    Values of different types in one family can be compared by what they stand for.
+    """
     types = pa.types
     if types.is_timestamp(data_type):
         return "instant" if data_type.tz else "timestamp"
@@ -183,7 +192,7 @@ def _family(data_type: pa.DataType) -> str | None:
 
 
 def encode(condition: Condition | None) -> bytes | None:
-    """The message, of version 1. ``None`` if it is too large or too deep to be sent."""
+    """Encodes a condition as a ``Predicate`` message of version 1. Returns ``None`` if it is too large or too deep to send."""
     if condition is None or not _is_within(condition, _MAX_DEPTH):
         return None
     lists: list[pa.Array] = []
@@ -204,7 +213,7 @@ def _is_within(condition: Condition, depth: int) -> bool:
 
 
 def _expression(condition: Condition, lists: list[pa.Array]) -> bytes:
-    """Encodes an ``Expression``, and appends the values that it refers to."""
+    """Encodes an ``Expression``, and appends its literal values to ``lists``."""
     kind = condition.kind
     operands = [_expression(operand, lists) for operand in condition.operands]
     if condition.values is not None:

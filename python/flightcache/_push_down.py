@@ -14,7 +14,7 @@ MEMORY_LIMIT = "datafusion.runtime.memory_limit"
 
 
 class Receiver(Protocol):
-    """The native side, which receives one plan."""
+    """The interface of the native ``PlanReceiver``, which receives one plan."""
 
     def __datafusion_logical_extension_codec__(self, session: Any = None) -> object: ...
     def receive(self, plan: bytes, encoder: SessionContext, schema: object) -> tuple[Table, list[bytes]]: ...
@@ -22,9 +22,10 @@ class Receiver(Protocol):
 
 
 class Functions:
-    """Tells DataFusion's built-in functions from the user's, which may have the same names.
+    """Distinguishes DataFusion's built-in functions from the user's functions, which may have the same names.
 
-    The FFI reveals only a function's name. The package cannot compare two functions either, but it can compare two plans that call them.
+    The FFI reveals only a function's name. The ``datafusion`` package cannot compare two functions either, but it can compare two
+    plans that call them.
     """
 
     def __init__(self, defaults: SessionContext) -> None:

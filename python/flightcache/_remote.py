@@ -1,4 +1,4 @@
-"""A table at the server, as the adapters for other engines read it."""
+"""A table on the server, as the adapters for other engines read it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from .errors import Changed
 
 @dataclass(frozen=True)
 class RemoteTable:
-    """``text`` names the table, and its version if one was asked for. All scans have the types of ``schema``."""
+    """A table on the server. ``text`` names the table, and its version if one was requested. All scans return the types of
+    ``schema``.
+    """
 
     cache: Cache
     text: str
@@ -27,7 +29,7 @@ class RemoteTable:
         # An encapsulated IPC message: a marker, the length, and the metadata padded to eight bytes.
         metadata += bytes(-len(metadata) % 8)
         schema = pa.ipc.read_schema(pa.py_buffer(struct.pack("<ii", -1, len(metadata)) + metadata))
-        # Other metadata names one snapshot, and later scans may read another.
+        # Only pandas' metadata is kept. The other metadata describes one snapshot, and later scans may read another.
         kept = {key: value for key, value in (schema.metadata or {}).items() if key == b"pandas"}
         return cls(cache, text, schema.with_metadata(kept) if kept else schema.remove_metadata())
 
@@ -39,12 +41,14 @@ class RemoteTable:
         return pa.schema([self.schema.field(name) for name in columns])
 
     def batches(self, columns: list[str], predicate: bytes | None, limit: int | None) -> Generator[pa.RecordBatch, None, None]:
-        """Scans when the first batch is asked for. Closing the generator stops the work at the server."""
+        """Starts a scan when the first batch is requested, and yields its batches. Closing the generator stops the work on the
+        server.
+        """
         if limit != 0:
             yield from self.conformed(iter(self.cache._scan(self.text, columns, predicate, limit)), self.schema_of(columns))
 
     def conformed(self, batches: Batches, schema: pa.Schema) -> Generator[pa.RecordBatch, None, None]:
-        """The batches in the table's types. A scan that reads only some of a table's files may have narrower ones."""
+        """Yields the batches, cast to ``schema``. A scan that reads only some of a table's files may return narrower types."""
         try:
             for batch in batches:
                 try:
@@ -57,5 +61,8 @@ class RemoteTable:
 
 
 def unpickle(endpoint: tuple[Any, ...], text: str, schema: pa.Schema, snapshot: bytes | None) -> RemoteTable:
-    """Stored pickles name this function. ``snapshot`` only makes those of different rows differ, for libraries that cache by their hash."""
+    """Restores a pickled table. Stored pickles refer to this function by name.
+
+    ``snapshot`` is unused. It makes the pickles of different snapshots differ, for libraries that cache by a pickle's hash.
+    """
     return RemoteTable(connect(*endpoint), text, schema)

@@ -22,12 +22,13 @@ class LocalServer:
     directory: pathlib.Path
 
     def stop(self, *, remove_disk: bool = False) -> None:
-        """Stops the server or its successor, and waits for its end. ``remove_disk`` also removes its disk cache, but not its views.
+        """Stops the server, or the one that has replaced it, and waits until it has exited.
 
-        Requests in flight get five seconds. A connection that is used afterwards starts the server again.
+        ``remove_disk`` also removes its disk cache, but not its views. Requests in flight get five seconds to finish. A
+        connection that is used afterwards starts the server again.
         """
         with contextlib.suppress(FileNotFoundError), _directory.starting(self.directory), _directory.file(self.directory / "running") as running:
-            # The keeper sends the signal, as only a parent knows that a process id has not been reused.
+            # Removing `pid` makes the keeper send the signal. Only the parent knows that a process id has not been reused.
             (self.directory / "pid").unlink(missing_ok=True)
             _directory.wait_until(lambda: _directory.try_lock(running), self.directory)
             if remove_disk:

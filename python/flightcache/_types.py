@@ -1,4 +1,4 @@
-"""Arrow's types, for engines that lack some of them."""
+"""Replaces Arrow types, for engines that do not support all of them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pyarrow as pa
 
 
 def with_leaves(field: pa.Field, replace: Callable[[pa.DataType], pa.DataType]) -> pa.Field:
-    """The field with another type for each value that is no struct, list or map, at every level."""
+    """Returns the field with ``replace`` applied to each type that is not a struct, list or map, at any depth."""
     data_type = field.type
     types = pa.types
     if types.is_struct(data_type):

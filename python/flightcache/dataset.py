@@ -24,13 +24,15 @@ __all__ = ["Dataset", "Scanner"]
 
 Columns = list[str] | dict[str, pc.Expression] | None
 
-# pyarrow's options for its own threads and buffers. They change no result, and nothing here has a use for them.
+# pyarrow's options for its own threads and buffers. They change no result, so they are accepted and ignored.
 _TUNING_OPTIONS = {"batch_readahead", "fragment_readahead", "fragment_scan_options", "use_threads", "cache_metadata", "memory_pool"}
 _NO_FRAGMENTS = "a dataset of the cache has no files that pyarrow could read by itself: pass dataset.scanner().to_reader() or dataset.to_table()"
 
 
 class Scanner:
-    """One choice of columns and rows, with the methods of ``pyarrow.dataset.Scanner``. Each of them asks the server anew."""
+    """A projection and a filter, with the methods of ``pyarrow.dataset.Scanner``. Each method call sends a new request to the
+    server.
+    """
 
     def __init__(self, table: RemoteTable, columns: Columns, filter: pc.Expression | None, batch_size: int | None) -> None:
         self._table = table
@@ -38,7 +40,7 @@ class Scanner:
         self._batch_size = batch_size
         self._columns = table.schema.names if columns is None else columns
         self.dataset_schema = table.schema
-        # pyarrow checks the arguments, so what it refuses for files is refused here too.
+        # pyarrow validates the arguments, so arguments that it rejects for files are rejected here too.
         self.projected_schema = ds.InMemoryDataset([], schema=table.schema).scanner(columns=columns, filter=filter).projected_schema
         self._predicate, is_exact = (None, True) if filter is None else predicate_of(parse(filter), table.schema)
         self._residual = None if is_exact else filter
@@ -61,7 +63,10 @@ class Scanner:
         return sum(batch.num_rows for batch in Scanner(self._table, [], self._filter, None).to_batches())
 
     def take(self, indices: Any) -> pa.Table:
-        """Without a filter, only these rows are read. Otherwise all rows up to the last of them are held in memory."""
+        """Returns the rows at ``indices``.
+
+        Without a filter, only these rows are read. Otherwise, all rows up to the highest index are held in memory.
+        """
         indices = indices if isinstance(indices, pa.Array) else pa.array(indices, pa.int64())
         if self._filter is None and pa.types.is_integer(indices.type) and not indices.null_count and (pc.min(indices).as_py() or 0) >= 0:
             fetched = self._fetched_columns()
@@ -70,7 +75,8 @@ class Scanner:
                 served = self._table.conformed(iter(rows), self._table.schema_of(fetched))
                 return pa.Table.from_batches([batch for each in served for batch in self._finished(each)], self.projected_schema)
             except InvalidRequest:
-                # This raises pyarrow's error if a row does not exist. Otherwise the server numbers the rows of one file only.
+                # This raises pyarrow's error if a row does not exist. If all rows exist, this server supports row numbers only
+                # within a single file, so the fallback below is used.
                 pa.nulls(self.count_rows()).take(indices)
             except (Unsupported, ResourceExhausted):
                 # The table is a view, or the rows are too many for one scan.
@@ -81,7 +87,7 @@ class Scanner:
         return self.to_reader().__arrow_c_stream__(requested_schema)
 
     def _batches(self, limit: int | None) -> Generator[pa.RecordBatch, None, None]:
-        """The server gets the limit only if it has the whole filter."""
+        """Yields up to ``limit`` rows in batches. The limit is pushed down only if the server evaluates the whole filter."""
         fetched = self._fetched_columns()
         is_finished = self._residual is None and fetched == self._columns
         with contextlib.closing(self._table.batches(fetched, self._predicate, limit if self._residual is None else None)) as batches:
@@ -94,12 +100,12 @@ class Scanner:
                         return
 
     def _finished(self, batch: pa.RecordBatch) -> list[pa.RecordBatch]:
-        """Applies the filter that the server lacks, and the projection."""
+        """Applies the projection, and the filter if the server has not evaluated it exactly."""
         scanner = ds.InMemoryDataset(batch).scanner(columns=self._columns, filter=self._residual, use_threads=False)
         return list(scanner.to_table().to_batches())
 
     def _fetched_columns(self) -> list[str]:
-        """The columns that the projection and the filter here refer to. All, if that is not known."""
+        """Returns the columns that the projection and the local filter refer to, or all columns if those cannot be determined."""
         names: list[str] = self._table.schema.names
         fetched = list(self._columns) if isinstance(self._columns, list) else []
         expressions = list(self._columns.values()) if isinstance(self._columns, dict) else []
@@ -108,19 +114,26 @@ class Scanner:
             if node is None:
                 return names
             fetched += sorted(column_names(node))
-        # pyarrow also takes the path of a nested field for a name.
+        # pyarrow also accepts the path of a nested field as a name. In that case, all columns are fetched.
         return list(dict.fromkeys(fetched)) if set(fetched) <= set(names) else names
 
 
 class _ScannerMethod:
-    """``Dataset.scanner``. DuckDB looks it up on the class and everything else on the instance, which tells whose meaning a filter has."""
+    """The descriptor behind ``Dataset.scanner``.
+
+    DuckDB looks the method up on the class, and all other callers look it up on the instance. That difference shows whether a
+    filter has DuckDB's meaning or pyarrow's.
+    """
 
     def __get__(self, dataset: Dataset | None, owner: type[Dataset]) -> Callable[..., Scanner]:
         return owner._scanner_for_duckdb if dataset is None else dataset._scanner
 
 
 class _NoFile(io.BytesIO):
-    """The one file that pyarrow's C++ code finds in a :class:`Dataset`. Without it that code would crash, or return no rows."""
+    """A placeholder file that raises an error if pyarrow's C++ code reads a :class:`Dataset` directly.
+
+    Without any file, that code would crash or return no rows.
+    """
 
     def read(self, size: int | None = -1) -> NoReturn:
         raise Unsupported(_NO_FRAGMENTS)
@@ -129,7 +142,8 @@ class _NoFile(io.BytesIO):
 class Dataset(ds.FileSystemDataset):  # type: ignore[misc]
     """A table for DuckDB and pyarrow, from :meth:`flightcache.Cache.dataset`.
 
-    Each scan sends its columns to the server, and as much of its filter as has the same meaning there. The rest is applied here.
+    Each scan pushes down its projection, and the parts of its filter that have the same meaning on the server. The rest of the
+    filter is applied in this process.
     """
 
     scanner = _ScannerMethod()
@@ -184,7 +198,7 @@ def open_dataset(cache: Cache, text: str) -> Dataset:
 
 
 def _without_views(data_type: pa.DataType) -> pa.DataType:
-    """pyarrow cannot filter rows that have views, and so DuckDB passes no filter at all to such a table."""
+    """Replaces string and binary view types. pyarrow cannot filter them, so DuckDB would push no filter down to such a table."""
     if pa.types.is_string_view(data_type):
         return pa.large_string()
     return pa.large_binary() if pa.types.is_binary_view(data_type) else data_type

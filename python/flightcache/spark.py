@@ -3,8 +3,9 @@
 >>> spark.dataSource.register(flightcache.spark.FlightcacheDataSource)
 >>> spark.read.format("flightcache").options(server="grpc://cache:50051", columns="payer,fare", filter="fare > 100").load("s3://lake/trips/")
 
-The options ``columns`` and ``filter`` choose what travels. Spark tells a Python source nothing of a query's columns. It does offer filters
-(``pushFilters``), but keeps the filtered plan for the DataFrame's next query, which would then lack rows. So this source takes none.
+The options ``columns`` and ``filter`` select the data that the server sends. Spark does not tell a Python source which columns a
+query needs. It does offer filters (``pushFilters``), but it reuses the filtered plan for the DataFrame's next query, which would
+then lack rows. So this source accepts no filters from Spark.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ from .errors import InvalidRequest, Unsupported
 __all__ = ["FlightcacheDataSource"]
 
 _FILE_OPTIONS = ("token_file", "ca", "certificate", "key")
-# There is no `token`: Spark shows options in its plans and logs.
+# There is no option `token`, because Spark shows options in its plans and logs.
 _OPTIONS = {"path", "server", "columns", "filter", "version", "timestamp", "partitions", "plaintext", *_FILE_OPTIONS}
-# By default a partition has this many bytes as Arrow. A small table has one for each row group, up to this many.
+# Default size of a partition as Arrow. A small table gets one partition for each row group, up to `_SMALL_PARTITIONS`.
 _PARTITION_BYTES = 128 << 20
 _SMALL_PARTITIONS = 16
-# Types that Spark lacks, and ones that hold all their values.
+# Maps each type that Spark lacks to a type that can hold all its values.
 _REPLACED = {
     pa.uint8(): pa.int16(),
     pa.uint16(): pa.int32(),
@@ -46,10 +47,12 @@ _REPLACED = {
 
 
 class FlightcacheDataSource(DataSource):  # type: ignore[misc]
-    """``load`` takes a URL or a table's name. The driver and every executor need this package, and credentials of their own.
+    """A Spark data source whose ``load`` takes a URL or a table's name.
 
-    Options: ``server``; ``columns``, separated by commas; ``filter``, in the server's SQL; ``version`` or ``timestamp``; ``partitions``; and
-    ``token_file``, ``ca``, ``certificate``, ``key`` and ``plaintext``, as :func:`flightcache.connect` has them.
+    The driver and every executor need this package, and credentials of their own.
+
+    Options: ``server``; ``columns``, separated by commas; ``filter``, in the server's SQL; ``version`` or ``timestamp``;
+    ``partitions``; and ``token_file``, ``ca``, ``certificate``, ``key`` and ``plaintext``, as in :func:`flightcache.connect`.
     """
 
     @classmethod
@@ -97,7 +100,7 @@ class _Reader(DataSourceReader):  # type: ignore[misc]
             except Unsupported:
                 # The table is a view, or the server is too old for shards.
                 parts = cache._shares(self._scan.options["path"], self._schema.names, **self._scan.arguments())
-        # Spark reads one partition even if there is none.
+        # Spark reads one partition even if the list is empty, so an empty scan gets a placeholder.
         return [InputPartition(part) for part in parts] or [InputPartition(None)]
 
     def _shards(self, cache: Cache) -> list[Shard]:

@@ -1,4 +1,4 @@
-//! The connection.
+//! The Python class `Cache`, and the function `connect` that creates it.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,7 +39,7 @@ use crate::writes::run_to_end;
 #[pyclass(frozen, module = "flightcache")]
 pub(crate) struct Cache {
     endpoint: Endpoint,
-    /// None once it is closed.
+    /// The connection and its SQL engine, or `None` after `close`.
     open: Mutex<Option<(Arc<Connection>, Engine)>>,
 }
 
@@ -90,7 +90,8 @@ impl Cache {
         self.open(py)?.0.client().cloned().map_err(|e| exception(py, &e))
     }
 
-    /// Returns a statement with URLs in place of its paths, if the connection is one of `open`.
+    /// Returns the statement with its table paths replaced by URLs. Returns `None` if it has no such paths, or if
+    /// `flightcache.open` did not create this connection.
     fn with_urls(&self, statement: &str, engine: &Engine) -> Option<String> {
         crate::paths::resolve(statement, self.endpoint.local.as_ref()?.source(), &engine.session)
     }
@@ -100,7 +101,8 @@ impl Cache {
     }
 }
 
-/// The items of any iterable but a string, whose letters nobody means.
+/// Extracts the items of an iterable, or `None` from Python's `None`. A string is rejected, so that it is not split into
+/// characters.
 fn listed<'py, T: FromPyObjectOwned<'py>>(given: &Bound<'py, PyAny>) -> PyResult<Option<Vec<T>>> {
     if given.is_instance_of::<PyString>() {
         return Err(PyTypeError::new_err("a list is needed, not a string"));
@@ -108,7 +110,8 @@ fn listed<'py, T: FromPyObjectOwned<'py>>(given: &Bound<'py, PyAny>) -> PyResult
     (!given.is_none()).then(|| given.py().get_type::<PyList>().call1((given,))?.extract()).transpose()
 }
 
-/// Not by `warnings.warn`: programs may have turned those into exceptions.
+/// Logs a warning to the logger `flightcache`. `warnings.warn` is not used, because programs may turn its warnings into
+/// exceptions.
 pub(crate) fn warn(py: Python<'_>, warning: Option<&str>) -> PyResult<()> {
     let Some(warning) = warning else { return Ok(()) };
     py.import("logging")?.call_method1("getLogger", ("flightcache",))?.call_method1("warning", ("%s", warning)).map(drop)
@@ -185,7 +188,7 @@ impl Cache {
         Ok(shards.into_iter().map(|shard| Shard::new(Arc::clone(&scan.connection), shard)).collect())
     }
 
-    /// The shard of a pickle.
+    /// Restores a shard from the plan in its pickle.
     #[pyo3(name = "_shard")]
     fn pickled_shard(&self, plan: &Bound<'_, PyAny>) -> PyResult<Shard> {
         Ok(Shard::new(self.open(plan.py())?.0, from_objects("shard", plan)?))
@@ -375,20 +378,20 @@ impl Cache {
         slf.py().import("flightcache._polars")?.call_method1("scan_polars", (slf, text))
     }
 
-    /// See `Connection::schema`.
+    /// Returns a table's schema as the metadata of an Arrow IPC message. See `Connection::schema`.
     #[pyo3(name = "_schema")]
     fn table_schema<'py>(&self, py: Python<'py>, text: &str) -> PyResult<Bound<'py, PyBytes>> {
         Ok(PyBytes::new(py, &wait(py, self.open(py)?.0.schema(text))?))
     }
 
-    /// The arguments of `connect`, and a name of the table's snapshot, for the pickle of a dataset.
+    /// Returns what the pickle of a dataset stores: the arguments of `connect`, and an identifier of the table's snapshot.
     #[pyo3(name = "_pickled_table")]
     fn pickled_table<'py>(&self, py: Python<'py>, text: &str) -> PyResult<(Bound<'py, PyTuple>, Option<Bound<'py, PyAny>>)> {
         let snapshot = self.open(py).ok().map(|(connection, _)| connection.snapshot_name(py, text)).transpose()?;
         Ok((self.endpoint.arguments(py)?, snapshot))
     }
 
-    /// A scan whose filter is an encoded `flightcache.v1.Predicate`.
+    /// Plans a scan whose filter is an encoded `flightcache.v1.Predicate`.
     #[pyo3(name = "_scan", signature = (text, columns, predicate, limit))]
     fn scan_by_predicate(
         &self,
@@ -402,7 +405,7 @@ impl Cache {
         Rows::of_scan(py, self.scan_of(py, text, arguments)?)
     }
 
-    /// The shares of a scan, which other processes may read.
+    /// Plans a scan and returns its serialized shares, which other processes can read.
     #[pyo3(name = "_shares", signature = (url, columns, *, filter = None, version = None, timestamp = None))]
     fn plan_shares<'py>(
         &self,
@@ -418,7 +421,7 @@ impl Cache {
         Ok(shares.iter().map(|share| PyBytes::new(py, share)).collect())
     }
 
-    /// The rows of one share.
+    /// Opens a stream of the rows of one share.
     #[pyo3(name = "_read_share")]
     fn read_share(&self, py: Python<'_>, share: &[u8]) -> PyResult<Batches> {
         let stream = self.client(py)?.read_share(share).map_err(|e| exception(py, &e))?;
@@ -572,7 +575,7 @@ impl Cache {
         format!("<flightcache.Cache {}>", self.location())
     }
 
-    /// It is pickled as a call of `connect`, and its session. A closed connection has none.
+    /// Pickles the connection as a call of `connect`, with its session as the state. A closed connection has no session.
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, Bound<'py, PyTuple>, Option<SavedSession>)> {
         let save = |(_, engine): (_, Engine)| wait(py, async { engine.save().await.map_err(|e| of_query(&e)) });
         let session = self.open(py).ok().map(save).transpose()?;

@@ -1,5 +1,5 @@
-//! Imports by the Arrow `PyCapsule` interface. A capsule's name says which C structure it holds. Streams and arrays are moved out, which
-//! leaves the capsule one that is marked as released.
+//! Imports Arrow data through the `PyCapsule` interface. A capsule's name identifies the C structure that it holds. Streams and
+//! arrays are moved out of their capsule, which is left with a structure that is marked as released.
 
 #![allow(unsafe_code)]
 
@@ -18,7 +18,7 @@ use pyo3::types::PyCapsule;
 
 use crate::errors::exception;
 
-/// A C stream. Arrow's own reader refuses the NULL columns of polars.
+/// A reader of an Arrow C stream. Arrow's own reader is not used, because it rejects polars' columns of type NULL.
 pub(crate) struct CStream {
     stream: FFI_ArrowArrayStream,
     schema: FFI_ArrowSchema,
@@ -38,7 +38,7 @@ impl CStream {
         Ok((Arc::new(schema.map_err(|e| unreadable(data.py(), &e))?), this))
     }
 
-    /// Without the GIL, which the producer's own threads may need.
+    /// Reads the next batch. The GIL is released meanwhile, because the producer's own threads may need it.
     pub(crate) fn read(&mut self, py: Python<'_>) -> PyResult<Option<RecordBatch>> {
         let batch = py.detach(|| {
             let array = self.call(self.stream.get_next, FFI_ArrowArray::empty())?;
@@ -48,7 +48,7 @@ impl CStream {
         batch.map_err(|e| unreadable(py, &e))
     }
 
-    /// Has one of this stream's callbacks fill `out`.
+    /// Calls one of the stream's callbacks to fill `out`, and returns `out` or the stream's error.
     fn call<T>(
         &mut self,
         callback: Option<unsafe extern "C" fn(*mut FFI_ArrowArrayStream, *mut T) -> c_int>,
@@ -66,8 +66,8 @@ impl CStream {
     }
 }
 
-/// Like [`Python::try_attach`], for the callbacks of a C stream. A method of this module may have called the stream's reader,
-/// which has then released the GIL. PyO3 would go on taking it for held.
+/// Like [`Python::try_attach`], but safe in the callbacks of a C stream. A method of this module may have called the stream's
+/// consumer, which has then released the GIL. PyO3 would wrongly assume that the GIL is still held.
 pub(crate) fn attach_in_callback<T>(work: impl FnOnce(Python<'_>) -> T) -> Option<T> {
     struct Held(ffi::PyGILState_STATE);
 
@@ -78,7 +78,7 @@ pub(crate) fn attach_in_callback<T>(work: impl FnOnce(Python<'_>) -> T) -> Optio
         }
     }
 
-    // SAFETY: any thread may take the GIL of a running interpreter, also one that has it.
+    // SAFETY: any thread may acquire the GIL of a running interpreter, even a thread that already holds it.
     let _held = unsafe { (ffi::Py_IsInitialized() != 0).then(|| Held(ffi::PyGILState_Ensure()))? };
     Python::try_attach(work)
 }
@@ -101,13 +101,15 @@ fn c_schema<'a>(capsule: &'a Bound<'_, PyAny>) -> PyResult<&'a FFI_ArrowSchema> 
     Ok(unsafe { pointer.cast().as_ref() })
 }
 
+/// Imports a C struct array as a record batch.
+///
 /// # Safety
-/// The array is released, or valid for the schema.
+/// The array must be released, or valid for the schema.
 unsafe fn batch(mut array: FFI_ArrowArray, schema: &FFI_ArrowSchema) -> Result<RecordBatch, ArrowError> {
     if array.is_released() {
         return Err(broken("its array was read before"));
     }
-    // It refuses anything but a struct.
+    // This conversion rejects any schema that is not a struct.
     let columns = Arc::new(Schema::try_from(schema)?);
     // SAFETY: by this function's contract.
     let rows = unsafe {
@@ -121,7 +123,7 @@ unsafe fn batch(mut array: FFI_ArrowArray, schema: &FFI_ArrowSchema) -> Result<R
     RecordBatch::try_new_with_options(columns, StructArray::from(rows).into_parts().1, &options)
 }
 
-/// polars counts one absent buffer for the type NULL, which has none.
+/// Sets the buffer count of all arrays of type NULL to zero. polars reports one absent buffer for this type, which has none.
 ///
 /// # Safety
 /// The array is valid.
@@ -130,7 +132,7 @@ unsafe fn hide_buffers_of_nulls(array: &mut FFI_ArrowArray, schema: &FFI_ArrowSc
         array.n_buffers = 0;
     }
     for (index, child) in schema.children().take(array.num_children()).enumerate() {
-        // SAFETY: the array has so many children, and owns them.
+        // SAFETY: `index` is below the array's number of children, and the array owns its children.
         unsafe { hide_buffers_of_nulls(&mut **array.children.add(index), child) };
     }
 }

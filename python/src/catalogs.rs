@@ -1,5 +1,6 @@
-//! The server's Iceberg REST and Glue catalogs in `Cache.sql`: `prod.sales.orders`. A nested namespace is the schema `"a.b"`.
-//! The schemas of the server's own tables, as in `shop.orders`, are added to the session's default catalog.
+//! Makes the server's Iceberg REST and Glue catalogs available in `Cache.sql`, as in `prod.sales.orders`. A nested namespace
+//! becomes the schema `"a.b"`. The schemas of the server's own tables, as in `shop.orders`, are added to the session's default
+//! catalog.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,9 +28,9 @@ pub(crate) struct CatalogTables(BTreeMap<String, BTreeMap<String, BTreeMap<Strin
 
 #[derive(Debug)]
 struct CatalogTable {
-    /// The text that opens it.
+    /// The name, with any version, by which the server opens the table.
     text: String,
-    /// The statement names it. A table that is only listed has no columns if it cannot be read, and is no error.
+    /// Whether the statement refers to the table. If an unreadable table is only listed, it has no columns and causes no error.
     is_named: bool,
 }
 
@@ -46,7 +47,7 @@ impl CatalogTables {
         }
     }
 
-    /// Adds the tables that a statement names in full. The server says whether they exist when they are opened.
+    /// Adds the tables that a statement refers to by fully qualified names. Their existence is checked only when they are opened.
     pub(crate) fn add_named(&mut self, default_catalog: &str, references: &[TableReference]) {
         for reference in references.iter().filter(|reference| reference.catalog() != Some(default_catalog)) {
             let TableReference::Full { catalog, schema, table } = reference else { continue };
@@ -58,7 +59,7 @@ impl CatalogTables {
         }
     }
 
-    /// Adds the server's own tables that have a schema, and so a name such as `shop/orders`, to a catalog.
+    /// Adds the server's own tables that belong to a schema to `catalog`. The server gives such tables names like `shop/orders`.
     pub(crate) fn add_in_schemas(&mut self, catalog: &str, own: &BTreeMap<String, String>, references: &[TableReference]) {
         for (name, text) in own {
             if let Some((schema, table)) = name.split_once('/') {
@@ -103,7 +104,7 @@ impl CatalogTables {
     }
 }
 
-/// Adds to the planner's error for an unknown table why the server's search may have missed the table.
+/// If planning failed on an unknown table, extends the error with the reasons why the server's discovery may have missed it.
 pub(crate) async fn explain_missing<T>(planned: Result<T>, client: &Client) -> Result<T> {
     if let Err(error) = &planned
         && let DataFusionError::Plan(message) = error.find_root()
@@ -111,7 +112,7 @@ pub(crate) async fn explain_missing<T>(planned: Result<T>, client: &Client) -> R
         && let Ok(gaps) = client.search_gaps().await
         && !gaps.is_empty()
     {
-        // An error of the planner keeps its class in Python.
+        // The error stays a `Plan` error, so that Python raises the same exception class.
         return Err(DataFusionError::Plan(Error::invalid(message.clone()).with_search_gaps(&gaps).message));
     }
     planned
@@ -138,7 +139,7 @@ impl SchemaProvider for CatalogSchema {
         }
     }
 
-    /// Without opening the table.
+    /// Returns the table's type without opening the table.
     async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
         Ok(self.table_exist(name).then_some(TableType::Base))
     }

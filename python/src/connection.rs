@@ -1,4 +1,4 @@
-//! A connection that outlives a fork. Tables, scans and shards hold it, and so reconnect by themselves.
+//! A connection that survives a fork. Tables, scans and shards hold the connection, so they reconnect automatically in the child.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -21,11 +21,11 @@ use tokio::sync::OnceCell;
 use crate::local::LocalServer;
 use crate::runtime::{ProcessRuntime, queue_warning, wait};
 
-/// The arguments of `connect`, but for its token, which no pickle holds.
+/// The arguments of `connect`, except for the token, which must never be stored in a pickle.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     pub(crate) location: String,
-    /// These are `token_file`, `ca`, `certificate` and `key`.
+    /// The paths `token_file`, `ca`, `certificate` and `key`, in this order.
     pub(crate) files: [Option<PathBuf>; 4],
     pub(crate) plaintext: bool,
     pub(crate) zone: Option<String>,
@@ -44,7 +44,7 @@ impl Endpoint {
         (&self.location, None::<String>, token_file, ca, certificate, key, self.plaintext, &self.zone).into_pyobject(py)
     }
 
-    /// The variables `FLIGHTCACHE_*` supply the arguments that the caller has left out.
+    /// Builds the client's options. The `FLIGHTCACHE_*` environment variables supply the arguments that the caller has left out.
     fn options(&self, token: Option<String>) -> Result<ConnectOptions> {
         let mut options = ConnectOptions::from_env()?;
         let [token_file, ca, certificate, key] = self.files.clone();
@@ -69,12 +69,13 @@ impl Endpoint {
     }
 }
 
-/// The statements `SET` and `RESET` of a session, which give a new one the same settings. The lock guards the list only.
+/// The `SET` and `RESET` statements of a session, which are replayed to give a new session the same settings. The lock protects
+/// only the list.
 #[derive(Debug, Default)]
 pub(crate) struct Settings(Mutex<Vec<String>>);
 
 impl Settings {
-    /// Keeps a statement that has succeeded, if it is one of those.
+    /// Records a successful statement if it is a `SET` or a `RESET`.
     pub(crate) fn note(&self, statement: &str) {
         let tokens = Tokenizer::new(&GenericDialect, statement).tokenize().unwrap_or_default();
         let first = tokens.iter().find(|token| !matches!(token, Token::Whitespace(_)));
@@ -93,13 +94,14 @@ impl Settings {
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) endpoint: Endpoint,
-    /// These are the settings of the session at the server.
+    /// The settings of this connection's session on the server.
     pub(crate) settings: Settings,
     options: ConnectOptions,
     first: ProcessClient,
 }
 
-/// The client of one process. A fork appends its own, so that no lock is needed which another thread may have held then.
+/// The client of one process. A forked child appends its own client to this linked list. The list needs no lock, which another
+/// thread might have held at the time of the fork.
 #[derive(Debug)]
 struct ProcessClient {
     process: u32,
@@ -139,7 +141,7 @@ impl Connection {
         Ok(&self.here()?.client)
     }
 
-    /// The client, once its session has the connection's settings.
+    /// Returns this process's client, after replaying the connection's settings in its session if that has not been done yet.
     pub(crate) async fn session(&self) -> Result<&Client> {
         let ProcessClient { client, has_settings, .. } = self.here()?;
         let repeat = || async {
@@ -157,14 +159,14 @@ impl Connection {
         CachedTable::open(Arc::clone(self) as Arc<dyn Cache>, text).await.map(Arc::new)
     }
 
-    /// A table's schema, as the metadata of an Arrow IPC message. Unlike planning a scan, this reads no footers of an Iceberg or
-    /// Delta table.
+    /// Returns a table's schema as the metadata of an Arrow IPC message. Unlike planning a scan, this reads no footers of an
+    /// Iceberg or Delta table.
     pub(crate) async fn schema(&self, text: &str) -> Result<Vec<u8>> {
         Ok(self.table_part(text, TablePart::Schema).await?.schema)
     }
 
-    /// A name of the table's current snapshot. Libraries cache results by the hash of a pickle, so that has to hold it. A view, and
-    /// a table that cannot be opened, get a new name each time.
+    /// Returns an identifier of the table's current snapshot. Pickles must include it, because libraries cache results by the
+    /// hash of a pickle. A view, or a table that cannot be opened, gets a new random identifier each time.
     pub(crate) fn snapshot_name<'py>(&self, py: Python<'py>, text: &str) -> PyResult<Bound<'py, PyAny>> {
         let schema = wait(py, self.schema(text).map(|schema| Ok(schema.unwrap_or_default())))?;
         match flightcache_frontend::schema::read_with_header(&schema) {

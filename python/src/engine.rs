@@ -43,15 +43,18 @@ use crate::writes::{Place, Refresh, WriteRouter};
 
 /// How long a statement that lists tables waits for the server's catalogs.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
-/// Any wait has the server search its sources for new tables, if it discovers them.
+/// The wait for a statement that names an unknown table. Any nonzero wait makes a server with discovery search its sources for
+/// new tables.
 const DISCOVERY_WAIT: Duration = Duration::from_millis(1);
 
 tokio::task_local! {
-    /// This is set while a statement opens the tables that it names. A table that is only listed may be unreadable.
+    /// Set while a statement opens the tables that it refers to. Outside of that, tables are only listed, and an unreadable table
+    /// is not an error.
     static IS_NAMED: ();
 }
 
-/// A session whose tables are those that are registered, those that the server has names for, and any URL: `FROM 's3://lake/trips/*.parquet'`.
+/// The DataFusion session behind `Cache.sql`. It resolves registered tables, the server's named tables, and any quoted URL, as in
+/// `FROM 's3://lake/trips/*.parquet'`.
 #[derive(Clone)]
 pub(crate) struct Engine {
     pub(crate) session: SessionContext,
@@ -82,13 +85,13 @@ impl Engine {
         self.tables.connection.client().map_err(to_datafusion)
     }
 
-    /// Gives a table a name in queries, whatever had it before.
+    /// Opens the table `text` and registers it as `name`, replacing any table of that name.
     pub(crate) async fn register(&self, name: &str, text: &str) -> Result<()> {
         let table = view::open(&self.tables.connection, text).await?;
         self.session.deregister_table(name)?;
         self.session.register_table(name, Arc::clone(&table))?;
         let name = TableReference::from(name).table().to_owned();
-        // The name may be one of another schema.
+        // The text is recorded only for the default schema, but `name` may refer to another schema.
         if self
             .tables
             .registered
@@ -101,9 +104,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Gives rows in memory a name in queries, whatever had it before.
+    /// Registers in-memory batches as the table `name`, replacing any table of that name.
     pub(crate) fn register_rows(&self, name: &str, schema: &Schema, batches: Vec<RecordBatch>) -> Result<()> {
-        // pandas' metadata would be carried into every result, and give it this frame's index and types.
+        // The metadata is dropped, because pandas' metadata would reach every result and give it this frame's index and types.
         let schema = Arc::new(Schema::new(schema.fields().clone()));
         let plain = |batch: RecordBatch| {
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
@@ -115,7 +118,8 @@ impl Engine {
         self.session.register_table(name, Arc::new(table)).map(drop)
     }
 
-    /// Fails if a statement for the server names a table of this session, which would mean another one there, or none.
+    /// Fails if a statement for the server refers to a table of this session. On the server, that name would mean a different
+    /// table or none.
     pub(crate) fn check_for_server(&self, sql: &str) -> Result<()> {
         let own = self.tables.registered.table_names();
         if own.is_empty() {
@@ -129,7 +133,8 @@ impl Engine {
             }
             _ => matches!(statement, Statement::CopyTo(_) | Statement::Explain(_)),
         };
-        // The library does not find the names in `DROP`, nor parse all statements of the server. There each word may be a name.
+        // DataFusion does not find the table names in `DROP`, and cannot parse all of the server's statements. In those cases,
+        // every word is treated as a possible table name.
         let named = if let Some(statement) = parse(&text, &state).ok().filter(has_tables) {
             state.resolve_table_references(&statement)?
         } else {
@@ -150,12 +155,12 @@ impl Engine {
         }
     }
 
-    /// From now on each statement opens the registered tables anew, since a write may change their schemas.
+    /// Records a write. From then on, each statement reopens the registered tables, because a write may change their schemas.
     pub(crate) fn note_write(&self) {
         self.tables.has_written.store(true, Ordering::Relaxed);
     }
 
-    /// Plans one statement, or has the server run it if it writes. Returns a warning for the user too, if there is one.
+    /// Plans one statement, or runs it on the server if it writes. Also returns a warning for the user, if there is one.
     pub(crate) async fn statement(&self, sql: &str, parameters: Option<Parameters>) -> Result<(DataFrame, Option<&'static str>)> {
         let mut state = self.session.state();
         if let Some(zone) = state.config_options().execution.time_zone.clone() {
@@ -178,7 +183,7 @@ impl Engine {
         Ok((if let Some(parameters) = parameters { parameters.bind(planned, &text)? } else { planned }, warning))
     }
 
-    /// Has the server run `REFRESH TABLE`. A `name` that is registered here stands for its table.
+    /// Runs `REFRESH TABLE` on the server. If `name` is registered in this session, the table behind that name is refreshed.
     async fn refresh(&self, sql: &str, name: Option<String>) -> Result<DataFrame> {
         self.note_write();
         let client = self.client()?;
@@ -191,7 +196,7 @@ impl Engine {
 
     /// Plans a statement that writes nothing outside the session.
     async fn plan(&self, mut state: SessionState, statement: Statement, text: &Text, sql: &str) -> Result<DataFrame> {
-        // The server's names may change at any time.
+        // The server's table names may change at any time, so they are fetched again for each statement that may need them.
         let named = state.resolve_table_references(&statement)?;
         let mut in_catalogs = CatalogTables::default();
         let defaults = state.config_options().catalog.clone();
@@ -212,13 +217,13 @@ impl Engine {
             if wait.is_zero() && named.iter().any(is_unknown) {
                 tables = self.client()?.tables(DISCOVERY_WAIT).await.map_err(to_datafusion)?;
             }
-            // A catalog's table stands for its own name.
+            // A table of an external catalog is listed with its own name in place of a URL.
             let (listed, mut own): (BTreeMap<_, _>, BTreeMap<_, _>) = tables.into_iter().partition(|(name, text)| name == text);
             for text in listed.into_values() {
                 in_catalogs.add_listed(text);
             }
             if matches!(&statement, Statement::Statement(sql) if matches!(**sql, Sql::ShowColumns { .. })) {
-                // It selects from the information schema by the name as it spells it.
+                // `SHOW COLUMNS` queries the information schema for the name exactly as it is written, so that spelling is added.
                 for name in named.iter().filter(|name| name.schema() != Some(INFORMATION_SCHEMA)) {
                     if let Some(text) = text_among(&own, name.table())? {
                         own.insert(name.table().to_owned(), text);
@@ -237,7 +242,8 @@ impl Engine {
         })?;
         let mut plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
-        // `DataFusion` would analyse and optimise the query twice, and then mix up the columns that each pass has added.
+        // The query of `CREATE TABLE AS` is run here. `DataFusion` would analyse and optimise it twice, and then mix up the
+        // columns that each pass has added.
         if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) = &mut plan
             && (table.or_replace || !self.session.table_exist(table.name.clone())?)
         {
@@ -262,15 +268,15 @@ impl Engine {
 /// Plans a query, and runs it with [`execute_plan`].
 pub(crate) async fn execute(query: DataFrame) -> Result<SendableRecordBatchStream> {
     let (mut state, plan) = query.into_parts();
-    // Dealing a view's batches out to partitions would lose their order.
+    // Round-robin repartitioning would lose the order of a server view's batches.
     state.config_mut().options_mut().optimizer.enable_round_robin_repartition &= !view::is_read_by(&plan)?;
     let query = DataFrame::new(state, plan);
     let context = Arc::new(query.task_ctx());
     execute_plan(query.create_physical_plan().await?, context)
 }
 
-/// Runs a plan in a task, so that the waiting thread hears signals. The task starts at the stream's first poll. Dropping the
-/// stream ends it, and its joins too.
+/// Runs a plan in a separate task, so that the waiting thread can handle signals. The task starts when the stream is first
+/// polled. Dropping the stream cancels the task and its joins.
 pub(crate) fn execute_plan(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
     let ended = CancellationToken::new();
     let plan = flightcache_pipeline::end_joins_with(&ended, plan)?;
@@ -291,7 +297,8 @@ pub(crate) fn execute_plan(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContex
     Ok(Box::pin(RecordBatchStreamAdapter::new(schema, start.flatten_stream())))
 }
 
-/// Whether a statement needs the names of all tables. The other kinds of `SHOW` name the information schema too, but do not.
+/// Returns whether a statement needs the names of all tables. Other `SHOW` statements also refer to the information schema, but
+/// do not need the names.
 fn lists_tables(statement: &Statement, named: &[TableReference]) -> bool {
     matches!(statement, Statement::Statement(sql) if matches!(**sql, Sql::Query(_) | Sql::ShowTables { .. }))
         && named.iter().any(|name| name.schema() == Some(INFORMATION_SCHEMA))
@@ -306,17 +313,17 @@ fn parse(text: &Text, state: &SessionState) -> Result<Statement> {
     Ok(statement)
 }
 
-/// Registered names hide those of the server.
+/// The tables of the session's default schema. Registered names hide the server's names.
 ///
 /// The locks guard map operations only.
 #[derive(Debug)]
 struct SessionTables {
     connection: Arc<Connection>,
     registered: MemorySchemaProvider,
-    /// The texts that opened the registered tables, by name. Views have none.
+    /// The URL or server-side name from which each registered table was opened, by registered name. SQL views have no entry.
     registered_texts: Mutex<BTreeMap<String, String>>,
     view_texts: Mutex<BTreeMap<String, ViewText>>,
-    /// URLs by name, as the server last told them.
+    /// The URLs of the server's tables by name, as the server last reported them.
     of_server: Mutex<BTreeMap<String, String>>,
     has_written: AtomicBool,
 }
@@ -339,7 +346,7 @@ impl SessionTables {
         !is_url(name) && !self.table_exist(name)
     }
 
-    /// The text that opens a table. `None` for a view, and for an unknown name.
+    /// Returns the URL or server-side name that opens the table `name`, or `None` for a SQL view or an unknown name.
     fn text(&self, name: &str) -> Result<Option<String>> {
         if self.table_exist(name) {
             Ok(self.registered_texts().get(name).cloned())
@@ -351,7 +358,8 @@ impl SessionTables {
     }
 }
 
-/// The text of the server's table that has this name, or else the name in another letter case.
+/// Looks up the URL of the server's table `name`. If there is no exact match, a name that differs only in letter case is
+/// accepted.
 fn text_among(tables: &BTreeMap<String, String>, name: &str) -> Result<Option<String>> {
     if let Some(text) = tables.get(name) {
         return Ok(Some(text.clone()));
@@ -389,14 +397,15 @@ impl SchemaProvider for SessionTables {
                 }
             }
             (Some(registered), Some(text), None) if self.has_written.load(Ordering::Relaxed) => {
-                // If it is gone, its scan says so. Statements that only list or drop it go on.
+                // If reopening fails, the old table is used, and its scan reports the error. Statements that only list or drop
+                // the table still succeed.
                 Ok(Some(view::open(&self.connection, &text).await.unwrap_or(registered)))
             }
             (registered, ..) => Ok(registered),
         }
     }
 
-    /// Without opening the table.
+    /// Returns the table's type without opening the table.
     async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
         let registered = self.registered.table_type(name).await?;
         Ok(registered.or_else(|| self.of_server().contains_key(name).then_some(TableType::Base)))

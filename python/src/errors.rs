@@ -1,4 +1,4 @@
-//! Errors as Python's exceptions: a class for each kind, in `flightcache.errors`.
+//! Converts errors to Python exceptions. `flightcache.errors` has a class for each error kind.
 
 use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
@@ -6,11 +6,11 @@ use flightcache::{Error, ErrorKind};
 use flightcache_datafusion::error::{from_datafusion, sources};
 use pyo3::prelude::*;
 
-/// Why there are no more rows.
+/// The error that interrupted a read or a wait.
 #[derive(Debug)]
 pub(crate) enum Failure {
     Cache(Error),
-    /// What a handler of a signal raised, such as `KeyboardInterrupt`.
+    /// A Python exception, such as the `KeyboardInterrupt` that a signal handler raises.
     Python(PyErr),
 }
 
@@ -34,7 +34,7 @@ impl Failure {
         }
     }
 
-    /// For readers of the C stream, who learn of errors by a text and a number only.
+    /// Converts the failure for consumers of the C stream, which can receive only an error code and a message.
     pub(crate) fn into_arrow(self) -> ArrowError {
         match self {
             Self::Cache(Error { kind, message, .. }) => {
@@ -45,7 +45,7 @@ impl Failure {
     }
 }
 
-/// The exception of an error's kind.
+/// Returns the Python exception whose class corresponds to the error's kind.
 pub(crate) fn exception(py: Python<'_>, error: &Error) -> PyErr {
     let class = py.import("flightcache.errors").and_then(|errors| errors.getattr("BY_KIND")?.get_item(error.kind.as_str()));
     match class.and_then(|class| class.call1((&error.message,))) {
@@ -54,7 +54,8 @@ pub(crate) fn exception(py: Python<'_>, error: &Error) -> PyErr {
     }
 }
 
-/// The error of a query. Programs catch it by the class that it was released with, which is not always the server's kind.
+/// Converts a query's error. Programs catch it by the exception class that earlier releases raised, so its kind may differ from
+/// the kind that the server would report.
 pub(crate) fn of_query(error: &DataFusionError) -> Error {
     let found = from_datafusion(error).error;
     let kind = match error.find_root() {

@@ -1,4 +1,5 @@
-//! Tables as they cross the FFI, which has no physical pushdown: filters have to be taken at once, or not at all.
+//! Tables that are passed through DataFusion's FFI. The FFI has no physical filter pushdown, so a table must accept a filter
+//! during logical planning or not at all.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use tokio_util::context::TokioContext;
 
 use crate::runtime::ProcessRuntime;
 
-/// A [`CachedTable`] that takes a filter exactly where the server can evaluate it.
+/// A [`CachedTable`] that accepts a filter as `Exact` if the server can evaluate it, and declines all other filters.
 #[derive(Debug)]
 pub(crate) struct ExactTable {
     table: Arc<CachedTable>,
@@ -62,7 +63,8 @@ impl ExactTable {
         let filters = filters.iter().map(|filter| self.physical(filter)).collect::<Result<Vec<_>>>()?;
         let all = self.table.scan_to_narrow(state, projection, &filters).await?;
         let filter = conjunction(filters.clone());
-        // What is read takes the filters in, but not how many rows they may leave.
+        // Pushing filters into the scan does not update its row estimate, so the estimate is taken from an equivalent
+        // `FilterExec`.
         let above = FilterExec::try_new(Arc::clone(&filter), Arc::clone(&all))?;
         let estimate = StatisticsContext::new().compute(&above, &StatisticsArgs::new())?;
         if let Some(scan) = taking(&all, filters, state)? {
@@ -73,11 +75,12 @@ impl ExactTable {
                 .build();
             return Ok(DataSourceExec::from_data_source(scan));
         }
-        // No objects, a server that reads no predicates, or more than fits one.
+        // The filters could not be pushed down: the table has no objects, the server does not support predicates, or the filters
+        // are too large for one predicate. They are evaluated here instead.
         let Some(projection) = projection.filter(|_| !all.is::<EmptyExec>()) else {
             return Ok(Arc::new(FilterExecBuilder::new(filter, all).apply_projection(projection.cloned())?.build()?));
         };
-        // Other columns are not read: their files may have no common type.
+        // Only the projected and filtered columns are read, because other columns may have no common type across the files.
         let mut read = projection.clone();
         read.extend(collect_columns(&filter).iter().map(Column::index).filter(|column| !projection.contains(column)));
         let rows = self.table.scan(state, Some(&read), &[], None).await?;
@@ -86,7 +89,7 @@ impl ExactTable {
     }
 }
 
-/// The scan with all of the filters taken in, if it takes them.
+/// Returns the scan with all `filters` pushed into it, or `None` unless it accepts all of them.
 fn taking(
     scan: &Arc<dyn ExecutionPlan>,
     filters: Vec<Arc<dyn PhysicalExpr>>,
@@ -120,7 +123,8 @@ impl TableProvider for ExactTable {
         Ok(filters.iter().map(support).collect())
     }
 
-    /// Polled by the other side's runtime: connections need this one's.
+    /// Plans a scan. The `datafusion` package's runtime polls this future, so it enters this module's runtime, which connections
+    /// need.
     async fn scan(
         &self,
         state: &dyn Session,

@@ -1,4 +1,4 @@
-//! The Python objects that a put takes, as batches.
+//! Reads record batches from the Python objects that `Cache.put` accepts.
 
 use arrow::array::{RecordBatch, RecordBatchReader as _};
 use arrow::datatypes::SchemaRef;
@@ -9,7 +9,7 @@ use pyo3::types::PyIterator;
 use crate::capsules::{CStream, import_batch, import_schema};
 use crate::rows::{Batches, Rows};
 
-/// What a put reads. A C stream turns exceptions into text, so it is used only where there is no better way.
+/// The source of a put's batches. A C stream turns exceptions into text, so it is used only if the object offers no better way.
 pub(crate) enum Input<'py> {
     Rows(Batches),
     /// A `pyarrow.RecordBatchReader`, which may run a generator.
@@ -51,7 +51,7 @@ impl<'py> Input<'py> {
     }
 }
 
-/// Without importing `pyarrow`.
+/// Returns whether `data` is a `pyarrow.RecordBatchReader`, without importing `pyarrow`.
 fn is_pyarrow_reader(data: &Bound<'_, PyAny>) -> PyResult<bool> {
     let pyarrow = data.py().import("sys")?.getattr("modules")?.get_item("pyarrow");
     pyarrow.and_then(|pyarrow| pyarrow.getattr("RecordBatchReader")).map_or(Ok(false), |class| data.is_instance(&class))

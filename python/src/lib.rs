@@ -1,4 +1,4 @@
-//! The Python package `flightcache`, as far as it is Rust.
+//! The Rust part of the Python package `flightcache`.
 //!
 //! ```text
 //!  Cache --scan(url)------> Rows --__arrow_c_stream__--> pyarrow, polars, duckdb, pandas
@@ -11,7 +11,7 @@
 //! Reading order: `cache.rs`, `rows.rs` (what is read, and how), `runtime.rs` (waiting, signals, forks), `connection.rs`,
 //! `engine.rs`, `catalogs.rs`, `view.rs`, `table.rs`, `exact.rs`, `push_down/`, `errors.rs`.
 //! For writing: `put.rs`, `input.rs`, `capsules.rs` and `writes.rs`.
-//! What needs no Rust is Python: `flightcache/`.
+//! The parts that need no Rust are written in Python, in `flightcache/`.
 
 // The comments of classes and methods are what `help()` shows. They equal the stubs' docstrings, which are not Markdown.
 #![allow(clippy::doc_markdown, clippy::doc_link_with_quotes)]

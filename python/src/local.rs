@@ -1,7 +1,8 @@
-//! The way to a server of `flightcache.open`: the Unix socket in its private directory.
+//! Connects to a server of `flightcache.open` through the Unix socket in its private directory.
 //!
-//! Any user can bind a TCP port that the server has left, so no connection uses that port. If nothing listens on the socket, a
-//! child process runs `restart` of `_local.py`. This process cannot, because a reader may hold the GIL while it waits for rows.
+//! Connections never use the server's TCP port, because any user can bind that port once the server has stopped. If nothing
+//! listens on the socket, a child process runs `restart` of `_local.py`. This process cannot run that function itself, because a
+//! reader may hold the GIL while it waits for rows.
 //!
 //! Tests: `python/tests/test_open_servers.py`.
 
@@ -39,19 +40,20 @@ struct Launcher {
     env: HashMap<OsString, OsString>,
 }
 
-/// A server of `open`, and its successors.
+/// A server that `flightcache.open` started, or the server that replaces it after a restart.
 pub(crate) struct LocalServer {
     launcher: Launcher,
-    /// The lock guards one read or one write.
+    /// The state of the current run. The lock is held for only one read or one write.
     current: Mutex<Current>,
 }
 
 struct Current {
-    /// A successor with other credentials, or of another version, has another directory.
+    /// The server's directory, which changes if the server restarts with other credentials or in another version.
     directory: PathBuf,
-    /// Each run has a new token. The client repeats a call that was refused with the previous one.
+    /// The header with the current token. Each run has a new token, and the client retries a call that was refused with the old
+    /// token.
     authorization: Option<HeaderValue>,
-    /// A shared lock of this file keeps a successor running.
+    /// The `clients` file, whose shared lock keeps a restarted server from stopping for idleness.
     clients: Option<File>,
 }
 
@@ -88,7 +90,7 @@ impl LocalServer {
     async fn connect(&self) -> io::Result<UnixStream> {
         let directory = self.directory();
         let stream = connect_socket(&directory.join("socket")).await?;
-        // Below a folder such as /tmp, anybody can recreate a directory that was removed.
+        // The owner is checked because, below a folder such as /tmp, any user can recreate a directory that was removed.
         if stream.peer_cred()?.uid() != self.launcher.uid {
             return Err(io::Error::other(format!("the server in {} belongs to another user", directory.display())));
         }
@@ -97,7 +99,8 @@ impl LocalServer {
         Ok(stream)
     }
 
-    /// Blocks until a server runs. Neither Ctrl-C nor a cancelled request interrupts the start, which others may be waiting for.
+    /// Restarts the server, and blocks until it runs. Neither Ctrl-C nor a cancelled request interrupts the start, because other
+    /// callers may be waiting for it.
     fn restart(&self) -> io::Result<()> {
         let Launcher { python, arguments, env, .. } = &self.launcher;
         let output = Command::new(python).args(arguments).env_clear().envs(env).process_group(0).output()?;
@@ -150,7 +153,8 @@ fn read_token(directory: &Path) -> io::Result<HeaderValue> {
     Ok(header)
 }
 
-/// A socket's address has about 100 bytes at most, so a longer path is reached through a link in a private folder.
+/// Connects to a Unix socket. A socket address holds only about 100 bytes, so a longer path is reached through a symbolic link in
+/// a private folder.
 async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
     if SocketAddr::from_pathname(path).is_ok() {
         return UnixStream::connect(path).await;

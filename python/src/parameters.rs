@@ -1,4 +1,4 @@
-//! Values of Python as parameters of a query.
+//! Converts Python values to query parameters.
 
 use std::sync::Arc;
 
@@ -14,20 +14,20 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyByteArray, PyBytes, PyFloat, PyInt, PyMapping, PyMemoryView, PyString};
 
 const MICROSECONDS: i64 = 1_000_000;
-/// `date(1970, 1, 1).toordinal()`.
+/// Python's ordinal of the Unix epoch, `date(1970, 1, 1).toordinal()`.
 const EPOCH_ORDINAL: i32 = 719_163;
 const MAX_DECIMAL_DIGITS: usize = 38;
-/// A list that holds itself would otherwise overflow the stack.
+/// Maximum nesting depth of lists. Without a limit, a list that contains itself would overflow the stack.
 const MAX_NESTING: usize = 32;
 
-/// Values for `$1`, `$2` and so on, or each with a name for `$name`.
+/// Positional values for `$1`, `$2` and so on, or named values for `$name`.
 pub(crate) struct Parameters {
     names: Option<Vec<String>>,
     values: Vec<ScalarValue>,
 }
 
 impl Parameters {
-    /// A mapping gives names, and any other iterable positions.
+    /// Converts a mapping to named parameters, and any other iterable to positional parameters.
     pub(crate) fn of(given: &Bound<'_, PyAny>) -> PyResult<Self> {
         if given.is_instance_of::<PyString>() {
             return Err(PyTypeError::new_err("parameters are a list or a dictionary, not a string"));
@@ -39,7 +39,7 @@ impl Parameters {
         Ok(Self { names, values: values.try_iter()?.map(|value| scalar(&value?, 0)).collect::<PyResult<_>>()? })
     }
 
-    /// Puts the values into a query, as a server does.
+    /// Binds the values to a query's placeholders, as the server does.
     pub(crate) fn bind(self, query: DataFrame, text: &Text) -> Result<DataFrame> {
         let values: ParamValues = match self.names {
             Some(names) => names.into_iter().zip(self.values).collect::<Vec<_>>().into(),
@@ -48,14 +48,15 @@ impl Parameters {
         flightcache_dialect::parameters::check_value_count(&text.tokens().map_err(ParserError::from)?, &values)?;
         let (state, plan) = query.into_parts();
         let bound = flightcache_dialect::parameters::bind(plan.clone(), Some(&values))?;
-        // A server gives `None` the type of its place. Here that would change released result types, so only a list gets its type.
+        // The server gives `None` the type inferred for its placeholder. Doing so here would change the result types of earlier
+        // releases, so the inferred types are used only if a `None` stands for a nested type, such as a list.
         let is_none = |name: &str| values.get_placeholders_with_values(name).is_ok_and(|sent| sent.value == ScalarValue::Null);
         let nones: Vec<_> = bound.inferred.fields().iter().filter(|place| is_none(place.name())).collect();
         let is_typed = nones.is_empty() || nones.iter().any(|place| place.data_type().is_nested());
         Ok(DataFrame::new(state, if is_typed { bound.plan } else { plan.with_param_values(values)? }))
     }
 
-    /// The row that a server takes; `None` if there are no values.
+    /// Returns the values as the one-row batch that the server expects, or `None` if there are no values.
     pub(crate) fn to_row(&self) -> PyResult<Option<RecordBatch>> {
         let name = |at: usize| self.names.as_ref().map_or_else(|| format!("${}", at + 1), |names| format!("${}", names[at]));
         let columns = self.values.iter().enumerate().map(|(at, value)| Ok((name(at), value.to_array().map_err(invalid)?, true)));
@@ -68,7 +69,8 @@ fn invalid(error: impl std::fmt::Display) -> PyErr {
     PyValueError::new_err(format!("a parameter cannot be converted: {error}"))
 }
 
-/// Whether a value is of a class. Its module is not imported for that: without the module, there is no such value.
+/// Returns whether `value` is an instance of `module.class`. The module is not imported, because no instance can exist unless it
+/// is already loaded.
 fn is_a(value: &Bound<'_, PyAny>, module: &str, class: &str) -> PyResult<bool> {
     let module = value.py().import("sys")?.getattr("modules")?.get_item(module);
     module.and_then(|module| module.getattr(class)).map_or(Ok(false), |class| value.is_instance(&class))
@@ -79,7 +81,7 @@ fn scalar(value: &Bound<'_, PyAny>, depth: usize) -> PyResult<ScalarValue> {
         return Err(invalid(format!("its lists are nested more than {MAX_NESTING} deep")));
     }
     let is_missing = || PyResult::Ok(matches!(&*value.get_type().name()?.to_cow()?, "NaTType" | "NAType" | "MaskedConstant"));
-    // A boolean is an integer, too, and a datetime a date.
+    // The order of the checks matters, because a `bool` is also an `int`, and a `datetime` is also a `date`.
     Ok(if value.is_none() || is_missing()? {
         ScalarValue::Null
     } else if value.is_instance_of::<PyBool>() {
@@ -127,13 +129,14 @@ fn refused(value: &Bound<'_, PyAny>) -> PyErr {
     value.get_type().name().map_or_else(|error| error, |name| PyTypeError::new_err(format!("this {name} cannot be a parameter")))
 }
 
-/// A scalar of numpy stands for its value in Python, unless it has nanoseconds, which that lacks.
+/// Converts a numpy scalar through its Python equivalent. Nanosecond times are converted directly, because Python's types lack
+/// that precision.
 fn of_numpy(value: &Bound<'_, PyAny>) -> PyResult<ScalarValue> {
     let item = value.call_method0("item")?;
     match (value.getattr("dtype")?.getattr("name")?.extract::<String>()?.as_str(), item.extract::<i64>()) {
         ("datetime64[ns]", Ok(at)) => Ok(ScalarValue::TimestampNanosecond(Some(at), None)),
         ("timedelta64[ns]", Ok(span)) => Ok(ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(0, 0, span)))),
-        // Other times without a value in Python come as bare numbers.
+        // For other times that Python cannot represent, `item` returns a bare integer, which must not be taken for a number.
         (name, Ok(_)) if name.contains("64[") || name == "timedelta64" => Err(refused(value)),
         _ if is_a(&item, "numpy", "generic")? => Err(refused(value)),
         _ => scalar(&item, 0),
@@ -144,7 +147,7 @@ fn list(value: &Bound<'_, PyAny>, depth: usize) -> PyResult<ScalarValue> {
     let items = value.try_iter()?.map(|item| scalar(&item?, depth)).collect::<PyResult<Vec<_>>>()?;
     let mut types: Vec<DataType> = items.iter().map(ScalarValue::data_type).filter(|data_type| !data_type.is_null()).collect();
     types.dedup();
-    // The library would read text as numbers.
+    // Lists that mix text with other types are rejected, because DataFusion would coerce the text to numbers.
     let is_text = |data_type: &DataType| *data_type == DataType::Utf8;
     let is_mixed = types.iter().any(is_text) && !types.iter().all(is_text);
     let common = if types.is_empty() { Some(DataType::Null) } else { type_union_resolution(&types).filter(|_| !is_mixed) };
@@ -166,7 +169,8 @@ fn microsecond_of_day(value: &Bound<'_, PyAny>) -> PyResult<i64> {
     Ok(seconds * MICROSECONDS + part(value, "microsecond")?)
 }
 
-/// The timestamp is in UTC if the value has a time zone, and in nanoseconds if pandas gives it any.
+/// Converts a `datetime`. The result is in UTC if the value has a time zone, and in nanoseconds if it is a pandas value with
+/// nonzero nanoseconds.
 fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<ScalarValue> {
     let has_zone = !value.getattr("tzinfo")?.is_none();
     let utc = value.py().import("datetime")?.getattr("timezone")?.getattr("utc")?;
@@ -182,8 +186,8 @@ fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<ScalarValue> {
     })
 }
 
-/// Python counts -1 hour as -1 day and 23 hours, which differs where a clock changes. So days and time get the same sign. A span
-/// of pandas has no days, as it adds elapsed time.
+/// Converts a `timedelta` to an interval whose days and time have the same sign. Python stores -1 hour as -1 day plus 23 hours,
+/// which gives another result across a clock change. A pandas `Timedelta` gets no days, because it stands for elapsed time.
 fn interval(value: &Bound<'_, PyAny>) -> PyResult<ScalarValue> {
     const DAY: i128 = 86_400 * 1_000_000_000;
     let of_pandas = part(value, "nanoseconds").ok();

@@ -1,6 +1,7 @@
-//! Paths in place of URLs, in the statements of a connection that `flightcache.open` has made.
+//! Resolves table paths to URLs in the statements of a connection that `flightcache.open` has created.
 //!
-//! The statement's text gets the URLs, so a view that it creates means the same files to every client.
+//! The URLs are written into the statement's text, so a view that the statement creates refers to the same files for every
+//! client.
 //!
 //! Tests: `python/tests/test_open_servers.py`.
 

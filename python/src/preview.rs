@@ -1,4 +1,4 @@
-//! The first rows of a result, as a terminal and a notebook show them. All that comes from the data is escaped.
+//! Formats the first rows of a result for terminals and notebooks. All text that comes from the data is escaped.
 
 use std::fmt::Write as _;
 
@@ -8,14 +8,14 @@ use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use flightcache::text::{printable, printable_lines};
 
-/// So many rows are shown. One more is read, to tell whether there are others.
+/// Maximum number of rows in a preview. One more row is read, to find out whether the result has further rows.
 pub(crate) const SHOWN_ROWS: usize = 10;
 const MAX_CELL_CHARS: usize = 60;
 
 pub(crate) enum Preview {
-    /// The first line has the columns' names.
+    /// Formatted cells, line by line. The first line holds the column names.
     Table { lines: Vec<Vec<String>>, has_more: bool },
-    /// A plan, or an error.
+    /// The text of a query plan or of an error.
     Text(String),
 }
 

@@ -1,7 +1,8 @@
-//! `Cache.put`.
+//! The implementation of `Cache.put`.
 //!
-//! The calling thread reads the input, since a generator or a database cursor may be bound to it, and only it gets Ctrl-C. It hands each
-//! batch to a task that uploads. If that thread leaves by an exception, the task is aborted and nothing is committed.
+//! The calling thread reads the input, because a generator or a database cursor may be bound to that thread, and only that thread
+//! receives Ctrl-C. It passes each batch to an upload task. If the calling thread raises an exception, the task is aborted and
+//! nothing is committed.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ impl PutArguments {
     }
 }
 
-/// The text of the duration that is given as the argument `name`.
+/// Converts a duration, given as a string, a number of seconds or a `timedelta`, to text. `name` is the argument's name for
+/// errors.
 pub(crate) fn duration_text(name: &str, given: &Bound<'_, PyAny>) -> PyResult<String> {
     if given.is_instance(&given.py().import("datetime")?.getattr("timedelta")?)? {
         return Ok(given.call_method0("total_seconds")?.to_string());
@@ -58,7 +60,7 @@ pub(crate) fn put(client: &Client, url: &str, data: &Bound<'_, PyAny>, arguments
     let py = data.py();
     let runtime = ProcessRuntime::handle().map_err(|e| exception(py, &e))?;
     let (schema, mut input) = Input::open(data)?;
-    // `None` is the end. A sender that is dropped without it has failed.
+    // Sending `None` marks the end of the input. If the sender is dropped before that, the input has failed.
     let (sender, mut receiver) = mpsc::channel::<Option<_>>(1);
     let batches = futures::stream::poll_fn(move |cx| {
         receiver.poll_recv(cx).map(|next| next.ok_or_else(|| Error::internal("the input failed")).transpose())

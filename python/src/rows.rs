@@ -1,4 +1,4 @@
-//! Rows of a scan or a query: read when they are asked for, as often as they are.
+//! The result of a scan or a query. Its rows are read lazily, and can be read any number of times.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -36,11 +36,11 @@ use crate::scan::Scan;
 pub(crate) struct Rows {
     schema: SchemaRef,
     source: Source,
-    /// Variants become JSON text.
+    /// Whether VARIANT values are converted to JSON text.
     is_json: bool,
-    /// This stream was planned to learn the schema, by the process of this id. Its first reading takes it.
+    /// The stream that was planned to learn the schema, with the id of the process that planned it. The first read consumes it.
     planned: Mutex<Option<(u32, ScanStream)>>,
-    /// A notebook asks for it twice.
+    /// The cached preview. A notebook requests it twice, as text and as HTML.
     preview: OnceLock<Preview>,
 }
 
@@ -74,7 +74,7 @@ impl Statement {
 pub(crate) struct Batches {
     home: ProcessRuntime,
     schema: SchemaRef,
-    /// `None` after the last row, or an error. Streams are for one thread at a time.
+    /// The stream, or `None` after its last row or an error. The mutex is needed because a stream is not `Sync`.
     stream: Mutex<Option<BoxStream<'static, Result<RecordBatch>>>>,
 }
 
@@ -93,7 +93,8 @@ impl Rows {
         Self { schema, source, is_json: false, planned, preview: OnceLock::new() }
     }
 
-    /// Shows the first rows, which are read once. An error of the cache is shown in their place, and only a signal is raised.
+    /// Formats the first rows with `show`, and reads them only once. If reading fails, the error is shown instead of the rows.
+    /// Only the exception of a signal, such as `KeyboardInterrupt`, is raised.
     fn preview(&self, py: Python<'_>, show: fn(&Preview) -> String) -> PyResult<String> {
         if let Some(preview) = self.preview.get() {
             return Ok(show(preview));
@@ -126,7 +127,7 @@ impl Rows {
     }
 
     pub(crate) fn of_query(query: DataFrame) -> Self {
-        // The analyzer decides some types. Its errors are for the stream to report.
+        // The analyzer determines some result types. Its errors are ignored here, because reading the stream reports them.
         let (state, plan) = query.clone().into_parts();
         let analyzed = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {});
         let schema = answer_schema(analyzed.as_ref().unwrap_or_else(|_| query.logical_plan()));
@@ -179,7 +180,7 @@ fn json_schema(schema: SchemaRef) -> Result<SchemaRef> {
     Ok(with_json(&RecordBatch::new_empty(schema))?.schema())
 }
 
-/// A schema with the names of another one.
+/// Returns `schema` with the field names of `names`.
 fn named(schema: &Schema, names: &Schema) -> SchemaRef {
     let fields = schema.fields().iter().zip(names.fields()).map(|(field, name)| field.as_ref().clone().with_name(name.name()));
     Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), schema.metadata().clone()))
@@ -187,24 +188,24 @@ fn named(schema: &Schema, names: &Schema) -> SchemaRef {
 
 #[pymethods]
 impl Rows {
-    /// The rows as a stream of the Arrow `PyCapsule` interface.
+    /// Exports the rows as a stream, through the Arrow `PyCapsule` interface.
     #[pyo3(signature = (requested_schema = None))]
     fn __arrow_c_stream__<'py>(
         &self,
         py: Python<'py>,
         requested_schema: Option<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyCapsule>> {
-        // A reader that wants other types casts; the interface leaves that to whoever does it.
+        // The interface allows ignoring the requested schema. A consumer that needs other types casts the batches itself.
         drop(requested_schema);
         self.open(py)?.into_capsule(py)
     }
 
-    /// The schema by the same interface.
+    /// Exports the schema through the Arrow `PyCapsule` interface.
     fn __arrow_c_schema__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyCapsule>> {
         schema_capsule(py, &self.schema)
     }
 
-    /// Reads them as `pyarrow.RecordBatch`es.
+    /// Returns an iterator that reads the rows as `pyarrow.RecordBatch` objects.
     fn __iter__(&self, py: Python<'_>) -> PyResult<Batches> {
         self.open(py)
     }
@@ -212,7 +213,7 @@ impl Rows {
     /// Reads them all as a ``pyarrow.Table``.
     fn to_arrow<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let pyarrow = py.import("pyarrow")?;
-        // The schema of this reading: what is known of NULLs may differ from what the query said.
+        // The opened stream's schema is used, because its nullability may differ from that of the planned schema.
         let batches = Bound::new(py, self.open(py)?)?;
         let schema = pyarrow.call_method1("schema", (&batches,))?;
         pyarrow.getattr("Table")?.call_method1("from_batches", (batches, schema))
@@ -266,7 +267,7 @@ impl Rows {
 
 impl Batches {
     pub(crate) fn new(schema: SchemaRef, stream: BoxStream<'static, Result<RecordBatch>>) -> Result<Self> {
-        // Readers of C streams call across languages, where a panic would end the process.
+        // Panics are caught, because a panic that reaches the FFI boundary of a C stream would abort the process.
         let stream = AssertUnwindSafe(stream).catch_unwind();
         let stream = stream.map(|next| next.unwrap_or_else(|_| Err(Error::internal("reading panicked")))).boxed();
         Ok(Self { home: ProcessRuntime::here()?, schema, stream: Mutex::new(Some(stream)) })
@@ -282,7 +283,7 @@ impl Batches {
         let next = match self.home.runtime() {
             Ok(runtime) => {
                 let entered = runtime.enter();
-                // What is there already needs neither waiting nor the GIL.
+                // A batch that is already available is returned without waiting or acquiring the GIL.
                 let ready = stream.next().now_or_never();
                 drop(entered);
                 ready.map(|ready| ready.transpose().map_err(Failure::from))
@@ -295,7 +296,7 @@ impl Batches {
         };
         let next = next.unwrap_or_else(waited).transpose();
         if !matches!(next, Some(Ok(_))) {
-            // Dropping it stops what work is left, on the server too.
+            // Dropping the stream stops the remaining work, also on the server.
             *open = None;
         }
         next
@@ -308,14 +309,14 @@ impl Batches {
         slf
     }
 
-    /// `_interpreter.py` makes `__next__` of it.
+    /// Returns the next batch, or `None` at the end. `_interpreter.py` builds `__next__` on this method.
     #[pyo3(name = "_next")]
     fn next_batch(&mut self, py: Python<'_>) -> PyResult<Option<Batch>> {
         let batch = self.read().transpose().map_err(|failure| failure.into_exception(py))?;
         Ok(batch.map(|batch| Batch { schema: Arc::clone(&self.schema), rows: batch.into() }))
     }
 
-    /// The schema of the batches.
+    /// Exports the schema of the batches through the Arrow `PyCapsule` interface.
     fn __arrow_c_schema__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyCapsule>> {
         schema_capsule(py, &self.schema)
     }
@@ -340,7 +341,7 @@ impl RecordBatchReader for Batches {
     }
 }
 
-/// A batch on its way to `pyarrow`.
+/// A batch that `pyarrow` imports through the Arrow `PyCapsule` interface.
 #[pyclass(frozen)]
 struct Batch {
     schema: SchemaRef,

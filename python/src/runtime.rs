@@ -1,8 +1,9 @@
-//! The threads that do the work, and waiting for them: without the GIL, and not longer than until Ctrl-C.
+//! The tokio runtime of this module, and waits for its work that release the GIL and can be interrupted by Ctrl-C.
 //!
-//! No thread may wait in `parking_lot` while the process forks. That library has one table of all waiting threads, and a child
-//! crashes on the entries of those that it lacks. tokio's threads wait there if any crate of the build asks for it, and one of the
-//! server's does. So callers wait by the standard library, and [`hold_threads()`] has tokio's threads do the same during a fork.
+//! No thread may wait in `parking_lot` while the process forks. That library keeps one table of all waiting threads, and a child
+//! crashes on the entries of threads that it has not inherited. tokio's threads wait in `parking_lot` if any crate of the build
+//! enables that feature, and one of the server's crates does. So callers wait with the standard library's primitives, and
+//! [`hold_threads()`] makes tokio's threads do the same during a fork.
 //!
 //! Nor may a thread wait by `std::thread::park`, which the standard library's channels use too. On macOS, that waits on the thread's
 //! Mach semaphore, which a forked child does not inherit. Each wait here has a new [`Event`] instead.
@@ -20,21 +21,22 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::errors::{Failure, exception};
 
-/// How often a waiting thread looks whether Python was sent a signal.
+/// How often a waiting thread checks whether Python has received a signal.
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
-/// A fork waits this long for threads that compute. As long as they do, they are not in the way.
+/// Maximum time that a fork waits for busy threads to pause. A thread that is still computing does not endanger the fork.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runtimes are never dropped: that would wait for their threads, which a fork does not have.
+/// The most recently created runtime. Runtimes are never dropped, because dropping waits for threads that a forked child lacks.
 static RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 
-/// One thread waits for each of these events, which are set after the fork.
+/// One event for each thread that is paused for a fork. The events are set after the fork.
 static HOLDS: Mutex<Vec<Arc<Event>>> = Mutex::new(Vec::new());
 
-/// Servers' warnings arrive on threads that must not wait for the GIL, so the next wait to end logs them.
+/// Warnings from servers that have not been logged yet. They arrive on threads that must not wait for the GIL, so the next wait
+/// that finishes logs them.
 static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Each such lock guards one read or one write.
+/// Locks a mutex, ignoring poisoning. Each of these locks is held for only one read or one write.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -47,12 +49,13 @@ pub(crate) fn queue_warning(warning: &Warning) {
 #[derive(Clone, Copy)]
 pub(crate) struct ProcessRuntime {
     runtime: &'static Runtime,
-    /// This counts its workers and its blocking threads.
+    /// Number of the runtime's live threads, counting both workers and blocking threads.
     threads: &'static AtomicUsize,
     process: u32,
 }
 
-/// Waits without the GIL for what ends with an error of the cache. A signal whose handler raises ends it.
+/// Waits for `work` without holding the GIL, and converts its error to an exception. The wait ends early if a signal handler
+/// raises.
 pub(crate) fn wait<T: Send>(py: Python<'_>, work: impl Future<Output = Result<T>> + Send) -> PyResult<T> {
     let home = ProcessRuntime::here().map_err(|e| exception(py, &e))?;
     home.wait_for(py, async { work.await.map_err(Failure::from) }).map_err(|failure| failure.into_exception(py))
@@ -86,7 +89,7 @@ impl Wake for Event {
 }
 
 impl ProcessRuntime {
-    /// That of this process.
+    /// Returns the runtime of the current process, and creates it on first use, also after a fork.
     pub(crate) fn here() -> Result<Self> {
         let mut home = lock(&RUNTIME);
         let process = std::process::id();
@@ -104,7 +107,7 @@ impl ProcessRuntime {
         Ok(*home.insert(Self { runtime: Box::leak(Box::new(runtime)), threads, process }))
     }
 
-    /// The runtime, if this is its process: a fork has none of its threads, and would wait forever.
+    /// Returns the runtime, or fails in a forked child, which has none of the runtime's threads and would wait forever.
     pub(crate) fn runtime(self) -> PyResult<&'static Runtime> {
         if std::process::id() == self.process {
             return Ok(self.runtime);
@@ -112,12 +115,13 @@ impl ProcessRuntime {
         Err(PyRuntimeError::new_err("this reading began before the process forked: iterate again in the new process"))
     }
 
-    /// The runtime of this process.
+    /// Returns a handle to the runtime of the current process.
     pub(crate) fn handle() -> Result<&'static Handle> {
         Ok(Self::here()?.runtime.handle())
     }
 
-    /// Waits as [`wait`] does, for what may fail otherwise. It uses no timer of the runtime, whose threads may all be computing.
+    /// Waits like [`wait`], for work that may also fail with a Python exception. It uses no tokio timer, because all of the
+    /// runtime's threads may be busy computing.
     pub(crate) fn wait_for<T: Send>(
         self,
         py: Python<'_>,
@@ -148,7 +152,8 @@ impl ProcessRuntime {
     }
 }
 
-/// Gives each thread of the runtime a task that waits until the fork is over. A thread that waits so holds no lock, either.
+/// Pauses the runtime before a fork, by giving each of its threads a task that waits until the fork is over. A thread that waits
+/// in this task holds no lock.
 #[pyfunction(name = "_hold_threads")]
 pub(crate) fn hold_threads() {
     let home = lock(&RUNTIME).filter(|home| home.process == std::process::id());
@@ -174,14 +179,14 @@ pub(crate) fn hold_threads() {
         }
         lock(&HOLDS).push(released);
         arrived.wait(deadline.saturating_duration_since(Instant::now()));
-        // The pool has started a thread for the task, so its others are busy.
+        // The pool has started a new thread for the task, so its other threads are busy. They get some time to finish.
         if threads.load(Ordering::SeqCst) > known_threads {
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 }
 
-/// After a fork, lets the parent's threads go on. A child has none of them, and must not wait for their locks.
+/// Resumes the parent's threads after a fork. A child has none of these threads, and must not wait for their locks.
 #[pyfunction(name = "_release_threads")]
 pub(crate) fn release_threads(is_child: bool) {
     let holds = std::mem::take(&mut *lock(&HOLDS));
@@ -194,7 +199,7 @@ pub(crate) fn release_threads(is_child: bool) {
     }
 }
 
-/// Python's objects for what is serialised as JSON elsewhere.
+/// Converts a value to the Python objects that correspond to its JSON form.
 pub(crate) fn objects<'py>(py: Python<'py>, value: &impl serde::Serialize) -> PyResult<Bound<'py, PyAny>> {
     let json = serde_json::to_string(value).map_err(|e| exception(py, &Error::internal(e.to_string())))?;
     py.import("json")?.call_method1("loads", (json,))

@@ -1,4 +1,4 @@
-//! A scan as its caller has said it, which any process can send.
+//! A scan, described by its caller's arguments so that any process can send it.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::connection::Connection;
 pub(crate) struct ScanArguments {
     pub(crate) columns: Option<Vec<String>>,
     pub(crate) filter: Option<String>,
-    /// Only the adapters for other engines have one, and they pickle no scan.
+    /// An encoded predicate. Only the adapters for other engines set it, and they never pickle a scan.
     #[serde(skip)]
     pub(crate) predicate: Option<Vec<u8>>,
     pub(crate) limit: Option<u64>,
@@ -43,7 +43,7 @@ impl ScanArguments {
 #[derive(Clone)]
 pub(crate) struct Scan {
     pub(crate) connection: Arc<Connection>,
-    /// This names the table, and its version if one was asked for.
+    /// The table's URL or name, with its version if one was requested.
     pub(crate) text: String,
     pub(crate) arguments: ScanArguments,
 }

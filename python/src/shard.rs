@@ -24,9 +24,9 @@ pub(crate) struct Shard {
 }
 
 struct Position {
-    /// The last reading keeps this up to date.
+    /// The progress of the most recent iteration, which updates it after each batch.
     state: Arc<Mutex<ShardState>>,
-    /// The state was loaded, and the next reading begins there.
+    /// Whether `load_state_dict` has set the state, so that the next iteration resumes from it.
     is_loaded: bool,
 }
 
@@ -56,7 +56,7 @@ impl Shard {
     }
 }
 
-/// Reads what [`objects`] has made of a value.
+/// Deserializes a value from the Python objects that [`objects`] returned for it. `what` names the value in errors.
 pub(crate) fn from_objects<T: serde::de::DeserializeOwned>(what: &str, value: &Bound<'_, PyAny>) -> PyResult<T> {
     let json: String = value.py().import("json")?.call_method1("dumps", (value,))?.extract()?;
     serde_json::from_str(&json).map_err(|e| exception(value.py(), &Error::invalid(format!("this is no {what}: {e}"))))

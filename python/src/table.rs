@@ -1,4 +1,4 @@
-//! Tables for the `datafusion` package, which is another build of `DataFusion`: they go over its FFI.
+//! Tables for the `datafusion` package. That package is a separate build of `DataFusion`, so tables reach it through the FFI.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(crate) struct Table {
 
 #[pymethods]
 impl Table {
-    /// Its provider for a session of the `datafusion` package.
+    /// Exports the table provider for a session of the `datafusion` package.
     #[pyo3(signature = (session = None))]
     fn __datafusion_table_provider__<'py>(
         &self,
@@ -54,7 +54,8 @@ fn mismatch(py: Python<'_>, found: &str) -> PyErr {
     exception(py, &Error::new(ErrorKind::Unsupported, message))
 }
 
-/// Structures of another major version are laid out otherwise: look at the package's version before at any of them.
+/// Fails if the loaded `datafusion` package has another major version. Its FFI structures would have another layout, so call this
+/// before reading any of them.
 pub(crate) fn check_package(py: Python<'_>) -> PyResult<()> {
     let Ok(package) = py.import("sys")?.getattr("modules")?.get_item("datafusion") else { return Ok(()) };
     let version: String = package.getattr("__version__")?.extract()?;
@@ -62,7 +63,8 @@ pub(crate) fn check_package(py: Python<'_>) -> PyResult<()> {
     if is_ours { Ok(()) } else { Err(mismatch(py, &version)) }
 }
 
-/// How a session's expressions travel: functions keep meaning what they mean there. Given as a session, or as its codec's capsule.
+/// Returns the codec that encodes a session's expressions, so that functions keep the meaning that they have in that session.
+/// `session` is a session, or the capsule of its codec.
 #[allow(unsafe_code)]
 pub(crate) fn codec(session: &Bound<'_, PyAny>) -> PyResult<FFI_LogicalExtensionCodec> {
     let getter = session.getattr_opt("__datafusion_logical_extension_codec__")?;
@@ -82,7 +84,7 @@ pub(crate) fn codec(session: &Bound<'_, PyAny>) -> PyResult<FFI_LogicalExtension
 /// Returns the settings of a session.
 #[allow(unsafe_code)]
 pub(crate) fn config(session: &Bound<'_, PyAny>) -> PyResult<SessionConfig> {
-    // This structure has no version of its own.
+    // The task context provider has no version field, so the codec's version is checked instead.
     codec(session)?;
     let capsule = session.call_method0("__datafusion_task_context_provider__")?;
     let provider = capsule.cast::<PyCapsule>()?.pointer_checked(Some(c"datafusion_task_context_provider"))?;

@@ -1,4 +1,4 @@
-//! `SET TimeZone` in `Cache.sql`, in the spellings that the server takes.
+//! Supports `SET TimeZone` in `Cache.sql`, with all the spellings that the server accepts.
 
 use datafusion::common::Result;
 use datafusion::sql::parser::{ResetStatement, Statement};
@@ -7,7 +7,8 @@ use flightcache_functions::zone_name;
 
 const NAMES: [&str; 4] = ["timezone", "time_zone", "time.zone", "datafusion.execution.time_zone"];
 
-/// Checks a statement that sets the time zone, and spells it as `DataFusion` needs it. That would take any text for a zone.
+/// Validates a statement that sets the time zone, and rewrites it in `DataFusion`'s syntax. `DataFusion` itself would accept any
+/// text as a zone.
 pub(crate) fn check_setting(statement: &mut Statement) -> Result<()> {
     let Statement::Statement(sql) = statement else { return Ok(()) };
     let value = match &**sql {

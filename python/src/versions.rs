@@ -8,7 +8,7 @@ use pyo3::types::{PyBool, PyInt, PyString};
 
 use crate::errors::exception;
 
-/// The text that names a table at a version or a time. The server refuses a text with both.
+/// Returns the text that names a table at a version or a timestamp. The server rejects a text that has both.
 pub(crate) fn table_text(url: &str, version: Option<Bound<'_, PyAny>>, timestamp: Option<Bound<'_, PyAny>>) -> PyResult<String> {
     let mut text = url.to_owned();
     if let Some(version) = version {
@@ -20,13 +20,13 @@ pub(crate) fn table_text(url: &str, version: Option<Bound<'_, PyAny>>, timestamp
     Ok(text)
 }
 
-/// A float is refused: it may have lost digits of a snapshot id.
+/// Converts a version to text. A float is rejected, because it may have lost digits of a snapshot id.
 fn version_text(version: &Bound<'_, PyAny>) -> PyResult<String> {
     if version.is_instance_of::<PyString>() {
         return version.extract();
     }
     match version.extract::<i64>() {
-        // numpy's integers, too.
+        // This arm also accepts numpy's integers.
         Ok(number) if !version.is_instance_of::<PyBool>() => Ok(number.to_string()),
         Err(_) if version.is_instance_of::<PyInt>() => {
             Err(exception(version.py(), &Error::invalid("version has more than 64 bits")))
@@ -35,19 +35,19 @@ fn version_text(version: &Bound<'_, PyAny>) -> PyResult<String> {
     }
 }
 
-/// A `datetime` without a time zone is UTC.
+/// Converts a timestamp to text. A `datetime` without a time zone is taken as UTC.
 fn timestamp_text(timestamp: &Bound<'_, PyAny>) -> PyResult<String> {
     if timestamp.is_instance_of::<PyString>() {
         return timestamp.extract();
     }
     let datetime = timestamp.py().import("datetime")?;
     let iso = |value: &Bound<'_, PyAny>| value.call_method0("isoformat")?.extract::<String>();
-    // A `datetime` is a `date`, too.
+    // `datetime` is checked first, because it is a subclass of `date`.
     if timestamp.is_instance(&datetime.getattr("datetime")?)? {
         if timestamp.call_method0("utcoffset")?.is_none() {
             return Ok(format!("{}Z", iso(timestamp)?));
         }
-        // An offset may have seconds, which RFC 3339 lacks.
+        // The time is converted to UTC, because its offset may have seconds, which RFC 3339 does not allow.
         return iso(&timestamp.call_method1("astimezone", (datetime.getattr("timezone")?.getattr("utc")?,))?);
     }
     if timestamp.is_instance(&datetime.getattr("date")?)? {

@@ -1,6 +1,7 @@
-//! A view of the server as a table of `Cache.sql`: one stream, in the view's order, of a length that nobody knows.
+//! Exposes a view on the server as a table of `Cache.sql`. The table is one stream in the view's order, with an unknown row
+//! count.
 //!
-//! As a `CachedTable` it would be counted for each statement, since that takes its number of rows for exact.
+//! A `CachedTable` treats its row count as exact, so using one would require counting the view's rows for each statement.
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ pub(crate) async fn open(connection: &Arc<Connection>, text: &str) -> Result<Arc
         let described = connection.table_part(text, TablePart::Schema).await.map_err(to_datafusion)?;
         let (header, schema) =
             read_with_header(&described.schema).map_err(|e| internal_datafusion_err!("{text}: its schema: {e}"))?;
-        // A view has no snapshot. A server that names none of a table either sends the table's objects.
+        // A view has neither a snapshot nor objects. A server that reports no snapshot for a table still sends the table's
+        // objects.
         if header == SnapshotHeader::default() && described.objects.is_empty() {
             return Ok(Arc::new(ServerView {
                 connection: Arc::clone(connection),
@@ -45,7 +47,7 @@ pub(crate) async fn open(connection: &Arc<Connection>, text: &str) -> Result<Arc
     Ok(connection.open_table(text).await?)
 }
 
-/// Whether a plan reads a view of the server.
+/// Returns whether a plan reads a view on the server.
 pub(crate) fn is_read_by(plan: &LogicalPlan) -> Result<bool> {
     let visit = |plan: &LogicalPlan| match plan {
         LogicalPlan::TableScan(scan) if source_as_provider(&scan.source).is_ok_and(|table| table.is::<ServerView>()) => {
@@ -100,7 +102,7 @@ impl TableProvider for ServerView {
 
 #[derive(Clone, Debug)]
 struct ViewScan {
-    /// Its schema has only the columns that are read.
+    /// The view, with its schema reduced to the columns that are read.
     view: ServerView,
     predicate: Option<Vec<u8>>,
     limit: Option<usize>,
@@ -120,7 +122,7 @@ impl PartitionStream for ViewScan {
             let scan = predicate.into_iter().fold(client.scan(text).columns(columns), flightcache::ScanBuilder::predicate);
             limit.into_iter().fold(scan, |scan, rows| scan.limit(rows as u64)).send().await
         };
-        // In a session with a time zone, the server labels timestamps with that.
+        // In a session with a time zone, the server labels timestamps with that zone, so columns are cast to the planned types.
         let conform = move |batch: flightcache::Result<RecordBatch>| {
             let batch = batch.map_err(to_datafusion)?;
             let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| cast(column, field.data_type()));

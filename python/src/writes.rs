@@ -1,7 +1,7 @@
 //! Statements of `Cache.sql` that write.
 //!
-//! `INSERT` and `COPY` run at the server, once, before `sql` returns. `CREATE TABLE` and `DROP TABLE` concern only the session, so they neither
-//! share private rows nor delete shared ones. They get a warning where the server's table may have been meant.
+//! `INSERT` and `COPY` run on the server, once, before `sql` returns. `CREATE TABLE` and `DROP TABLE` affect only the session, so
+//! they neither publish private rows nor delete shared rows. They log a warning if the user may have meant a table on the server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ const NOT_DROPPED: &str = "the table is not this connection's, and stays at the 
 
 /// A statement that begins with `REFRESH`, which only the server's parser knows.
 pub(crate) struct Refresh {
-    /// The table's name, if it has one part.
+    /// The table's name, if it is unqualified.
     pub(crate) bare_name: Option<String>,
 }
 
 impl Refresh {
     pub(crate) fn parse(text: &Text) -> Option<Self> {
-        // A long text is another statement, and keeps no tokens.
+        // A long text cannot be a `REFRESH`, and its tokens are not cached, so it is not tokenized here.
         let tokens = (!text.is_long()).then(|| text.tokens())?.ok()?;
         let words =
             tokens.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_) | Token::SemiColon));
@@ -62,7 +62,8 @@ pub(crate) struct WriteRouter<'a> {
 }
 
 impl WriteRouter<'_> {
-    /// Also takes `TEMPORARY` off the statement: `DataFusion` refuses the word, though all its tables are.
+    /// Returns where a statement must run. Also removes `TEMPORARY` from the statement, because `DataFusion` rejects that keyword
+    /// even though all its tables are temporary.
     pub(crate) async fn place(&self, statement: &mut Statement) -> Result<Place> {
         let mut warning = None;
         match statement {
@@ -98,7 +99,8 @@ impl WriteRouter<'_> {
         self.own_names.iter().any(|own| own.to_lowercase() == table.to_lowercase())
     }
 
-    /// Runs the statement, unless it would mean something else at the server. The result's `count` is the rows written.
+    /// Runs the statement on the server, and returns the number of written rows as `count`. Fails if the statement has parameters
+    /// or refers to this session's tables.
     pub(crate) async fn run_at_server(&self, statement: &Statement, sql: &str, has_parameters: bool) -> Result<DataFrame> {
         let state = self.session.state();
         let own = state.resolve_table_references(statement)?.into_iter().find(|name| self.is_own(name));
@@ -114,7 +116,7 @@ impl WriteRouter<'_> {
     }
 }
 
-/// A new session at the server, in the time zone of `Cache.sql`.
+/// Opens a new session on the server, with the time zone `zone` if one is given.
 pub(crate) async fn session_in_zone(client: &Client, zone: Option<&str>) -> flightcache::Result<Client> {
     let client = client.new_session();
     if let Some(zone) = zone {
@@ -123,7 +125,7 @@ pub(crate) async fn session_in_zone(client: &Client, zone: Option<&str>) -> flig
     Ok(client)
 }
 
-/// Runs a statement of the server that answers nothing. The result's `count` is the rows written.
+/// Waits for a server statement that returns no rows, and returns the number of written rows as `count`.
 pub(crate) async fn run_to_end(session: &SessionContext, mut response: ScanStream) -> Result<DataFrame> {
     while response.try_next().await.map_err(to_datafusion)?.is_some() {}
     let count: ArrayRef = Arc::new(UInt64Array::from(vec![response.stats().rows]));

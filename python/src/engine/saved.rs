@@ -1,4 +1,5 @@
-//! A session as the pickle of its connection has it. No name is left out, as it would then mean the server's table.
+//! Saves and restores the session in a connection's pickle. Every registered name is saved, because a missing name would resolve
+//! to the server's table of that name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,20 +15,21 @@ use pyo3::prelude::*;
 
 use super::Engine;
 
-/// Stored pickles have these keys, so a later release only adds optional ones.
+/// The pickled state of a session. Stored pickles use the field names as keys, so a later release may only add optional fields.
 #[derive(FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct SavedSession {
-    /// These are the statements that have changed the settings of `Cache.query`, and of `Cache.sql`.
+    /// The statements that changed the settings of `Cache.query`. `sql_settings` holds those of `Cache.sql`.
     query_settings: Vec<String>,
     sql_settings: Vec<String>,
-    /// Each name has the text that opens its table, the statement of its view, or its rows as an Arrow IPC stream.
+    /// The URL or server-side name of each registered table. `views` holds the statement of each view, and `rows` holds each
+    /// in-memory table as an Arrow IPC stream.
     tables: BTreeMap<String, String>,
     views: BTreeMap<String, String>,
     rows: BTreeMap<String, Vec<u8>>,
 }
 
-/// The statement that has created a view, and the tables that it names, in lower case.
+/// The statement that created a view, and the lower-case names of the tables that the statement refers to.
 #[derive(Debug, Default)]
 pub(super) struct ViewText {
     pub(super) statement: String,
@@ -35,7 +37,8 @@ pub(super) struct ViewText {
 }
 
 impl ViewText {
-    /// The view goes on reading what a name meant before. Its statement would not, so no copy may run that.
+    /// Discards the statement if it refers to `name`, whose table has been replaced or removed. The view keeps reading the old
+    /// table, so running the statement in a restored session would create a different view.
     pub(super) fn note_change_of(&mut self, name: &str) {
         if self.inputs.contains(&name.to_lowercase()) {
             *self = Self::default();
@@ -43,7 +46,8 @@ impl ViewText {
     }
 }
 
-/// A placeholder keeps the name of a table that is opened by each statement, or of a view that could not be created.
+/// Returns whether a table is a placeholder. A placeholder reserves the name of a restored table that each statement opens anew,
+/// or of a view that could not be recreated.
 pub(super) fn is_placeholder(table: &Arc<dyn TableProvider>) -> bool {
     table.is::<EmptyTable>()
 }
@@ -87,7 +91,8 @@ impl Engine {
         for statement in sql_settings {
             Box::pin(self.statement(&statement, None)).await?;
         }
-        // A view fails while one that it reads is a placeholder, so each round creates those whose inputs exist.
+        // Creating a view fails while a view that it reads is still a placeholder. So each round creates the views whose inputs
+        // exist.
         loop {
             let mut left = BTreeMap::new();
             for (name, statement) in &views {

@@ -22,7 +22,7 @@ use crate::runtime::lock;
 pub(super) struct HandleCodec {
     /// The tables and functions that were encoded. A handle is an index. The lock is held for one push or one read.
     encoded: Mutex<Vec<Box<dyn Any + Send>>>,
-    /// This module's own copies of DataFusion's functions. Only these can be pushed down.
+    /// The context that holds this module's own copies of DataFusion's functions. Only these copies can be pushed down.
     built_in: Arc<TaskContext>,
     /// An instance of `Functions` in `flightcache/_push_down.py`.
     functions: Py<PyAny>,

@@ -44,7 +44,7 @@ pub(crate) struct PlanReceiver {
     /// A session with the user's settings, DataFusion's defaults and the rules for cached tables.
     session: Arc<SessionContext>,
     codec: Arc<HandleCodec>,
-    /// The codec of the user's session, in which filters travel to that session's own tables.
+    /// The codec of the user's session, which encodes the filters that are passed to that session's own tables.
     users_codec: FFI_LogicalExtensionCodec,
 }
 

@@ -58,11 +58,12 @@ pub(super) fn adapt(
     if columns(plan.schema().as_arrow()) != columns(expected) {
         return plan_err!("its columns change when DataFusion serialises its plan");
     }
-    // Protobuf drops the limits of scans.
+    // Protobuf drops the limits of scans, so they are pushed down again.
     Optimizer::with_rules(vec![Arc::new(PushDownLimit::new())]).optimize(plan, state, |_, _| {})
 }
 
-/// Returns a scan of the table behind an [`ExactTable`]. That table takes filters as inexact, so they are also put above it.
+/// Returns a scan of the table behind an [`ExactTable`]. That table treats filters as inexact, so they are also applied above the
+/// scan.
 fn cached_scan(scan: TableScan, table: Arc<dyn TableProvider>) -> Result<LogicalPlan> {
     let source = provider_as_source(table);
     let Some(filter) = conjunction(scan.filters.clone()) else { return Ok(LogicalPlan::TableScan(TableScan { source, ..scan })) };
@@ -78,7 +79,7 @@ fn cached_scan(scan: TableScan, table: Arc<dyn TableProvider>) -> Result<Logical
 fn other_scan(mut scan: TableScan, table: &Arc<dyn TableProvider>, codec: &FFI_LogicalExtensionCodec) -> Result<LogicalPlan> {
     let name = &scan.table_name;
     if let Some(ForeignTableProvider(foreign)) = table.downcast_ref() {
-        // A view would have this side plan its query, through the FFI once more.
+        // Scanning a view would make this module plan the view's query, which would cross the FFI once more.
         if table.table_type() != TableType::Base {
             return plan_err!("{name} is a temporary view or a system table");
         }

@@ -29,7 +29,8 @@ pub(super) struct PushedQuery {
 }
 
 impl PushedQuery {
-    /// Plans the operators once, without running them, so that an error is found while the original DataFrame can stand in.
+    /// Returns the plan as a table. The operators are planned once without being run, so that an error is found while the caller
+    /// can still fall back to the original DataFrame.
     pub(super) async fn table(plan: LogicalPlan, state: SessionState) -> Result<StreamingTable> {
         let planned = start(plan.clone(), state.clone()).await?.schema();
         let fields = planned.fields().iter().enumerate().map(|(index, field)| Field::clone(field).with_name(column_name(index)));
@@ -58,7 +59,7 @@ impl PartitionStream for PushedQuery {
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let batches = Box::pin(start(self.plan.clone(), self.state.clone())).try_flatten_stream();
         let schema = Arc::clone(&self.schema);
-        // The stream of the operators resumes the panic of their task.
+        // If an operator's task panics, polling the stream resumes that panic, so it is caught here.
         let renamed = std::panic::AssertUnwindSafe(batches).catch_unwind().map(move |batch| {
             let batch = batch.map_err(|_| DataFusionError::Internal("an operator has panicked".to_owned()))??;
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
