@@ -1,4 +1,4 @@
-//! A first scan and a first query, of the tables that the quickstart serves.
+//! Runs a first scan and a first query on the tables that the quickstart serves.
 //!
 //! ```sh
 //! cargo example first_query grpc://127.0.0.1:50051

@@ -1,4 +1,4 @@
-//! Tables of the cache in `DataFusion`: schema and statistics come from the server, filters and projections go there.
+//! Queries a cached table in `DataFusion`. The server provides the schema and statistics, and evaluates filters and projections.
 //!
 //! ```sh
 //! cargo example tables grpc://127.0.0.1:50051 s3://lake/trips/
@@ -16,11 +16,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let ctx = SessionContext::new_with_config(flightcache::datafusion::without_aggregate_dynamic_filters(SessionConfig::new()));
     ctx.register_table("trips", cache.table(&trips).await?)?;
 
-    // From statistics, without a scan.
+    // The count comes from the table's statistics, without a scan.
     ctx.sql("SELECT count(*) AS trips FROM trips").await?.show().await?;
-    // Two columns of the rows that pass come over the wire.
+    // The server sends only two columns of the rows that match the filter.
     ctx.sql("SELECT payer, avg(fare) AS fare FROM trips WHERE fare > 20 GROUP BY payer ORDER BY payer").await?.show().await?;
-    // The same without SQL.
+    // The `DataFrame` API pushes filters down in the same way.
     ctx.table("trips").await?.filter(col("fare").gt(lit(100.0)))?.limit(0, Some(5))?.show().await?;
     Ok(())
 }

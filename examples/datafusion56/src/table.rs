@@ -108,7 +108,8 @@ async fn next_batch(mut reader: RecordBatchStreamReader) -> Result<Option<(Recor
     tokio::task::spawn_blocking(read).await.map_err(external)?
 }
 
-/// Gives a batch the table's types. A scan that opens only some files may have narrower types. Other columns are not copied.
+/// Casts a batch to the table's types, because a scan that opens only some files may return narrower types. Columns that already
+/// have the right type are not copied.
 fn cast(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let strict = CastOptions { safe: false, ..CastOptions::default() };
     let columns = batch.columns().iter().zip(schema.fields());

@@ -1,10 +1,10 @@
-//! A Delta table in `DataFusion`, read through the cache: its log from S3 as always, its Parquet files from the cache.
+//! Queries a Delta table in `DataFusion`. The table's log is read directly from S3, and its Parquet files through the cache.
 //!
 //! ```sh
 //! cargo run --release --manifest-path examples/delta/Cargo.toml -- grpc://127.0.0.1:50051 s3://lake/trips/ "SELECT count(*) FROM trips"
 //! ```
 //!
-//! The table has the name of its folder; the store is that of `AWS_ENDPOINT_URL` and so on.
+//! The table is named after its folder. The S3 client is configured by `AWS_ENDPOINT_URL` and the other `AWS_*` variables.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Arc::new(AmazonS3Builder::from_env().with_url(url.as_str()).build()?);
     let table = DeltaTableBuilder::from_url(url.clone())?.with_storage_backend(store, url).load().await?;
 
-    // Whatever scans Parquet files of the cache's sources has them from the cache.
+    // These rules reroute every scan of Parquet files in the cache's sources through the cache.
     let cache = flightcache::Client::connect(&server).await?;
     let state = SessionStateBuilder::new().with_default_features();
     let state = flightcache::datafusion::with_rules(state, Some(cache.reroute().await?));
