@@ -1,7 +1,7 @@
-//! The type that a column has in a table, when its files disagree.
+//! Chooses the type of a table's column when the table's files have different types for it.
 //!
-//! Types widen within a kind, and integers widen to decimals. Beside a float, an integer or a decimal becomes the nearest double.
-//! Only that can lose anything.
+//! Types widen within their kind, and integers widen to decimals. An integer or a decimal that is combined with a float becomes
+//! the nearest double. This is the only conversion that can lose information.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,11 +15,12 @@ use flightcache_variant::{as_variant, has_variant_layout, is_variant, unshredded
 
 use super::field_names::by_name;
 
-/// The field that holds the values of both. It has the first one's name, and the metadata that both agree on.
+/// Returns a field that can hold the values of both fields. The result has the name of `a`, and the metadata that both fields
+/// agree on.
 ///
-/// `is_far` says that some timestamps may not fit nanoseconds. Then nanoseconds give way to microseconds.
+/// Set `is_far` if some timestamps may lie outside the range of nanoseconds. Differing units then widen to microseconds at most.
 pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> {
-    // As bytes, one value would have two spellings.
+    // Merging a UUID with a string would give bytes, in which one UUID would have two representations.
     let is_uuid = |field: &Field| field.metadata().get(EXTENSION_NAME).is_some_and(|name| name == UUID);
     if is_uuid(a) && b.data_type().is_string() || is_uuid(b) && a.data_type().is_string() {
         return None;
@@ -36,7 +37,7 @@ pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> 
     };
     let is_nullable = a.is_nullable() || b.is_nullable() || a.data_type().is_null() || b.data_type().is_null();
     if (is_variant(a) || is_variant(b)) && !a.data_type().is_null() && !b.data_type().is_null() {
-        // Some writers store a variant without saying that it is one.
+        // Some writers store a variant without annotating the field as a variant.
         let data_type = if a.data_type() == b.data_type() { a.data_type().clone() } else { unshredded_type() };
         let is_stored_so = has_variant_layout(a.data_type()) && has_variant_layout(b.data_type());
         return is_stored_so.then(|| as_variant(Field::new(a.name(), data_type, is_nullable).with_metadata(metadata)));
@@ -44,7 +45,7 @@ pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> 
     Some(Field::new(a.name(), common_type(a.data_type(), b.data_type(), is_far)?, is_nullable).with_metadata(metadata))
 }
 
-/// The type that holds the values of both; `None` if there is none.
+/// Returns a type that can hold the values of both types, or `None` if there is no such type.
 pub(super) fn common_type(a: &DataType, b: &DataType, is_far: bool) -> Option<DataType> {
     use DataType::{Date32, Date64, Duration, Interval, Map, Null, Struct, Time32, Time64, Timestamp};
     Some(match (a, b) {
@@ -55,7 +56,7 @@ pub(super) fn common_type(a: &DataType, b: &DataType, is_far: bool) -> Option<Da
         (Timestamp(a, a_zone), Timestamp(b, b_zone)) => {
             let zone = match (a_zone, b_zone) {
                 _ if a_zone == b_zone => a_zone.clone(),
-                // With any zone, values are instants since 1970 in UTC.
+                // In every time zone, the stored values are instants since 1970 in UTC.
                 (Some(_), Some(_)) => Some("UTC".into()),
                 _ => return None,
             };
@@ -71,7 +72,7 @@ pub(super) fn common_type(a: &DataType, b: &DataType, is_far: bool) -> Option<Da
         (Interval(_), Interval(_)) => Interval(IntervalUnit::MonthDayNano),
         (Struct(a), Struct(b)) => Struct(common_fields(a, b, is_far)?),
         (Map(a, a_is_sorted), Map(b, b_is_sorted)) => {
-            // Writers have several names for a map's keys and values.
+            // Writers use different names for a map's key and value fields, so these fields are matched by position.
             let pairs = children(a.data_type()).iter().zip(children(b.data_type()));
             let entries = pairs.map(|(a, b)| common_field(a, b, is_far)).collect::<Option<Fields>>()?;
             Map(Arc::new(Field::new(a.name(), Struct(entries), false)), *a_is_sorted && *b_is_sorted)
@@ -110,7 +111,7 @@ fn common_list(a: &DataType, b: &DataType, item: FieldRef) -> DataType {
     }
 }
 
-/// Text beside bytes is bytes, which hold both.
+/// Returns the common type of two string or binary types. A string type combined with a binary type gives a binary type.
 fn common_bytes(a: &DataType, b: &DataType) -> DataType {
     let is_large = [a, b].iter().any(|data_type| matches!(data_type, DataType::LargeUtf8 | DataType::LargeBinary));
     match (a.is_string() && b.is_string(), is_large) {
@@ -150,7 +151,7 @@ fn common_number(a: &DataType, b: &DataType) -> Option<DataType> {
     Some(decimal(precision, scale.try_into().ok()?))
 }
 
-/// The decimal digits that an exact number has before and after its point.
+/// Returns the number of decimal digits that an integer or decimal type has before and after the decimal point.
 pub(super) fn digits(number: &DataType) -> Option<(i16, i16)> {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256, Int8, Int16, Int32, Int64, UInt8, UInt16, UInt32, UInt64};
     Some(match number {

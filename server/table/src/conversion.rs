@@ -1,4 +1,5 @@
-//! Conversions from a file's type to its table's. They run after the cache, whose chunks stay in the file's type.
+//! Converts values from a file's type to the table's type. Conversions run after the cache, so cached chunks keep the file's
+//! type.
 
 mod field;
 mod floats;
@@ -20,7 +21,7 @@ pub use self::floats::nearest_doubles;
 use super::common_type::{common_type, digits, is_bytes, is_list};
 use super::rules::{MappingRules, absent_value};
 
-/// How the values of a column in a file become those of the table.
+/// Converts the values of a file's column to the type of the table's column.
 #[derive(Clone, Debug)]
 pub struct Conversion {
     from: DataType,
@@ -35,28 +36,28 @@ enum Step {
     Nulls,
     /// A cast that fails on overflow.
     Cast(Loss),
-    /// A struct's fields, in the table's order.
+    /// Builds a struct from the sources of its fields, which are in the table's order.
     Fields(Fields, Vec<FieldSource>),
-    /// A list's elements, or a map's entries.
+    /// Converts the elements of a list, or the entries of a map.
     Items(Box<Conversion>),
-    /// One field of the converted values, by its steps.
+    /// Converts the whole value, then selects the nested field at the given path of field indexes.
     Field(Box<Conversion>, Vec<usize>),
-    /// A part of a variant, which another conversion may have to take out of its column first.
+    /// Extracts a part of a variant. The optional conversion runs first, and takes the variant out of its column.
     Extract(Extraction, Option<Box<Conversion>>),
-    /// A variant, from the file's shredding to none.
+    /// Converts a variant from the file's shredded layout to the unshredded layout.
     Unshred,
-    /// An expression of the converted values alone, and a text that identifies it.
+    /// Evaluates an expression whose only input is the converted values. The string identifies the expression.
     Compute(Box<Conversion>, Arc<dyn PhysicalExpr>, String),
 }
 
-/// What a cast can do to values.
+/// Whether a cast can lose information, and how such a loss is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     /// Distinct values stay distinct, and keep their order.
     None,
     /// Values keep their order, and some may become equal.
     Rounds,
-    /// A value that does not survive is an error.
+    /// The cast fails if a value would lose digits.
     Refused,
 }
 
@@ -67,7 +68,7 @@ enum FieldSource {
 }
 
 impl Conversion {
-    /// The conversion between two types; `None` if it could misread values.
+    /// Returns the conversion between two types, or `None` if converting could misinterpret values.
     pub fn between(from: &DataType, to: &DataType, rules: &MappingRules) -> Option<Self> {
         let step = match (from, to) {
             _ if from == to => Step::Keep,
@@ -107,7 +108,7 @@ impl Conversion {
         Some(Step::Fields(to.clone(), sources.collect::<Option<_>>()?))
     }
 
-    /// Values of the file as values of the table.
+    /// Converts an array from the file's type to the table's type.
     pub fn apply(&self, array: &ArrayRef) -> Result<ArrayRef> {
         self.convert(array).map_err(|e| {
             let ours = std::error::Error::source(&e).and_then(|source| source.downcast_ref::<Error>()).cloned();
@@ -117,25 +118,28 @@ impl Conversion {
         })
     }
 
-    /// Least or greatest values of the file as those of the table, and whether they are still exact; `None` if they no longer bound it.
+    /// Converts a file's minimum or maximum statistics to the table's type, and reports whether they are still exact. Returns
+    /// `None` if the converted statistics would not bound the converted values.
     pub fn apply_to_bounds(&self, bounds: &ArrayRef) -> Option<(ArrayRef, bool)> {
         let Step::Cast(loss @ (Loss::None | Loss::Rounds)) = self.step else { return None };
         Some((cast(bounds, &self.to).ok()?, loss == Loss::None))
     }
 
-    /// A constant of the table's type in the file's, if all comparisons with it give the same result there.
+    /// Converts a constant from the table's type to the file's type. Returns `None` unless every comparison with the constant
+    /// gives the same result in both types.
     pub fn constant_in_file(&self, value: &ArrayRef) -> Option<ArrayRef> {
         let Step::Cast(Loss::None) = self.step else { return None };
         let in_file = cast(value, &self.from).ok()?;
         (*cast(&in_file, &self.to).ok()? == **value).then_some(in_file)
     }
 
-    /// Whether it only changes how text is stored.
+    /// Returns whether this conversion only changes one string type into another.
     pub fn is_of_text(&self) -> bool {
         self.from.is_string() && self.to.is_string() && !matches!(self.step, Step::Compute(..))
     }
 
-    /// Lists what tells it from other conversions between the same two types: numbers, and the constants that some of them announce.
+    /// Appends a description that distinguishes this conversion from others between the same two types. `numbers` receives codes
+    /// for the steps, and `constants` receives the values of missing fields that some codes refer to.
     pub fn describe_steps<'a>(&'a self, numbers: &mut Vec<u64>, constants: &mut Vec<&'a ScalarValue>) {
         match &self.step {
             Step::Keep => numbers.push(0),
@@ -214,7 +218,7 @@ impl Conversion {
             Step::Extract(extraction, None) => extraction.apply(array),
             Step::Extract(extraction, Some(first)) => extraction.apply(&first.convert(array)?),
             Step::Items(items) => {
-                // First the table's kind of list around the file's items, then the items.
+                // Cast the list to the table's list type first, keeping the file's item type. Then convert the items.
                 let around = map_children(&self.to, |_| Arc::clone(&children(&self.from)[0]));
                 let is_same_kind = around == self.from || matches!(around, DataType::Map(..));
                 let lists = if is_same_kind { array.to_data() } else { cast(array, &around)?.to_data() };
@@ -225,7 +229,7 @@ impl Conversion {
     }
 }
 
-/// What a cast between two flat types can do to values; `None` if it is not made.
+/// Returns how a cast between two non-nested types can lose information, or `None` if the cast is not allowed.
 fn loss(from: &DataType, to: &DataType, is_declared: bool) -> Option<Loss> {
     use DataType::{Date32, Date64, Duration, Time32, Time64, Timestamp};
     let of_units = |from: &TimeUnit, to: &TimeUnit| match (from <= to, is_declared) {
@@ -247,12 +251,12 @@ fn loss(from: &DataType, to: &DataType, is_declared: bool) -> Option<Loss> {
         (Date64, Date32) => Some(Loss::Rounds),
         (Date32, Timestamp(..)) => Some(Loss::None),
         _ if is_bytes(from) && is_bytes(to) => Some(Loss::None),
-        // A narrower number keeps all digits after the point, and overflow is an error.
+        // A cast to a narrower number type must keep all digits after the decimal point. Overflow is an error.
         _ => (digits(from)?.1 <= digits(to)?.1).then_some(Loss::None),
     }
 }
 
-/// A cast that fails on overflow, and shifts no timestamp: one without a zone is taken for UTC.
+/// Casts an array, and fails on overflow. Timestamps are never shifted: a timestamp without a time zone is interpreted as UTC.
 fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let options = CastOptions { safe: false, ..CastOptions::default() };
     if to.is_floating()

@@ -1,8 +1,9 @@
-//! What a table's name stands for: a URL, and perhaps declared columns.
+//! Table definitions. A table's name refers to a URL and, optionally, declared columns.
 //!
-//! Settings, handles and other servers have a definition as text. Without declarations that is the URL. With them it is JSON:
-//! `{"url": "s3://lake/sales/", "columns": ["id BIGINT", "net DECIMAL(12, 2)"], "partitioned_by": ["day DATE"]}`.
-//! So it is with an earlier state of an Iceberg or Delta table: `{"url": "s3://lake/orders/", "version": "41"}`.
+//! Definitions appear as text in settings, in handles and in messages between servers. Without declarations, the text is just the
+//! URL. With declarations, it is JSON:
+//! `{"url": "s3://lake/sales/", "columns": ["id BIGINT", "net DECIMAL(12, 2)"], "partitioned_by": ["day DATE"]}`. An earlier
+//! state of an Iceberg or Delta table is also written as JSON: `{"url": "s3://lake/orders/", "version": "41"}`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,9 +27,9 @@ use serde::{Deserialize, Serialize};
 use super::catalogs::CatalogTableName;
 use super::{FOLDER_TIME, sql_types};
 
-/// Longer definitions are refused: 3,000 columns with names of 10 letters fit.
+/// Maximum size of a definition's text, in bytes. This is enough for 3,000 columns with names of 10 letters.
 pub(super) const MAX_DEFINITION_BYTES: usize = 64 << 10;
-/// Types that nest deeper are refused, as they are parsed and dropped by recursion.
+/// Maximum number of opening brackets in a column's type. This limits nesting, because types are parsed and dropped recursively.
 const MAX_TYPE_BRACKETS: usize = 256;
 
 /// A table's URL, and the columns that a user declared.
@@ -36,13 +37,13 @@ const MAX_TYPE_BRACKETS: usize = 256;
 #[serde(deny_unknown_fields)]
 pub struct TableDefinition {
     url: String,
-    /// Each as in SQL: a name and a type.
+    /// The declared columns, each written as in SQL: a name and a type.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     columns: Vec<String>,
-    /// Each a name, and perhaps a type.
+    /// The declared partition columns, each a name with an optional type.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     partitioned_by: Vec<String>,
-    /// The types that a catalog states and that are not supported, by column. They replace the declared ones.
+    /// The names of the unsupported types that a catalog reports, by column name. These types replace the declared types.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) unsupported: BTreeMap<String, String>,
     /// A Delta version, or an Iceberg snapshot id, tag or branch.
@@ -50,31 +51,31 @@ pub struct TableDefinition {
     version: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     timestamp: Option<String>,
-    /// An Iceberg table was moved or copied to the URL, and its metadata still names the old place.
+    /// Whether an Iceberg table may have been moved or copied to the URL, so that its metadata still refers to the old location.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_moved_paths: bool,
-    /// A directory takes its schema from all its files, whatever a request reads.
+    /// Whether a directory's schema is merged from all its files, regardless of which files a request reads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub full_schema: bool,
-    /// A directory with dated folders has the column `folder_time`. The default is its source's.
+    /// Whether a directory with dated folders has the column `folder_time`. Defaults to the setting of the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     folder_time: Option<bool>,
-    /// These patterns replace the source's, or the usual names of the folders that a directory leaves out.
+    /// Name patterns of the folders that a directory excludes. They replace the source's patterns and the default names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     exclude: Option<Vec<String>>,
-    /// The table is the only run within the URL. Discovery sets this.
+    /// Whether the URL holds runs of a job, and the table is the only such run. Discovery sets this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_of_runs: bool,
-    /// The state that a plan is of.
+    /// The exact table state that a plan was made for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pinned: Option<Box<PinnedState>>,
 }
 
-/// One state of a table, in a form from which any node loads the same. Tickets carry it, so it is untrusted.
+/// Identifies one state of a table, so that any node can load the same state. Tickets carry this value, so it is untrusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PinnedState {
-    /// The snapshot's id. What is loaded has to have the same.
+    /// The snapshot's id, which the loaded state must match.
     pub(super) id: u64,
     pub(super) location: String,
     pub(super) at: PinnedAt,
@@ -99,15 +100,15 @@ pub(super) enum TimeTravel {
 /// The declared columns of a table.
 #[derive(Debug, Default)]
 pub(super) struct Declaration {
-    /// In order, partition columns included. One of type `Null` is not supported, or is a partition column whose type follows
-    /// from its values.
+    /// The columns in order, including partition columns. A field of type `Null` is either unsupported, or a partition column
+    /// whose type is inferred from its values.
     pub(super) fields: Vec<Field>,
-    /// Not only partition columns are declared, so the files add no columns.
+    /// Whether any non-partition column is declared. If so, the files add no columns to the schema.
     pub(super) is_complete: bool,
 }
 
 impl TableDefinition {
-    /// A checked definition. Each column is a name and a type as in SQL. A partition column may lack its type.
+    /// Creates and validates a definition. Each column is a name and a type as in SQL. A partition column may omit its type.
     pub fn new(url: &str, columns: Vec<String>, partitioned_by: Vec<String>) -> Result<Self> {
         let definition = Self { url: canonical(url).into_owned(), columns, partitioned_by, ..Self::default() };
         definition.declaration()?;
@@ -118,7 +119,7 @@ impl TableDefinition {
         Self { url: url.to_owned(), is_of_runs: true, ..Self::default() }
     }
 
-    /// Reads the text form. The columns are checked when they are used.
+    /// Parses a definition's text. The columns are not validated until they are used.
     pub fn parse(text: &str) -> Result<Self> {
         if !text.starts_with('{') {
             return Ok(Self { url: canonical(text).into_owned(), ..Self::default() });
@@ -131,7 +132,7 @@ impl TableDefinition {
         Ok(Self { url, ..definition })
     }
 
-    /// The definition, if its columns are valid.
+    /// Validates the columns, the time travel clause and the `exclude` patterns, and returns the definition with a canonical URL.
     pub fn checked(self) -> Result<Self> {
         self.declaration()?;
         self.time_travel()?;
@@ -143,12 +144,13 @@ impl TableDefinition {
         &self.url
     }
 
-    /// Whether it declares any column.
+    /// Returns whether the definition declares any column.
     pub fn is_declared(&self) -> bool {
         !self.columns.is_empty() || !self.partitioned_by.is_empty()
     }
 
-    /// Whether a caller may read the table that a definition's text stands for. Its URL may lack a directory's closing slash.
+    /// Returns whether `caller` may read the table that the definition `text` refers to. A directory's URL may omit the trailing
+    /// slash.
     pub fn may_read(text: &str, caller: &Caller) -> bool {
         Self::parse(text).is_ok_and(|Self { url, .. }| {
             caller.may_read(&url)
@@ -157,8 +159,8 @@ impl TableDefinition {
         })
     }
 
-    /// The declared columns, and the names of the partition columns, as `CREATE EXTERNAL TABLE` takes them. It takes no list in which only
-    /// some partition columns have types, so their types go among the columns.
+    /// Returns the declared columns and the names of the partition columns, as written in `CREATE EXTERNAL TABLE`. That statement
+    /// rejects a list in which only some partition columns have types, so typed partition columns are added to the columns.
     pub fn declared_in_sql(&self) -> Result<(Vec<String>, Vec<String>)> {
         let mut columns = self.columns.clone();
         let declared = self.columns.iter().map(|text| column(text)).collect::<Result<Vec<_>>>()?;
@@ -177,19 +179,19 @@ impl TableDefinition {
         Ok((columns, partitions))
     }
 
-    /// The keyword and the value of its time travel clause, if it names an earlier state.
+    /// Returns the keyword and the value of the time travel clause, if the definition names an earlier state.
     pub fn as_of(&self) -> Option<(&'static str, &str)> {
         let version = self.version.as_deref().map(|version| ("VERSION", version));
         version.or_else(|| self.timestamp.as_deref().map(|timestamp| ("TIMESTAMP", timestamp)))
     }
 
-    /// The same columns at another URL.
+    /// Returns the same definition with another URL.
     #[must_use]
     pub fn at(self, url: &str) -> Self {
         Self { url: url.to_owned(), ..self }
     }
 
-    /// Whether it is a URL or a name alone.
+    /// Returns whether the definition is only a URL or a name, without declarations or options.
     pub fn is_plain(&self) -> bool {
         !self.is_declared()
             && self.version.is_none()
@@ -213,7 +215,8 @@ impl TableDefinition {
         Self { folder_time, ..self }
     }
 
-    /// Whether the table has `folder_time` where its folders are dated. A declared column of that name wins.
+    /// Returns whether the table gets the column `folder_time` if its folders are dated. A declared column of that name takes
+    /// precedence.
     pub(super) fn has_folder_time(&self, source: &TableOptions) -> bool {
         let is_it = |text: &String| {
             text.to_lowercase().contains(FOLDER_TIME) && column(text).is_ok_and(|it| it.name().eq_ignore_ascii_case(FOLDER_TIME))
@@ -235,7 +238,7 @@ impl TableDefinition {
         self.exclude().map(|patterns| NamePatterns::new(patterns.iter().map(String::as_str))).transpose().map_err(Error::invalid)
     }
 
-    /// The same table with the state and the `folder_time` that another definition asks for, if that asks for them.
+    /// Returns this definition with the time travel clause and the `folder_time` option of `other`, where `other` sets them.
     pub(super) fn with_choices_of(mut self, other: &Self) -> Self {
         self.folder_time = other.folder_time.or(self.folder_time);
         if other.version.is_none() && other.timestamp.is_none() {
@@ -301,14 +304,14 @@ impl TableDefinition {
     }
 }
 
-/// The text form.
+/// Writes the definition's text: the URL alone if the definition is plain, and JSON otherwise.
 impl fmt::Display for TableDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_plain() { f.write_str(&self.url) } else { f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?) }
     }
 }
 
-/// A name and a type as in SQL; of type `Null` without one. The name keeps its letter case.
+/// Parses a column name and an optional SQL type. A column without a type gets the type `Null`. The name keeps its letter case.
 pub fn column(text: &str) -> Result<Field> {
     if text.matches(['(', '[', '<']).count() > MAX_TYPE_BRACKETS {
         return Err(Error::invalid(format!("a column's type has more than {MAX_TYPE_BRACKETS} brackets")));

@@ -1,4 +1,4 @@
-//! Rows that a file still has and its table no longer does.
+//! Rows that are deleted from a table but still present in one of its data files.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use arrow::buffer::BooleanBuffer;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
 
-/// A file with more rows cannot have deletes: its bitmap would take more than 256 MiB.
+/// Maximum number of rows in a file with deletes. The bitmap of a larger file would take more than 256 MiB.
 const MAX_ROWS: u64 = 1 << 31;
 
-/// Finds the deleted rows of a file. It is asked only for files that a scan reads.
+/// Loads the deleted rows of one file. It is called only for files that a scan reads.
 pub trait DeletedRowsSource: Send + Sync {
-    /// The deleted rows of the file, which has so many rows in all.
+    /// Loads the deleted rows of the file. `rows` is the file's total number of rows.
     fn load(&self, rows: u64) -> BoxFuture<'_, Result<Arc<DeletedRows>>>;
 }
 
@@ -25,7 +25,7 @@ pub struct DeletedRows {
 }
 
 impl DeletedRows {
-    /// The rows at these positions of a file of `rows` rows. Positions beyond its end delete nothing.
+    /// Marks the rows at `positions` as deleted, in a file of `rows` rows. Positions beyond the end of the file are ignored.
     pub fn at(positions: impl IntoIterator<Item = u64>, rows: u64) -> Self {
         let mut live = arrow::array::BooleanBufferBuilder::new(rows as usize);
         live.append_n(rows as usize, true);
@@ -34,7 +34,7 @@ impl DeletedRows {
         Self { live_rows: live.count_set_bits() as u64, live }
     }
 
-    /// Refuses a file that is too long for a bitmap.
+    /// Fails if a file has too many rows for a bitmap of deleted rows.
     pub(super) fn check_rows(url: &str, rows: u64) -> Result<()> {
         if rows <= MAX_ROWS {
             return Ok(());
@@ -45,7 +45,7 @@ impl DeletedRows {
         ))
     }
 
-    /// For each row of a range of the file, whether it is still in the table.
+    /// Returns one bit for each row in the range `rows` of the file. A bit is set if the row is not deleted.
     pub fn live(&self, rows: Range<u64>) -> BooleanBuffer {
         self.live.slice(rows.start as usize, (rows.end - rows.start) as usize)
     }
@@ -54,8 +54,8 @@ impl DeletedRows {
         self.live_rows
     }
 
-    /// The positions in the file of rows that are numbered without the deleted ones. `rows` are ascending, distinct and fewer than
-    /// [`DeletedRows::live_rows`].
+    /// Converts row numbers that skip the deleted rows into positions in the file. `rows` must be ascending, distinct and less
+    /// than [`DeletedRows::live_rows`].
     pub fn positions(&self, rows: &[u64]) -> Vec<u64> {
         let mut live = self.live.set_indices();
         let mut passed = 0;
@@ -63,7 +63,7 @@ impl DeletedRows {
         rows.iter().map_while(position).collect()
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory size of the bitmap, in bytes.
     pub fn weight_bytes(&self) -> usize {
         self.live.inner().capacity()
     }

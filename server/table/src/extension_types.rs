@@ -1,4 +1,4 @@
-//! The fields of Arrow's extension types that table formats have.
+//! Builds fields of the Arrow extension types that table formats use.
 
 use arrow::datatypes::{DataType, Field};
 use flightcache_datafusion::schema::{EXTENSION_NAME, UUID};
@@ -8,7 +8,7 @@ pub(super) fn uuid(name: &str, is_nullable: bool) -> Field {
     extension(Field::new(name, DataType::FixedSizeBinary(16), is_nullable), UUID)
 }
 
-/// Each file may shred it in its own way, and is converted.
+/// Returns a field of the unshredded variant type. Each file may shred the variant differently, and is converted to this type.
 pub(super) fn variant(name: &str, is_nullable: bool) -> Field {
     as_variant(Field::new(name, unshredded_type(), is_nullable))
 }

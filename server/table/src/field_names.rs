@@ -1,12 +1,13 @@
-//! Finding fields by name, in any letter case.
+//! Finds fields by name, ignoring letter case.
 
 use std::collections::HashMap;
 
 use arrow::datatypes::FieldRef;
 
-/// For each field of a table, its place among a file's fields.
+/// Returns, for each field of a table, the index of the matching field of a file.
 ///
-/// Names match in any letter case, unless either side has several such names. Those match exactly, and equal ones in their order.
+/// Names match regardless of letter case, unless the table or the file has several names that differ only in case. Such names
+/// must match exactly, and identical names are paired in order.
 pub fn by_name(table: &[FieldRef], file: &[FieldRef]) -> Vec<Option<usize>> {
     if file.len() <= table.len() && table.iter().zip(file).all(|(a, b)| a.name() == b.name()) {
         return (0..table.len()).map(|at| (at < file.len()).then_some(at)).collect();
@@ -28,7 +29,7 @@ pub fn by_name(table: &[FieldRef], file: &[FieldRef]) -> Vec<Option<usize>> {
     found
 }
 
-/// The one field of this name: of exactly this name, or else the only one of it in any letter case.
+/// Returns the index of the field with exactly this name, or else of the only field whose name matches in another letter case.
 pub fn position(fields: &[FieldRef], name: &str) -> Option<usize> {
     flightcache_datafusion::fields::position(fields, name)
 }

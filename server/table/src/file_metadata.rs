@@ -1,6 +1,7 @@
-//! The key-value metadata of files, as far as it is still true of a table or of a part of it.
+//! Keeps those entries of the files' key-value metadata that are still true for a whole table, or for a part of a table.
 //!
-//! Only pandas' entry describes rows: its range index numbers those of one whole file, in their order. The entry's other parts describe columns.
+//! Only the `pandas` entry describes rows: its range index numbers the rows of one whole file in order. The rest of that entry
+//! describes columns.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ type Metadata = HashMap<String, String>;
 
 const PANDAS: &str = "pandas";
 
-/// The entries that all files with rows agree on.
+/// Returns the metadata entries that all non-empty files agree on.
 pub(super) fn common(heads: &[&Arc<FileHead>]) -> Metadata {
     let with_rows: Vec<_> = heads.iter().filter(|head| head.rows > 0).collect();
     let Some((first, others)) = with_rows.split_first() else {
@@ -34,7 +35,8 @@ pub(super) fn common(heads: &[&Arc<FileHead>]) -> Metadata {
     of_part(metadata, None, false)
 }
 
-/// What is still true where only some columns are kept (`None`: all), or where the rows are not all of them in their order.
+/// Returns the metadata that is still true for a part of a table. `columns` are the columns that remain, or `None` for all.
+/// `keeps_rows` says whether all rows remain, in their original order.
 pub fn of_part(mut metadata: Metadata, columns: Option<&Fields>, keeps_rows: bool) -> Metadata {
     if columns.is_none() && keeps_rows {
         return metadata;
@@ -48,14 +50,14 @@ pub fn of_part(mut metadata: Metadata, columns: Option<&Fields>, keeps_rows: boo
 fn pandas_of_part(text: &str, columns: Option<&Fields>, keeps_rows: bool) -> Option<Value> {
     let mut pandas: Value = serde_json::from_str(text).ok()?;
     let is_kept = |name: &str| columns.is_none_or(|columns| columns.find(name).is_some());
-    // An index is the name of a column, or a range.
+    // Each pandas index is either the name of a column or a range of row numbers.
     pandas.get_mut("index_columns")?.as_array_mut()?.retain(|index| index.as_str().map_or(keeps_rows, is_kept));
     let described = pandas.get_mut("columns")?.as_array_mut()?;
     described.retain(|column| column.get("field_name").or(column.get("name")).and_then(Value::as_str).is_none_or(is_kept));
     Some(pandas)
 }
 
-/// A hash of what pandas' entry says of a file's columns; zero without an entry.
+/// Returns a hash of the column descriptions in a file's `pandas` entry, or zero if the file has no such entry.
 fn pandas_hash(head: &FileHead) -> u64 {
     *head.pandas_hash.get_or_init(|| {
         let pandas = head.schema.metadata().get(PANDAS).and_then(|text| pandas_of_part(text, None, false));

@@ -1,4 +1,4 @@
-//! The state of a table, kept so that later requests can open the very same. It holds nothing of the request that found it.
+//! Retains the state of a table, so that later requests can open exactly that state. Nothing of the original request is retained.
 
 use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
@@ -14,18 +14,19 @@ pub struct KeptTable {
 }
 
 enum KeptFiles {
-    /// The version is that of a single object. A listing states those of its files.
+    /// A directory or a single object. The version is set only for a single object, because a listing has the versions of its
+    /// files.
     Directory(Directory, Option<Version>),
     Versioned(PinnedState),
 }
 
 impl KeptTable {
-    /// The bytes of the listing that it keeps in memory.
+    /// Returns the memory size of the retained listing, in bytes.
     pub fn listing_bytes(&self) -> u64 {
         if let KeptFiles::Directory(Directory::Listed(files), _) = &self.files { files.weight_bytes() } else { 0 }
     }
 
-    /// Fails with `Changed` unless the version that was `found` of one of its files is the kept one.
+    /// Fails with `Changed` unless `found`, the version that was read of `file`, equals the retained version.
     pub fn check(&self, file: &DataFile, found: Option<&Version>) -> Result<()> {
         let (KeptFiles::Directory(_, of_object), FileOrigin::Key) = (&self.files, file.origin) else { return Ok(()) };
         let (kind, why) = match of_object.as_ref().or(file.listed.as_ref().map(|(version, _)| version)) {
@@ -38,7 +39,7 @@ impl KeptTable {
 }
 
 impl Table {
-    /// `footers` has to be the reader that opened it.
+    /// Retains the table's state for later requests. `footers` must be the reader that opened the table.
     #[doc(hidden)]
     pub async fn keep(&self, footers: &dyn FooterReader) -> Result<KeptTable> {
         let files = match &self.files {
@@ -57,7 +58,7 @@ impl Table {
 }
 
 impl Tables {
-    /// Opens a kept state, if the caller may read its table now.
+    /// Opens a retained state again, after checking that the caller may still read the table.
     #[doc(hidden)]
     pub async fn reopen(&self, kept: &KeptTable, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
         let definition = kept.definition.clone();

@@ -1,4 +1,5 @@
-//! Tables: a URL or a name in, a [`Snapshot`] out. Knows nothing of chunks, and reads footers through a [`FooterReader`].
+//! Resolves a table's URL or name to a [`Snapshot`]. This crate knows nothing about chunks, and reads Parquet footers through a
+//! [`FooterReader`].
 //!
 //! ```text
 //!  name ---names/, catalogs/---> definition.rs: a URL --open.rs--> directory/, iceberg/ or delta/ --> Snapshot: id, schema, files
@@ -6,8 +7,8 @@
 //!                                       mapping.rs: where the table's columns are in one file, with conversion.rs for other types
 //! ```
 //!
-//! `discovery/` finds names for the tables in the sources. A format finds the files of a [`Table`], and makes its
-//! snapshot. `versioned/` has what Iceberg and Delta share.
+//! `discovery/` finds the tables in the sources and names them. Each table format finds the files of a [`Table`] and builds its
+//! snapshot. `versioned/` holds the code that Iceberg and Delta share.
 //!
 //! Reading order: [`Snapshot`], `open`, `directory`, `mapping`, [`Conversion`], `versioned`.
 //!
@@ -90,79 +91,81 @@ pub use self::view::{Grants, ViewDefinition};
 /// The public path of this crate, for [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server::table";
 
-/// Reads what a table's format needs to know of its files.
+/// Reads what a table format needs to know about Parquet files, on behalf of one request.
 pub trait FooterReader: Sync {
-    /// What a file's footer says. `is_of_many` says that too many files are read to keep all their footers in memory.
+    /// Returns the schema, row count and other facts from a file's footer. Set `is_of_many` if the request reads too many files
+    /// to keep all their footers in memory.
     fn head<'a>(&'a self, file: &'a DataFile, is_of_many: bool) -> BoxFuture<'a, Result<Arc<FileHead>>>;
 
-    /// Whether a file begins with Parquet's magic bytes.
+    /// Returns whether a file begins with Parquet's magic bytes.
     fn begins_as_parquet<'a>(&'a self, file: &'a DataFile) -> BoxFuture<'a, Result<bool>>;
 
-    /// Whether an object has no bytes.
+    /// Returns whether an object has a size of zero bytes.
     fn is_empty<'a>(&'a self, object: &'a ObjectRef) -> BoxFuture<'a, bool>;
 
-    /// Counts the requests to the store.
+    /// Returns the meter that counts this request's calls to the object store.
     fn meter(&self) -> &Arc<ScanMeter>;
 
-    /// When the request began.
+    /// Returns the time at which the request arrived.
     fn arrived_at(&self) -> Instant;
 
-    /// Whether the cluster has nodes of the first release.
+    /// Returns whether any node of the cluster runs the first release, which ignores the deletes of Iceberg and Delta tables.
     fn has_older_nodes(&self) -> bool;
 
-    /// A reader for a revalidation that may outlast the request.
+    /// Returns an owned reader for a revalidation that may outlive the request.
     fn detached(&self) -> Box<dyn FooterReader + Send>;
 
     fn data_files(&self) -> Arc<dyn DataFileReader>;
 }
 
-/// What a Parquet file is to its table.
+/// The role of a Parquet file in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileRole {
-    /// It has rows of the table.
+    /// A data file, which holds rows of the table.
     Data,
-    /// It says which rows are deleted.
+    /// A delete file, which identifies deleted rows.
     Deletes,
 }
 
-/// The cache of Parquet files, as Iceberg and Delta need it. It may outlast a request, in a load that others wait for.
+/// Gives Iceberg and Delta tables access to the cache of Parquet files. A reader may outlive its request, because other requests
+/// may wait for a load that uses the reader.
 pub trait DataFileReader: Send + Sync {
-    /// All rows of a file, with the mapper's columns. A delete file that lacks one is corrupt.
+    /// Streams all rows of a file, with the columns of `mapper`. A delete file that lacks one of these columns is corrupt.
     fn rows(&self, file: DataFile, mapper: ColumnMapper, role: FileRole) -> BoxStream<'static, Result<RecordBatch>>;
 
-    /// Has the next request for the table at this location look for its newest state.
+    /// Makes the next request for the table at `location` look up the table's newest state.
     fn invalidate_table(&self, location: &str);
 
     /// Invalidates the footers of all files below a location.
     fn invalidate_files(&self, location: &str);
 }
 
-/// A scan's filter, as far as it rules files out before they are opened.
+/// A scan's filter, used to prune files before they are opened.
 pub trait PartitionFilter: Sync {
-    /// The files that may have matching rows. `values` has a row for each file. `unknown` has, for each of its columns, the files whose
-    /// value is not known without opening them.
+    /// Returns the files that may have matching rows. `values` holds one row of partition values per file. For each column of
+    /// `values`, `unknown` marks the files whose value cannot be known without opening the file.
     fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> FileMatches;
 
-    /// The whole filter, over a table's schema; `None` if it does not fit that.
+    /// Binds the whole filter to a table's schema. Returns `None` if the filter does not fit the schema.
     fn bind(&self, schema: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>>;
 
-    /// Tells it from other filters.
+    /// Returns a hash that distinguishes this filter from other filters.
     fn hash(&self) -> u64;
 }
 
 /// The files that a filter may match.
 pub struct FileMatches {
     pub files: BooleanBuffer,
-    /// The same filter may match others later, as it calls `now()`.
+    /// Whether the filter calls `now()`, so that it may match different files later.
     pub depends_on_time: bool,
 }
 
-/// What a scan needs of a table. The less it needs, the fewer files are opened.
+/// What a scan needs from a table. The less a scan needs, the fewer files are opened.
 #[derive(Clone, Copy, Default)]
 pub struct Wanted<'a> {
-    /// The scan names its columns, so the files that it reads are enough to tell their types.
+    /// Whether the scan lists its columns by name. If so, the column types are taken only from the files that the scan reads.
     pub names_columns: bool,
-    /// Any so many rows will do.
+    /// The scan's row limit, if any rows of the table can satisfy it.
     pub rows: Option<u64>,
     pub filter: Option<&'a dyn PartitionFilter>,
 }
@@ -178,7 +181,7 @@ pub struct Tables {
     catalogs: Catalogs,
 }
 
-/// A table that is open. All its snapshots are of one listing, or of one state of its metadata.
+/// An open table. All its snapshots come from the same listing, or from the same state of its metadata.
 pub struct Table {
     definition: TableDefinition,
     files: TableFiles,
@@ -203,7 +206,8 @@ impl Tables {
         }
     }
 
-    /// Returns the log by which all caches of this node judge what the stores said.
+    /// Returns the log of changes, which all caches of this node consult to decide whether cached store responses are still
+    /// valid.
     #[doc(hidden)]
     pub fn changes(&self) -> &Arc<ChangeLog> {
         &self.changes
@@ -221,13 +225,14 @@ impl Tables {
         &self.names
     }
 
-    /// Begins to find the tables in the sources with these roots. The sources in `excluded` are left out.
+    /// Starts table discovery in the sources with the given `roots`, except for the sources in `excluded`.
     #[doc(hidden)]
     pub fn discover(&self, roots: &[String], excluded: &[String], ledger: &Arc<Ledger>) {
         self.names.discovery.start(&self.sources, roots, excluded, ledger, &self.changes);
     }
 
-    /// A name may be that of a dataset which this node has yet to hear of, or of a table that it has yet to discover.
+    /// Waits for datasets from other nodes and runs discovery, in case `table` names a dataset or table that this node does not
+    /// know yet.
     async fn catch_up_for(&self, table: &str, caller: &Caller) {
         if !table.contains("://") && !self.names.is_configured(table) {
             self.names.catch_up().await;
@@ -238,14 +243,14 @@ impl Tables {
         }
     }
 
-    /// What a table's text stands for. A name of this server's is replaced by its definition. No I/O.
+    /// Parses `table` into a definition, and replaces a registered name with the definition that it refers to. Performs no I/O.
     fn definition(&self, table: &str, caller: &Caller) -> Result<TableDefinition> {
         let asked = TableDefinition::parse(table)?;
-        // A name that the caller may not read is as unknown as any other text.
+        // A name that the caller may not read is treated like an unknown name.
         let is_name = !asked.url().contains("://") && !asked.is_declared() && asked.pinned().is_none();
         let named = match self.catalogs.parse(asked.url()) {
             _ if !is_name => None,
-            // A catalog's table comes before a name in another letter case.
+            // A catalog's table takes precedence over a registered name that matches only in another letter case.
             Some(_) => self.names.get(asked.url(), caller),
             None => self.names.find(asked.url(), caller)?,
         };
@@ -258,14 +263,16 @@ impl Tables {
         }
     }
 
-    /// What a URL, a name or a definition's text stands for, and where that lies. Denied if the caller may not read it. No I/O.
+    /// Resolves a URL, a name or a definition's text to the definition and the objects that it refers to. Fails with `Denied` if
+    /// the caller may not read the table. Performs no I/O.
     pub fn resolve(&self, table: &str, caller: &Caller) -> Result<(TableDefinition, UrlTarget)> {
         let definition = self.definition(table, caller)?;
         let target = self.target(definition.url(), caller)?;
         Ok((definition, target))
     }
 
-    /// The URL of a table. That of a catalog's table is its location, for which the catalog may be asked.
+    /// Returns the URL of a table and the objects that it refers to. For a table in a catalog, the URL is the table's location,
+    /// which may require a request to the catalog.
     pub async fn locate(&self, table: &str, caller: &Caller) -> Result<(String, UrlTarget)> {
         self.catch_up_for(table, caller).await;
         let definition = self.definition(table, caller)?;
@@ -285,17 +292,19 @@ impl Tables {
         self.locate(table, caller).await.map(drop)
     }
 
-    /// Whether a URL is known to be that of an Iceberg or Delta table. No I/O.
+    /// Returns whether a URL is known to refer to an Iceberg or Delta table. Performs no I/O.
     pub fn is_versioned(&self, url: &str) -> bool {
         iceberg::is_metadata_file(url) || self.metadata.has_table_at(&format!("{}/", url.trim_end_matches('/')))
     }
 
-    /// The part of a snapshot that a ticket names. The ticket is untrusted: each key is checked for its segments, source and rights.
+    /// Returns the part of a snapshot that a ticket's share names. The ticket is untrusted, so each key is checked for valid path
+    /// segments, a declared source and the caller's rights.
     pub async fn of_share(&self, share: &Share, caller: &Caller, footers: &dyn FooterReader) -> Result<Snapshot> {
         self.of_filtered_share(share, None, caller, footers).await
     }
 
-    /// The same with the filter of the ticket's scan, which tells where in a table's metadata its files are.
+    /// Like `of_share`, but uses the filter of the ticket's scan to narrow the search for the share's files in the table's
+    /// metadata.
     #[doc(hidden)]
     pub async fn of_filtered_share(
         &self,
@@ -309,7 +318,7 @@ impl Tables {
         }
         let given = share.schema.as_deref().map(schema::read_with_header).transpose();
         let given = given.map_err(|e| Error::invalid(format!("ticket: its schema: {e}")))?;
-        // The logs name the scan's URL, so it has to cover everything that is read.
+        // The logs record only the scan's URL, so that URL must cover every object that is read.
         if let Some(text) = given.as_ref().and_then(|(header, _)| header.pinned.as_deref()) {
             let definition = TableDefinition::parse(text)?;
             let pinned = definition.pinned().ok_or_else(|| Error::invalid("ticket: it names no state of its table"))?;
@@ -336,12 +345,12 @@ impl Tables {
         Ok(snapshot)
     }
 
-    /// The versions of a directory's objects, as a listing has them that was requested no earlier than `since`.
+    /// Returns the versions of a directory's objects, from a listing that was requested no earlier than `since`.
     pub async fn versions_since(&self, url: &str, since: Instant, meter: &Arc<ScanMeter>) -> Result<Option<ListedVersions>> {
         self.listed_versions(url, None, since, meter).await
     }
 
-    /// The same, but a large directory is listed only around these objects.
+    /// Like `versions_since`, but lists only those folders of a large directory that contain `objects`.
     #[doc(hidden)]
     pub async fn listed_versions(
         &self,
@@ -350,7 +359,7 @@ impl Tables {
         since: Instant,
         meter: &Arc<ScanMeter>,
     ) -> Result<Option<ListedVersions>> {
-        // The URL is that of a plan, whose caller's rights were checked.
+        // The URL comes from a plan, and the caller's rights were checked when that plan was made.
         let UrlTarget::Many(pattern) = self.sources.resolve(url, &Caller::everybody())? else { return Ok(None) };
         match Box::pin(directory::versions_since(pattern, objects, since, &self.listings, meter)).await {
             Err(error) if error.kind == ErrorKind::NotFound => Err(Error::new(ErrorKind::Changed, error.message)),
@@ -358,24 +367,24 @@ impl Tables {
         }
     }
 
-    /// Invalidates the listings that a URL may be in, or be of, and what is known of the newest state of a table there.
+    /// Invalidates the listings that cover `url` or lie below it, and the cached newest state of any table at that location.
     pub fn invalidate(&self, url: &str) {
         self.changes.record(url, Demand::Relist);
     }
 
-    /// Invalidates the listings and states that may name objects which reads found changed.
+    /// Invalidates the listings and table states that may refer to `urls`, which reads have found to be changed.
     pub fn invalidate_around(&self, urls: &HashSet<&str>) {
         for url in urls {
             self.invalidate(url);
         }
     }
 
-    /// Invalidates the listings and states that may have an object whose URL begins with one of these.
+    /// Invalidates the listings and table states that may contain an object whose URL starts with one of `beginnings`.
     pub fn invalidate_overlapping<'a>(&self, beginnings: impl Iterator<Item = &'a str>) {
         beginnings.for_each(|beginning| self.invalidate(&format!("{beginning}*")));
     }
 
-    /// Evicts the metadata that was read from URLs that match.
+    /// Evicts the cached table metadata that was read from the URLs for which `matches` returns true.
     pub fn evict_metadata(&self, matches: impl Fn(&str) -> bool) {
         self.metadata.evict_if(matches);
     }
@@ -388,30 +397,31 @@ impl Tables {
 }
 
 impl Table {
-    /// Its definition, whose URL is canonical: a directory's ends in `/`.
+    /// Returns the table's definition. Its URL is canonical, so the URL of a directory ends in `/`.
     pub fn definition(&self) -> &TableDefinition {
         &self.definition
     }
 
-    /// Whether it is an Iceberg or Delta table. Its metadata states the schema, and its files are never overwritten.
+    /// Returns whether this is an Iceberg or Delta table, whose metadata states the schema and whose files are never overwritten.
     pub fn is_versioned(&self) -> bool {
         matches!(self.files, TableFiles::Versioned(_))
     }
 
-    /// Its format as `STORED AS` names it, and the URL of its directory or object.
+    /// Returns the table's format, as written after `STORED AS`, and the URL of its directory or object.
     pub fn format_and_location(&self) -> (&'static str, &str) {
         let TableFiles::Versioned(table) = &self.files else { return ("PARQUET", self.definition.url()) };
         let pinned = &table.state.header().pinned;
         (if matches!(pinned.at, PinnedAt::Delta { .. }) { "DELTA" } else { "ICEBERG" }, &pinned.location)
     }
 
-    /// Identifies the listings of a directory, if they state the version of every file. No file needs revalidation while they are
-    /// fresh. Those of a large directory are the ones that the request has made so far.
+    /// Returns a hash of a directory's listings and the time of the oldest, if the listings state the version of every file. No
+    /// file needs revalidation while these listings are fresh. For a large directory, only the listings that the request has used
+    /// so far count.
     pub fn versioned_listing(&self) -> Option<(u64, Instant)> {
         self.directory()?.listed()?.versioned_listing()
     }
 
-    /// Its state, with the files that a scan may need.
+    /// Returns a snapshot of the table with the files that a scan may need.
     pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
         match &self.files {
             TableFiles::Directory(directory) => directory.snapshot(&self.definition, wanted, Ends::Skipped, footers).await,
@@ -419,7 +429,8 @@ impl Table {
         }
     }
 
-    /// Its schema, and what tickets say with it. Opens no file if the columns are declared, or stated by metadata.
+    /// Returns the table's schema, and the header that accompanies the schema in tickets. Opens no file if the columns are
+    /// declared, or stated by the table's metadata.
     pub async fn schema(&self, footers: &dyn FooterReader) -> Result<(SnapshotHeader, SchemaRef)> {
         let stated = match &self.files {
             TableFiles::Directory(directory) => directory.declared(&self.definition)?,

@@ -1,4 +1,4 @@
-//! Where the columns of a table are in one of its files.
+//! Maps the columns of a table to the columns of one of its files.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,13 +19,13 @@ use super::snapshot::{DataFile, FileHead, FileOrigin, Snapshot};
 /// Where a table column's values come from in one file.
 #[derive(Clone, Debug)]
 pub enum ColumnSource {
-    /// A column of the file, of the table's type. The fields of a file's root columns are numbered behind these.
+    /// The index of a file column that already has the table's type. Nested fields are numbered after the file's root columns.
     File(usize),
-    /// A column of the file, of another type.
+    /// The index of a file column of another type, and the conversion to the table's type.
     Converted(usize, Arc<Conversion>),
-    /// The same for all rows: a partition value, a default, or NULL.
+    /// One value for all rows: a partition value, a default, or NULL.
     Constant(ScalarValue),
-    /// Reading the column fails, and reading the others does not. With the root column of the file, if it has one.
+    /// Reading this column fails with the error, but other columns remain readable. The index is the file's root column, if any.
     Unreadable(Option<usize>, Error),
 }
 
@@ -33,9 +33,10 @@ pub enum ColumnSource {
 pub struct ColumnMapper {
     table: SchemaRef,
     rules: MappingRules,
-    /// The folders that give the table's `folder_time`, if it has that column.
+    /// The folder levels from which the column `folder_time` is derived, if the table has that column.
     time: Option<TimeLevels>,
-    /// Files of one schema and partition mostly follow each other, and share a mapping. The lock is never held across other work.
+    /// The most recent mapping. Consecutive files usually have the same schema and partition, and so can share it. The lock is
+    /// never held across other work.
     last: Mutex<Option<Arc<Mapping>>>,
 }
 
@@ -46,7 +47,7 @@ struct Mapping {
 }
 
 impl ColumnSource {
-    /// The column of the file, if it is one.
+    /// Returns the index of the file column that the values come from, if any.
     pub fn file_column(&self) -> Option<usize> {
         match self {
             Self::File(column) | Self::Converted(column, _) => Some(*column),
@@ -55,7 +56,7 @@ impl ColumnSource {
         }
     }
 
-    /// The column's values in so many rows. `read` gives those of a column of the file, in the file's type.
+    /// Returns the column's values for `rows` rows. `read` is called to get the values of a file column, in the file's type.
     pub fn values(&self, rows: usize, read: impl FnOnce(usize) -> Result<ArrayRef>) -> Result<ArrayRef> {
         match self {
             Self::File(column) => read(*column),
@@ -67,7 +68,7 @@ impl ColumnSource {
 }
 
 impl Snapshot {
-    /// Finds the table's columns in its files.
+    /// Returns a mapper that finds the table's columns in its files.
     pub fn mapper(&self) -> ColumnMapper {
         ColumnMapper::new(Arc::clone(self.schema()), self.rules.clone())
     }
@@ -82,13 +83,14 @@ impl ColumnMapper {
         &self.table
     }
 
-    /// The name of a column of the table that a file does not have.
+    /// Returns the name of the first table column that a file lacks.
     pub fn first_missing(&self, head: &FileHead) -> Option<&str> {
         let found = self.rules.find(self.table.fields(), head.schema.fields());
         self.table.fields().iter().zip(found).find(|(_, column)| column.is_none()).map(|(field, _)| field.name().as_str())
     }
 
-    /// The source of each column of the table in a file. Errors in it do not name the file, as files share mappings.
+    /// Returns the source of each table column in a file. The errors in these sources do not name the file, because files share
+    /// mappings.
     pub fn map(&self, file: &DataFile, head: &Arc<FileHead>) -> Arc<Vec<ColumnSource>> {
         let mut partition_values = file.partition_values();
         let time = self.time.filter(|_| file.origin == FileOrigin::Key).map(|levels| levels.value(file.object.url()));
@@ -111,7 +113,7 @@ impl ColumnMapper {
         let sources =
             fields.iter().zip(self.rules.find(fields, head.schema.fields())).enumerate().map(|(at, (field, column))| {
                 let column = column.filter(|_| !self.rules.partitions_win || !in_path.contains_key(&at));
-                // A column of a type that is not supported must not pass for NULLs, and nothing may decode it.
+                // A column of an unsupported type must neither be read as NULLs nor be decoded.
                 if let Some(error) = column.filter(|_| head.rows > 0).and_then(|column| conflict(head.schema.field(column))) {
                     return ColumnSource::Unreadable(None, conflict(field).unwrap_or(error));
                 }
@@ -150,7 +152,7 @@ impl ColumnMapper {
                 field.name(),
                 field.data_type()
             ))),
-            // The schema was made from another version of the file.
+            // The table's schema was inferred from another version of the file.
             None => Err(Error::new(
                 ErrorKind::Changed,
                 format!("column {:?} is now {in_file}, not {}", field.name(), field.data_type()),
@@ -159,7 +161,7 @@ impl ColumnMapper {
     }
 }
 
-/// A partition's value in its column's type.
+/// Casts a partition value to the type of its column.
 pub(super) fn partition_value(field: &Field, value: &ScalarValue) -> Result<ScalarValue> {
     if value.is_null() {
         return null_of(field);

@@ -1,7 +1,7 @@
-//! Iceberg's identity partitions of fields within structs. A file that lacks such a field has its partition's value there.
+//! Iceberg's identity partitions on fields within structs. If a file lacks such a field, the field reads as the partition value.
 //!
-//! The value becomes the field's default in that one file. So it is found wherever a default is: at any depth, and before the
-//! table's own.
+//! The partition value becomes the field's default for that one file. It therefore applies wherever a default does, at any depth,
+//! and takes precedence over the table's own default.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -13,14 +13,14 @@ use datafusion::common::ScalarValue;
 
 use super::rules::{MappingRules, absent_value, field_id};
 
-/// Begins the name of such a value among a file's partition values, before the field's id. No column's name begins so.
+/// Prefix that marks a nested field among a file's partition values. The field's id follows. No column name has this prefix.
 const PREFIX: &str = "\0field ";
 
 pub(super) fn name_of(id: i32) -> String {
     format!("{PREFIX}{id}")
 }
 
-/// The rules for a file with these partition values.
+/// Returns the mapping rules for a file, with its nested partition `values` added as defaults.
 pub(super) fn rules_of_file<'a>(
     rules: &'a MappingRules,
     table: &Fields,
@@ -38,11 +38,11 @@ pub(super) fn rules_of_file<'a>(
     Cow::Owned(rules)
 }
 
-/// Sets the defaults of a field and of those within it. Returns the field's own, if it has changed.
+/// Sets the defaults of a field and its descendants from the `stated` partition values. Returns the field's new default, if any.
 fn add_defaults(field: &Field, stated: &HashMap<&str, &ScalarValue>, rules: &mut MappingRules) -> Option<ScalarValue> {
     let id = field_id(field)?;
     let default = match field.data_type() {
-        // A file may lack the whole struct. A value within it shows that it is not NULL.
+        // A file may lack the whole struct. A partition value for one of the struct's fields shows that the struct is not NULL.
         DataType::Struct(fields) => {
             let changed: Vec<_> = fields.iter().map(|field| add_defaults(field, stated, rules)).collect();
             let before = match rules.defaults.get(id) {

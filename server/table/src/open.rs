@@ -1,4 +1,4 @@
-//! Opening a table: which format its URL or its catalog says that it has, and which of its states is meant.
+//! Opens a table: determines its format from its URL or its catalog, and selects the requested state.
 
 use std::sync::Arc;
 
@@ -15,11 +15,12 @@ use super::{FooterReader, Table, TableFiles, Tables, delta, iceberg};
 
 /// Where the metadata of a table is found.
 enum Metadata<'a> {
-    /// In its directory. The format `is_listed` if a listing or a catalog shows it; otherwise it was remembered.
+    /// In the table's directory. `is_listed` is true if a listing or a catalog showed the format, and false if the format was
+    /// cached.
     InDirectory { format: Format, location: &'a str, is_listed: bool },
     /// In an Iceberg metadata file that the user named.
     File(&'a ObjectRef),
-    /// In an Iceberg metadata file that a catalog named when it was asked.
+    /// In the Iceberg metadata file at `url`, which a catalog returned for a request sent at `asked_at`.
     OfCatalog { location: &'a str, url: &'a str, asked_at: Instant },
 }
 
@@ -28,20 +29,21 @@ impl Table {
         if let TableFiles::Directory(directory) = &self.files { Some(directory) } else { None }
     }
 
-    /// The URLs of a directory's files; of a large one, those that its snapshots have listed. Other formats have no listing.
+    /// Returns the URLs of a directory's files. For a large directory, these are only the files that its snapshots have listed.
+    /// The result is empty for other formats, which have no listing.
     pub fn listed_urls(&self) -> Vec<Arc<str>> {
         self.directory().and_then(Directory::listed).map(ListedDirectory::listed_urls).unwrap_or_default()
     }
 
-    /// When a file of a directory was written, in milliseconds since 1970.
+    /// Returns the modification time of a directory's file, in milliseconds since 1970.
     pub fn modified_ms(&self, object: &ObjectRef) -> Option<i64> {
         self.directory()?.listed()?.modified_ms(object)
     }
 }
 
 impl Tables {
-    /// Has the next request look for the newest state of a table, whatever its source's freshness. Unlike an invalidation, this keeps
-    /// what is cached. Returns the table's URL, for which its catalog may be asked.
+    /// Makes the next request look up the newest state of a table, regardless of its source's freshness bound. Unlike an
+    /// invalidation, this keeps cached data. Returns the table's URL, which may require a request to its catalog.
     pub async fn expire(&self, table: &str, caller: &Caller) -> Result<String> {
         if let Some(name) = self.catalogs.parse(self.definition(table, caller)?.url()) {
             self.changes.record(&name.url_in_log(), Demand::Poll);
@@ -51,7 +53,7 @@ impl Tables {
         Ok(url)
     }
 
-    /// Opens a table, as fresh as its source asks.
+    /// Opens a table in a state that meets the freshness bound of its source.
     pub async fn open(&self, table: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
         self.catch_up_for(table, caller).await;
         let mut definition = self.definition(table, caller)?;
@@ -76,7 +78,7 @@ impl Tables {
                 }
             };
             match self.open_versioned(&definition, &metadata, scope, footers).await {
-                // The catalog may know newer metadata by now.
+                // The cached catalog response may be outdated, so invalidate it and retry once.
                 Err(error) if error.kind == ErrorKind::NotFound && arrived_at.take().is_some_and(|at| asked_at < at) => {
                     metadata.location().inspect(|location| self.invalidate(location));
                 }
@@ -101,7 +103,7 @@ impl Tables {
         if let Some(format) = self.metadata.format_at(&location) {
             let metadata = Metadata::InDirectory { format, location: &location, is_listed: false };
             match self.open_versioned(&definition.clone().at(&location), &metadata, self.scope(caller), footers).await {
-                // The table was dropped. Something else may be there now.
+                // The table was dropped, and the location may now hold something else.
                 Err(_) if self.metadata.format_at(&location).is_none() => {
                     self.invalidate(&location);
                     target = self.sources.resolve(definition.url(), caller)?;
@@ -158,7 +160,8 @@ impl Tables {
             }
         };
         let opened = match (open(false).await, metadata) {
-            // A cached head may be older than the version that is asked for, or name metadata that has expired since.
+            // A cached head may be older than the requested version, or refer to metadata that has since expired. Retry with a
+            // fresh head.
             (Err(error), Metadata::InDirectory { .. }) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Changed) => {
                 open(true).await
             }
@@ -176,7 +179,7 @@ impl Tables {
         let is_of_directory =
             matches!(metadata, Metadata::InDirectory { location: directory, is_listed: true, .. } if directory == location);
         if self.metadata.note(location, header.pinned.format(), header.identity, is_of_directory) {
-            // The new table's files may have the names and sizes of the old one's.
+            // The table was recreated, and its new files may have the same names and sizes as the old files.
             context.files.invalidate_files(location);
         }
         Ok(Table { definition: definition.clone(), files: TableFiles::Versioned(table) })
@@ -209,12 +212,12 @@ impl Tables {
             let is_open = self.sources.source_of_directory(&pinned.location).is_ok() && caller.may_read(&pinned.location);
             if !is_open {
                 let (found, _, granted) = self.catalogs.load_for(&name, caller, footers.arrived_at(), footers.meter()).await?;
-                // Another table may lie below the one that is granted.
+                // A grant covers only the exact location, because another table may lie below the granted table.
                 if matches!(found, CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location } if location == pinned.location)
                 {
                     scope = granted;
                 }
-            // The catalog may vend the credentials for the files. If it fails, the source's own may do.
+            // The catalog may vend credentials for the files. If the catalog fails, the source's own credentials may still work.
             } else if !self.catalogs.was_loaded(&name) && self.catalogs.load(&name, caller).await.is_err() {
                 flightcache_base::log!(debug, table = %name, "the catalog does not answer for a ticket's table");
             }
@@ -230,7 +233,7 @@ impl Tables {
         Ok(VersionedTable { state, reader })
     }
 
-    /// The scope of a table that no catalog names.
+    /// Returns the sources and rights for reading a table that does not come from a catalog.
     pub(super) fn scope(&self, caller: &Caller) -> Scope {
         Scope { sources: self.sources.clone(), caller: caller.clone() }
     }

@@ -1,6 +1,6 @@
-//! Finds what a refresh applies to, and checks the caller's right to it.
+//! Resolves the target of a refresh, and checks that the caller may refresh it.
 //!
-//! A refresh says that a job has written to the store. It records [`Demand::Check`], so what has not changed stays cached.
+//! A refresh announces that a job has written to the store. It records [`Demand::Check`], so unchanged data stays cached.
 //!
 //! Tests: `ci/tests/test_refresh.py`.
 
@@ -13,16 +13,17 @@ use tokio::time::Instant;
 
 use super::{TableDefinition, Tables};
 
-/// What a refresh applies to on each node.
+/// The target of a refresh, as sent to each node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Refresh {
-    /// The canonical URL of a folder or an object. A table that its catalog has dropped has none.
+    /// The canonical URL of a folder or an object. `None` if the table's catalog has dropped the table.
     pub url: Option<String>,
-    /// The table's name in a catalog. Other nodes may know that name at another location.
+    /// The table's name in a catalog. Other nodes may have cached a different location for this name.
     pub catalog_table: Option<String>,
 }
 
-/// Whether a URL is another or lies below it, by whole segments. A closing slash makes no difference, and all lies below no text.
+/// Returns whether `url` equals `outer` or lies below it, comparing whole path segments. Trailing slashes are ignored, and an
+/// empty `outer` contains every URL.
 pub(crate) fn is_within(url: &str, outer: &str) -> bool {
     let outer = outer.trim_end_matches('/');
     url.strip_prefix(outer).is_some_and(|rest| outer.is_empty() || rest.is_empty() || rest.starts_with('/'))
@@ -32,15 +33,18 @@ pub(crate) fn overlaps(a: &str, b: &str) -> bool {
     is_within(a, b) || is_within(b, a)
 }
 
-/// A writer's right may begin with the closing slash that a table's URL lacks.
+/// Returns whether `caller` may refresh `url`. A write right may end in a slash that the table's URL omits, so both forms are
+/// tried.
 fn may_refresh(url: &str, caller: &Caller) -> bool {
     caller.may_manage() || caller.may_write(url) || caller.may_write(&format!("{url}/"))
 }
 
 impl Tables {
-    /// The refresh of the first of these names or URLs that is a table, and that the caller may refresh. That needs no right to read.
+    /// Returns the refresh target for the first name or URL in `candidates` that is a table and that the caller may refresh. The
+    /// caller needs no right to read the table.
     ///
-    /// Only a manager learns that a name is unknown. All others get the same denial as for a table that they may not write.
+    /// Only a caller with the `manage` right learns that a name is unknown. All other callers get the same denial as for a table
+    /// that they may not write.
     #[doc(hidden)]
     pub async fn find_refresh(&self, candidates: &[String], caller: &Caller) -> Result<Refresh> {
         let shown = candidates.first().map_or("", String::as_str);
@@ -60,7 +64,7 @@ impl Tables {
                 Ok(Refresh { url: None, catalog_table }) => dropped = dropped.or(catalog_table),
                 Ok(refresh) if refresh.url.as_ref().is_some_and(|url| may_refresh(url, caller)) => {
                     return match self.sources.resolve(refresh.url.as_deref().unwrap_or_default(), &everybody) {
-                        // Other nodes may have a source that this one lacks, and a catalog's table may need none.
+                        // Other nodes may have a source that this node lacks, and a catalog's table may not need a source.
                         Err(error) if error.kind != ErrorKind::Unavailable && refresh.catalog_table.is_none() => Err(error),
                         _ => Ok(refresh),
                     };
@@ -80,7 +84,7 @@ impl Tables {
         !table.url().contains("://") && self.catalogs.parse(table.url()).is_none()
     }
 
-    /// Where a table is now. An unknown one has no URL.
+    /// Looks up the current location of a table. The result has no URL if the table is unknown.
     async fn locate_refresh(&self, table: &str, everybody: &Caller) -> Result<Refresh> {
         let definition = self.definition(table, everybody)?;
         let name = self.catalogs.parse(definition.url());
@@ -108,7 +112,7 @@ impl Tables {
         name.map(|name| name.url_in_log()).into_iter().chain(refresh.url.clone()).collect()
     }
 
-    /// Returns when an object was last refreshed, by itself or with a folder.
+    /// Returns when an object was last refreshed, either directly or as part of a folder.
     #[doc(hidden)]
     pub fn refreshed_at(&self, url: &str) -> Option<Instant> {
         self.changes.covering(url, &[Demand::Check])

@@ -1,4 +1,4 @@
-//! How a format finds a table's fields in a file, and what stands for those that the file lacks.
+//! The rules by which a table format finds a table's fields in a file, and fills in the fields that the file lacks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 
 use super::field_names::{by_name, position};
 
-/// Where a file lacks a column, a NULL is repeated for each of its rows. Types whose NULL takes more bytes than this are refused then.
+/// Maximum size in bytes of the NULL that replaces a missing column. The limit exists because the NULL is repeated for every row.
 const MAX_CONSTANT_BYTES: u64 = 4 << 10;
 
 /// How a table's columns are found in its files.
 #[derive(Clone, Debug, Default)]
 pub struct MappingRules {
-    /// Fields are found by their Parquet field ids, at every level, in files that have ids.
+    /// Whether fields are matched by Parquet field id, at every nesting level, in files that have field ids.
     pub by_field_id: bool,
-    /// How they are found otherwise.
+    /// The names by which fields are matched when field ids are not used.
     pub by_name: FieldNames,
-    /// A partition value holds even if the file has a column of that name.
+    /// Whether a partition value takes precedence over a file's column of the same name.
     pub partitions_win: bool,
-    /// The values of fields that a file lacks, by field id.
+    /// The default values for fields that a file lacks, by field id.
     pub defaults: Arc<HashMap<String, ScalarValue>>,
-    /// A user or the table's metadata states the types, so they may be narrower than a file's.
+    /// Whether a user or the table's metadata declares the types. Declared types may be narrower than a file's types.
     pub is_declared: bool,
     /// The URL or name of an Iceberg or Delta table, for messages.
     pub table: Option<Arc<str>>,
@@ -34,17 +34,17 @@ pub struct MappingRules {
 /// The names that a table's fields have in its files.
 #[derive(Clone, Debug, Default)]
 pub enum FieldNames {
-    /// Their own.
+    /// The files use the same names as the table.
     #[default]
     Own,
-    /// These, by field id. A field without an id has its own.
+    /// The possible names in the files, by field id. A field without an id uses its name in the table.
     Mapped(Arc<HashMap<String, Vec<String>>>),
-    /// Columns were renamed, and nothing says what the files call them.
+    /// Columns were renamed, and their names in the files are not recorded.
     Unknown,
 }
 
 impl MappingRules {
-    /// For each field of a table, its place among a file's fields.
+    /// Returns, for each field of a table, the index of the matching field of a file.
     pub(super) fn find(&self, table: &Fields, file: &Fields) -> Vec<Option<usize>> {
         match &self.by_name {
             _ if self.uses_ids(file) && table.iter().any(|field| field_id(field).is_some()) => {
@@ -57,7 +57,7 @@ impl MappingRules {
         }
     }
 
-    /// Refuses a file whose columns cannot be told apart.
+    /// Fails if a file's columns can be identified neither by field id nor by name.
     pub(super) fn check(&self, file: &Fields) -> Result<()> {
         if self.uses_ids(file) || !matches!(self.by_name, FieldNames::Unknown) {
             return Ok(());
@@ -67,12 +67,12 @@ impl MappingRules {
         Err(Error::new(ErrorKind::Unsupported, message))
     }
 
-    /// The error of a file that has NULLs in a required column, or lacks it.
+    /// Returns the error for a file that lacks a required column, or has NULLs in it.
     pub fn lacks_values(&self, field: &Field) -> Error {
         let table = self.table.as_deref().map(|table| format!(" {table}")).unwrap_or_default();
         let message =
             format!("the table{table} requires a value in column {:?}, and this file has rows without one", field.name());
-        // A directory's schema was made from another version of the file.
+        // Without declared types, the directory's schema must have been inferred from another version of the file.
         Error::new(if self.is_declared { ErrorKind::Corrupt } else { ErrorKind::Changed }, message)
     }
 
@@ -81,7 +81,8 @@ impl MappingRules {
     }
 }
 
-/// A name matches exactly, or else in any letter case if no other field has that column.
+/// Matches a table's fields to a file's fields by their mapped `names`. Exact matches come first. A name may then match in
+/// another letter case, if no other field has taken that column.
 fn by_mapped_name(table: &Fields, file: &Fields, names: &HashMap<String, Vec<String>>) -> Vec<Option<usize>> {
     let names_of = |field: &FieldRef| match field_id(field) {
         Some(id) => names.get(id).cloned().unwrap_or_default(),
@@ -108,7 +109,7 @@ pub(super) fn with_field_id(mut field: Field, id: i64) -> Field {
     field
 }
 
-/// The value of a field that a file lacks.
+/// Returns the value for a field that a file lacks: the field's default, or else NULL.
 pub(super) fn absent_value(field: &Field, rules: &MappingRules) -> Result<ScalarValue> {
     match field_id(field).and_then(|id| rules.defaults.get(id)) {
         Some(default) => Ok(default.clone()),

@@ -1,4 +1,4 @@
-//! One state of a table, in whichever format.
+//! Snapshots, which describe one state of a table independently of its format.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -17,7 +17,7 @@ use super::rules::MappingRules;
 
 /// One state of a table: an id, a schema and files.
 pub struct Snapshot {
-    /// Differs between two states of a table. Zero if a ticket states none.
+    /// Identifies this state among the states of the table. Zero if the snapshot comes from a ticket without an id.
     pub id: u64,
     /// The files that a scan may need, in the order of their rows.
     pub files: Vec<DataFile>,
@@ -26,21 +26,21 @@ pub struct Snapshot {
     /// The names of the partition columns.
     pub partitions: Vec<String>,
     pub left_out: LeftOut,
-    /// Some files were not opened, and they may have columns that the schema lacks.
+    /// Whether some files were not opened. Those files may have columns that the schema lacks.
     pub is_partial: bool,
-    /// The table is one object, which determines the schema. Tickets need not carry it.
+    /// Whether the table is a single object that determines the schema. If so, tickets need not carry the schema.
     pub is_one_object: bool,
-    /// Of an Iceberg or Delta table: the text by which any node opens this very state.
+    /// For an Iceberg or Delta table, the definition text with which any node can open exactly this state.
     pub pinned: Option<String>,
-    /// Of such a table: what `info` says, as far as that does not depend on the files.
+    /// For an Iceberg or Delta table, the part of the `info` output that does not depend on the files.
     pub summary: Option<TableSummary>,
-    /// The files whose footers make the schema. There are none if it is declared, or stated by the table's format.
+    /// The files whose footers the schema is merged from. Empty if the schema is declared, or stated by the table's metadata.
     pub(crate) merged_from: Arc<[OpenedFile]>,
-    /// A cached plan makes the schema unnecessary, so it is made on first use.
+    /// The schema, which is built on first use because a scan with a cached plan does not need it.
     schema: LazyLock<SchemaRef, Box<dyn FnOnce() -> SchemaRef + Send>>,
 }
 
-/// How many files of a directory are no part of its table, by reason.
+/// The number of files in a directory that are excluded from its table, by reason.
 pub type LeftOut = BTreeMap<String, u64>;
 
 /// A Parquet file of a snapshot.
@@ -49,41 +49,41 @@ pub struct DataFile {
     pub object: ObjectRef,
     /// The version that a listing stated, and when the listing was requested.
     pub listed: Option<(Version, Instant)>,
-    /// Its size in bytes, if that is known without opening it.
+    /// The file's size in bytes, if it is known without opening the file.
     pub size: Option<u64>,
     pub partition_values: PartitionValues,
     pub origin: FileOrigin,
     pub deleted: Option<Arc<dyn DeletedRowsSource>>,
 }
 
-/// What says that a file belongs to its table.
+/// How a file was found to belong to its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileOrigin {
-    /// Its key. The file may be overwritten.
+    /// By its key in the object store. The file may be overwritten.
     Key,
-    /// The table's metadata, whose files are never overwritten. If that `is_current`, starting over finds no newer metadata.
+    /// By the table's metadata. Such a file is never overwritten. If `is_current` is set, a retry would find no newer metadata.
     Metadata { is_current: bool, table: TableIdentity },
 }
 
-/// Tells a table from an earlier one at its location, whose files may have had the same names and sizes.
+/// Distinguishes a table from an earlier table at the same location, whose files may have had the same names and sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableIdentity {
-    /// A hash of the id that its metadata states.
+    /// A hash of the table id in the table's metadata.
     pub id: u64,
-    /// When this node first saw it. A file's version that the store has confirmed since then is this table's.
+    /// When this node first saw the table. A file version that the store has confirmed since then belongs to this table.
     pub known_since: Instant,
 }
 
 /// The values of the partition columns in one file.
 #[derive(Clone, Debug)]
 pub enum PartitionValues {
-    /// The `key=value` directories of its key have them, as text.
+    /// The values are the text in the `key=value` directories of the file's key.
     InPath,
-    /// The format states them, by column name.
+    /// The table's metadata states the values, by column name.
     Stated(Arc<[(String, ScalarValue)]>),
 }
 
-/// What a table needs to know of a file's footer.
+/// The facts from a file's footer that a table needs.
 #[derive(Clone, Debug)]
 pub struct FileHead {
     /// The object and its version, if the store states one.
@@ -91,29 +91,30 @@ pub struct FileHead {
     /// One field for each root column.
     pub schema: SchemaRef,
     pub rows: u64,
-    /// Root columns that statistics show to be all NULL. Writers pick any type for those.
+    /// Indexes of the root columns that are all NULL according to statistics. Writers choose arbitrary types for such columns.
     pub null_columns: Box<[usize]>,
-    /// Root columns whose timestamps have a need, by their statistics.
+    /// The root columns whose statistics constrain the timestamp unit, each as its index and its constraint.
     pub timestamp_needs: Box<[(usize, TimestampNeed)]>,
-    /// Root columns that statistics show to have other values than a `key=value` directory of the same name states.
+    /// Indexes of the root columns whose statistics contradict the value of a `key=value` directory with the same name.
     pub unlike_directory: Box<[usize]>,
-    /// See `file_metadata::pandas_hash`.
+    /// The cached result of `file_metadata::pandas_hash`.
     pub pandas_hash: OnceLock<u64>,
 }
 
-/// What a column's timestamps need of a unit. Nanoseconds span only the years 1677 to 2262. Among files, the greatest need decides.
+/// What a column's timestamps require of the table's time unit. Nanoseconds span only the years 1677 to 2262. If files differ,
+/// the greatest variant decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimestampNeed {
-    /// No statistics say whether they lie within these years.
+    /// No statistics show whether the timestamps fit the range of nanoseconds.
     MaybeRange,
-    /// Some have digits finer than microseconds.
+    /// Some timestamps have digits finer than microseconds.
     Digits,
-    /// Some lie outside these years.
+    /// Some timestamps lie outside the range of nanoseconds.
     Range,
 }
 
 impl Snapshot {
-    /// A snapshot without partitions, whose columns are found by name.
+    /// Creates a snapshot that has no partition columns, and whose columns are matched by name.
     pub fn new(id: u64, files: Vec<DataFile>, schema: impl FnOnce() -> SchemaRef + Send + 'static) -> Self {
         Self {
             id,
@@ -134,13 +135,13 @@ impl Snapshot {
         &self.schema
     }
 
-    /// Compares the types of the files that were opened.
+    /// Returns the columns whose types differ between the opened files in a way that changes results.
     #[doc(hidden)]
     pub fn mixed_types(&self) -> MixedTypes {
         MixedTypes::find(self.schema.fields(), &self.merged_from)
     }
 
-    /// What tickets carry of it, beside the schema.
+    /// Returns the snapshot's properties that tickets carry along with the schema.
     pub fn header(&self) -> SnapshotHeader {
         SnapshotHeader {
             id: self.id,
@@ -152,7 +153,7 @@ impl Snapshot {
 }
 
 impl DataFile {
-    /// A file of a directory, of which only the key is known.
+    /// Creates a file of a directory, of which only the key is known.
     pub fn new(object: ObjectRef) -> Self {
         Self {
             object,
@@ -164,7 +165,7 @@ impl DataFile {
         }
     }
 
-    /// Its partition values by column name. Of two with the same name, the later one holds.
+    /// Returns the file's partition values by column name. If a name occurs twice, the later value takes precedence.
     pub(super) fn partition_values(&self) -> Vec<(String, ScalarValue)> {
         match &self.partition_values {
             PartitionValues::InPath => {

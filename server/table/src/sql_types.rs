@@ -1,4 +1,4 @@
-//! SQL's types as Arrow's, for declared columns.
+//! Converts the SQL types of declared columns to Arrow types.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataT
 use datafusion::sql::sqlparser::ast::{ArrayElemTypeDef, DataType as Sql, ExactNumberInfo, TimezoneInfo};
 use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
 
-/// A nullable field of a SQL type; `None` for a type that Parquet files do not have.
+/// Returns a nullable field of a SQL type, or `None` if Parquet files have no such type.
 pub(super) fn field(name: &str, sql: &Sql) -> Option<Field> {
     let extension = match sql {
         Sql::Custom(custom, modifiers) if modifiers.is_empty() && custom.to_string().eq_ignore_ascii_case("variant") => {
@@ -71,7 +71,7 @@ fn data_type(sql: &Sql) -> Option<DataType> {
     })
 }
 
-/// The unit for so many digits of a second. Microseconds are the default, as they hold any year.
+/// Returns the time unit for a number of fractional digits of a second. The default is microseconds, which can hold any year.
 fn unit(digits: Option<u64>) -> TimeUnit {
     match digits {
         Some(0) => TimeUnit::Second,
@@ -83,7 +83,7 @@ fn unit(digits: Option<u64>) -> TimeUnit {
 
 fn decimal(number: &ExactNumberInfo) -> Option<DataType> {
     let (precision, scale) = match *number {
-        // As `CAST(… AS DECIMAL)` has it.
+        // The default is the same as in `CAST(… AS DECIMAL)`.
         ExactNumberInfo::None => (38, 10),
         ExactNumberInfo::Precision(precision) => (precision, 0),
         ExactNumberInfo::PrecisionAndScale(precision, scale) => (precision, scale),

@@ -1,4 +1,4 @@
-//! Suggestions for a text that names no table. They are made only of names and sources that the caller may see.
+//! Suggests alternatives for an unknown table name. Suggestions use only the names and sources that the caller may see.
 
 use flightcache_base::caller::Caller;
 use flightcache_datafusion::error::hint::{near_tables, suggesting};
@@ -8,7 +8,7 @@ use flightcache_proto::Result;
 use crate::Tables;
 
 impl Tables {
-    /// Resolves a URL. If it is none, the error suggests what may have been meant.
+    /// Resolves a URL. If `url` is not a URL, the error suggests tables and URLs that the caller may have meant.
     pub(super) fn target(&self, url: &str, caller: &Caller) -> Result<UrlTarget> {
         self.sources.resolve(url, caller).map_err(|error| {
             if url.contains("://") {
@@ -21,7 +21,7 @@ impl Tables {
         })
     }
 
-    /// The URLs, in quotes, that a path such as `shop/orders/` may stand for. No I/O.
+    /// Returns the URLs, as quoted SQL strings, that a path such as `shop/orders/` may refer to. Performs no I/O.
     #[doc(hidden)]
     pub fn urls_of_path(&self, path: &str, caller: &Caller) -> Vec<String> {
         if !path.contains(['/', '*']) && !crate::directory::has_parquet_extension(path) {

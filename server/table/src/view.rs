@@ -1,8 +1,9 @@
-//! What a view's name stands for: the text of a query, and what that reads.
+//! View definitions: the text of a query, and the tables and URLs that the query reads.
 //!
-//! It is stored and replicated like a table's definition, as JSON that begins with its version:
-//! `{"view":1,"query":"SELECT id FROM trips","names":{"trips":["s3://lake/trips/"]}}`. A release without views cannot parse that as a table's
-//! definition. It stores the text and passes it on, and shows it to nobody. A release without [`Grants`] does the same with a view that has them.
+//! A view's definition is stored and replicated like a table's, as JSON that begins with its format version:
+//! `{"view":1,"query":"SELECT id FROM trips","names":{"trips":["s3://lake/trips/"]}}`. A release without views cannot parse this
+//! text as a table's definition, so it stores and replicates the text but hides it from users. A release without [`Grants`] does
+//! the same with a view that has grants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +14,11 @@ use serde::{Deserialize, Serialize};
 use super::definition::MAX_DEFINITION_BYTES;
 
 const VERSION: u64 = 1;
-/// The same fields, with a query in `PostgreSQL`'s dialect. A release without that would give it other results.
+/// The format version of a view whose query is in `PostgreSQL`'s dialect. The fields are the same, but a release without that
+/// dialect must refuse the view, because it would compute different results.
 const POSTGRES_VERSION: u64 = 2;
 const GRANTS_VERSION: u64 = 1;
-/// Every version begins so.
+/// The prefix of a view definition's text, in every format version.
 const PREFIX: &str = r#"{"view":"#;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,9 +26,9 @@ const PREFIX: &str = r#"{"view":"#;
 pub struct ViewDefinition {
     #[serde(rename = "view")]
     version: u64,
-    /// As it was written.
+    /// The query's text, as the user wrote it.
     pub query: String,
-    /// A name for each of the query's columns, or none.
+    /// One name for each of the query's columns. Empty if the view does not rename its columns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<String>,
     /// The URLs in the query.
@@ -35,12 +37,12 @@ pub struct ViewDefinition {
     /// The tables and views that the query names, each with the URLs that it read when this view was created.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub names: BTreeMap<String, BTreeSet<String>>,
-    /// Without them, the view grants nothing.
+    /// The view's owner and readers. If `None`, the view gives no access beyond the reader's own rights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<Grants>,
 }
 
-/// The roles that may read a view without its tables, and the role whose rights they use.
+/// The `readers` roles may read a view without rights to its tables. They read these tables with the rights of the `owner` role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grants {
@@ -58,17 +60,17 @@ impl Grants {
         self.version == GRANTS_VERSION
     }
 
-    /// Whether the caller has the owner's role, or a reader's.
+    /// Returns whether the caller has the owner role or one of the reader roles.
     pub fn include(&self, caller: &Caller) -> bool {
         self.is_readable() && caller.role_names().any(|role| role == self.owner || self.readers.contains(role))
     }
 }
 
 impl ViewDefinition {
-    /// Precedes the name of an external catalog's table in [`Self::names`]. No other name can begin so.
+    /// Prefix that marks a table of an external catalog in [`Self::names`]. No other name can have this prefix.
     pub const OF_CATALOG: &str = "catalog://";
 
-    /// A definition that does not say yet what it reads.
+    /// Creates a definition whose `urls` and `names` are still empty.
     pub fn new(query: String, columns: Vec<String>) -> Result<Self> {
         check_length(&query)?;
         Ok(Self { version: VERSION, query, columns, urls: BTreeSet::new(), names: BTreeMap::new(), grants: None })
@@ -82,7 +84,7 @@ impl ViewDefinition {
         self.version = POSTGRES_VERSION;
     }
 
-    /// Whether a definition's text is that of a view, of any version.
+    /// Returns whether a definition's text defines a view, in any format version.
     pub fn is_view(text: &str) -> bool {
         text.starts_with(PREFIX)
     }
@@ -98,12 +100,13 @@ impl ViewDefinition {
         Ok(view)
     }
 
-    /// A view's text with only its query and columns, for tickets. The rest may name the tables of granted views.
+    /// Reduces a view's text to its query and columns, for use in tickets. The other fields could reveal the tables of granted
+    /// views.
     pub fn query_only(text: &str) -> Result<String> {
         Self { urls: BTreeSet::new(), names: BTreeMap::new(), grants: None, ..Self::parse(text)? }.to_text()
     }
 
-    /// The text that a definition has if it replaces another. A view keeps its grants.
+    /// Returns the text to store when `text` replaces the definition `known`. A replaced view keeps its grants.
     pub(crate) fn replacing(known: Option<&str>, text: &str) -> Result<String> {
         match known.and_then(|known| Self::parse(known).ok()?.grants) {
             grants @ Some(_) if Self::is_view(text) => Self { grants, ..Self::parse(text)? }.to_text(),

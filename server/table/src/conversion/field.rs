@@ -1,4 +1,4 @@
-//! Where a field of a table's column is in a file. That follows from the conversion of the whole column.
+//! Locates a nested field of a table's column in a file, based on the conversion of the whole column.
 
 use std::sync::Arc;
 
@@ -12,12 +12,13 @@ use super::{Conversion, FieldSource, Step, loss};
 use crate::mapping::ColumnSource;
 use crate::rules::null_of;
 
-/// Finds the smallest column of a file that has a field, by its root column, its steps and its keys within a variant.
-/// Returns that column's number and type.
+/// Finds the smallest column of a file that contains a nested field. The arguments are the root column, the path of field
+/// indexes, and the keys within a variant. Returns the index and the type of the column found.
 type FindColumn<'a> = &'a dyn Fn(usize, &[usize], &[&str]) -> Option<(usize, DataType)>;
 
 impl ColumnSource {
-    /// The source of a field of the column that this is the source of. `field` is the column that `path` is read as.
+    /// Returns the source of the nested field at `path`, given that `self` is the source of the whole column. `field` describes
+    /// the column that `path` is read as.
     #[doc(hidden)]
     #[must_use]
     pub fn of_field(&self, table: &Fields, path: &FieldPath, field: &Field, find: FindColumn<'_>) -> Self {
@@ -37,7 +38,7 @@ impl ColumnSource {
             (Step::Nulls, ..) => null(),
             (Step::Keep, None, Some((column, _))) => Self::File(column),
             (_, None, Some((column, _))) => Self::Converted(column, Arc::new(conversion)),
-            // An extraction takes a variant however it is shredded, so the variant itself is not converted.
+            // An extraction accepts a variant with any shredding, so the variant itself is not converted.
             (step, Some(extraction), Some((column, from))) if !matches!(step, Step::Field(..)) => {
                 let step = Step::Extract(extraction.clone(), None);
                 Self::Converted(column, Arc::new(Conversion { from, to: field.data_type().clone(), step }))
@@ -46,8 +47,8 @@ impl ColumnSource {
         }
     }
 
-    /// The source of an expression's values. Its only column has this source and the type `from`, and `identity` tells it from
-    /// others.
+    /// Returns the source of the values of `expr`. The expression has one input column, whose source is `self` and whose type is
+    /// `from`. `identity` distinguishes the expression from other expressions.
     #[doc(hidden)]
     #[must_use]
     pub fn computed(&self, from: &DataType, expr: &Arc<dyn PhysicalExpr>, identity: &str, to: &DataType) -> Self {
@@ -68,7 +69,8 @@ impl ColumnSource {
         }
     }
 
-    /// Whether [`ColumnSource::computed`] made it of a file's column, whose statistics then say nothing of it.
+    /// Returns whether [`ColumnSource::computed`] derived this source from a file's column. If so, that column's statistics do
+    /// not apply to the values.
     #[doc(hidden)]
     pub fn is_computed(&self) -> bool {
         matches!(self, Self::Converted(_, conversion) if matches!(conversion.step, Step::Compute(..)))
@@ -85,7 +87,7 @@ impl ColumnSource {
 }
 
 impl Conversion {
-    /// The steps to the part of the file's values that a field is read from, and the conversion of that part.
+    /// Returns the path to the part of the file's column that holds the nested field at `steps`, and the conversion of that part.
     fn of_field(&self, steps: &[usize]) -> (Vec<usize>, Self) {
         let Some((&at, rest)) = steps.split_first() else { return (Vec::new(), self.clone()) };
         let (in_file, step) = match &self.step {
@@ -95,7 +97,7 @@ impl Conversion {
                 let (steps, inner) = inner.of_field(rest);
                 return ([&[*in_file], &steps[..]].concat(), inner);
             }
-            // In a list, any leaf tells how many NULLs there are.
+            // The file lacks the field. Within a list, any leaf shows how many NULLs are needed, so the narrowest leaf is read.
             Step::Fields(_, sources) if matches!(&sources[at], FieldSource::Constant(value) if value.is_null()) => {
                 (narrowest_leaf(&self.from).1, Step::Nulls)
             }
@@ -109,7 +111,7 @@ impl Conversion {
         (in_file, conversion)
     }
 
-    /// Converts a whole column, and then takes a field of it.
+    /// Returns a conversion that converts the whole column, and then selects the nested field at `path`.
     fn then_field(&self, path: &FieldPath, field: &Field) -> Self {
         let step = Step::Field(Box::new(self.clone()), path.steps.clone());
         let taken = Self { from: self.from.clone(), to: field_type(&self.to, &path.steps), step };
@@ -117,13 +119,15 @@ impl Conversion {
         Self { from: self.from.clone(), to: field.data_type().clone(), step: Step::Extract(extraction, Some(Box::new(taken))) }
     }
 
-    /// For a part of a variant that the file may have shredded: the number of its keys.
+    /// Returns the number of leading keys in the extracted path, if this conversion extracts a part of a variant that the file
+    /// may have shredded.
     #[doc(hidden)]
     pub fn extracted_keys(&self) -> Option<usize> {
         if let Step::Extract(extraction, None) = &self.step { Some(extraction.leading_keys().len()) } else { None }
     }
 
-    /// The conversion of that part where it is shredded as this type; `None` if bounds of that type say nothing of the result.
+    /// Returns the conversion of an extracted variant part that the file has shredded as type `shredded`. Returns `None` if
+    /// statistics of that type do not bound the result.
     #[doc(hidden)]
     pub fn of_shredded(&self, shredded: &DataType) -> Option<Self> {
         let Step::Extract(extraction, None) = &self.step else { return None };
@@ -132,7 +136,7 @@ impl Conversion {
     }
 }
 
-/// The steps to the leaf of a struct that is likely to take the fewest bytes, with the rank of its type.
+/// Returns the estimated byte width of the leaf of a struct that is likely to be smallest, and the path to that leaf.
 fn narrowest_leaf(data_type: &DataType) -> (usize, Vec<usize>) {
     let DataType::Struct(fields) = data_type else {
         let is_short = data_type.is_string() || *data_type == DataType::Boolean;

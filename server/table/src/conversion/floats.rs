@@ -1,4 +1,5 @@
-//! Decimals as the nearest doubles. Arrow's cast rounds up to three times: the digits, the power of ten, and their quotient.
+//! Converts decimals to the nearest doubles. Arrow's cast is less exact, because it rounds up to three times: the digits, the
+//! power of ten, and their quotient.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -8,12 +9,12 @@ use arrow::datatypes::{
     ArrowNativeType as _, DataType, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type, DecimalType,
 };
 
-/// Integers up to this are exact as doubles.
+/// The largest integer up to which all integers are exact as doubles.
 const MAX_EXACT_INTEGER: u64 = 1 << 53;
-/// Powers of ten up to this exponent are exact as doubles.
+/// The largest exponent for which a power of ten is exact as a double.
 const MAX_EXACT_EXPONENT: i8 = 22;
 
-/// The nearest double of each decimal. `None` for an array of another type.
+/// Converts each decimal to the nearest double. Returns `None` if the array does not hold decimals.
 #[doc(hidden)]
 pub fn nearest_doubles(decimals: &dyn Array) -> Option<ArrayRef> {
     Some(Arc::new(match decimals.data_type() {

@@ -35,7 +35,7 @@ fn head(fields: Vec<Field>) -> Arc<FileHead> {
     })
 }
 
-/// Rows of a file, given as JSON, as the table has them.
+/// Maps a file's rows, given as JSON, to the table's schema, and returns them as JSON.
 fn read(mapper: &ColumnMapper, file: &DataFile, head: &Arc<FileHead>, json: &str) -> Result<String> {
     let rows = arrow::json::ReaderBuilder::new(Arc::clone(&head.schema)).build(json.as_bytes()).unwrap().next().unwrap().unwrap();
     let sources = mapper.map(file, head);
@@ -76,7 +76,7 @@ fn field_ids_find_renamed_fields_at_every_level_and_defaults_fill_added_ones() {
     let table = vec![
         with_id(field("key", "Int64"), 1),
         with_id(Field::new("stops", place(vec![with_id(field("town", "Utf8"), 3), with_id(field("zone", "Int32"), 4)]), true), 2),
-        // Dropped, and added again under the same name.
+        // This column was dropped, and added again under the same name.
         with_id(field("note", "Utf8"), 6),
     ];
     let in_file = vec![
@@ -113,7 +113,7 @@ fn a_constant_is_rewritten_to_the_files_type_only_where_that_is_exact() {
     let at = |nanos: i64| Arc::new(TimestampNanosecondArray::from(vec![nanos])) as ArrayRef;
     assert_eq!(conversion(&millis, &nanos).constant_in_file(&at(2_000_000)).unwrap().data_type(), &millis);
     assert!(conversion(&millis, &nanos).constant_in_file(&at(2_000_400)).is_none());
-    // Nor are digits dropped silently the other way.
+    // Converting to the coarser unit must not drop digits silently either.
     assert!(
         conversion(&nanos, &millis).apply(&at(2_000_000)).is_ok() && conversion(&nanos, &millis).apply(&at(2_000_400)).is_err()
     );
