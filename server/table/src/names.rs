@@ -1,9 +1,9 @@
-//! Names for tables and views: configured in the settings, or created at run time. Each stands for a `TableDefinition` or a
-//! [`ViewDefinition`], as text.
+//! The names of tables and views, which are configured in the settings or created at run time. Each name maps to the text of a
+//! `TableDefinition` or a [`ViewDefinition`].
 //!
-//! Created names are a last-writer-wins map (`records.rs`), which replicates to all nodes of a cluster and is stored in the data directory
-//! (`file.rs`). Scratch datasets are tables too (`datasets.rs`), and so are those found in the sources (`discovered.rs`).
-//! `rights.rs` says who sees which name.
+//! Created names are a last-writer-wins map (`records.rs`), which replicates to all nodes of a cluster and is stored in the data
+//! directory (`file.rs`). Scratch datasets are tables too (`datasets.rs`), and so are the tables discovered in the sources
+//! (`discovered.rs`). `rights.rs` decides which names a caller may see.
 
 mod datasets;
 mod discovered;
@@ -35,19 +35,19 @@ pub use self::rights::{is_in_own_schema, name_in_schema};
 use super::discovery::Discovery;
 use super::view::ViewDefinition;
 
-/// The names that a server knows. A configured name hides a created one. Both hide a dataset of that name in any letter case.
-/// All three hide a discovered table.
+/// The table and view names that a server knows. A configured name hides a created name. Both hide a dataset of that name in any
+/// letter case. All three hide a discovered table.
 ///
-/// Readers take an immutable state from a `watch` channel, and never wait for the disk. The lock of `file` orders changes: it is held from
-/// copying the state until the changed copy is stored and published.
+/// Readers take an immutable state from a `watch` channel, and never wait for the disk. The lock of `file` serializes changes: it
+/// is held from copying the state until the changed copy is stored and published.
 #[derive(Debug, Default)]
 pub struct TableRegistry {
     configured: watch::Sender<Arc<BTreeMap<String, String>>>,
     created: watch::Sender<Arc<Records>>,
     datasets: Datasets,
     pub(super) discovery: Arc<Discovery>,
-    /// `None` without a data directory.
-    /// The lock is held across awaits, while a change is applied to a copy, synced and published. Readers never take it.
+    /// The file that stores the created names, or `None` without a data directory. The lock is held across awaits, while a change
+    /// is applied to a copy, synced and published. Readers never take the lock.
     file: Arc<Mutex<Option<TableFile>>>,
     /// The version of `created`.
     version: watch::Sender<u64>,
@@ -55,18 +55,18 @@ pub struct TableRegistry {
     replicated: watch::Sender<u64>,
 }
 
-/// What a name stands for.
+/// A table or view name with its definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedDefinition {
     /// The name, as it was configured or created.
     pub name: String,
     /// The definition's text.
     pub text: String,
-    /// Made at run time: other servers may not know it.
+    /// Whether the name was created at run time, in which case other servers may not know it yet.
     pub is_created: bool,
 }
 
-/// Tables and views share their names. No statement about one kind changes the other.
+/// Whether a name refers to a table or a view. Both share one namespace, but a statement about one kind never changes the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameKind {
     Table,
@@ -74,7 +74,7 @@ pub enum NameKind {
 }
 
 impl NameKind {
-    /// The kind of a definition's text.
+    /// Returns the kind that a definition's text defines.
     pub fn of(text: &str) -> Self {
         if ViewDefinition::is_view(text) { Self::View } else { Self::Table }
     }
@@ -93,12 +93,13 @@ impl fmt::Display for NameKind {
     }
 }
 
-/// Where a change comes from. That decides what happens if it cannot be stored.
+/// The origin of a change, which decides what happens if the change cannot be written to disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// The change is discarded.
+    /// A statement on this node. A change that cannot be written is discarded.
     Statement,
-    /// Another node has acknowledged the change, so it applies here too. The next change stores it.
+    /// Another node, which has already acknowledged the change. The change is applied anyway, and is written with the next
+    /// change.
     Peer,
 }
 
@@ -107,7 +108,7 @@ impl TableRegistry {
         Self { datasets: Datasets(scratch), ..Self::default() }
     }
 
-    /// Waits until this node knows the datasets that other nodes have acknowledged, for a moment at most.
+    /// Waits, for at most a second, until this node knows the datasets that other nodes have acknowledged.
     pub async fn catch_up(&self) {
         self.datasets.catch_up().await;
     }
@@ -118,7 +119,8 @@ impl TableRegistry {
         self.configured.send_replace(Arc::clone(&configured)) != configured
     }
 
-    /// Restores the created names from a directory, and stores all later changes there. Call it before any change, with the directory locked.
+    /// Restores the created names from `directory`, and stores all later changes there. Call this before any change, with the
+    /// directory locked.
     pub async fn keep_in(&self, directory: &Path) -> Result<()> {
         let mut file = self.file.lock().await;
         let directory = directory.to_owned();
@@ -132,19 +134,19 @@ impl TableRegistry {
         self.configured().contains_key(name)
     }
 
-    /// Whether a table or view was configured or created with this name, in any letter case.
+    /// Returns whether a table or view was configured or created with this name, in any letter case.
     pub fn is_defined(&self, name: &str) -> bool {
         self.defined_names().contains(&name.to_lowercase())
     }
 
-    /// The configured and the created names, in lower case.
+    /// Returns the configured and the created names, in lower case.
     fn defined_names(&self) -> HashSet<String> {
         let configured = self.configured();
         let created = self.created();
         configured.iter().chain(created.tables()).map(|(name, _)| name.to_lowercase()).collect()
     }
 
-    /// What exactly this name stands for, if the caller may see it.
+    /// Returns the definition with exactly this name, if the caller may see it.
     pub fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
         let named = self.visible(name, caller);
         if named.is_none() {
@@ -166,20 +168,20 @@ impl TableRegistry {
         self.may_see(name, &named.text, caller).then_some(named)
     }
 
-    /// A view that names this table or view in its query.
+    /// Returns the name of some view whose query refers to the table or view `name`.
     pub fn view_of(&self, name: &str) -> Option<String> {
         let created = self.created();
         let reads = |text: &str| ViewDefinition::parse(text).is_ok_and(|view| view.names.contains_key(name));
         created.tables().find(|(_, text)| reads(text)).map(|(view, _)| view.clone())
     }
 
-    /// The names that were created or dropped, as far as this node knows, in lower case.
+    /// Returns all names that this node knows to have been created or dropped, in lower case.
     pub fn recorded_names(&self) -> HashSet<String> {
         self.created().names().map(|name| name.to_lowercase()).collect()
     }
 
-    /// What a name stands for in this spelling, or else in another letter case. Only tables that the caller may read count. Fails if several
-    /// other spellings match. A name in a writer's schema may be written `etl.orders`.
+    /// Returns the definition with exactly this name, or else with this name in another letter case. Only tables that the caller
+    /// may read are considered. Fails if several other spellings match. A name in a writer's schema may be written `etl.orders`.
     pub fn find(&self, name: &str, caller: &Caller) -> Result<Option<NamedDefinition>> {
         if let Some(named) = self.get(name, caller) {
             return Ok(Some(named));
@@ -194,23 +196,24 @@ impl TableRegistry {
         }
     }
 
-    /// The names that equal this one in any letter case, of tables that the caller may read.
+    /// Returns the names that equal `name` in any letter case, among the tables that the caller may read.
     pub fn spellings(&self, name: &str, caller: &Caller) -> Vec<String> {
         let folded = name.to_lowercase();
         self.names_where(caller, Some(&folded), |name, _| name.to_lowercase() == folded)
     }
 
-    /// Names of the tables and views that the caller may read, ascending.
+    /// Returns the names of the tables and views that the caller may read, in ascending order.
     pub fn names(&self, caller: &Caller) -> Vec<String> {
         self.names_where(caller, None, |_, _| true)
     }
 
-    /// Names of the views that the caller may read, ascending.
+    /// Returns the names of the views that the caller may read, in ascending order.
     pub fn view_names(&self, caller: &Caller) -> Vec<String> {
         self.names_where(caller, None, |_, text| ViewDefinition::is_view(text))
     }
 
-    /// Of the discovered tables, only the one named `only` counts, or else those that are listed.
+    /// Returns the visible names for which `is_wanted(name, text)` holds, in ascending order. If `only` is set, the discovered
+    /// table of that name is the only discovered candidate. Otherwise, all listed discovered tables are candidates.
     fn names_where(&self, caller: &Caller, only: Option<&str>, is_wanted: impl Fn(&str, &str) -> bool) -> Vec<String> {
         let configured = self.configured();
         let created = self.created();
@@ -233,7 +236,7 @@ impl TableRegistry {
         names
     }
 
-    /// Names a definition. The same name for the same definition is no error: a request may come twice.
+    /// Creates a name for the definition `text`. Repeating an identical creation succeeds, because a request may be retried.
     pub async fn create(self: &Arc<Self>, name: &str, text: &str, if_not_exists: bool, or_replace: bool) -> Result<()> {
         check_lengths(name, Some(text))?;
         let exists = |known: &str| {
@@ -271,7 +274,7 @@ impl TableRegistry {
         self.change(Origin::Statement, create).await
     }
 
-    /// Drops a created name. It never drops another spelling: a request that came twice would drop two tables.
+    /// Drops a created name. The letter case must match exactly, because a retried request could otherwise drop two tables.
     pub async fn remove(self: &Arc<Self>, name: &str, kind: NameKind, if_exists: bool, caller: &Caller) -> Result<()> {
         if self.is_configured(name) {
             return Err(not_droppable(name));
@@ -292,7 +295,7 @@ impl TableRegistry {
         self.change(Origin::Statement, remove).await
     }
 
-    /// The error of dropping a name that does not exist in this spelling.
+    /// Returns the error for dropping a name that was not created with exactly this spelling.
     pub fn unknown(&self, name: &str, kind: NameKind, caller: &Caller) -> Error {
         match self.spellings(name, caller).first() {
             Some(other) if self.is_configured(other) => not_droppable(other),
@@ -322,17 +325,17 @@ impl TableRegistry {
         self.created().history()
     }
 
-    /// The changes after a version, for other nodes.
+    /// Returns the records that changed after `version`, for replication to other nodes.
     pub fn since(&self, version: u64) -> Vec<NamedTable> {
         self.created().since(version)
     }
 
-    /// Rises with each change of the created names.
+    /// Subscribes to the version of the created names, which increases with each change.
     pub fn version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
-    /// The version that all other nodes have received.
+    /// Subscribes to the latest version that all other nodes have received.
     pub fn replicated(&self) -> watch::Receiver<u64> {
         self.replicated.subscribe()
     }
@@ -357,7 +360,7 @@ impl TableRegistry {
         .await
     }
 
-    /// Requires the lock of `file`.
+    /// Makes `records` visible to readers. The caller must hold the lock of `file`.
     fn publish(&self, records: Records) {
         let version = records.version();
         self.created.send_replace(Arc::new(records));

@@ -1,4 +1,4 @@
-//! Scratch datasets as tables. No record is kept of them here, so a table ends with its dataset.
+//! Exposes scratch datasets as tables. The registry keeps no record of them, so such a table disappears with its dataset.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,11 +11,12 @@ use flightcache_scratch::{DatasetName, Scratch};
 
 use super::super::catalogs::CatalogTableName;
 
-/// Every statement waits for this, also one that reads no dataset. So a node that joins and stalls must not hold them for long.
+/// Maximum time to wait for the datasets of other nodes. Every statement waits, even if it reads no dataset, so a node that
+/// stalls while joining must not delay statements for long.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
-/// Whether the dataset of this name is a table. Others are read by their URL: a name that could mean a catalog's table, or a table's
-/// earlier state, must not hide that.
+/// Returns whether a dataset with this name is exposed as a table. A name that could mean a catalog's table or time travel is not
+/// exposed, so that it cannot hide that meaning. Such a dataset is read by its URL.
 pub fn is_table_name(name: &str, caller: &Caller) -> bool {
     is_plain_name(caller.split_schema(name).map_or(name, |(_, table)| table))
 }
@@ -24,7 +25,8 @@ fn is_plain_name(name: &str) -> bool {
     !name.contains('/') && !CatalogTableName::is_name(name) && time_travel::split_name(name).1.is_none()
 }
 
-/// Look-ups are exempt, as statements that may be stopped make them under the locks of the scratch store.
+/// The datasets of the scratch store. Lookups are exempt from the statement guard, so that a statement cannot be stopped while it
+/// holds the locks of the scratch store.
 #[derive(Default)]
 pub(super) struct Datasets(pub(super) Option<Arc<Scratch>>);
 
@@ -35,14 +37,14 @@ impl Datasets {
         }
     }
 
-    /// The URL of the dataset of exactly this name, if that is a table, or would be one in a schema.
+    /// Returns the URL of the dataset with exactly this name, if the name is valid for a table, with or without a schema prefix.
     pub(super) fn url(&self, name: &str) -> Option<String> {
         let scratch = self.0.as_ref().filter(|_| is_plain_name(name.split_once('/').map_or(name, |(_, table)| table)))?;
         let name = DatasetName::new(name).ok()?;
         exempt(|| scratch.schema_tag(&name)).map(|_| name.url())
     }
 
-    /// The names and URLs of all that are tables.
+    /// Returns the names and URLs of all datasets that are exposed as tables.
     pub(super) fn tables(&self, caller: &Caller) -> Vec<(String, String)> {
         let names = self.0.as_ref().map(|scratch| exempt(|| scratch.names(""))).unwrap_or_default();
         names

@@ -1,4 +1,4 @@
-//! Discovered tables as names, and the schemas that their folders make.
+//! Exposes discovered tables as names, and their parent folders as schemas.
 //!
 //! Tests: `ci/tests/test_discovery.py`.
 
@@ -15,7 +15,7 @@ impl TableRegistry {
         self.discovery.is_on()
     }
 
-    /// Looks for new and deleted tables in the sources if that is due, and waits a few seconds at most.
+    /// Searches the sources for new and deleted tables if a search is due, and waits at most a few seconds for the result.
     #[doc(hidden)]
     pub async fn discover(&self, caller: &Caller) {
         if self.discovers() {
@@ -23,7 +23,8 @@ impl TableRegistry {
         }
     }
 
-    /// Looks for the table of an unknown name, given as each `table`, `schema.table` or `schema/table` that it may stand for.
+    /// Searches the sources for a table whose name is unknown. `names` holds each possible reading of that name, in the form
+    /// `table`, `schema.table` or `schema/table`.
     #[doc(hidden)]
     pub async fn discover_missing(&self, names: &[String], caller: &Caller) {
         if self.discovers() {
@@ -44,13 +45,13 @@ impl TableRegistry {
         self.discovery.report()
     }
 
-    /// Whether exactly this name stands for a discovered table. The caller's rights do not count.
+    /// Returns whether exactly this name refers to a discovered table. The caller's rights are not checked.
     #[doc(hidden)]
     pub fn is_discovered(&self, name: &str, caller: &Caller) -> bool {
         self.discovered_url(name, caller).is_some()
     }
 
-    /// The definition of the discovered table of exactly this name, unless another name hides it.
+    /// Returns the definition of the discovered table with exactly this name, unless another name hides that table.
     pub(super) fn discovered_url(&self, name: &str, caller: &Caller) -> Option<String> {
         let url = self.discovery.names().get(name)?.text();
         let is_same = |other: &String| other.chars().flat_map(char::to_lowercase).eq(name.chars());
@@ -60,7 +61,7 @@ impl TableRegistry {
         (!is_hidden).then_some(url)
     }
 
-    /// The discovered tables that the caller may read and that no list shows, with their definitions.
+    /// Returns the names and definitions of the discovered tables that the caller may read but that table lists omit.
     #[doc(hidden)]
     pub fn unlisted(&self, caller: &Caller) -> Vec<(String, String)> {
         let names = self.discovery.names();
@@ -68,7 +69,7 @@ impl TableRegistry {
         unlisted.filter_map(|(name, _)| Some((name.clone(), self.discovered_url(name, caller)?))).collect()
     }
 
-    /// Whether a role or a discovered table makes this schema, whoever asks.
+    /// Returns whether a role or a discovered table gives rise to this schema. The result is the same for all callers.
     #[doc(hidden)]
     pub fn has_schema(&self, schema: &str, caller: &Caller) -> bool {
         let prefix = name_in_schema(&schema.to_lowercase(), "");
@@ -76,13 +77,14 @@ impl TableRegistry {
             || self.discovery.names().range(prefix.clone()..).next().is_some_and(|(name, _)| name.starts_with(&prefix))
     }
 
-    /// The schema and the table of a name such as `shop/orders`, if there is that schema. All other names are in `public`.
+    /// Splits a name such as `shop/orders` into schema and table, if that schema exists. All other names are in `public`.
     #[doc(hidden)]
     pub fn split_schema<'a>(&self, name: &'a str, caller: &Caller) -> Option<(&'a str, &'a str)> {
         name.split_once('/').filter(|(schema, table)| !table.contains('/') && self.has_schema(schema, caller))
     }
 
-    /// The URLs whose name clashes or has several runs, each with its message, if the caller may read all that it names.
+    /// Returns the URL and a message for each discovered path whose name clashes or that holds several runs. A path is omitted
+    /// unless the caller may read every URL that its message mentions.
     #[doc(hidden)]
     pub fn ambiguous_names(&self, caller: &Caller) -> Vec<(String, String)> {
         let names = self.discovery.names();
@@ -93,11 +95,11 @@ impl TableRegistry {
         visible.filter_map(|path| Some((path.url, path.problem?))).collect()
     }
 
-    /// Why tables that a caller may read may be missing.
+    /// Returns warnings that explain why discovery may have missed tables that the caller may read.
     #[doc(hidden)]
     pub fn search_gaps(&self, caller: &Caller) -> Vec<String> {
         let warning = |(root, cause): (String, String)| {
-            // A cause may name any folder of its source.
+            // The cause may mention any folder of the source, so only callers who may read the whole source see it.
             let cause = if caller.may_read(&root) { &cause } else { "the server's log says why" };
             let readable = caller.readable_within(&root);
             (!readable.is_empty()).then(|| format!("tables of {} may be missing: {cause}", readable.join(", ")))
@@ -105,13 +107,14 @@ impl TableRegistry {
         exempt(|| self.discovery.gaps()).into_iter().filter_map(warning).collect()
     }
 
-    /// Adds to the error for an unknown name why tables that the caller may read may be missing. The error keeps its kind.
+    /// Extends the error for an unknown name with the reasons why discovery may have missed the table. The error keeps its kind.
     #[doc(hidden)]
     pub fn explain_missing(&self, error: Error, caller: &Caller) -> Error {
         error.with_search_gaps(&self.search_gaps(caller))
     }
 
-    /// The warnings for a caller who lists tables: why there are none, why some may be missing, and which names clash.
+    /// Returns the warnings for a caller who lists tables: why the list is empty, why tables may be missing, and which names
+    /// clash.
     #[doc(hidden)]
     pub fn listing_warnings(&self, is_empty: bool, caller: &Caller) -> Vec<String> {
         let mut gaps = self.search_gaps(caller);

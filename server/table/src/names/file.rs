@@ -5,7 +5,8 @@
 //! {"horizon":0,"tables":[{"name":"trips","url":"s3://lake/trips/","at":1798254000000},{"name":"dropped","at":1798254000001}]}
 //! ```
 //!
-//! `xxh3` is the 64-bit XXH3 hash of all bytes after the first line. Each change replaces the whole file, so a crash leaves the old or the new one.
+//! `xxh3` is the 64-bit XXH3 hash of all bytes after the first line. Each change replaces the whole file, so a crash leaves
+//! either the old or the new file.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -18,13 +19,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::records::{History, Records};
 
 pub(super) const FILE: &str = "tables.jsonl";
-/// Written and synced first, then renamed.
+/// The temporary file, which is written and synced before it is renamed to `FILE`.
 pub(super) const NEXT_FILE: &str = "tables.jsonl.new";
 const FORMAT: u64 = 1;
-/// Four times the most tables, each with the longest definition.
+/// Maximum size of the file, in bytes. This is four times the maximum number of tables, each with the longest definition.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
-/// Every format begins with a line that has `format`.
+/// The first line of the file. Every format version begins with a line that has the field `format`.
 #[derive(Serialize, Deserialize)]
 struct Header {
     format: u64,
@@ -32,7 +33,7 @@ struct Header {
     xxh3: String,
 }
 
-/// All methods block.
+/// The file that stores the created tables. All methods perform blocking I/O.
 #[derive(Debug)]
 pub(super) struct TableFile {
     directory: PathBuf,
@@ -41,7 +42,8 @@ pub(super) struct TableFile {
 }
 
 impl TableFile {
-    /// Reads the directory's file, if it has one. A file that cannot be read is an error, and stays as it is.
+    /// Reads the records from the file in `directory`, if the file exists. An unreadable file causes an error, and is left
+    /// unchanged.
     pub(super) fn open(directory: &Path) -> Result<(Self, Records)> {
         let path = directory.join(FILE);
         let mut bytes = Vec::new();
@@ -54,7 +56,7 @@ impl TableFile {
         Ok((Self { directory: directory.to_owned(), stored_version: Some(records.version()) }, records))
     }
 
-    /// Returns once the records are on the disk.
+    /// Writes the records, and returns once they are synced to disk.
     pub(super) fn store(&mut self, records: &Records) -> Result<()> {
         if self.stored_version == Some(records.version()) {
             return Ok(());
@@ -64,10 +66,10 @@ impl TableFile {
             self.stored_version = Some(records.version());
             return Ok(());
         };
-        // A partial file would hold on to the space. It may not exist.
+        // Remove the partial file, if there is one, to free its disk space.
         let _ = std::fs::remove_file(self.directory.join(NEXT_FILE));
         let error = write_error(&self.directory.join(FILE), &cause);
-        // Other nodes retry each second.
+        // Log only the first of consecutive failures, because other nodes retry each second.
         if was_working {
             flightcache_base::log!(error, %error, "the data directory cannot be written");
         }

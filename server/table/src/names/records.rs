@@ -1,15 +1,17 @@
-//! Created tables as a last-writer-wins map. A dropped table leaves a tombstone, which wins over the older record of a node that was away.
+//! Stores created tables in a last-writer-wins map. A dropped table leaves a tombstone, which overrides the older record of a
+//! node that was offline.
 //!
-//! Tombstones are bounded, and the *horizon* stands in for the evicted ones:
+//! The number of tombstones is bounded, and a time called the *horizon* replaces the evicted tombstones:
 //!
-//! 1. A node evicts its oldest tombstones. The time of the latest of them is its horizon.
-//! 2. It ignores records from before its horizon whose names it does not know.
-//! 3. Nodes that meet [merge](Records::merge) each other's history. A record from before the other's horizon that the other lacks is removed.
+//! 1. A node evicts its oldest tombstones. The time of the latest evicted tombstone becomes the node's horizon.
+//! 2. The node ignores a record from before its horizon, unless it already has a record of that name.
+//! 3. When two nodes connect, they [merge](Records::merge) each other's history. Each node removes its records that are from
+//!    before the other node's horizon and that the other node lacks.
 //!
 //! For example, `t` is created at time 5, node B stops, and `t` is dropped at 7. Later node A evicts that tombstone, and its horizon is 7. When B
 //! returns, A ignores B's record of `t`, and B removes it.
 //!
-//! Grants are the exception: their records are joined (`grants.rs`).
+//! Grants are the exception: concurrent records of grants are joined, and neither replaces the other (`grants.rs`).
 
 mod erasures;
 mod grants;
@@ -30,23 +32,24 @@ use self::grants::{Run, is_ledger, unmarked};
 use super::super::definition::MAX_DEFINITION_BYTES;
 use super::super::view::ViewDefinition;
 
-/// The most tables that statements may create.
+/// Maximum number of tables that statements may create.
 pub(super) const MAX_CREATED: usize = 1_000;
-/// The most tables after merging those of nodes that did not see each other.
+/// Maximum number of tables after merging the records of nodes that were partitioned from each other.
 pub(super) const MAX_REPLICATED: usize = 4 * MAX_CREATED;
 pub(super) const MAX_TOMBSTONES: usize = 10_000;
-/// Each view has one, and some dropped views.
+/// Maximum number of grant ledgers. Each view has a ledger, and so do some dropped views.
 const MAX_LEDGERS: usize = 2 * MAX_REPLICATED;
-/// A change of a view is at least this much later than the view, so it wins over as many concurrent corrections of its grants.
+/// Minimum time in milliseconds between a view's record and its next change. Each correction of the view's grants advances the
+/// record by 1 ms, so a change wins over this many concurrent corrections.
 const VIEW_STEP_MS: u64 = 100;
-/// Times are below this, so JSON numbers hold them exactly.
+/// Exclusive upper bound on the time of a record, which ensures that JSON numbers represent times exactly.
 const MAX_AT: u64 = 1 << 53;
-/// Longer names are refused.
+/// Maximum length of a table or view name, in bytes.
 pub const MAX_NAME_BYTES: usize = 256;
-/// Longer URLs are refused. Keys in S3 have 1,024 bytes at most.
+/// Maximum length of a table's URL, in bytes. Keys in S3 have at most 1,024 bytes.
 const MAX_URL_BYTES: usize = 4 << 10;
 
-/// All that a node knows of created and dropped tables, as it is stored and sent to other nodes.
+/// All of a node's records of created and dropped tables, in the form that is stored and sent to other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     pub horizon: Option<u64>,
@@ -56,11 +59,12 @@ pub struct History {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Records {
     by_name: BTreeMap<String, Record>,
-    /// Records that are no tombstones.
+    /// Number of live records, which excludes tombstones.
     count: usize,
-    /// The ledgers among them.
+    /// Number of live records that are grant ledgers.
     ledgers: usize,
-    /// `None` until the first merge. A node that has never met another lacks the others' tables without having dropped them.
+    /// The time of the latest evicted tombstone. It is `None` until the first merge, because a node that has never met another
+    /// node lacks the cluster's tables without having dropped them.
     horizon: Option<u64>,
     /// The latest time of any record.
     latest: u64,
@@ -75,7 +79,7 @@ struct Record {
     /// The definition's text; `None` for a tombstone.
     text: Option<String>,
     at: u64,
-    /// The version in which this node learned of it.
+    /// The local version at which this node learned of the record.
     version: u64,
 }
 
@@ -95,12 +99,12 @@ impl Records {
         Some(unmarked(text).unwrap_or(text))
     }
 
-    /// All names, also those of tombstones.
+    /// Returns the names of all records, including tombstones.
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
         self.by_name.keys()
     }
 
-    /// Names and definitions, without tombstones, warm rules, erasures and ledgers.
+    /// Returns the names and definitions of tables and views. Tombstones, warm rules, erasures and ledgers are skipped.
     pub(super) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
         self.live().filter(|(name, _)| is_table(name))
     }
@@ -113,12 +117,13 @@ impl Records {
         self.count - self.ledgers - self.erasures().count()
     }
 
-    /// Rises with each change.
+    /// Returns the local version, which increases with each change.
     pub(super) fn version(&self) -> u64 {
         self.version
     }
 
-    /// Creates or drops a table, later than all that is known, whatever the clock says.
+    /// Writes a record, or a tombstone if `text` is `None`. Its time is later than all known records, even if the clock is
+    /// behind.
     pub(super) fn write(&mut self, name: &str, text: Option<&str>) {
         let view = self.by_name.get(name).filter(|known| known.text.as_deref().is_some_and(ViewDefinition::is_view));
         let earliest = view.map_or(0, |view| view.at + VIEW_STEP_MS);
@@ -133,7 +138,7 @@ impl Records {
         now.max(self.latest + 1).min(MAX_AT - 1)
     }
 
-    /// Applies the records that are later than the known ones. If one is invalid, none is applied.
+    /// Applies the records that are newer than the known records of the same name. If any record is invalid, none is applied.
     pub(super) fn take(&mut self, tables: &[NamedTable]) -> Result<()> {
         check(tables)?;
         // Tombstones come first, since they make room.
@@ -161,7 +166,7 @@ impl Records {
         Ok(())
     }
 
-    /// Applies another node's records, and removes those whose tombstones it has evicted.
+    /// Applies another node's records, and removes the local records whose tombstones that node has evicted.
     pub(super) fn merge(&mut self, other: &History) -> Result<()> {
         let horizon = other.horizon.unwrap_or_default();
         check_time(horizon)?;
@@ -192,7 +197,8 @@ impl Records {
         Ok(())
     }
 
-    /// The records that changed after a version. Tombstones come last: a receiver must have all tables before it evicts any tombstone.
+    /// Returns the records that changed after `version`. Tombstones come last, because a receiver must have all tables before it
+    /// evicts any tombstone.
     pub(super) fn since(&self, version: u64) -> Vec<NamedTable> {
         let later = self.by_name.iter().filter(|(_, record)| record.version > version);
         let mut tables: Vec<NamedTable> =
@@ -246,7 +252,8 @@ fn is_table(record: &str) -> bool {
     !warm_rules::is_rule(record) && !record.starts_with(erasures::PREFIX) && !is_ledger(record)
 }
 
-/// Whether a tombstone for a record of this time may have been evicted. A horizon of 0 says that none was.
+/// Returns whether a tombstone for a record with the time `at` may have been evicted. A horizon of 0 means that no tombstone was
+/// evicted.
 fn is_before(at: u64, horizon: Option<u64>) -> bool {
     horizon.is_some_and(|horizon| horizon > 0 && at <= horizon)
 }

@@ -1,4 +1,4 @@
-//! Which names a caller may see, and which URLs it needs for them.
+//! Decides which names a caller may see, and which URLs the caller must be allowed to read for each name.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use super::super::definition::TableDefinition;
 use super::super::view::{Grants, ViewDefinition};
 use super::{NameKind, Origin, TableRegistry};
 
-/// The name under which the registry has a table or view of a writer's schema. It is also the name of the table's dataset.
+/// Returns the registry's name for a table or view in a writer's schema. This is also the name of the table's dataset.
 pub fn name_in_schema(schema: &str, table: &str) -> String {
     format!("{schema}/{table}")
 }
 
-/// Whether a name is in a schema that the caller may write.
+/// Returns whether a name is in a schema that the caller may write.
 pub fn is_in_own_schema(name: &str, caller: &Caller) -> bool {
     caller.split_schema(name).is_some_and(|(schema, _)| caller.may_write(&format!("{SCRATCH_ROOT}{schema}/")))
 }
@@ -27,7 +27,8 @@ fn is_granted(text: &str, caller: &Caller) -> bool {
 }
 
 impl TableRegistry {
-    /// Whether a caller knows of a name. A writer knows its own schema, even what it may not read there.
+    /// Returns whether a name is visible to the caller. A writer sees every name in its own schema, even without the right to
+    /// read it.
     pub(super) fn may_see(&self, name: &str, text: &str, caller: &Caller) -> bool {
         let Some((schema, _)) =
             caller.split_schema(name).filter(|_| ViewDefinition::is_view(text) || text.starts_with(SCRATCH_ROOT))
@@ -39,7 +40,8 @@ impl TableRegistry {
         is_in_own_schema(name, caller) || is_granted(text, caller) || (may_enter && self.may_read_tables(text, caller))
     }
 
-    /// Whether a caller may read a table, or all that a view names. A view below it counts with its tables, unless it is granted.
+    /// Returns whether the caller may read a table, or everything that a view refers to. For a nested view, the caller needs
+    /// either a grant or the right to read the nested view's tables.
     pub fn may_read_tables(&self, text: &str, caller: &Caller) -> bool {
         if NameKind::of(text) == NameKind::Table {
             return TableDefinition::may_read(text, caller);
@@ -51,13 +53,14 @@ impl TableRegistry {
         self.urls_except(text, &needs_no_urls).is_ok_and(|urls| urls.iter().all(|url| TableDefinition::may_read(url, caller)))
     }
 
-    /// The URLs that a definition reads, through views at any depth. A name that is gone counts with the URLs that it had, so a broken view
-    /// keeps its readers and gains none. No I/O.
+    /// Returns the URLs that a definition reads, through views at any depth. A name that no longer exists contributes its former
+    /// URLs, so a broken view keeps its readers and gains no new readers. Performs no I/O.
     pub fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
         self.urls_except(text, &|_, _| false)
     }
 
-    /// `is_left_out` gets each name, and its definition's text if it has one.
+    /// Like `urls_of`, but skips each name for which `is_left_out` returns true. `is_left_out` receives the name, and its
+    /// definition's text if there is one.
     fn urls_except(&self, text: &str, is_left_out: &dyn Fn(&str, Option<&str>) -> bool) -> Result<BTreeSet<String>> {
         let configured = self.configured();
         let created = self.created();
@@ -94,7 +97,7 @@ impl TableRegistry {
         self.change_grants_revoking(name, &[], changed).await
     }
 
-    /// As [`Self::change_grants`]. The roles in `revoked` also lose the grants that this node has yet to hear of.
+    /// Like [`Self::change_grants`], but the roles in `revoked` also lose any grants that have not reached this node yet.
     #[doc(hidden)]
     pub async fn change_grants_revoking(
         self: &Arc<Self>,

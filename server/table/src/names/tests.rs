@@ -32,7 +32,7 @@ fn found(tables: &TableRegistry, name: &str) -> Option<String> {
     tables.find(name, &Caller::everybody()).unwrap().map(|named| named.text)
 }
 
-/// As many tombstones as are kept, from a time on.
+/// Returns the maximum number of tombstones that a node keeps, with consecutive times from `first_at` on.
 fn tombstones(first_at: u64) -> Vec<NamedTable> {
     (0..MAX_TOMBSTONES as u64).map(|at| named(&format!("gone{at}"), None, first_at + at)).collect()
 }
@@ -202,7 +202,7 @@ async fn tables_tombstones_and_the_horizon_are_restored() {
         tables.create(name, A, false, false).await.unwrap();
     }
     tables.remove("dropped", NameKind::Table, false, &Caller::everybody()).await.unwrap();
-    // A crash left this behind.
+    // Simulate a partial file that a crash left behind.
     std::fs::write(directory.path().join(NEXT_FILE), "{\"form").unwrap();
     let restored = kept_in(directory.path()).await;
     assert_eq!(names(&restored), ["line\nbreak \"é\"", "of_peer"]);

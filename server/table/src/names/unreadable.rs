@@ -1,4 +1,4 @@
-//! Tells the failure of a table from the mistake of a request.
+//! Distinguishes errors that mean a table is unreadable from errors that a bad request causes.
 //!
 //! Tests: `ci/tests/test_table_problems.py`.
 
@@ -9,7 +9,7 @@ use crate::Tables;
 use crate::definition::TimeTravel;
 
 impl Tables {
-    /// The URL that a table's text stands for, unless it asks for an earlier state. No I/O.
+    /// Returns the URL that `table` refers to, or `None` if `table` requests a specific state. Performs no I/O.
     #[doc(hidden)]
     pub fn url_of_latest(&self, table: &str, caller: &Caller) -> Option<String> {
         let definition = self.definition(table, caller).ok()?;
@@ -17,11 +17,13 @@ impl Tables {
             .then(|| definition.url().to_owned())
     }
 
-    /// The URL of a table whose listing, metadata or footers gave this error, unless the request may be at fault. No I/O.
+    /// Returns the table's URL if `error`, which came from its listing, metadata or footers, shows that the table is unreadable.
+    /// Returns `None` if the request may be at fault. Performs no I/O.
     #[doc(hidden)]
     pub fn unreadable_url(&self, table: &str, caller: &Caller, error: &Error) -> Option<String> {
         let url = self.url_of_latest(table, caller)?;
-        // A URL that has no name may be mistyped. SQL asks for a table by its name's text.
+        // A URL without a registered name may be mistyped. SQL passes a named table as its definition's text, so texts are
+        // compared.
         let is_named = || {
             !table.contains("://")
                 || self.names.configured().values().any(|text| text == table)
@@ -30,7 +32,7 @@ impl Tables {
         };
         let is_unreadable = match error.kind {
             ErrorKind::Corrupt | ErrorKind::Unsupported => true,
-            // This server has refused the caller. Otherwise the store has refused this server.
+            // A recorded refusal means that this server denied the caller. Otherwise, the store denied this server.
             ErrorKind::Denied if caller.trail(|trail| trail.refusal.is_some()) == Some(true) => false,
             ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::InvalidRequest | ErrorKind::Unavailable => {
                 url.contains("://") && is_named()

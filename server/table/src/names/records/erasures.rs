@@ -1,7 +1,9 @@
-//! Erasures are records beside the tables, and so are stored and replicated with them. `engine/src/engine/erase.rs` applies them.
+//! Stores erasures as records next to the tables, so that both are persisted and replicated together.
+//! `engine/src/engine/erase.rs` applies the erasures.
 //!
-//! A record is named `erase://ID`, and its text begins with its version: `{"erase":1,"id":7,"urls":["s3://lake/customers/"]}`. A release
-//! without erasures stores the text and passes it on, and shows it to nobody.
+//! A record is named `erase://ID`, and its text begins with its format version:
+//! `{"erase":1,"id":7,"urls":["s3://lake/customers/"]}`. A release without erasures stores and replicates the text, but hides it
+//! from users.
 
 use std::sync::Arc;
 
@@ -14,7 +16,8 @@ use super::{MAX_DEFINITION_BYTES, Record, Records, check_lengths};
 
 pub(super) const PREFIX: &str = "erase://";
 const VERSION: u64 = 1;
-/// Older erasures are dropped. Released nodes count these records among their 1,000 tables.
+/// Maximum number of erasure records. Beyond it, the oldest are dropped. Nodes of earlier releases count these records toward
+/// their limit of 1,000 tables.
 pub const MAX_ERASURES: usize = 200;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -22,9 +25,9 @@ pub struct Erasure {
     #[serde(rename = "erase")]
     version: u64,
     pub id: u64,
-    /// Objects, prefixes and globs.
+    /// The URLs of the erased objects, prefixes and globs.
     pub urls: Vec<String>,
-    /// The time of its record.
+    /// The time of the erasure's record, in milliseconds since 1970.
     #[serde(skip)]
     pub at_ms: u64,
 }
@@ -37,7 +40,7 @@ impl Records {
 }
 
 impl TableRegistry {
-    /// The erasures of this version, the oldest first.
+    /// Returns the erasures whose format version this release can read, oldest first.
     #[doc(hidden)]
     pub fn erasures(&self) -> Vec<Erasure> {
         let parse = |record: &Record| Some(Erasure { at_ms: record.at, ..serde_json::from_str(record.text.as_ref()?).ok()? });
@@ -47,7 +50,8 @@ impl TableRegistry {
         erasures
     }
 
-    /// Stores an erasure, and returns its record. URLs that are too many for one record are replaced by their directories.
+    /// Stores an erasure, and returns its record. If the URLs do not fit one record, they are replaced by their parent
+    /// directories.
     #[doc(hidden)]
     pub async fn add_erasure(self: &Arc<Self>, id: u64, mut urls: Vec<String>) -> Result<NamedTable> {
         for _ in 0..urls.iter().map(|url| url.matches('/').count()).max().unwrap_or(0) {
@@ -77,7 +81,7 @@ impl TableRegistry {
     }
 }
 
-/// The length of the URL of the directory around an object or a directory. A bucket is its own.
+/// Returns the length of the prefix of `url` that is its parent directory. A bucket is its own parent.
 fn parent_length(url: &str) -> usize {
     url.trim_end_matches('/').match_indices('/').skip(2).last().map_or(url.len(), |(at, _)| at + 1)
 }

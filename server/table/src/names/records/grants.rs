@@ -1,12 +1,14 @@
-//! Keeps each view's [`Ledger`] in a record `grants://NAME`, which no table can be. Nodes join these records, and do not choose
-//! the later one. A released node stores them, passes them on, and shows them to nobody.
+//! Stores each view's [`Ledger`] in a record named `grants://NAME`, which is never a table's name. Nodes join two such records
+//! instead of choosing the later one. A *legacy node*, which runs a release without ledgers, stores and replicates these records
+//! but hides them from users.
 //!
-//! The ledger decides. A view's own record has a copy of the result, for look-ups and for released nodes. A copy that differs is
-//! corrected in a record that is 1 ms later, so that a grant does not undo a concurrent change of the query.
+//! The ledger is authoritative. The view's own record holds a copy of the resulting grants, for lookups and for legacy nodes. An
+//! outdated copy is corrected by a record that is only 1 ms later, so that a grant does not undo a concurrent change of the
+//! query.
 //!
-//! A view's text ends with [`MARK`] if a node with ledgers wrote it. Released nodes refuse unknown fields, but accept white
-//! space, and omit it from what they write. So a text without the mark is [adopted](Ledger::adopt). That also migrates the data
-//! directories of releases.
+//! A view's text ends with [`MARK`] if a node with ledgers wrote it. Legacy nodes refuse unknown fields, but accept white space
+//! and omit it when they write. A text without the mark therefore comes from a legacy node, and its grants are
+//! [adopted](Ledger::adopt) into the ledger. The same step migrates the data directories of earlier releases.
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -22,10 +24,11 @@ use super::{MAX_AT, MAX_NAME_BYTES, Records};
 
 const PREFIX: &str = "grants://";
 const MARK: char = '\n';
-/// The ledgers of dropped views that are kept. Released nodes count them as tables.
+/// Maximum number of ledgers that are kept for dropped views. Legacy nodes count these ledgers as tables.
 pub(super) const MAX_DROPPED: usize = 128;
 
-/// Tells this run's tags from all others. It is not stored, because a data directory may be copied or restored.
+/// A random id that distinguishes the tags of this server process from all other tags. It is not stored, because a data directory
+/// may be copied or restored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run(pub(super) u64);
 
@@ -39,7 +42,8 @@ pub(super) fn is_ledger(record: &str) -> bool {
     record.starts_with(PREFIX)
 }
 
-/// A name that is too long with the prefix ends with its hash.
+/// Returns the name of a view's ledger record. A name that would be too long is truncated, and ends with a hash of the view's
+/// name.
 fn ledger_name(view: &str) -> String {
     let name = format!("{PREFIX}{view}");
     if name.len() < MAX_NAME_BYTES {
@@ -48,7 +52,7 @@ fn ledger_name(view: &str) -> String {
     format!("{}://{:032x}", &name[..name.floor_char_boundary(MAX_NAME_BYTES - 35)], xxh3_128(view.as_bytes()))
 }
 
-/// A view's text without its mark. `None` for any other text.
+/// Returns a view's text without its trailing mark, or `None` if `text` is not a marked view.
 pub(super) fn unmarked(text: &str) -> Option<&str> {
     text.strip_suffix(MARK).filter(|text| ViewDefinition::is_view(text))
 }
@@ -62,7 +66,8 @@ fn marked(view: &ViewDefinition) -> Result<String> {
 }
 
 impl Records {
-    /// Creates or replaces a table or a view. A view keeps its grants, and a new one inherits none.
+    /// Creates or replaces a table or a view. A replaced view keeps its grants. A new view inherits no grants from a dropped
+    /// view.
     pub(in super::super) fn define(&mut self, name: &str, text: &str) -> Result<()> {
         if !ViewDefinition::is_view(text) {
             self.write(name, Some(text));
@@ -70,7 +75,8 @@ impl Records {
         }
         let view = ViewDefinition::parse(text)?;
         let ledger = self.ledger(name);
-        // A writer may change a view of its schema that has no owner. That query must not get a concurrent owner's rights.
+        // A writer may change an ownerless view in its schema. The new query must not get the rights of a concurrently assigned
+        // owner.
         if (self.text(name).is_none() && ledger.has_grants()) || (name.contains('/') && ledger.grants().is_none()) {
             self.revoke_all(name, Kind::Rewrite);
         }
@@ -78,7 +84,7 @@ impl Records {
         if view.grants == self.ledger(name).grants() { Ok(()) } else { self.set_grants(name, view.grants.as_ref(), &[]) }
     }
 
-    /// Drops a table, or a view with all its grants, also those that this node has yet to hear of.
+    /// Drops a table, or a view with all its grants, including the grants that have not reached this node yet.
     pub(in super::super) fn undefine(&mut self, name: &str) {
         let is_view = self.text(name).is_some_and(ViewDefinition::is_view);
         self.write(name, None);
@@ -89,7 +95,8 @@ impl Records {
         }
     }
 
-    /// Records how `wanted` differs from a view's grants, and a revocation for each role in `revoked`.
+    /// Records the difference between a view's current grants and `wanted` in its ledger, plus a revocation for each role in
+    /// `revoked`.
     pub(in super::super) fn set_grants(&mut self, name: &str, wanted: Option<&Grants>, revoked: &[String]) -> Result<()> {
         let (mut ledger, tag) = self.ledger_to_change(name);
         let known = ledger.grants();
@@ -114,8 +121,9 @@ impl Records {
         Ok(())
     }
 
-    /// Joins another node's ledger with the known one. Returns the record to apply, which is later than both if it is news to
-    /// that node. `None` for other records, and for a ledger that is older than its tombstone.
+    /// Joins a ledger from another node with the local ledger, and returns the record to apply. That record is later than each
+    /// input that it differs from, so the other node accepts it. Returns `None` if `record` is not a ledger that differs from a
+    /// local record, or is older than the ledger's tombstone.
     pub(super) fn joined(&self, record: &NamedTable) -> Option<NamedTable> {
         let known = self.by_name.get(&record.name).filter(|known| is_ledger(&record.name) && known.text != record.url)?;
         let theirs = Ledger::parse(record.url.as_ref()?).filter(|_| known.text.is_some() || known.at < record.at)?;
@@ -124,7 +132,8 @@ impl Records {
         Some(NamedTable { name: record.name.clone(), url, at: at.min(MAX_AT - 1) })
     }
 
-    /// Brings ledgers and copies into agreement, after records were taken. Each has a flag: whether it replaced a marked view.
+    /// Reconciles the ledgers with the copies of the grants in the views' records, after records from another node were applied.
+    /// Each record in `taken` has a flag that says whether it replaced a marked view.
     pub(super) fn settle_taken(&mut self, taken: &[(&NamedTable, bool)]) {
         let mut views = BTreeSet::new();
         for (record, is_current) in taken {
@@ -141,7 +150,7 @@ impl Records {
         }
     }
 
-    /// Corrects the copy of the grants in a view's record.
+    /// Updates the copy of the grants in a view's record to match the view's ledger.
     pub(super) fn settle(&mut self, name: &str) {
         let Some(record) = self.by_name.get(name).cloned() else { return };
         self.adopt(name, record.text.as_deref(), record.at, false);
@@ -149,7 +158,7 @@ impl Records {
         let grants = self.ledger(name).grants();
         if view.grants != grants {
             view.grants = grants;
-            // Grants that do not fit the record let nobody read.
+            // If the grants make the record too large, they are omitted, so that they give nobody access.
             if marked(&view).is_err() {
                 view.grants = None;
             }
@@ -160,7 +169,7 @@ impl Records {
         }
     }
 
-    /// A tombstone or a table counts as a view without grants.
+    /// Updates a view's ledger from a record without the mark. A tombstone or a table counts as a view without grants.
     fn adopt(&mut self, name: &str, text: Option<&str>, at: u64, is_current: bool) {
         let grants = match text.filter(|text| ViewDefinition::is_view(text)) {
             Some(text) if unmarked(text).is_some() => return,
@@ -169,7 +178,7 @@ impl Records {
         };
         let record = ledger_name(name);
         let known = self.by_name.get(&record).and_then(|known| known.text.clone());
-        // A record that has lost against a later one starts no ledger: the later one says what is granted.
+        // A superseded record does not start a ledger, because the later record determines the grants.
         if known.is_none() && (grants.is_none() || self.by_name.get(name).is_none_or(|current| current.at != at)) {
             return;
         }
@@ -181,7 +190,8 @@ impl Records {
         }
     }
 
-    /// An expired ledger has seen all that is older than its tombstone.
+    /// Returns a view's ledger, or an empty ledger if there is none. In place of an expired ledger, the empty ledger counts all
+    /// tags up to the time of the tombstone as seen.
     fn ledger(&self, view: &str) -> Ledger {
         let record = self.by_name.get(&ledger_name(view));
         let parsed = record.and_then(|record| Ledger::parse(record.text.as_ref()?)).filter(|ledger| ledger.of == view);
@@ -208,7 +218,7 @@ impl Records {
         let in_use: HashSet<String> =
             self.tables().filter(|(_, text)| ViewDefinition::is_view(text)).map(|(name, _)| ledger_name(name)).collect();
         let unused = self.live().filter(|(name, _)| is_ledger(name) && !in_use.contains(*name));
-        // A ledger with grants may have arrived ahead of its view.
+        // A ledger that has grants is kept, because it may have arrived before its view.
         let dropped = unused.filter(|(_, text)| Ledger::parse(text).is_some_and(|ledger| !ledger.has_grants()));
         let mut dropped: Vec<(u64, String)> = dropped.map(|(name, _)| (self.by_name[name].at, name.clone())).collect();
         dropped.sort_unstable();

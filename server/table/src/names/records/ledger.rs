@@ -1,13 +1,14 @@
-//! The owner and the grants of one view, as a remove-wins set. Each grant and each revocation is an entry of its own.
+//! The owner and the grants of one view, as a replicated remove-wins set. Each grant and each revocation is a separate entry.
 //!
-//! An entry's *tag* is the run of the node that made it, and a time that rises within that run. A ledger knows the latest tag
-//! that it has seen of each run. When two ledgers are joined, a grant that only one of them has is removed if:
+//! An entry's *tag* consists of the *run*, which identifies the server process that made the entry, and a time that increases
+//! within that run. A ledger records the latest tag that it has seen from each run. When two ledgers are joined, a grant that is
+//! in only one ledger is removed if:
 //!
-//! 1. the other has seen its tag, and so has removed it; or
-//! 2. the other has a revocation for it, whose tag the first has not seen.
+//! 1. the other ledger has seen the grant's tag, and so must have removed the grant; or
+//! 2. the other ledger has a matching revocation whose tag the first ledger has not seen.
 //!
-//! For example, A revokes `red` while B grants `red` and `etl`. B has not seen A's tag, so only `etl` holds. If B grants `red`
-//! after the join, that holds too. No rule compares the clocks of two nodes.
+//! For example, node A revokes `red` while node B grants `red` and `etl`. B has not seen A's tag, so only the grant to `etl`
+//! survives. If B grants `red` again after the join, that grant takes effect. No rule compares the clocks of two nodes.
 //!
 //! Tests: `server/table/src/names/records/model.rs`, `ci/tests/test_revocations.py`.
 
@@ -19,28 +20,31 @@ use super::super::super::definition::MAX_DEFINITION_BYTES;
 use super::super::super::view::Grants;
 
 const VERSION: u64 = 1;
-/// The run of all changes by released nodes, which have no tags.
+/// The run that is assigned to all changes by legacy nodes, which have no ledgers and so write no tags.
 const RELEASED: u64 = 0;
 pub(super) const MAX_RUNS: usize = 128;
-/// Evicting a revocation brings back no grant that it has removed, because rule 1 does not need it.
+/// Maximum number of revocations in a ledger. Evicting a revocation never restores a grant that it removed, because rule 1 does
+/// not need the revocation.
 pub(super) const MAX_REVOCATIONS: usize = 256;
-/// Statements add no grants beyond this, which leaves room for revocations and for joins.
+/// Maximum size in bytes of the grants that statements may add to a ledger. The rest of a record is left for revocations and
+/// joins.
 const MAX_GRANT_BYTES: usize = MAX_DEFINITION_BYTES / 4 * 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Kind {
     Reader,
-    /// The owner that a `GRANT` has chosen. It yields to a concurrent `ALTER VIEW`.
+    /// An owner that a `GRANT` assigned implicitly. An owner from a concurrent `ALTER VIEW` takes precedence.
     DefaultOwner,
     Owner,
-    /// A revocation of everything, by `DROP VIEW`.
+    /// A revocation of all grants, caused by `DROP VIEW`.
     Drop,
-    /// The same, by a new query that may be a writer's. It does not refuse the later grants of released nodes.
+    /// A revocation of all grants, caused by a new query that a writer may have supplied. Unlike `Drop`, it does not block later
+    /// grants from legacy nodes.
     Rewrite,
 }
 
-/// A time, a run, a kind and a role. The oldest entry sorts first.
+/// A grant or a revocation, as its time, run, kind and role. The oldest entry sorts first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Entry(u64, u64, Kind, String);
 
@@ -67,7 +71,7 @@ pub(super) struct Ledger {
     version: u64,
     /// The view's name.
     pub(super) of: String,
-    /// All tags up to this time count as seen. It stands in for evicted runs, and for an expired ledger.
+    /// All tags up to this time count as seen. The floor replaces evicted runs, and an expired ledger.
     pub(super) floor: u64,
     seen: BTreeMap<u64, u64>,
     granted: BTreeSet<Entry>,
@@ -80,18 +84,20 @@ impl Ledger {
         Self { version: VERSION, of, floor, seen: BTreeMap::new(), granted: BTreeSet::new(), revoked: BTreeSet::new() }
     }
 
-    /// `None` for a ledger of another version, which grants nothing here.
+    /// Parses a ledger. Returns `None` for another format version, so such a ledger grants nothing on this node.
     pub(super) fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok().filter(|ledger: &Self| ledger.version == VERSION)
     }
 
-    /// Evicts what exceeds the bounds, and returns the text. Grants go last, and only a join can make them too many.
+    /// Evicts the entries that exceed the size limits, and returns the ledger's text. Grants are evicted last, and can exceed the
+    /// limit only after a join.
     pub(super) fn bounded_text(mut self) -> String {
         let mut times: Vec<u64> = self.seen.values().copied().collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         self.floor = self.floor.max(times.get(MAX_RUNS).copied().unwrap_or_default());
         self.seen.retain(|_, at| *at > self.floor);
-        // A revocation replaces the earlier ones of its run: who has seen it has seen those.
+        // A revocation supersedes earlier equal revocations of the same run, because a ledger that has seen it has also seen
+        // those.
         let mut kept = BTreeSet::new();
         let latest = self.revoked.into_iter().rev().filter(|Entry(_, run, kind, role)| kept.insert((*run, *kind, role.clone())));
         self.revoked = latest.take(MAX_REVOCATIONS).collect();
@@ -112,14 +118,14 @@ impl Ledger {
         json(&self.granted).len() > MAX_GRANT_BYTES
     }
 
-    /// `None` without an owner. Of concurrent owners that nobody has replaced, the later one holds.
+    /// Returns the effective grants, or `None` if the view has no owner. Among concurrently assigned owners, the latest wins.
     pub(super) fn grants(&self) -> Option<Grants> {
         let (readers, owners): (Vec<_>, Vec<_>) = self.granted.iter().partition(|grant| grant.is_reader());
         let owner = owners.into_iter().max_by_key(|owner| owner.2)?;
         Some(Grants::new(owner.3.clone(), readers.into_iter().map(|reader| reader.3.clone()).collect()))
     }
 
-    /// A new owner revokes the others.
+    /// Adds a grant. Granting ownership revokes all other owners.
     pub(super) fn grant(&mut self, tag: Tag, kind: Kind, role: &str) {
         if kind != Kind::Reader {
             self.revoke_where(tag, |grant| !grant.is_reader() && grant.3 != role);
@@ -128,7 +134,8 @@ impl Ledger {
         self.granted.insert(Entry(tag.at, tag.run, kind, role.to_owned()));
     }
 
-    /// Records the revocation even if the role has no grant here: another node may have one.
+    /// Revokes a grant. The revocation is recorded even if the role has no grant here, because another node may have such a
+    /// grant.
     pub(super) fn revoke(&mut self, tag: Tag, kind: Kind, role: &str) {
         let revocation = Entry(tag.at, tag.run, kind, role.to_owned());
         self.see(tag);
@@ -148,13 +155,14 @@ impl Ledger {
         joined
     }
 
-    /// Learns from the grants that a released node has written into a view's record at a time. The record does not say what its
-    /// writer knew, so each doubt is settled against access:
+    /// Applies the grants that a legacy node wrote into a view's record at the time `at`. The record does not show which changes
+    /// its writer had seen, so every ambiguity is resolved by denying access:
     ///
-    /// - It revokes the older grants that it lacks, and all that it lacks if it `is_current`.
-    /// - It grants only what was never revoked. A `GRANT` looks the same as a change by a node that has missed the `REVOKE`.
+    /// - Older grants that the record lacks are revoked. If `is_current` is set, all grants that the record lacks are revoked.
+    /// - Only grants that were never revoked are added, because a new `GRANT` looks the same as a change by a node that has
+    ///   missed the `REVOKE`.
     ///
-    /// All nodes derive the same tags, so they may do this independently.
+    /// All nodes derive the same tags, so each node can adopt the record independently.
     pub(super) fn adopt(&mut self, grants: Option<&Grants>, at: u64, is_current: bool) {
         let tag = Tag { at, run: RELEASED };
         let is_new = !self.has_seen(at, RELEASED);
@@ -171,7 +179,8 @@ impl Ledger {
         self.revoke_where(tag, |grant| (grant.0 < at || (is_new && is_current)) && is_lacking(grant));
         if is_new {
             self.see(tag);
-            // A node that has adopted only this record counts the earlier tags as seen, and would remove their grants.
+            // Retag earlier adopted grants. A node that has adopted only this record counts their tags as seen, and would remove
+            // them.
             let renewed = |grant: Entry| if grant.1 == RELEASED { entry(grant.2, &grant.3) } else { grant };
             self.granted = std::mem::take(&mut self.granted).into_iter().map(renewed).chain(allowed).collect();
         }

@@ -1,4 +1,5 @@
-//! Random statements on nodes with skewed clocks, under partitions and restarts, against a model that knows what each one saw.
+//! Runs random statements on nodes with skewed clocks, under network partitions and restarts. The resulting grants are compared
+//! with a model that knows which earlier statements each statement saw.
 //!
 //! The model keeps every statement with the set of statements that its node knew. It has no tags, no clocks and no bounds.
 
@@ -38,7 +39,7 @@ enum Statement {
 }
 
 impl Statement {
-    /// The grants after this statement, on its own node.
+    /// Returns the grants after this statement, on the node that runs it.
     fn applied(&self, grants: Option<Grants>) -> Option<Grants> {
         let mut changed = grants.clone().unwrap_or_else(|| Grants::new("admin".to_owned(), BTreeSet::new()));
         match self {
@@ -64,9 +65,10 @@ impl Statement {
 #[derive(Default)]
 struct Node {
     records: Records,
-    /// The records of a released node: the later one wins as a whole.
+    /// Set for a node of an earlier release, which has no ledgers. It holds that node's records, where the later record wins as a
+    /// whole.
     released: Option<BTreeMap<String, NamedTable>>,
-    /// Indexes of the statements that it knows.
+    /// Indexes of the statements that this node knows.
     knows: BTreeSet<usize>,
 }
 
@@ -108,17 +110,19 @@ impl Node {
 struct Event {
     statement: Statement,
     knew: BTreeSet<usize>,
-    /// The grants on its node before it ran.
+    /// The grants on the statement's node before the statement ran.
     before: Option<Grants>,
 }
 
-/// Whether a statement that `gives` knew all that `takes`.
+/// Returns whether some `known` statement that satisfies `gives` had seen every known statement that satisfies `takes` or drops
+/// the view.
 fn holds(events: &[Event], known: &BTreeSet<usize>, gives: impl Fn(&Event) -> bool, takes: impl Fn(&Event) -> bool) -> bool {
     let taken = known.iter().copied().filter(|&at| events[at].statement == Statement::Drop || takes(&events[at])).collect();
     known.iter().any(|&at| gives(&events[at]) && events[at].knew.is_superset(&taken))
 }
 
-/// Without released nodes, the readers are exactly the model's. With them, some may be missing.
+/// Checks a node's grants against the model. Without nodes of an earlier release, the readers must match exactly. With such
+/// nodes, some readers may be missing.
 fn check(node: &Node, events: &[Event], is_exact: bool, seed: u8) {
     let Some(grants) = grants_in(node.text().as_deref()) else { return };
     for role in ROLES.map(str::to_owned) {
@@ -138,7 +142,7 @@ fn check(node: &Node, events: &[Event], is_exact: bool, seed: u8) {
 fn send(nodes: &mut [Node], from: usize, to: usize) {
     let records = nodes[from].all();
     nodes[to].take(records);
-    // A released node may lose a ledger against a concurrent one, so nothing is known for sure through it.
+    // A node of an earlier release may replace a ledger with a concurrent one, so it does not reliably pass knowledge on.
     if nodes[from].released.is_none() && nodes[to].released.is_none() {
         let knows = nodes[from].knows.clone();
         nodes[to].knows.extend(knows);
@@ -192,7 +196,8 @@ fn simulate(seed: u8, has_released: bool) {
                 continue;
             }
             choice if choice < 14 || nodes[at].text().is_none() => Statement::Replace(format!("SELECT {step}")),
-            // The released node replaces the view with what it knows. Its own grants have tests below.
+            // The node of the earlier release only replaces the view, with the grants that it knows. The tests below cover its
+            // own grants.
             _ if nodes[at].released.is_some() => continue,
             14 if step % 2 == 0 => Statement::Drop,
             14..19 => Statement::Grant(role),
@@ -205,7 +210,7 @@ fn simulate(seed: u8, has_released: bool) {
         if let Statement::Grant(role) = &statement {
             assert!(readers(&node.records, "v").contains(role), "seed {seed}: a GRANT holds on its node");
         }
-        // Through the released node, a statement may have known any earlier one.
+        // Through the node of the earlier release, a statement may have seen any earlier statement.
         let knew = if has_released { (0..events.len()).collect() } else { node.knows.clone() };
         node.knows.insert(events.len());
         events.push(Event { statement, knew, before });
@@ -237,7 +242,7 @@ fn replace(query: &str) -> Statement {
     Statement::Replace(query.to_owned())
 }
 
-/// Three new nodes and a released one, which has granted `v` to red.
+/// Returns three current nodes, and one node of an earlier release that has granted the view `v` to the role `red`.
 fn upgraded() -> [Node; 4] {
     let mut nodes: [Node; 4] = Default::default();
     nodes[3].released = Some(BTreeMap::new());

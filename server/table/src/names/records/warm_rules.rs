@@ -1,8 +1,9 @@
-//! Warm rules that were created at run time. They are records beside the tables, and so are stored and replicated with them.
+//! Stores the warm rules that were created at run time as records next to the tables, so that both are persisted and replicated
+//! together.
 //!
-//! A rule's record is named `warm://NAME`, which no table can be. Its text is JSON that begins with its version:
-//! `{"warm":1,"rule":{"name":"orders","table":"orders","every":"30s","pin":true}}`. A release without rules cannot parse that as a table's
-//! definition. It stores the text and passes it on, and shows it to nobody.
+//! A rule's record is named `warm://NAME`, which is never a table's name. Its text is JSON that begins with its format version:
+//! `{"warm":1,"rule":{"name":"orders","table":"orders","every":"30s","pin":true}}`. A release without warm rules cannot parse
+//! this text as a table's definition, so it stores and replicates the text but hides it from users.
 
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ pub(super) fn is_rule(record: &str) -> bool {
     record.starts_with(PREFIX)
 }
 
-/// `None` for a rule of another version.
+/// Parses a stored rule. Returns `None` if the rule is invalid or has another format version.
 fn parse(text: &str) -> Option<WarmRule> {
     serde_json::from_str(text).ok().filter(|stored: &StoredRule| stored.version == VERSION)?.rule.checked().ok()
 }
@@ -51,7 +52,7 @@ impl TableRegistry {
         parse(self.created().rule_text(name)?).filter(|rule| rule.name == name)
     }
 
-    /// Creates a rule, or replaces the one of its name.
+    /// Creates a warm rule, or replaces the rule with the same name.
     pub async fn put_warm_rule(self: &Arc<Self>, rule: &WarmRule) -> Result<()> {
         let record = format!("{PREFIX}{}", rule.name);
         let stored = StoredRule { version: VERSION, rule: rule.clone() };
