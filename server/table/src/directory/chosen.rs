@@ -1,4 +1,4 @@
-//! What a table's layout makes of one listing: the files and folders that are the table's, and what its readers are told.
+//! Applies a table's layout to one listing, to choose the files and folders that belong to the table and to collect warnings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,44 +14,46 @@ use super::layout::{Folder, Shape, copies, runs};
 use super::listed::{Extent, ListedFiles};
 use super::partitions::directories;
 
-/// A warning names so many folders, and counts the rest.
+/// Maximum number of folders that a warning names. The remaining folders are only counted.
 const MAX_NAMED: usize = 5;
 
-/// What chooses the files of a table.
+/// The rules that decide which listed files belong to a table.
 #[derive(Clone)]
 pub(super) struct Layout {
     pub(super) exclude: NamePatterns,
-    /// A large table has the shape of its sample, and the sample's id. Any other has that of its one listing.
+    /// For a large table, the id and the shape of its sample. `None` for a small table, whose shape is inferred from its only
+    /// listing.
     pub(super) sampled: Option<(u64, Arc<Shape>)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Chosen {
-    /// It marks the files of the listing, and then its folders.
+    /// One bit for each file of the listing, followed by one bit for each folder. A bit is set if the entry belongs to the table.
     pub(super) marked: BooleanBuffer,
     pub(super) files: usize,
-    /// The partition columns, if the listing has a whole table.
+    /// The partition columns, if the listing covers a whole table.
     pub(super) partitions: Vec<Field>,
-    /// If the listing has a part of a large table, these few paths give the same partition columns as those of all its files.
+    /// If the listing covers a part of a large table, a few of its paths that imply the same partition columns as all its paths.
     pub(super) telling_paths: Vec<String>,
-    /// See [`padded_keys`].
+    /// The partition keys that have values with leading zeros. See [`padded_keys`].
     pub(super) padded_keys: PaddedKeys,
-    /// The folders that are left out, those off the shape, and runs.
+    /// The folders to warn about, in this order: excluded folders, folders that do not fit the shape, and runs of a job.
     remarks: [Remark; 3],
 }
 
-/// Partition keys in lower case, each with one of its values that is a number with leading zeros.
+/// Maps each partition key that has a number with leading zeros among its values to one such value. Keys are in lower case.
 pub(super) type PaddedKeys = BTreeMap<String, String>;
 
-/// The first of some folders' URLs, and how many there are.
+/// The URLs of the first few folders that a warning is about, and the total number of such folders.
 #[derive(Clone, Debug, Default)]
 struct Remark(BTreeSet<String>, usize);
 
 impl Layout {
-    /// Returns the files and folders of a listing that belong to the table, and what their paths show.
+    /// Returns the files and folders of a listing that belong to the table, with the partition columns and warnings from their
+    /// paths.
     pub(super) fn choose(&self, listed: &ListedFiles) -> Chosen {
         let (listing, table) = (&listed.listing, &listed.target.table);
-        // A file such as `README` has no extension either.
+        // A file without an extension counts as data only if its name has a digit, which excludes files such as `README`.
         let is_data = |at: usize| {
             let name = listing.path_in_source(at).rsplit('/').next().unwrap_or_default();
             has_parquet_extension(name) || name.contains(|letter: char| letter.is_ascii_digit())
@@ -78,7 +80,7 @@ impl Layout {
     }
 }
 
-/// Returns each path that adds a key or rules out a type, and the first path with a date.
+/// Returns each path that adds a partition key or rules out a type for a key, and the first path with a date.
 fn telling_paths<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut keys = HiveColumns::default();
     let mut is_dated = false;
@@ -91,14 +93,14 @@ fn telling_paths<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<String> {
     paths.filter(tells_more).map(str::to_owned).collect()
 }
 
-/// Returns the keys that have a value such as `05` in one of the paths.
+/// Returns the partition keys that have a value with leading zeros, such as `05`, in one of the paths.
 pub(super) fn padded_keys<'a>(paths: impl Iterator<Item = &'a str>) -> PaddedKeys {
     let is_padded = |value: &String| value.len() > 1 && value.starts_with('0') && value.bytes().all(|byte| byte.is_ascii_digit());
     let pairs = paths.filter(|path| path.contains("=0")).flat_map(hive_directories);
     pairs.filter_map(|(key, value)| Some((key.to_lowercase(), value.filter(is_padded)?))).collect()
 }
 
-/// The folder at a path in the table's source, or that of the file there.
+/// Returns the folder at `path`, which is relative to the table's source. If `path` names a file, returns the file's folder.
 pub(super) fn folder_of(table: &Pattern, path: &str, has_files: bool) -> Folder {
     let mut url = [table.root(), path].concat();
     let named = url.len() - table.key_match(&url).map_or(0, |(_, below)| below.len());
@@ -110,7 +112,7 @@ pub(super) fn shape_of(table: &Pattern, folders: &[Folder]) -> Shape {
     Shape::infer(folders, table.root(), table.scope())
 }
 
-/// The columns of the keys, and then `folder_time`, unless a key has that name.
+/// Returns the partition columns: one for each key, followed by `folder_time` unless a key has that name.
 pub(super) fn columns(keys: &HiveColumns, time: Option<TimeLevels>) -> Vec<Field> {
     let mut fields = keys.fields();
     let is_free = |time: &Field| !fields.iter().any(|key| key.name().eq_ignore_ascii_case(time.name()));
@@ -118,7 +120,7 @@ pub(super) fn columns(keys: &HiveColumns, time: Option<TimeLevels>) -> Vec<Field
     fields
 }
 
-/// Tells a request what is amiss in the listings of the table at `url`.
+/// Adds warnings about excluded and suspicious folders in the listings of the table at `url` to a request's `meter`.
 pub(super) fn warn(url: &str, listings: &[Arc<Chosen>], meter: &ScanMeter) {
     let texts = [
         (LEFT_OUT, "are left out, as copies or unfinished work. To read them, set `exclude = []`"),

@@ -1,4 +1,4 @@
-//! An entry of the cache: a listing, and what requests have derived from it. No lock here is held during other work.
+//! An entry of the listing cache, which holds a listing and the results derived from it. No lock here is held during other work.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -16,7 +16,7 @@ use super::partitions::may_match;
 use super::sample::Sample;
 use crate::{FileMatches, PartitionFilter};
 
-/// Maximum number of choices or samples in an entry. Tables at one URL may differ in `exclude`.
+/// Maximum number of file choices, and of samples, in an entry. Tables at the same URL may have different `exclude` patterns.
 const MAX_LAYOUTS: NonZeroUsize = NonZeroUsize::new(4).unwrap();
 const MAX_SELECTIONS: NonZeroUsize = NonZeroUsize::new(32).unwrap();
 
@@ -31,11 +31,11 @@ pub(super) struct ListingEntry {
     pub(super) samples: Mutex<LruCache<u64, Option<Arc<Sample>>>>,
     /// Whether a count or an estimate has shown that a large table has more files than a request may open.
     pub(super) is_above_limit: AtomicBool,
-    /// Whether a background refresh has begun. If it fails, nobody tries again before the listing is stale.
+    /// Whether a background refresh has started. A failed refresh is not retried until the listing is stale.
     pub(super) is_refreshed: AtomicBool,
 }
 
-/// A complete listing with its entry, which keeps the listing charged to the server's memory.
+/// A complete listing with its cache entry, which keeps the listing charged to the server's memory budget.
 #[derive(Clone)]
 pub(crate) struct CachedFiles {
     pub(super) files: Arc<ListedFiles>,
@@ -55,7 +55,7 @@ impl ListingEntry {
         }
     }
 
-    /// Returns the entry's weight without its key. Each file and folder has a bit in each selection and each choice.
+    /// Returns the entry's size in bytes, without its key. Each file and folder takes one bit in each selection and each choice.
     pub(super) fn bytes(&self) -> u64 {
         let own = size_of::<Self>() + size_of::<ListedFiles>();
         let Listed::Small(files) = &self.listing else { return own as u64 };
@@ -66,12 +66,12 @@ impl ListingEntry {
 }
 
 impl CachedFiles {
-    /// Returns the files of `entry`, unless they were too many to list.
+    /// Returns the files of `entry`, or `None` if there were too many files to list.
     pub(super) fn of(entry: Pinned<ListingEntry>) -> Option<Self> {
         Some(Self { files: Arc::clone(entry.listing.files()?), entry })
     }
 
-    /// Memoises [`Layout::choose`].
+    /// Returns the result of [`Layout::choose`], which is cached in the entry.
     pub(super) fn chosen(&self, layout: &Layout) -> Arc<Chosen> {
         let key = (layout.exclude.id, layout.sampled.as_ref().map_or(0, |(id, _)| *id));
         if let Some(chosen) = lock(&self.entry.choices).get(&key) {
@@ -82,7 +82,7 @@ impl CachedFiles {
         chosen
     }
 
-    /// Memoises [`may_match`], unless the filter depends on the time.
+    /// Returns the result of [`may_match`], which is cached in the entry unless the filter depends on the current time.
     pub(super) fn selected(&self, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
         let key = (filter.hash(), columns.to_vec());
         if let Some(files) = lock(&self.entry.selections).get(&key) {

@@ -2,7 +2,7 @@
 
 const PARQUET_EXTENSIONS: [&str; 3] = ["parquet", "parq", "pq"];
 const CODEC_SUFFIXES: [&str; 11] = ["br", "brotli", "gz", "gzip", "lz4", "lz4_raw", "lzo", "snappy", "sz", "zst", "zstd"];
-/// Maximum length of an extension. A longer suffix is part of the name.
+/// Maximum length of an extension, in bytes. A longer suffix is part of the name.
 const MAX_EXTENSION_BYTES: usize = 12;
 
 #[derive(PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The files that a URL or a ticket stands for: objects that are named one by one, or a listed directory.
+//! The files that a URL or a ticket refers to: either individually named objects, or a listed directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::{chosen, layout};
 use crate::versioned::Format;
 use crate::{DataFile, FooterReader, Snapshot, TableDefinition, Wanted};
 
-/// The files that a URL stands for.
+/// The files that a URL refers to.
 #[derive(Clone)]
 pub(crate) enum Directory {
     Object(ObjectRef),
@@ -32,7 +32,7 @@ impl Directory {
         if let Self::Listed(listed) = self { Some(listed) } else { None }
     }
 
-    /// Returns the canonical URL. A directory's ends in `/`.
+    /// Returns the canonical URL, which ends in `/` for a directory.
     pub(crate) fn url(&self) -> &str {
         match self {
             Self::Object(object) => object.url(),
@@ -40,17 +40,18 @@ impl Directory {
         }
     }
 
-    /// Returns the format of the table that the directory has turned out to be.
+    /// Returns the table format, if the listing has shown that the directory is an Iceberg or Delta table.
     pub(crate) fn format(&self) -> Option<Format> {
         if let ListedDirectory::Small { whole, .. } = self.listed()? { whole.facts.format } else { None }
     }
 
-    /// Warns the request of the data files that are known not to be Parquet.
+    /// Adds the listing's warnings to the request, such as those about data files that are known not to be Parquet.
     pub(crate) fn warn(&self, meter: &ScanMeter) {
         self.listed().inspect(|listed| listed.warn(meter));
     }
 
-    /// Returns whether a table of this definition has `folder_time`, unless its files have such a column.
+    /// Returns whether the folders give the table a `folder_time` column under `definition`. A file column of that name would
+    /// still take precedence.
     pub(crate) fn has_folder_time(&self, definition: &TableDefinition) -> bool {
         self.partitions(definition).last().and_then(TimeLevels::of).is_some()
     }
@@ -85,7 +86,7 @@ impl Directory {
     }
 }
 
-/// Returns the versions of `objects`, or else of all files, from listings that were requested no earlier than `since`.
+/// Returns the versions of `objects`, or of all files if `objects` is `None`, from listings requested no earlier than `since`.
 pub(crate) async fn versions_since(
     pattern: Pattern,
     objects: Option<&[&ObjectRef]>,
@@ -95,7 +96,7 @@ pub(crate) async fn versions_since(
 ) -> Result<ListedVersions> {
     let (target, bound) = (Listable::table(pattern), Bound { arrived_at: since, ttl: Duration::ZERO });
     let whole = listings.list(ListingKey::of(&target), target, bound, meter).await?;
-    // The objects may be of a table that excludes nothing.
+    // Exclude no folders, because the objects may belong to a table whose `exclude` list is empty.
     ListedDirectory::open(whole, Some(NamePatterns::default()), listings, bound, meter).await?.versions(objects, meter).await
 }
 
@@ -104,14 +105,14 @@ pub(crate) async fn of_files(files: Vec<DataFile>, footers: &dyn FooterReader) -
     of_named(files, &TableDefinition::default().with_folder_time(Some(false)), footers).await
 }
 
-/// Returns the partition columns of objects that are named one by one.
+/// Returns the partition columns of individually named objects.
 fn partitions_of(objects: &[&ObjectRef], definition: &TableDefinition) -> Vec<Field> {
     let dated = objects.first().filter(|object| definition.has_folder_time(&object.source().tables));
     let time = dated.and_then(|object| layout::time_of_file(object.url(), object.source().root()));
     chosen::columns(&HiveColumns::infer(objects.iter().map(|object| object.path_in_source())), time)
 }
 
-/// Returns the snapshot of files that are named one by one. All of them have to be readable.
+/// Returns the snapshot of individually named files. Fails if any of the files is unreadable.
 async fn of_named(files: Vec<DataFile>, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<Snapshot> {
     let declaration = definition.declaration()?;
     let mut opened = Vec::with_capacity(files.len());

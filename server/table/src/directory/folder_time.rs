@@ -1,7 +1,7 @@
-//! Folders that spell a date or an hour, such as `2026/05/02/13/` or `2026-05-02/`, and the column that they give.
+//! Derives the column `folder_time` from folders whose names encode a date or an hour, such as `2026/05/02/13/` or `2026-05-02/`.
 //!
-//! A file's time follows from its own URL, so `2026/05/02/` keeps its midnight when `2026/05/03/13/` appears.
-//! The other files only decide whether the table has the column.
+//! A file's time depends only on its own URL, so files in `2026/05/02/` keep the time midnight when `2026/05/03/13/` appears. The
+//! other files only decide whether the table has the column.
 
 use std::collections::HashMap;
 
@@ -10,59 +10,59 @@ use chrono::{Months, NaiveDate, NaiveDateTime, TimeDelta};
 
 #[doc(hidden)]
 pub const FOLDER_TIME: &str = "folder_time";
-/// The keys of the column's metadata that hold its [`TimeLevels`]. Tickets carry the schema, so any node finds the same values.
-/// Nodes of 0.1.4 read and write only the first key.
+/// The metadata keys under which the column stores its [`TimeLevels`]. Tickets carry the schema, so every node computes the same
+/// values. Nodes of release 0.1.4 read and write only the first key.
 const LEVELS: &str = "flightcache.folder_levels";
 const DEPTHS: &str = "flightcache.folder_depths";
-/// A number outside this range is no year.
+/// The range of numbers that are recognised as years.
 const YEARS: std::ops::Range<u32> = 1900..2100;
-/// A time has so many parts down to its day, …
+/// Number of parts in a time with the precision of a day: year, month and day.
 const DAY: usize = 3;
-/// … its hour, …
+/// Number of parts in a time with the precision of an hour.
 const HOUR: usize = 4;
-/// … and its second.
+/// Number of parts in a time with the precision of a second.
 const SECOND: usize = 6;
 const HOUR_MICROS: usize = 3_600_000_000;
 
-/// A year, and perhaps its month, day, hour, minute and second.
+/// A period of time, given as a year and optionally a month, day, hour, minute and second.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Period {
     parts: Vec<u32>,
     start: NaiveDateTime,
 }
 
-/// The folders of a URL that spell a time together: `count` of them, after `start` slashes.
+/// Consecutive folders of a URL that together encode a time. The series has `count` folders, and begins after `start` slashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Series {
     count: usize,
     start: usize,
 }
 
-/// Says where the URLs of a table's files spell their times.
+/// Describes which folder levels in the URLs of a table's files encode their times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeLevels {
-    /// The series that most folders have.
+    /// The position of the time folders that most of the table's paths have.
     usual: Series,
     /// The number of slashes in the source's URL.
     source: usize,
     /// The number of slashes in the table's URL.
     table: usize,
-    /// A year or a month that begins after this many slashes bounds the times of all files below it. A large table needs such a
+    /// The depth, in slashes, at which a year or month folder bounds the times of all files below it. A large table needs such a
     /// bound to skip a folder without listing it. Zero means that there is no bound.
     anchor: usize,
 }
 
 impl Period {
-    /// The period of a name that begins with a year, such as `2026`, `20260502` or `2026-05-02T13:15:00Z`.
+    /// Parses a folder name that begins with a year, such as `2026`, `20260502` or `2026-05-02T13:15:00Z`.
     pub(super) fn of(name: &str) -> Option<Self> {
         let name = name.strip_suffix('Z').unwrap_or(name);
-        // A cost report's `20260501-20260601` is a range.
+        // A name such as `20260501-20260601`, which cost reports use, is a date range and not a time.
         if !is_numeric(name) || name.get(9..).is_some_and(|end| end.len() == 8 && Self::of(end).is_some()) {
             return None;
         }
         let mut parts = vec![name.get(..4)?.parse().ok().filter(|year| YEARS.contains(year))?];
         for digits in name[4..].split(|letter: char| !letter.is_ascii_digit()) {
-            // A month or a day may have one digit. What follows the seconds is their fraction.
+            // Only a month or a day may have a single digit. Digits after the seconds are a fraction of a second.
             if digits.len() % 2 == 1 && parts.len() < SECOND && (digits.len() > 1 || parts.len() >= DAY) {
                 return None;
             }
@@ -79,7 +79,7 @@ impl Period {
         Some(Self { parts, start })
     }
 
-    /// The month, day or hour within it that a subfolder names.
+    /// Returns the month, day or hour within this period that the subfolder `name` denotes.
     fn narrowed(&self, name: &str) -> Option<Self> {
         let is_part = self.parts.len() < HOUR && name.len() <= 2 && name.bytes().all(|byte| byte.is_ascii_digit());
         Self::new([&self.parts[..], &[name.parse().ok().filter(|_| is_part)?]].concat())
@@ -115,24 +115,24 @@ impl Series {
     }
 }
 
-/// Whether a column's values come from dated folders.
+/// Returns whether a column's values come from dated folders.
 #[doc(hidden)]
 pub fn is_folder_time(field: &Field) -> bool {
     TimeLevels::of(field).is_some()
 }
 
-/// Whether a name has only digits, and the separators of dates.
+/// Returns whether a name consists only of digits and date separators, and begins with a digit.
 pub(super) fn is_numeric(name: &str) -> bool {
     name.starts_with(|letter: char| letter.is_ascii_digit())
         && name.chars().all(|letter| letter.is_ascii_digit() || "-_:. T".contains(letter))
 }
 
-/// The names before each slash of a URL.
+/// Returns the segments of a URL that are followed by a slash.
 pub(super) fn folders(url: &str) -> impl Iterator<Item = &str> {
     url.split_inclusive('/').filter_map(|name| name.strip_suffix('/'))
 }
 
-/// Each series of folders in a URL that spells a time.
+/// Returns each series of folders in a URL that encodes a time, with its period.
 fn periods(url: &str) -> Vec<(Series, Period)> {
     let mut found: Vec<(Series, Period)> = Vec::new();
     for (start, name) in folders(url).enumerate() {
@@ -147,20 +147,20 @@ fn periods(url: &str) -> Vec<(Series, Period)> {
     found
 }
 
-/// Whether the last folder of a URL spells a time, or the end of one.
+/// Returns whether the last folder of a URL encodes a time, alone or together with the folders before it.
 pub(super) fn is_dated(url: &str) -> bool {
     periods(url).last().is_some_and(|(levels, _)| levels.end() == folders(url).count())
 }
 
-/// Returns whether the folders of a URL spell a whole date.
+/// Returns whether the folders of a URL encode a complete date.
 pub(super) fn has_date(url: &str) -> bool {
     periods(url).iter().any(|(_, period)| period.parts.len() >= DAY)
 }
 
-/// Returns the period of a URL whose source and table have these numbers of slashes.
+/// Returns the period of a URL. `source` and `table` are the numbers of slashes in the URLs of its source and its table.
 ///
-/// Within the table, the first date counts, or else the first month, or else the first year. Without any of these, the nearest
-/// period above the table counts.
+/// Within the table, the first date is chosen, or else the first month, or else the first year. If there is none of these, the
+/// nearest period above the table is chosen.
 fn own_period(url: &str, source: usize, table: usize) -> Option<(Series, Period)> {
     let periods = periods(url);
     let within = periods.iter().filter(|(series, _)| series.end() > table);
@@ -169,7 +169,8 @@ fn own_period(url: &str, source: usize, table: usize) -> Option<(Series, Period)
 }
 
 impl TimeLevels {
-    /// Returns the levels of a table if most of these URLs spell a time. `source` and `table` are numbers of slashes.
+    /// Returns the time levels of a table if most of `urls` encode a time. `source` and `table` are the numbers of slashes in the
+    /// URLs of the source and the table.
     pub(super) fn infer<'a>(urls: impl Iterator<Item = &'a str>, source: usize, table: usize) -> Option<Self> {
         let mut counts = HashMap::<Option<Series>, usize>::new();
         let mut has_months = false;
@@ -178,7 +179,7 @@ impl TimeLevels {
             has_months |= own.as_ref().is_some_and(|(_, period)| !period.is_year());
             *counts.entry(own.map(|(series, _)| series)).or_default() += 1;
         }
-        // Among other numbers, `2001/` is no year.
+        // A name such as `2001/` is not a year if no folder has a month and some folders have no time.
         if !has_months && counts.contains_key(&None) {
             return None;
         }
@@ -186,13 +187,14 @@ impl TimeLevels {
         Some(Self { usual, source, table, anchor: 0 })
     }
 
-    /// Sets the anchor from the URLs of a large table's sample. It takes the deepest start, so no sampled file gets another time.
+    /// Sets the anchor from the URLs of a large table's sample. The anchor is the deepest start of a period, so that the time of
+    /// no sampled file changes.
     pub(super) fn anchored<'a>(self, urls: impl Iterator<Item = &'a str>) -> Self {
         let starts = urls.filter_map(|url| Some(own_period(url, self.source, self.table)?.0.start));
         Self { anchor: starts.max().unwrap_or_default(), ..self }
     }
 
-    /// The levels of the column that [`TimeLevels::field`] made; `None` for any other column.
+    /// Returns the levels stored in a column that [`TimeLevels::field`] created, or `None` for any other column.
     pub(crate) fn of(field: &Field) -> Option<Self> {
         let numbers = |key: &str| -> Option<Vec<usize>> {
             let text = field.metadata().get(key).filter(|_| field.name() == FOLDER_TIME)?;
@@ -210,7 +212,7 @@ impl TimeLevels {
         Field::new(FOLDER_TIME, DataType::Timestamp(TimeUnit::Microsecond, None), true).with_metadata(metadata.into())
     }
 
-    /// Returns whether a folder spells a time at the levels where most folders do.
+    /// Returns whether a folder's URL encodes a time at the same levels as most folders.
     pub(super) fn is_usual(self, url: &str) -> bool {
         periods(url).iter().any(|(series, _)| series.start == self.usual.start && series.count >= self.usual.count)
     }
@@ -219,15 +221,15 @@ impl TimeLevels {
         periods(url).into_iter().find(|(series, _)| series.start == self.anchor).map(|(_, period)| period)
     }
 
-    /// Returns the column's value in the file at a URL, or directly in that folder, in microseconds.
+    /// Returns the `folder_time`, in microseconds, of the file at `url`, or of the files directly in the folder at `url`.
     pub(crate) fn value(self, url: &str) -> Option<i64> {
         let (series, own) = own_period(url, self.source, self.table)?;
         let bound = if series.start > self.anchor { self.bound(url) } else { None };
         Some(bound.filter(|bound| bound.hours().all(|hour| hour != own.micros())).unwrap_or(own).micros())
     }
 
-    /// Returns the values that the column may have in the file at a URL, or at any depth below the folder there. `None` means any
-    /// value.
+    /// Returns the possible `folder_time` values of the file at `url`, or of the files at any depth below the folder at `url`.
+    /// `None` means that any value is possible.
     pub(super) fn possible_values(self, url: &str) -> Option<Vec<Option<i64>>> {
         let value = self.value(url);
         if !url.ends_with('/') {
@@ -236,7 +238,7 @@ impl TimeLevels {
         let date = own_period(url, self.source, self.table)
             .filter(|(series, period)| series.end() > self.table && period.parts.len() >= DAY);
         let period = match date {
-            // Only a folder that follows the date at once can name an hour.
+            // Only the folder directly below the date can name an hour.
             Some((series, _)) if series.end() < folders(url).count() => return Some(vec![value]),
             Some((_, date)) if value == Some(date.micros()) => date,
             _ => self.bound(url)?,

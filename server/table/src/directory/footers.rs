@@ -15,18 +15,19 @@ use super::schema::OpenedFile;
 use super::tree::{ListedFile, Walk};
 use crate::{DataFile, FileHead, FooterReader};
 
-/// Maximum number of files whose footers a scan keeps in memory. A larger scan with a limit reads at least this many footers.
+/// Maximum number of files for which a scan keeps all footers in memory. A larger scan with a row limit reads at least this many
+/// footers.
 pub const FEW_FILES: usize = 64;
 pub const FOOTERS_AT_A_TIME: usize = 32;
 
-/// A file of a listing, and what its footer says.
+/// A listed file, with the result of reading its footer.
 pub(super) struct ReadFile {
     pub(super) file: DataFile,
     pub(super) head: Result<Arc<FileHead>>,
     pub(super) listing_id: u64,
 }
 
-/// The files whose footers could be read, each once and in the order of their keys.
+/// Returns the files whose footers could be read, without duplicates and sorted by key.
 pub(super) fn opened<'a>(read: impl IntoIterator<Item = &'a ReadFile>) -> Vec<OpenedFile> {
     let opened = read.into_iter().filter_map(|read| Some((read.file.clone(), Arc::clone(read.head.as_ref().ok()?))));
     let mut opened: Vec<OpenedFile> = opened.collect();
@@ -35,7 +36,7 @@ pub(super) fn opened<'a>(read: impl IntoIterator<Item = &'a ReadFile>) -> Vec<Op
     opened
 }
 
-/// Reads the footers of `files`. If `rows` is set, stops once it has read `least` footers and found that many rows.
+/// Reads the footers of `files`. If `rows` is set, stops once it has read at least `least` footers and found `rows` rows.
 pub(super) async fn read_files(
     files: BoxStream<'_, Result<ListedFile>>,
     is_of_many: bool,
@@ -43,7 +44,7 @@ pub(super) async fn read_files(
     footers: &dyn FooterReader,
 ) -> Result<Vec<ReadFile>> {
     let found_rows = &AtomicU64::new(0);
-    // The next file is not asked for unless it is needed, as that may list a folder.
+    // The stream is polled only if another file is needed, because polling may list a folder.
     let needed = futures::stream::unfold((files, 0), move |(mut files, count)| async move {
         let is_needed = count < least || rows.is_none_or(|rows| found_rows.load(Ordering::Relaxed) < rows);
         let file = if is_needed { files.next().await? } else { None? };
@@ -62,14 +63,15 @@ pub(super) async fn read_files(
     Ok(read)
 }
 
-/// Reads the footers of the first and the last file that is Parquet.
+/// Reads the footers of the first and the last Parquet file of a directory.
 pub(super) async fn read_ends(listed: &ListedDirectory, footers: &dyn FooterReader) -> Result<Vec<ReadFile>> {
     let (first, last) =
         futures::try_join!(read_end(listed, false, |_| true, footers), read_end(listed, true, |_| true, footers))?;
     Ok(first.into_iter().chain(last).collect())
 }
 
-/// Reads footers from one end of a directory on, until a file is Parquet and `will_do`.
+/// Reads footers from the start of a directory, or from its end if `is_backward`. Returns the first Parquet file that satisfies
+/// `will_do`.
 pub(super) async fn read_end(
     listed: &ListedDirectory,
     is_backward: bool,
@@ -87,7 +89,8 @@ pub(super) async fn read_end(
     Ok(None)
 }
 
-/// Reads one footer; `None` if the file turns out not to be Parquet. Fails only for what is not the fault of this one file.
+/// Reads one footer. Returns `None` if the file turns out not to be Parquet. An error that concerns only this file is stored in
+/// the result, and any other error is returned.
 pub(super) async fn read_file(
     (listed, at): ListedFile,
     is_of_many: bool,
@@ -104,7 +107,7 @@ pub(super) async fn read_file(
     };
     let head = footers.head(&file, is_of_many).await;
     match head.as_ref().err().map(|error| error.kind) {
-        // Parquet that was cut off is damaged, not foreign.
+        // A file that begins with Parquet's magic bytes is a damaged Parquet file, and must not be skipped as another format.
         Some(ErrorKind::Corrupt)
             if !listed.facts.are_named
                 && !has_parquet_extension(file.object.url())

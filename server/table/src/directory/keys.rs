@@ -1,4 +1,4 @@
-//! Which keys of a listing are the files of a table.
+//! Decides which keys of a listing are data files of a table.
 
 use std::collections::BTreeMap;
 
@@ -23,32 +23,32 @@ const LINK: &str = "a symbolic link that is not followed";
 pub(super) const COPY: &str = "in a folder for copies or unfinished work";
 pub(super) const NOT_PARQUET: &str = "not Parquet";
 
-/// Sorts the keys of a listing as they arrive.
+/// Classifies the keys of a listing as they arrive.
 pub(super) struct KeySorter<'a> {
     pattern: &'a Pattern,
-    /// The keys of a glob are refused above [`MAX_OBJECTS`]. A prefix of more is listed in parts instead.
+    /// Whether more than [`MAX_OBJECTS`] files are an error, as they are for a glob. A larger prefix is listed in parts instead.
     is_limited: bool,
     by_match: BTreeMap<KeyMatch, SortedKeys>,
     links: ForeignFiles,
-    /// A file lies in a `key=value` or dated directory below the pattern.
+    /// Whether any file lies in a `key=value` or dated directory below the pattern.
     pub(super) has_partitions: bool,
-    /// Set once the directory that the pattern names has turned out an Iceberg or Delta table.
+    /// The table format, once a key has shown that the pattern's directory is an Iceberg or Delta table.
     pub(super) format: Option<Format>,
-    /// Set once it has turned out a Hudi or `DuckLake` table, or to hold tables.
+    /// The error to report, once a key has shown that the directory is a Hudi or `DuckLake` table, or contains other tables.
     other_format: Option<Error>,
 }
 
-/// The keys that belong to a pattern in one way.
+/// The keys that match a pattern with the same kind of `KeyMatch`.
 #[derive(Default)]
 struct SortedKeys {
     objects: Vec<ListedObject>,
     facts: KeyFacts,
-    /// The objects with another extension. They are tried as Parquet, unless another kind of match is read instead.
+    /// The matched objects that have a non-Parquet extension. They are tried as Parquet, unless another kind of match is chosen.
     doubtful: ForeignFiles,
     refusal: Option<Error>,
 }
 
-/// What the keys of a listing show beside its files.
+/// What a listing's keys reveal, apart from the table's data files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeyFacts {
     pub(super) left_out: LeftOut,
@@ -56,11 +56,11 @@ pub(super) struct KeyFacts {
     /// The symbolic links that are not followed, and might lead to rows. Older nodes do not send this field.
     #[serde(default, skip_serializing_if = "ForeignFiles::is_empty")]
     pub(super) links: ForeignFiles,
-    /// The pattern names the files or their extension, so each has to be Parquet.
+    /// Whether the pattern names the files or their extension explicitly, so that every file must be Parquet.
     pub(super) are_named: bool,
-    /// The directory is a table of this format. Then there are no objects: its metadata names them.
+    /// The directory's table format, if any. The listing then has no objects, because the table's metadata names the files.
     pub(super) format: Option<Format>,
-    /// The directories of one level that are not hidden, by their paths in the source, in ascending order.
+    /// For a listing of one level, the subdirectories that are not hidden, as paths in the source in ascending order.
     pub(super) folders: Vec<String>,
 }
 
@@ -77,11 +77,11 @@ impl<'a> KeySorter<'a> {
         }
     }
 
-    /// Notes whether a key belongs to the metadata of a table format.
+    /// Records the table format if a key belongs to the metadata of such a format.
     pub(super) fn note_format(&mut self, url: &str, below: &str) -> Result<()> {
         match table_of(url, below) {
             Some(Ok(format)) => self.format = self.format.max(Some(format)),
-            // The other formats' metadata in a Hudi table is a copy, which may lag.
+            // A Hudi table is refused at once, because any Iceberg or Delta metadata in it is a copy that may be outdated.
             Some(Err(refusal)) if below.starts_with(".hoodie/") => return Err(refusal),
             Some(Err(refusal)) => self.other_format = self.other_format.take().or(Some(refusal)),
             None => {}
@@ -89,7 +89,7 @@ impl<'a> KeySorter<'a> {
         Ok(())
     }
 
-    /// Whether a prefix has shown more than so many files. Keys may have come twice.
+    /// Returns whether more than `files` distinct files were found under a prefix. The same key may have been added twice.
     pub(super) fn has_more_than(&mut self, files: usize) -> bool {
         self.by_match.get_mut(&KeyMatch::InDirectory).filter(|keys| keys.objects.len() > files).is_some_and(|keys| {
             keys.objects.sort_by(|a, b| a.key().cmp(b.key()));
@@ -98,7 +98,7 @@ impl<'a> KeySorter<'a> {
         })
     }
 
-    /// Takes one key. Returns the bytes of memory that it adds.
+    /// Classifies one key. Returns the number of bytes by which the listing's memory grows.
     pub(super) fn add(&mut self, url: &str, object: ListedObject) -> Result<u64> {
         let pattern = self.pattern;
         let Some((kind, below)) = pattern.key_match(url) else { return Ok(0) };
@@ -128,7 +128,7 @@ impl<'a> KeySorter<'a> {
         } else if self.is_limited && keys.objects.len() == MAX_OBJECTS {
             let message = format!("{}: more than {MAX_OBJECTS} objects; use a narrower prefix", pattern.url());
             let error = Error::new(ErrorKind::ResourceExhausted, message);
-            // Files that the glob matches may still come, and then its directories do not count.
+            // Defer the error: the glob may still match files directly, and then the directories that it matches are ignored.
             if kind != KeyMatch::InMatchedDirectory || pattern.url().ends_with('/') {
                 return Err(self.other_format.take().unwrap_or(error));
             }
@@ -147,7 +147,7 @@ impl<'a> KeySorter<'a> {
         Ok(0)
     }
 
-    /// Takes a symbolic link that is not followed. A link that the URL itself names is treated as missing.
+    /// Records a symbolic link that is not followed. A link that the URL itself names is treated as missing.
     pub(super) fn add_link(&mut self, url: &str) {
         let pattern = self.pattern;
         let may_match = pattern.key_match(url).map_or_else(|| pattern.reaches_below(url), |(kind, _)| kind != KeyMatch::Exact);
@@ -157,7 +157,8 @@ impl<'a> KeySorter<'a> {
         }
     }
 
-    /// The keys of the first kind of match that has files. Only a part of a table may have none.
+    /// Returns the files and facts of the first kind of match that has files. Finding no files is an error, unless `is_part` says
+    /// that only a part of a table was listed.
     pub(super) fn finish(self, is_part: bool) -> Result<(Vec<ListedObject>, KeyFacts)> {
         if self.format.is_some() {
             return Ok((Vec::new(), KeyFacts { format: self.format, ..KeyFacts::default() }));
@@ -207,8 +208,8 @@ pub(crate) fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || name.starts_with('_') && !name.contains('=')
 }
 
-/// The format of the directory, if a key shows that it is a table. Hudi and `DuckLake` tables are refused, and so is a directory
-/// that holds tables: their Parquet files include dead rows.
+/// Returns the directory's table format, if the key at `url` reveals one. The result is an error for a Hudi or `DuckLake` table,
+/// and for a directory that contains tables, because their Parquet files include deleted rows.
 fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
     let (directories, name) = below.rsplit_once('/').unwrap_or(("", below));
     let named = url.len() - below.len();
@@ -218,7 +219,7 @@ fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
             "_delta_log" => (Some(Format::Delta), "a Delta"),
             ".hoodie" => (None, "a Hudi"),
             "metadata" if is_metadata_file(name) => (Some(Format::Iceberg), "an Iceberg"),
-            // Its files are left out, with their dead rows.
+            // The files in a hidden directory are excluded anyway, so a table there adds no deleted rows.
             _ if is_hidden(directory) => return None,
             _ => {
                 table += directory.len() + 1;
@@ -232,13 +233,14 @@ fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
         };
         return Some(Err(refusal(&url[..table], kind, consequence)));
     }
-    // The table ends where its partitions begin.
+    // The table's URL ends before the first partition directory.
     let own: usize = directories.split_terminator('/').take_while(|name| !name.contains('=')).map(|name| name.len() + 1).sum();
     is_ducklake_file(url, name).then(|| Err(refusal(&url[..named + own], "a DuckLake", "which is not supported")))
 }
 
-/// The metadata of `DuckLake` is in a database, so only the keys tell. Its files are `ducklake-UUID.parquet`, and
-/// `ducklake-UUID-delete.parquet` or `.puffin`. By default they lie below the database's name with `.files` appended.
+/// Returns whether a key belongs to a `DuckLake` table. Such a table's metadata is in a database, so only the keys reveal it. Its
+/// files are `ducklake-UUID.parquet`, and `ducklake-UUID-delete.parquet` or `.puffin`. By default they lie below the database's
+/// name with `.files` appended.
 pub(crate) fn is_ducklake_file(url: &str, name: &str) -> bool {
     let id = name.strip_prefix("ducklake-").and_then(|rest| rest.split_once('.')).map(|(id, _)| id.trim_end_matches("-delete"));
     id.is_some_and(|id| id.len() == 36 && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))

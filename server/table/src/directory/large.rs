@@ -1,4 +1,4 @@
-//! A large table, as one request sees it. Its sample is a first guess at the partition columns, which the request may correct.
+//! One request's view of a large table. A sample gives a first guess at the partition columns, which the request may correct.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use super::listed::SMALL_TABLE_FILES;
 use super::sample::{Corrections, Sample, levels, sizes, tells_more};
 use super::tree::{Branch, Tree, Walk};
 
-/// Maximum number of folders that add a file to the sample's first and last.
+/// Maximum number of folders that each add a file to the sample, in addition to the table's first and last file.
 const MAX_OTHER_FOLDERS: usize = 16;
 
 pub(crate) struct LargeTable {
@@ -26,17 +26,18 @@ pub(crate) struct LargeTable {
     /// The folders of the sample, which are listed level by level.
     pub(super) levels: Tree,
     pub(super) drawn: Arc<Sample>,
-    /// The corrections, once the table has been listed whole.
+    /// The corrections to the sample, which are set once the whole table has been listed.
     corrections: OnceLock<Corrections>,
-    /// Whether the request uses the whole listing's types, and not only its names.
+    /// Whether the request takes the types of the partition keys from the whole listing, and not only their names.
     has_types: AtomicBool,
-    /// Whether the request opens all files for their columns alone, and says later whose rows it reads.
+    /// Whether correcting the key types is deferred, because the request opens all files only for their columns and chooses later
+    /// which files to scan.
     pub(super) defers_types: AtomicBool,
 }
 
 impl LargeTable {
-    /// Samples the table, unless the folders of its last sample are unchanged. Returns `None` if the table has no files, or if a
-    /// changed sample suggests that it has become small and `is_sure` is not set.
+    /// Samples the table, or reuses the last sample if its folders are unchanged. Returns `None` if the table has no files.
+    /// Unless `is_sure` is set, also returns `None` if a changed sample suggests that the table has become small.
     pub(super) async fn open(
         entry: Pinned<ListingEntry>,
         levels: Tree,
@@ -49,7 +50,7 @@ impl LargeTable {
         let listed = try_join_all(folders.iter().map(|(path, _)| levels.listing(path, Walk::default(), meter))).await?;
         let has_changed = listed.iter().zip(folders).any(|(listed, (_, id))| listed.id != *id);
         if has_changed || sample.is_none() {
-            // A new tree has none of the earlier sample's folders.
+            // Use a new tree, so that the folders of the earlier sample do not affect the new sample.
             sample = Box::pin(draw(&levels.with_sizes(Arc::default()), meter)).await?.map(Arc::new);
             lock(&entry.samples).put(patterns, sample.clone());
         }
@@ -70,12 +71,12 @@ impl LargeTable {
         with_types.as_ref().filter(|_| self.has_types.load(Ordering::Relaxed)).or(with_names.as_ref())
     }
 
-    /// Adds the keys of the whole listing to the sample, unless the table is too large to list. With `with_types`, all keys get
-    /// types that fit all files. Returns whether the partition columns differ from those that were first drawn.
+    /// Adds the partition keys of the whole listing to the sample, unless the table is too large to list. If `with_types` is set,
+    /// all keys get types that fit all files. Returns whether the partition columns now differ from those of the original sample.
     pub(super) async fn list_all_keys(&self, with_types: bool, meter: &Arc<ScanMeter>) -> Result<bool> {
         self.has_types.fetch_or(with_types, Ordering::Relaxed);
         if self.corrections.get().is_none() {
-            // A table is found to be within the limit only by listing all of it.
+            // A result of `false` implies that the whole table has been listed, which the corrections below rely on.
             match Box::pin(self.is_above_limit(meter)).await {
                 Err(error) if error.kind != ErrorKind::ResourceExhausted => return Err(error),
                 Ok(false) => {}
@@ -90,12 +91,14 @@ impl LargeTable {
         Ok(self.corrected().is_some())
     }
 
-    /// Returns whether the table was listed whole, and has a file that does not fit the types that the request uses.
+    /// Returns whether the whole table was listed, and has a file whose partition values do not fit the types that the request
+    /// uses.
     pub(super) fn has_misfit_keys(&self) -> bool {
         self.corrections.get().is_some_and(|it| it.with_types.is_some()) && !self.has_types.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the table has more files than a request may open. They are counted unless even a low estimate is too high.
+    /// Returns whether the table has more files than a request may open. The files are counted, unless even a low estimate
+    /// exceeds the limit.
     pub(super) async fn is_above_limit(&self, meter: &Arc<ScanMeter>) -> Result<bool> {
         let is_above = self.entry.is_above_limit.load(Ordering::Relaxed)
             || self.drawn.sizes[0].files > MAX_OBJECTS && Box::pin(self.least_files(meter)).await? > MAX_OBJECTS
@@ -104,8 +107,8 @@ impl LargeTable {
         Ok(is_above)
     }
 
-    /// Estimates the number of files from the smallest folder at each depth on the ways to five files. These files are spread
-    /// evenly over the first level that has more than one folder.
+    /// Returns a low estimate of the number of files, based on the smallest folder at each depth on the paths to five files.
+    /// These files are spread evenly over the first level that has more than one folder.
     async fn least_files(&self, meter: &Arc<ScanMeter>) -> Result<usize> {
         let tree = &self.tree.with_sizes(Arc::default());
         let mut level = tree.listing(tree.table.path_in_source(), Walk::default(), meter).await?;
@@ -119,7 +122,7 @@ impl LargeTable {
     }
 }
 
-/// Lists the folders that the sample needs. Returns `None` if the table has no files.
+/// Draws a sample of the table, and lists the folders that it needs. Returns `None` if the table has no files.
 async fn draw(tree: &Tree, meter: &Arc<ScanMeter>) -> Result<Option<Sample>> {
     let end = |from: Branch, is_backward: bool| end_of(tree, from, is_backward, meter);
     tree.listing(tree.table.path_in_source(), Walk::default(), meter).await?;

@@ -1,6 +1,8 @@
-//! The shape of a table's paths: which folders are copies, which are off the shape, and which give columns.
+//! Infers the *shape* of a table's paths, which is the sequence of folder levels that most files lie under. Also finds the
+//! folders that hold copies, that do not fit the shape, or that provide partition columns.
 //!
-//! Whether a folder is left out depends on its name and its siblings alone. So a listing of one level decides as a flat one does.
+//! Whether a folder is excluded depends only on its name and its siblings. A listing of one level therefore gives the same result
+//! as a recursive listing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,20 +12,20 @@ use flightcache_object::NamePatterns;
 
 use super::folder_time::{Period, TimeLevels, folders, has_date, is_dated, is_numeric};
 
-/// The usual names for copies and unfinished work. docs/reference/tables.md states them.
+/// The default names of folders that hold copies or unfinished work. docs/reference/tables.md lists them.
 pub(super) static USUAL_COPIES: LazyLock<NamePatterns> = LazyLock::new(|| {
     let names = "staging tmp temp temporary backup backups bak copy latest checkpoint checkpoints";
     NamePatterns::new(names.split(' ')).unwrap_or_default()
 });
-/// A folder with such a word in its name holds one run of a job. So does one with a word of the second kind and a number.
+/// Words that mark a folder as one run of a job. A word from the second list counts only if the folder's name also has a digit.
 const WORDS_OF_RUNS: [[&str; 4]; 2] = [["run", "rerun", "retry", "old"], ["attempt", "export", "version", "v"]];
 
-/// What a folder's name says of it.
+/// The kind of a folder, judged by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FolderKind {
-    /// It is `key=value`.
+    /// The name has the form `key=value`.
     Key,
-    /// It begins with a year, and spells a time.
+    /// The name begins with a year, and encodes a time.
     Time,
     Plain,
 }
@@ -32,7 +34,7 @@ pub(crate) enum FolderKind {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     Key(String),
-    /// Its names are times or other numbers.
+    /// The folder names at this level are times or other numbers.
     Number,
     Plain,
 }
@@ -42,25 +44,25 @@ enum Level {
 pub(super) struct Shape {
     levels: Vec<Level>,
     pub(super) time: Option<TimeLevels>,
-    /// Most folders of the shape spell a time.
+    /// Whether most folders that have this shape encode a time.
     has_usual_time: bool,
 }
 
-/// A folder that a listing has shown.
+/// A folder that was found in a listing.
 #[derive(Debug)]
 pub(super) struct Folder {
     pub(super) url: String,
-    /// So many bytes of the URL are those that the table's URL names or matches.
+    /// Length in bytes of the prefix of `url` that the table's URL names or matches.
     pub(super) named: usize,
-    /// Data files lie directly in it.
+    /// Whether the folder directly contains data files.
     pub(super) has_files: bool,
 }
 
-/// What lies directly in a folder.
+/// The direct children of a folder.
 #[derive(Default)]
 struct Entries<'a> {
     has_files: bool,
-    /// The URLs of its subfolders.
+    /// The URLs of the folder's subfolders.
     folders: BTreeSet<&'a str>,
 }
 
@@ -75,7 +77,7 @@ impl FolderKind {
 }
 
 impl Folder {
-    /// The URLs from the first folder within the table down to this one.
+    /// Returns the URL of each folder on the path from the table down to this folder, excluding the table itself.
     fn way(&self) -> impl Iterator<Item = &str> {
         self.url[self.named..].match_indices('/').map(|(at, _)| &self.url[..=self.named + at])
     }
@@ -95,8 +97,9 @@ impl Folder {
 }
 
 impl Shape {
-    /// Partitions win over the table's own files, and these over plain folders. Then the shape of most folders wins, then that with
-    /// more partitions, and then the shorter.
+    /// Infers the shape from the folders that have files. A shape with partitions is preferred, then files directly in the
+    /// table's folder, then plain folders. Ties go to the shape with the most folders, then to the one with more partition
+    /// levels, and then to the shorter one.
     pub(super) fn infer(folders: &[Folder], source: &str, table: &str) -> Self {
         let mut by_levels = BTreeMap::<Vec<Level>, Vec<&str>>::new();
         for folder in folders.iter().filter(|folder| folder.has_files) {
@@ -109,13 +112,14 @@ impl Shape {
         let (levels, urls) = most.unwrap_or_default();
         let source = source.matches('/').count();
         let table = table.matches('/').count();
-        // Folders with whole dates keep their times, however many others appear.
+        // Folders with complete dates keep their times, even if most folders have no date.
         let dated = folders.iter().filter(|folder| folder.has_files && has_date(&folder.url)).map(|folder| folder.url.as_str());
         let usual = TimeLevels::infer(urls.into_iter(), source, table);
         Self { levels, time: usual.or_else(|| TimeLevels::infer(dated, source, table)), has_usual_time: usual.is_some() }
     }
 
-    /// The outermost folders at which files leave the shape. That is their own folder if they lie too high.
+    /// Returns the outermost folders at which the paths of files deviate from the shape. For files that lie higher than the shape
+    /// requires, this is the files' own folder.
     pub(super) fn strays(&self, folders: &[Folder]) -> BTreeSet<String> {
         let usual_time = self.time.filter(|_| self.has_usual_time);
         let stray = |folder: &Folder| {
@@ -128,14 +132,15 @@ impl Shape {
     }
 }
 
-/// The dated folders of a table that is one file.
+/// Returns the time levels of a table that consists of the single file at `url`.
 pub(super) fn time_of_file(url: &str, source: &str) -> Option<TimeLevels> {
     TimeLevels::infer([url].into_iter(), source.matches('/').count(), url.matches('/').count())
 }
 
-/// The URLs of the folders that are left out. Each has one of the names, and lies beside files or partitions.
+/// Returns the URLs of the folders to exclude as copies. Each matches `names`, and lies next to files or partitions.
 ///
-/// Other plain folders may be its equals, as `prod/` is for `staging/`. Then only keys, months and finer times count as partitions.
+/// If a folder has other plain siblings, it may be their peer, as `staging/` is a peer of `prod/`. In that case, only keys,
+/// months and finer times count as partitions.
 pub(super) fn copies(folders: &[Folder], names: &NamePatterns) -> BTreeSet<String> {
     if !folders.iter().flat_map(Folder::way).any(|url| names.matches(name_of(url))) {
         return BTreeSet::new();
@@ -155,10 +160,10 @@ pub(super) fn copies(folders: &[Folder], names: &NamePatterns) -> BTreeSet<Strin
     entries(folders).into_values().flat_map(of_parent).collect()
 }
 
-/// The URLs of sibling folders that seem to be runs of one job, and so may have the same rows.
+/// Returns the URLs of sibling folders that seem to be runs of one job, and so may hold the same rows.
 pub(super) fn runs(folders: &[Folder]) -> BTreeSet<String> {
     let of_parent = |(parent, entries): (&str, Entries<'_>)| {
-        // Times to the minute are runs within a partition, and partitions elsewhere.
+        // A time with minutes marks a run if it lies within a partition. Elsewhere, it marks a partition.
         let is_of_run = |url: &&str| match Period::of(name_of(url)) {
             Some(time) => time.is_finer_than_hours() && is_partition(parent),
             None => !is_partition(url) || is_partition(parent) && name_of(url).to_lowercase().starts_with("run"),
@@ -191,7 +196,7 @@ fn is_partition(url: &str) -> bool {
 }
 
 fn is_name_of_run(name: &str) -> bool {
-    // An id is random, a date, or the seconds since 1970.
+    // A run's id is a random hexadecimal string, a date, or the number of seconds since 1970.
     let is_id = |digits: &str| digits.len() >= 10 || digits.len() >= 8 && !matches!(digits.parse::<u32>(), Ok(..19_000_000));
     let words = WORDS_OF_RUNS[..=usize::from(name.contains(|letter: char| letter.is_ascii_digit()))].as_flattened();
     Period::of(name).is_some()
@@ -199,7 +204,7 @@ fn is_name_of_run(name: &str) -> bool {
         || name.to_lowercase().split(|letter: char| !letter.is_alphabetic()).any(|word| words.contains(&word))
 }
 
-/// Whether a folder has one of the usual names for copies and unfinished work.
+/// Returns whether a folder has one of the default names for copies and unfinished work.
 pub(crate) fn is_usual_copy(name: &str) -> bool {
     USUAL_COPIES.matches(name)
 }
@@ -210,7 +215,7 @@ mod tests {
 
     const TABLE: &str = "s3://lake/staging/t/";
 
-    /// The folders that are left out, off the shape and runs, if each of these has files.
+    /// Returns the excluded folders, the folders that do not fit the shape, and the runs, given that each of `paths` has files.
     fn judged(paths: &str) -> [String; 3] {
         let folder = |path: &str| Folder { url: [TABLE, path.trim_matches('.')].concat(), named: TABLE.len(), has_files: true };
         let mut folders: Vec<Folder> = paths.split(' ').map(folder).collect();

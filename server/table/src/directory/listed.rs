@@ -1,7 +1,7 @@
 //! A listing as an immutable value, and how it is read from the store.
 //!
-//! The size of a listing is unknown until it ends. So all listings in flight share a small part of the memory, and a listing that
-//! finds no room there fails.
+//! The size of a listing is unknown until it is complete. All listings in flight therefore share a small part of the memory, and
+//! a listing fails if that part is used up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,30 +23,30 @@ use super::extensions::{file_extension, has_parquet_extension};
 use super::keys::{KeyFacts, KeySorter, is_hidden};
 use crate::versioned::Format;
 
-/// A partitioned table of more files is *large*, and listed folder by folder.
+/// Maximum number of files in a small partitioned table. A table with more files is *large*, and is listed folder by folder.
 pub(super) const SMALL_TABLE_FILES: usize = 5_000;
-/// The part of capacity and reserve that listings in flight may take.
+/// The listings in flight may use the memory's capacity plus reserve, divided by this number.
 const IN_FLIGHT_SHARE: u64 = 8;
-/// A listed file takes about so many bytes.
+/// Approximate memory size of one listed file, in bytes.
 pub(super) const FILE_BYTES: u64 = 200;
-/// A listing that goes on after so many new keys is interrupted to look for a table's metadata, which may come after millions of
-/// data files.
+/// Number of new keys after which an unfinished listing is interrupted to probe for table metadata. Without the probe, the
+/// metadata might appear only after millions of data files.
 const PROBE_AFTER_KEYS: usize = 2_000;
-/// The folders that hold the metadata of table formats, and how many of their keys are looked at.
+/// The folders that hold the metadata of table formats, each with the maximum number of keys that a probe lists.
 const METADATA_FOLDERS: [(&str, usize); 3] = [(".hoodie", 1), ("_delta_log", 1), ("metadata", 1_000)];
 
-/// How far a listing reaches.
+/// The scope of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Extent {
-    /// All files of a prefix or a glob, unless they are a large table.
+    /// All files of a prefix or a glob, unless they form a large table.
     Table,
-    /// All files below a folder of a large table, unless they are more than [`max_flat_files`].
+    /// All files below a folder of a large table, unless their number exceeds [`max_flat_files`].
     Folder,
     /// The files and folders that lie directly in a folder.
     Level,
 }
 
-/// What is to be listed.
+/// The target of a listing: a table or one of its folders, and the extent to list.
 #[derive(Clone)]
 pub(super) struct Listable {
     pub(super) table: Pattern,
@@ -55,14 +55,14 @@ pub(super) struct Listable {
     pub(super) extent: Extent,
 }
 
-/// A request accepts a listing that was requested after `arrived_at`, or less than `ttl` before.
+/// A request's freshness bound. The request accepts a listing that was requested after `arrived_at`, or less than `ttl` before.
 #[derive(Clone, Copy)]
 pub(super) struct Bound {
     pub(super) arrived_at: Instant,
     pub(super) ttl: Duration,
 }
 
-/// What the store said of a table or a folder at one time.
+/// The result of listing a table or a folder at one point in time.
 #[derive(Debug)]
 pub(super) enum Listed {
     Small(Arc<ListedFiles>),
@@ -121,11 +121,11 @@ impl Listable {
         Self { table: pattern.clone(), part: pattern, extent: Extent::Table }
     }
 
-    /// Reads the listing from the store. An `earlier` listing shows how to divide the work.
+    /// Reads the listing from the store. An `earlier` listing is used to split the keys into ranges that are listed in parallel.
     pub(super) async fn read(&self, earlier: Option<&Listing>, mut growing: GrowingListing, meter: &ScanMeter) -> Result<Listed> {
         let asked_at = Instant::now();
         let Self { table, part, extent } = self;
-        // A dataset changes all at once, so it needs one listing.
+        // A dataset changes atomically, so it must be read in a single listing.
         let has_parts = table.is_prefix() && !table.url().starts_with(SCRATCH_ROOT);
         let mut sorter = KeySorter::new(table, !has_parts);
         let unsplit_pages = if has_parts && *extent == Extent::Table { SMALL_TABLE_FILES / PAGE_KEYS + 1 } else { 0 };
@@ -139,7 +139,8 @@ impl Listable {
         {
             count += batch.objects.len();
             if probe_after.take_if(|keys| count >= *keys && !batch.is_last).is_some() {
-                // `0` is the character after the slash. If the store refuses to say, the whole listing will.
+                // `0` is the character after `/`. An error from the probe is ignored, because the full listing finds the metadata
+                // too.
                 let is_ahead = |name: &str| name != ".hoodie" && batch.passed < format!("{}{name}0", table.url());
                 let _refused = self.probe(&is_ahead, &mut sorter, meter).await;
             }
@@ -183,7 +184,8 @@ impl Listable {
         Ok(Listed::small(self.clone(), objects, KeyFacts { folders, ..facts }, asked_at))
     }
 
-    /// Shows the sorter the first keys of those folders of metadata that may be there.
+    /// Lists the first keys of each metadata folder for which `may_exist` returns true, and passes them to `sorter` to detect the
+    /// table format.
     async fn probe(
         &self,
         may_exist: &(dyn Fn(&str) -> bool + Sync),
@@ -193,7 +195,8 @@ impl Listable {
         for (name, limit) in METADATA_FOLDERS {
             if let Some(folder) = self.part.below(name).filter(|_| sorter.format.is_none() && may_exist(name)) {
                 let keys = folder.list_names(NameRange { limit, ..NameRange::default() }, meter).await?;
-                // The manifests of a long history may all sort before its metadata files.
+                // In an Iceberg table with a long history, the listed keys may all be manifests, which sort before the metadata
+                // files.
                 if name == "metadata" && keys.len() == limit && keys.iter().all(|key| !has_parquet_extension(&key.name)) {
                     sorter.format = keys.iter().any(|key| file_extension(&key.name) == Some("avro")).then_some(Format::Iceberg);
                 }
@@ -207,13 +210,14 @@ impl Listable {
     }
 }
 
-/// The bytes that the listings in flight may take together, and so may those that one request holds of a table.
+/// Returns the maximum total size in bytes of the listings in flight. The same limit applies to the listings that one request
+/// holds for a table.
 pub(super) fn room_bytes(memory: &Memory) -> u64 {
     memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / IN_FLIGHT_SHARE
 }
 
-/// The most files in the flat listing of a folder. Where there is room, that is more than a request may open, as a filter may keep
-/// only most of them.
+/// Returns the maximum number of files in the recursive listing of a folder. If memory allows, this is more than a request may
+/// open, because a filter may still prune some of the files.
 pub(super) fn max_flat_files(room_bytes: u64) -> usize {
     ((room_bytes / 2 / FILE_BYTES) as usize).clamp(MAX_OBJECTS, 4 * MAX_OBJECTS)
 }
@@ -225,7 +229,7 @@ pub(super) fn no_room(url: &str, room_bytes: u64) -> Error {
     Error::new(ErrorKind::ResourceExhausted, message)
 }
 
-/// Accounts for a listing while it is read.
+/// Charges a listing to the memory budget while the listing is read.
 pub(super) struct GrowingListing {
     memory: Arc<Memory>,
     in_flight_bytes: Arc<AtomicU64>,
@@ -239,13 +243,13 @@ impl GrowingListing {
         Self { memory, in_flight_bytes, used_bytes: 0, charged_bytes: 0, charges: Vec::new() }
     }
 
-    /// Makes room for so many more bytes, or refuses the listing.
+    /// Charges `bytes` more bytes, or fails if the listings in flight would exceed their limit.
     fn grow(&mut self, bytes: u64, url: &str) -> Result<()> {
         self.used_bytes += bytes;
         if self.used_bytes <= self.charged_bytes {
             return Ok(());
         }
-        // Somewhat more, so that this is seldom.
+        // Charge a quarter more than needed, so that most calls need no new charge.
         let more_bytes = self.used_bytes + self.used_bytes / 4 - self.charged_bytes;
         self.charged_bytes += more_bytes;
         let room_bytes = room_bytes(&self.memory);

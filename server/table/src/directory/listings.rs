@@ -1,7 +1,8 @@
-//! The cache of listings. They are kept in the server's memory, and concurrent requests share one.
+//! The cache of listings. Listings are charged to the server's memory, and concurrent requests share one load.
 //!
-//! A listing of a table, or of as many files as a large table has, is refreshed in the background if it is used in the second half
-//! of its time to live. Those of a large table's folders are not, as that would double their number.
+//! A listing is refreshed in the background if it is used in the second half of its time to live. This applies to the listing of
+//! a table, and to any listing with as many files as a large table. The smaller folder listings of a large table are not
+//! refreshed, because that would double the number of list requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,14 +22,14 @@ use crate::Tables;
 use crate::refresh::is_within;
 
 const PARTITIONS: usize = 4;
-/// Minimum time for which a table counts as large. That fact names no file, so it makes no result stale.
+/// Minimum time for which the fact that a table is large stays cached. That fact names no file, so it makes no result stale.
 const LARGE_LIFETIME: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ListingKey {
-    /// The URL that requests name, or that of a folder.
+    /// The table's URL as requests name it, or the URL of one of the table's folders.
     pub(super) url: Arc<str>,
-    /// So many bytes of the URL are the table's.
+    /// Length in bytes of the prefix of `url` that is the table's URL.
     table_bytes: usize,
     extent: Extent,
 }
@@ -42,7 +43,7 @@ impl ListingKey {
         Self { url: target.part.url().into(), table_bytes: target.table.url().len(), extent: target.extent }
     }
 
-    /// Returns the URL of the folder that holds all its objects.
+    /// Returns the URL of the folder that contains all objects of the listing.
     fn folder(&self) -> &str {
         if self.extent == Extent::Table { fixed_folder(&self.url) } else { &self.url }
     }
@@ -54,7 +55,7 @@ impl CacheKey for ListingKey {
     }
 }
 
-/// Clones share their listings.
+/// The cache of listings. Clones share the same cache.
 #[derive(Clone)]
 pub(crate) struct ListingCache {
     resident: Arc<Cache<ListingKey, ListingEntry, Error>>,
@@ -69,14 +70,15 @@ impl ListingCache {
         Self { resident, in_flight_bytes: Arc::default(), changes: Arc::clone(changes), peers: Arc::default() }
     }
 
-    /// Returns the rule for a small or a large listing. The fact that a table is large holds longer than the names of its files.
+    /// Returns the validity rule for a small or a large listing. The fact that a table is large stays valid longer than a list of
+    /// files.
     fn validity(&self, key: &ListingKey, Bound { arrived_at, ttl }: Bound, is_large: bool) -> Validity {
         let is_size = is_large && key.extent == Extent::Table;
         let (observed, ttl) = if is_size { (Observed::Size, ttl.max(LARGE_LIFETIME)) } else { (Observed::Contents, ttl) };
         Validity::new(&self.changes, key.folder().into(), observed, arrived_at, ttl)
     }
 
-    /// Returns a test of whether a listing is fresh. Changes after this call do not affect the test.
+    /// Returns a predicate that tests whether a listing is fresh. Changes that are recorded after this call do not affect it.
     fn freshness(&self, key: &ListingKey, bound: Bound) -> impl Fn(&Listed) -> bool + Send + Sync + use<> {
         let [small, large] = [false, true].map(|is_large| self.validity(key, bound, is_large));
         move |listed| listed.files().map_or(&large, |_| &small).is_fresh(listed.asked_at())
@@ -91,7 +93,8 @@ impl ListingCache {
             async move { listings.list(key, target, bound, &meter).await }
         };
         if self.claim_refresh(&key, bound.ttl) {
-            // Nobody cancels it: it ends with the store's response or timeout. Its result matters only as it is cached.
+            // The refresh is never cancelled, and ends with the store's response or a timeout. Its only purpose is to fill the
+            // cache.
             tokio::spawn(list(Bound { arrived_at: Instant::now(), ttl: bound.ttl / 2 }));
         }
         let cached = || self.resident.get(&key, meter.number()).map(|entry| (Arc::clone(&entry), entry.listing.asked_at()));
@@ -100,7 +103,8 @@ impl ListingCache {
         validity.read(&revalidation, origin, cached, || list(bound).boxed(), meter).await.map(CachedFiles::of)
     }
 
-    /// Returns a listing that keeps the bound: from the cache, from its owner or from the store.
+    /// Returns a listing that meets the freshness `bound`, from the cache, from the node that owns the listing, or from the
+    /// store.
     pub(super) async fn list(
         &self,
         key: ListingKey,
@@ -133,7 +137,8 @@ impl ListingCache {
                     return load.wait().await.map_err(|error| error.or_abandoned(abandoned));
                 }
             };
-            // The first listing that a request joins may have begun before it arrived, or be a peer's older one.
+            // The first load that a request joins may be too old: it may have begun before the request arrived, or come from a
+            // peer.
             match load.wait().await {
                 Ok(entry) if is_fresh(&entry.listing) => return Ok(entry),
                 Err(error) if has_waited => return Err(error.or_abandoned(abandoned)),
@@ -152,7 +157,7 @@ impl ListingCache {
         let key = ListingKey::of(&target);
         if let Some(peers) = self.peers.get().cloned() {
             let is_fresh = self.freshness(&key, bound);
-            // The owner may not have heard of a change yet.
+            // The owner may not know of a recent change yet, so the request includes the times of the last changes.
             let changed_at =
                 [Observed::Contents, Observed::Size].map(|observed| observed.changed_at(&self.changes, key.folder()));
             if let Some(files) = of_owner(peers, &target, bound, changed_at, meter).await.filter(is_fresh) {
@@ -183,7 +188,7 @@ impl ListingCache {
         self.resident.peek(key).is_some_and(|entry| self.freshness(key, bound)(&entry.listing))
     }
 
-    /// Returns a cached listing that has files, if it is fresh or if the request has already met an outage.
+    /// Returns a cached, non-empty listing if it is fresh, or if the request is already being served stale data during an outage.
     pub(super) async fn at_hand(&self, target: Listable, bound: Bound, meter: &Arc<ScanMeter>) -> Option<CachedFiles> {
         let key = ListingKey::of(&target);
         let cached = self.resident.peek(&key).filter(|entry| entry.listing.object_count() > 0)?;
@@ -208,7 +213,7 @@ impl ListingCache {
         })
     }
 
-    /// Returns whether the caller must refresh a listing, because it is the first to use it in the second half of `ttl`.
+    /// Returns whether the caller must refresh a listing, because it is the first to use the listing in the second half of `ttl`.
     pub(super) fn claim_refresh(&self, key: &ListingKey, ttl: Duration) -> bool {
         self.resident.peek(key).and_then(CachedFiles::of).is_some_and(|files| {
             (ttl / 2..ttl).contains(&files.listing.asked_at.elapsed())
@@ -221,7 +226,7 @@ impl ListingCache {
         self.resident.remove(key);
     }
 
-    /// Records that the store has contradicted the listings of a table.
+    /// Records that a response from the store contradicted the cached listings of a table, which invalidates them.
     pub(super) fn relist(&self, table: &str) {
         self.changes.record(table, Demand::Relist);
     }
@@ -244,9 +249,9 @@ impl Tables {
         let arrived_at = Instant::now();
         let (target, ttl, change_age) = decode_request(request, &self.sources)?;
         let key = ListingKey::of(&target);
-        // The owner never forwards a request, so requests cannot cycle.
+        // A node serving a peer never forwards the request, so requests cannot cycle.
         let own = ListingCache { peers: Arc::default(), ..self.listings.clone() };
-        // A table counts as large for longer than `ttl`, but not after a change that only the peer knows of.
+        // A table counts as large for longer than `ttl`, so that entry must be invalidated if the peer knows of a later change.
         let changed_at = change_age.and_then(|age| arrived_at.checked_sub(age));
         if own.resident.peek(&key).is_some_and(|entry| matches!(entry.listing, Listed::Large(_, at) if Some(at) < changed_at)) {
             own.invalidate(&key);
@@ -268,7 +273,7 @@ mod tests {
     use super::*;
 
     const OBJECTS: usize = 1_000;
-    /// A prefix of all objects, and one of a tenth of them.
+    /// `MANY` is a prefix of all objects, and `FEW` is a prefix of a tenth of them.
     const MANY: &str = "s3://lake/many/";
     const FEW: &str = "s3://lake/many/7/";
 
@@ -320,7 +325,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_listing_that_has_no_room_is_refused_and_leaves_nothing() {
-        // An eighth is enough for some hundred objects.
+        // Listings may use an eighth of this capacity, which is enough for a few hundred objects.
         let lake = Lake::new(256 << 10).await;
         let error = lake.list(MANY).await.unwrap_err();
         assert!(error.kind == ErrorKind::ResourceExhausted && error.message.starts_with("s3://lake/many/: "), "{error}");

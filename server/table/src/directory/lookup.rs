@@ -1,7 +1,7 @@
-//! What a URL stands for: an object, or the files of a listing. During an outage of the store, what it stood for last.
+//! Resolves a URL to an object, or to the files of a listing. During an outage of the store, the last known result is used.
 //!
-//! The first request that uses a listing in the second half of its time to live looks the URL up again, in the background. So no
-//! request waits for the listing of a table that is used more often than that time, and an idle table costs nothing.
+//! The first request that uses a listing in the second half of its time to live starts a new lookup in the background. Requests
+//! for a frequently used table therefore never wait for its listing, and an idle table costs nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,30 +22,31 @@ use super::prefix::ListedDirectory;
 use crate::versioned::Format;
 use crate::{DataFile, FooterReader, LeftOut, Tables};
 
-/// What is at a URL.
+/// The result of opening a URL.
 pub(crate) enum Found {
     Directory(Directory),
-    /// The store is down, and the directory had a table of this format. Its head bounds how stale that table may be.
+    /// The store is unavailable, and the directory last held a table of this format. The table's cached head decides whether it
+    /// may be served stale.
     StaleFormat(Format),
 }
 
-/// What the store or the cache says of a URL.
+/// The result of looking up a URL in the store or the cache.
 enum Answer {
     Object(ObjectRef),
     Listing(Pinned<ListingEntry>),
     StaleFormat(Format),
 }
 
-/// How the store is asked about a URL.
+/// The way in which a URL is looked up in the store.
 #[derive(Clone)]
 enum Lookup {
     Listing(Pattern),
-    /// For the object at exactly that key. If there is none, for the glob or else the directory of that name.
+    /// Requests the object with exactly this key. If it does not exist, lists the glob, or else the directory of that name.
     Object(ObjectRef, Option<Pattern>),
 }
 
 impl Directory {
-    /// Looks a URL up, as fresh as its source asks. `location` is the URL with a closing slash.
+    /// Looks up a URL within the freshness bound of its source. `location` is the URL with a trailing slash.
     pub(crate) async fn open(
         target: UrlTarget,
         location: &str,
@@ -56,7 +57,7 @@ impl Directory {
     ) -> Result<Found> {
         let lookup = match target {
             UrlTarget::Object(object) => Lookup::Object(object, None),
-            // Keys with `*` are rare, so the listing finds those.
+            // Keys that contain `*` are rare, so no request for the exact object is made. The listing finds such a key too.
             UrlTarget::Many(pattern) if pattern.url().ends_with('/') || pattern.url().contains('*') => Lookup::Listing(pattern),
             UrlTarget::Many(pattern) => Lookup::Object(tables.sources.object(pattern.url(), caller)?, Some(pattern)),
         };
@@ -73,7 +74,8 @@ impl Directory {
 }
 
 impl Tables {
-    /// Returns the URLs of a directory's subfolders, and the names of its own files. Both are as fresh as its source asks.
+    /// Returns the URLs of a directory's subfolders, and the names of the files directly in it. Both meet the source's freshness
+    /// bound.
     pub(crate) async fn level(&self, url: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<[Vec<String>; 2]> {
         let UrlTarget::Many(table) = self.sources.resolve(url, caller)? else { return Ok(Default::default()) };
         let bound = Bound { arrived_at: footers.arrived_at(), ttl: table.freshness().listing_ttl() };
@@ -91,7 +93,8 @@ impl Lookup {
         let revalidation = Arc::clone(self.source().0);
         let listings = &tables.listings;
         if listings.claim_refresh(&key, bound.ttl) {
-            // Nobody cancels it: it ends with the store's response or timeout. Its result matters only as it is cached.
+            // The refresh is never cancelled, and ends with the store's response or a timeout. Its only purpose is to fill the
+            // cache.
             tokio::spawn(self.clone().revalidate(bound.ttl / 2, location, tables, footers));
         }
         let cached = || {
@@ -106,7 +109,7 @@ impl Lookup {
         Box::pin(revalidation.serve(revalidation.store(), subject, revalidate, cached, footers.meter())).await
     }
 
-    /// The key of its listing. A listing is cached under an object's URL only after the object was not found.
+    /// Returns the cache key of the listing. A listing is cached under an object's URL only after the object was not found.
     fn key(&self) -> ListingKey {
         ListingKey::table(match self {
             Self::Listing(pattern) => pattern.url().into(),
@@ -121,7 +124,8 @@ impl Lookup {
         }
     }
 
-    /// [`Lookup::find`] as work that may outlast the request. It invalidates what the store no longer has.
+    /// Runs [`Lookup::find`] in a future that may outlive the request, and invalidates the cached listing and format if the store
+    /// no longer has them.
     fn revalidate(
         self,
         ttl: Duration,
@@ -147,7 +151,7 @@ impl Lookup {
         }
     }
 
-    /// Asks the store, unless a listing was requested less than `ttl` before the request arrived.
+    /// Looks up the URL in the store, unless a cached listing was requested less than `ttl` before the request arrived.
     async fn find(self, ttl: Duration, listings: &ListingCache, footers: &dyn FooterReader) -> Result<Answer> {
         let key = self.key();
         let bound = Bound { arrived_at: footers.arrived_at(), ttl };
@@ -162,7 +166,7 @@ impl Lookup {
             let Err(error) = footers.head(&DataFile::new(object.clone()), false).await else {
                 return Ok(Answer::Object(object));
             };
-            // Some stores refuse the key of a directory, or answer with an empty marker.
+            // For the key of a directory, some stores deny access, and others return an empty marker object.
             let may_be_directory = error.kind == ErrorKind::NotFound
                 || error.kind == ErrorKind::Denied && (glob.is_some() || !has_parquet_extension(&key.url))
                 || error.kind == ErrorKind::Corrupt && footers.is_empty(&object).await;
@@ -174,7 +178,7 @@ impl Lookup {
         let pattern = glob.unwrap_or_else(|| object.as_directory());
         let nothing = no_files(pattern.url(), &LeftOut::new(), &ForeignFiles::default());
         match (listings.list(key, Listable::table(pattern), bound, footers.meter()).await, not_found) {
-            // A directory with other files is more telling than the lack of an object.
+            // An error that describes the directory's other files is more helpful than "object not found".
             (Err(error), Some(not_found)) if error.kind == not_found.kind && error.kind == nothing.kind && error != nothing => {
                 Err(error)
             }

@@ -1,7 +1,7 @@
-//! Columns whose files disagree on a time zone, or on exact against floating numbers.
+//! Finds columns whose files disagree on the time zone, or on whether numbers are exact or floating-point.
 //!
-//! Their common type changes results: `hour(paid)` is taken in UTC, and a sum is rounded. A request that opens other files may
-//! find another type, so one that uses such a column gets a warning.
+//! The common type of such a column changes results: `hour(paid)` is computed in UTC, and a sum is rounded. A request that opens
+//! other files may get another type, so every request that uses such a column gets a warning.
 //!
 //! Tests: `ci/tests/test_mixed_types.py`.
 
@@ -15,12 +15,12 @@ use flightcache_piece::children;
 use super::schema::OpenedFile;
 use crate::field_names::by_name;
 
-/// A warning describes this many columns, and counts the others.
+/// Maximum number of columns that a warning describes. The remaining columns are only counted.
 const MAX_DESCRIBED_COLUMNS: usize = 3;
-/// Writers name UTC in all these ways.
+/// The names that writers use for the UTC time zone.
 const UTC_NAMES: [&str; 9] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT", "Z", "+00", "+0000", "+00:00", "-00:00"];
 
-/// The columns of a snapshot whose files disagree so.
+/// The columns of a snapshot whose files disagree on the time zone, or on whether numbers are exact or floating-point.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct MixedTypes(Vec<MixedColumn>);
@@ -28,9 +28,9 @@ pub struct MixedTypes(Vec<MixedColumn>);
 #[derive(Debug)]
 struct MixedColumn {
     name: String,
-    /// The URLs of two files. Each comes with the type that the column, or one leaf within it, has there.
+    /// The URLs of two files that disagree, each with the type that the column, or a leaf within it, has in that file.
     files: [(Arc<str>, DataType); 2],
-    /// The type of that leaf in the table.
+    /// The type of the column or leaf in the table.
     common: DataType,
 }
 
@@ -38,17 +38,17 @@ impl MixedTypes {
     /// The code of the warning.
     pub const CODE: &str = "mixed_types";
 
-    /// Compares the files that `table` was merged from.
+    /// Finds the mixed columns by comparing the `files` that the schema `table` was merged from.
     pub(crate) fn find(table: &Fields, files: &[OpenedFile]) -> Self {
         let mut seen = HashSet::new();
-        // Files of one schema share its fields.
+        // Files with the same schema share one allocation of its fields, so comparing pointers is enough.
         let is_new =
             |(_, head): &&OpenedFile| head.rows > 0 && seen.insert((head.schema.fields().as_ptr(), head.null_columns.clone()));
         let distinct: Vec<_> = files.iter().filter(is_new).collect();
         if distinct.len() < 2 {
             return Self::default();
         }
-        // For each leaf, by its path in the table, this has the first file with it.
+        // Maps the path of each leaf in the table to the first file that has the leaf, and the leaf's type there.
         let mut first: HashMap<Vec<usize>, (Arc<str>, DataType)> = HashMap::new();
         let mut mixed = BTreeMap::new();
         for (file, head) in distinct {
@@ -73,7 +73,7 @@ impl MixedTypes {
         self.0.is_empty()
     }
 
-    /// Warns a request of those columns that it uses. `url` is the table's.
+    /// Adds a warning to the request for the mixed columns that satisfy `is_used`. `url` is the table's URL.
     pub fn warn(&self, url: &str, is_used: &dyn Fn(&str) -> bool, meter: &ScanMeter) {
         let used: Vec<_> = self.0.iter().filter(|column| is_used(&column.name)).collect();
         if used.is_empty() {
@@ -86,7 +86,7 @@ impl MixedTypes {
         if used.len() > MAX_DESCRIBED_COLUMNS {
             sentences.push(format!("In all, {} columns differ", used.len()));
         }
-        // A header may cut a long message off, so the advice comes first.
+        // A long message may be truncated in a response header, so the advice comes first.
         let advice = "Unless the table has full_schema or declared columns, results depend on which files a request opens";
         let message = format!("the files of {url} disagree on types. {advice}. {}", sentences.join(". "));
         meter.warn_of_table(url, Self::CODE, url, &message);
@@ -95,14 +95,15 @@ impl MixedTypes {
 
 type LeafVisitor<'a> = &'a mut dyn FnMut(&[usize], &DataType, &DataType);
 
-/// Visits the floats and the timestamps within a table's type that a file has. `visit` gets each one's path, and both its types.
+/// Visits each float and timestamp leaf of a table's type that a file also has. `visit` receives the leaf's path, its type in the
+/// table, and its type in the file.
 fn for_leaves(table: &DataType, file: &DataType, path: &mut Vec<usize>, visit: LeafVisitor<'_>) {
     let places = match (table, file) {
         (_, DataType::Null) => return,
         (DataType::Timestamp(..), _) => return visit(path, table, file),
         _ if table.is_floating() => return visit(path, table, file),
         (DataType::Struct(table), DataType::Struct(file)) => by_name(table, file),
-        // Writers have several names for a map's keys and values.
+        // Writers use different names for a map's key and value fields, so these fields are matched by position.
         (DataType::Map(table, _), DataType::Map(file, _)) => {
             for (at, (table, file)) in children(table.data_type()).iter().zip(children(file.data_type())).enumerate() {
                 for_leaves(table.data_type(), file.data_type(), &mut [&path[..], &[at]].concat(), visit);
@@ -119,7 +120,7 @@ fn for_leaves(table: &DataType, file: &DataType, path: &mut Vec<usize>, visit: L
     }
 }
 
-/// Whether the common type of two flat types gives other results than one of them. A greater width alone does not count.
+/// Returns whether reading two non-nested types as their common type changes results. A difference in width alone does not count.
 fn disagree(a: &DataType, b: &DataType) -> bool {
     let is_utc = |zone: &str| UTC_NAMES.iter().any(|name| name.eq_ignore_ascii_case(zone));
     match (a, b) {

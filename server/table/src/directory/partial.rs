@@ -1,8 +1,8 @@
-//! Directories of which a statement opens only some files. Their schema is that of those files, and of the listing's first and
-//! last.
+//! Directories of which a statement opens only some files. The schema is merged from those files, and from the first and the last
+//! file of the listing.
 //!
-//! The first and the last file are mostly the oldest and the newest. So they have the columns that were dropped and those that
-//! were added.
+//! The first and the last file are usually the oldest and the newest, so they contribute the columns that were dropped or added
+//! over time.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -31,7 +31,8 @@ pub struct PartialDirectory<'a> {
 }
 
 impl Table {
-    /// Returns `None` unless the table is a directory whose columns are neither declared nor set to come from all files.
+    /// Returns the table as a partial directory. Returns `None` if the table is not a listed directory, if its columns are
+    /// declared, or if it uses `full_schema`.
     #[doc(hidden)]
     pub fn partial_directory(&self) -> Option<PartialDirectory<'_>> {
         let TableFiles::Directory(Directory::Listed(listed)) = &self.files else { return None };
@@ -39,13 +40,14 @@ impl Table {
         (!is_fixed).then_some(PartialDirectory { table: self, listed })
     }
 
-    /// The partition columns of a listed directory.
+    /// Returns the partition columns, if the table is a listed directory.
     #[doc(hidden)]
     pub fn listed_partitions(&self) -> Option<&[Field]> {
         Some(self.directory()?.listed()?.partitions(&self.definition))
     }
 
-    /// The same open table with `folder_time`. `None` if it has that column already, or no dated folders.
+    /// Returns the same open table with the column `folder_time` added. Returns `None` if the table already has that column, or
+    /// has no dated folders.
     #[doc(hidden)]
     pub fn with_hidden_folder_time(&self) -> Option<Self> {
         let (directory, definition) = (self.directory()?, self.definition.clone().with_folder_time(Some(true)));
@@ -53,22 +55,24 @@ impl Table {
         is_hidden.then(|| Self { definition, files: TableFiles::Directory(directory.clone()) })
     }
 
-    /// Lists the folders of a directory that a filter keeps. [`Table::versioned_listing`] then tells of these.
+    /// Lists the folders of a directory that may match `filter`. Afterwards, [`Table::versioned_listing`] covers these folders.
     #[doc(hidden)]
     pub async fn list(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<()> {
         let Some(listed) = self.directory().and_then(Directory::listed) else { return Ok(()) };
         listed.scan(&self.definition, footers).list_for(filter).await
     }
 
-    /// Gives a large directory the keys of its whole listing, unless its columns are declared. The keys of its sample keep their
-    /// types unless `with_types` is set. Returns whether its partition columns differ from those of its sample.
+    /// Adds the partition keys of a large directory's whole listing to its columns, unless the columns are declared. The keys
+    /// from the sample keep their types unless `with_types` is set. Returns whether the partition columns now differ from the
+    /// sample's.
     #[doc(hidden)]
     pub async fn list_all_keys(&self, with_types: bool, footers: &dyn FooterReader) -> Result<bool> {
         let Some(ListedDirectory::Large(large)) = self.directory().and_then(Directory::listed) else { return Ok(false) };
         Ok(!self.definition.declaration()?.is_complete && large.list_all_keys(with_types, footers.meter()).await?)
     }
 
-    /// Returns the partition keys that have a value with leading zeros, such as `month=05`, each in lower case and with such a value.
+    /// Returns the partition keys that have a value with leading zeros, such as `month=05`. Each key is in lower case, and maps
+    /// to one such value.
     #[doc(hidden)]
     pub fn padded_keys(&self) -> BTreeMap<String, String> {
         match self.directory() {
@@ -78,7 +82,7 @@ impl Table {
         }
     }
 
-    /// Returns what [`PartialDirectory::extreme`] does, also for a directory with declared columns or with `full_schema`.
+    /// Like [`PartialDirectory::extreme`], but also works for a directory with declared columns or with `full_schema`.
     #[doc(hidden)]
     pub async fn extreme(&self, column: &Field, is_greatest: bool, footers: &dyn FooterReader) -> Result<Option<ScalarValue>> {
         let TableFiles::Directory(Directory::Listed(listed)) = &self.files else { return Ok(None) };
@@ -90,13 +94,15 @@ impl Table {
 }
 
 impl PartialDirectory<'_> {
-    /// Whether it has more files than a request may open. Then its sample stands for all files wherever those would give columns.
+    /// Returns whether the directory has more files than a request may open. If so, the sample provides the columns wherever all
+    /// files normally would.
     #[doc(hidden)]
     pub async fn has_sampled_schema(&self, footers: &dyn FooterReader) -> Result<bool> {
         self.listed.scan(&self.table.definition, footers).has_sampled_schema().await
     }
 
-    /// Keeps the sample's types even when all files are opened. The caller must call [`Self::fit_key_types`] before it reads rows.
+    /// Keeps the sample's partition key types even when all files are opened. The caller must call [`Self::fit_key_types`] before
+    /// it reads rows.
     #[doc(hidden)]
     pub fn defer_key_types(&self) {
         if let ListedDirectory::Large(large) = self.listed {
@@ -110,20 +116,21 @@ impl PartialDirectory<'_> {
         matches!(self.listed, ListedDirectory::Large(large) if large.has_misfit_keys())
     }
 
-    /// Gives the partition columns types that fit all files, if `filter` keeps a file that does not fit. Returns whether it did.
+    /// Changes the partition columns to types that fit all files, if `filter` may match a file that does not fit the current
+    /// types. Returns whether the types changed.
     #[doc(hidden)]
     pub async fn fit_key_types(&self, filter: Option<&dyn PartitionFilter>, footers: &dyn FooterReader) -> Result<bool> {
         self.listed.scan(&self.table.definition, footers).fit_key_types(filter).await
     }
 
-    /// Returns the files that a filter may match, with the columns of the sample alone.
+    /// Returns a snapshot of the files that `filter` may match, with only the columns of the sample.
     #[doc(hidden)]
     pub async fn sampled_snapshot(&self, filter: &dyn PartitionFilter, footers: &dyn FooterReader) -> Result<Snapshot> {
         let wanted = Wanted { names_columns: true, rows: None, filter: Some(filter) };
         Box::pin(self.listed.scan(&self.table.definition, footers).snapshot(wanted, Ends::Alone)).await
     }
 
-    /// It differs between two states of the directory, unless that [is large](Self::is_large).
+    /// Returns an id that differs between two states of the directory, unless the directory [is large](Self::is_large).
     pub fn listing_id(&self) -> u64 {
         self.listed.first_id()
     }
@@ -143,13 +150,14 @@ impl PartialDirectory<'_> {
         self.listed.partitions(&self.table.definition)
     }
 
-    /// Returns the files that are wanted. The snapshot has no files if no rows are wanted.
+    /// Returns a snapshot of the files that the scan needs. The snapshot has no files if `wanted` requests zero rows.
     pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
         Box::pin(self.listed.scan(&self.table.definition, footers).snapshot(wanted, Ends::Read)).await
     }
 
-    /// The greatest or least value that a row has in a partition column. `None` if the directories and a few footers do not prove
-    /// one. A file that cannot be read is in the way only if its value could be more extreme than that of all readable rows.
+    /// Returns the maximum or minimum value of a partition column over all rows, or `None` if the directory names and a few
+    /// footers cannot prove the value. An unreadable file prevents a result only if its value could be more extreme than that of
+    /// all readable rows.
     pub async fn extreme(&self, column: &Field, is_greatest: bool, footers: &dyn FooterReader) -> Result<Option<ScalarValue>> {
         let has_column =
             |read: &ReadFile| read.head.as_ref().is_ok_and(|head| position(head.schema.fields(), column.name()).is_some());
@@ -159,7 +167,7 @@ impl PartialDirectory<'_> {
         } else {
             read_ends(self.listed, footers).await?
         };
-        // A file's own column wins over its directory.
+        // A column in a file takes precedence over the directory's value, so the paths prove nothing in that case.
         if self.listed.is_repeated(column) || checked.iter().any(has_column) {
             return Ok(None);
         }
@@ -167,13 +175,14 @@ impl PartialDirectory<'_> {
         let backward = Walk { is_backward: true, files: Some(1), ..Walk::default() };
         let mut parts = vec![Part { bound: None, is_exact: false, branch: tree.root() }];
         let mut tried = 0;
-        // This is the value of a file that may have rows, but cannot be read.
+        // The partition value of a file that may have rows, but cannot be read.
         let mut unproven = None;
         while let Some(Part { bound, is_exact, branch }) = parts.pop() {
             if !is_exact {
                 let Some(within) = self.parts(branch, column, is_greatest, footers).await? else { return Ok(None) };
                 parts.extend(within.into_iter().filter(|part| part.bound.as_ref().is_none_or(|bound| !bound.is_null())));
-                // The best bound goes last. Any file whose value is unknown may have the extreme, so those follow.
+                // Parts are popped from the end, so the most extreme bound sorts last. Unknown bounds follow it, since they could
+                // be more extreme.
                 parts.sort_by(|a, b| match (&a.bound, &b.bound) {
                     (Some(a), Some(b)) => {
                         if is_greatest { a.partial_cmp(b) } else { b.partial_cmp(a) }.unwrap_or(Ordering::Equal)
@@ -199,7 +208,7 @@ impl PartialDirectory<'_> {
         Ok(None)
     }
 
-    /// Divides a folder as far as the next level that tells of a partition column.
+    /// Splits a branch at the next folder level that determines or bounds `column`, and returns the parts with their bounds.
     async fn parts(
         &self,
         from: Branch,
@@ -244,10 +253,10 @@ impl PartialDirectory<'_> {
     }
 }
 
-/// A part of a table, and the most extreme value that its paths allow. `None` is any value.
+/// A part of a table, with the most extreme value that its paths allow. A `bound` of `None` allows any value.
 struct Part {
     bound: Option<ScalarValue>,
-    /// All its files have that value.
+    /// Whether all files of the part have exactly the value `bound`.
     is_exact: bool,
     branch: Branch,
 }

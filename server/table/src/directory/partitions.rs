@@ -1,4 +1,4 @@
-//! Pruning by `key=value` and dated directories, before any file is opened.
+//! Prunes files by their `key=value` and dated directories, before any file is opened.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,12 +18,13 @@ use crate::field_names::position;
 use crate::mapping::{misfit, partition_value};
 use crate::{DataFile, FileHead, FileMatches, PartitionFilter};
 
-/// Marks the files of a listing, and then its folders, that may match `filter`, judged by the partition `columns`.
+/// Returns which files and folders of a listing may match `filter`, judged by the partition `columns`. The bits for the files
+/// come first, followed by the bits for the folders.
 pub(super) fn may_match(listed: &ListedFiles, columns: &[Field], filter: &dyn PartitionFilter) -> FileMatches {
     let listing = &listed.listing;
     let files = directories(listing, 0..listing.object_count()).map(|files| (listing.path_in_source(files.start), files.len()));
     let (paths, counts): (Vec<_>, Vec<_>) = files.chain(listed.facts.folders.iter().map(|path| (path.as_str(), 1))).unzip();
-    // A folder has a row for each time that its files may have.
+    // The filter is evaluated on one row for each `folder_time` that a folder's files may have.
     let time = columns.last().and_then(TimeLevels::of);
     let mut rows = Vec::new();
     let mut times = Vec::new();
@@ -56,33 +57,34 @@ pub(super) fn may_match(listed: &ListedFiles, columns: &[Field], filter: &dyn Pa
     FileMatches { files: files.collect(), ..matches }
 }
 
-/// The runs among some files of a listing that lie in one directory, and so have the same partition values.
+/// Splits a range of a listing's files into consecutive ranges whose files share a directory, and therefore their partition
+/// values.
 pub(super) fn directories(listing: &Listing, files: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let directory = |object: &ListedObject| object.key().rfind('/').unwrap_or(0);
     let runs = listing.listed()[files.clone()].chunk_by(move |a, b| a.key()[..directory(a)] == b.key()[..directory(b)]);
     runs.scan(files.start, |start, run| Some(std::mem::replace(start, *start + run.len())..*start))
 }
 
-/// A partition column's text in the path of a file or folder. The outer `None` is a path without that key, whose files may have the
-/// column themselves.
+/// Returns the text of the partition key `name` in the path of a file or folder. The outer `None` means that the path lacks the
+/// key, in which case the files themselves may have the column.
 #[expect(clippy::option_option, reason = "the inner `None` is NULL")]
 pub(super) fn text_of(path: &str, name: &str) -> Option<Option<String>> {
     hive_directories(path).filter(|(other, _)| other.to_lowercase() == name.to_lowercase()).last().map(|(_, text)| text)
 }
 
-/// A partition column's value in each of the paths, and the paths in which it is not known without opening their files.
+/// Returns a partition column's value for each path, and a mask of the paths whose value is unknown until their files are opened.
 pub(super) fn values_of(paths: &[&str], column: &Field) -> Option<(ArrayRef, BooleanBuffer)> {
     let texts: Vec<_> = paths.iter().map(|path| text_of(path, column.name())).collect();
     let array: ArrayRef = Arc::new(texts.iter().map(|text| text.as_ref()?.as_deref()).collect::<StringArray>());
     let values = cast(&array, column.data_type()).ok()?;
-    // A value that is not of the column's type fails the scan when its file is planned.
+    // A value that cannot be cast to the column's type counts as unknown, so that the scan fails when it plans that file.
     let is_unknown = |at: usize| texts[at].as_ref().is_none_or(|text| text.is_some() && values.is_null(at));
     let unknown = BooleanBuffer::collect_bool(texts.len(), is_unknown);
     Some((values, unknown))
 }
 
-/// Fails if a directory's value can be read as its sampled column's type, but only so that it could merge with another: `007` among
-/// numbers. A value that cannot be read so fails the scans that use its column.
+/// Fails if a partition value can be cast to the type inferred from the sample, but could then collide with another value, such
+/// as `007` among numbers. A value that cannot be cast at all fails only the scans that use its column.
 pub(super) fn check_fit(sampled: &HiveColumns, inferred: &[Field], file: &DataFile, head: Option<&FileHead>) -> Result<()> {
     let path = file.object.path_in_source();
     let mut with_it = sampled.clone();
@@ -99,10 +101,10 @@ pub(super) fn check_fit(sampled: &HiveColumns, inferred: &[Field], file: &DataFi
     Ok(())
 }
 
-/// The partition columns that can still be pruned by, once it is known what some files have.
+/// Returns the partition columns that are still usable for pruning, given the schemas and statistics of the opened `files`.
 ///
-/// A file's own column wins over its directory. The two are taken to agree where the column is an integer, a date or text, unless the
-/// statistics of one of these files show otherwise.
+/// A column in a file takes precedence over the directory's value. The two are assumed to agree if the column is an integer, a
+/// date or a string, unless the statistics of one of `files` show otherwise.
 pub(super) fn as_in_files(columns: &[Field], files: &[OpenedFile], are_declared: bool) -> Vec<Field> {
     let as_in_files = |column: &Field| {
         let mut in_files = files.iter().filter_map(|(_, head)| Some((head, position(head.schema.fields(), column.name())?)));

@@ -1,7 +1,8 @@
-//! Listings that nodes take from each other. Each listing has one owner, which alone asks the store.
+//! Shares listings between nodes. Each listing has one owner node, and only the owner requests it from the store.
 //!
-//! An age counts from when the request to the store was sent. The owner states it as of the peer's request's arrival, and the peer
-//! counts it back from when it sent that request. So no listing seems newer than it is, and no two clocks are compared.
+//! A listing's age is measured from when the request to the store was sent. The owner reports the age at the time when the peer's
+//! request arrived, and the peer subtracts it from the time when it sent that request. A listing therefore never seems newer than
+//! it is, and the clocks of two nodes are never compared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +20,10 @@ use tokio::time::Instant;
 use super::keys::KeyFacts;
 use super::listed::{Bound, Extent, Listable, Listed};
 
-/// The version of the messages. It has to change whenever other keys become a table's files.
+/// The version of the messages. It must change whenever the rules change for which keys are a table's files.
 const VERSION: u32 = 1;
 
-/// The other nodes of a cluster.
+/// Sends requests for listings to the other nodes of a cluster.
 pub trait ListingPeers: Send + Sync {
     /// Calls [`crate::Tables::listing_for_peer`] at the owner of `url`. Returns `None` if this node is the owner, or on failure.
     fn listing(self: Arc<Self>, url: String, request: Vec<u8>, meter: Arc<ScanMeter>) -> BoxFuture<'static, Option<Bytes>>;
@@ -35,9 +36,9 @@ struct ListingRequest {
     /// The folder's path below the table.
     folder: String,
     extent: Extent,
-    /// The listing has to be younger than this.
+    /// Maximum age of an acceptable listing.
     max_age: Duration,
-    /// The age of the last change of the whole table that the requesting node knows.
+    /// The time since the last change to the whole table that the requesting node knows of.
     invalidated: Option<Duration>,
 }
 
@@ -45,7 +46,7 @@ struct ListingRequest {
 struct ListingAnswer {
     age: Duration,
     facts: SentFacts,
-    /// Each file's key, version, size and time of writing.
+    /// Each file's key, version, size in bytes and modification time in milliseconds since 1970.
     files: Vec<(String, Option<String>, u64, i64)>,
 }
 
@@ -57,13 +58,13 @@ struct SentFacts {
     is_cut_off: bool,
 }
 
-/// Local files and datasets are listed for free, so their listings are not shared.
+/// Returns whether a table is in a remote store. Listing local files and datasets is free, so their listings are not shared.
 fn is_remote(table: &Pattern) -> bool {
     !table.url().starts_with("file://") && !table.url().starts_with(SCRATCH_ROOT)
 }
 
-/// Requests a listing that keeps the bound and is newer than the last change. The fact that a table is large only has to be
-/// newer than the last change of the whole table.
+/// Requests a listing from its owner. The listing must meet `bound` and be newer than `changed_at`. The fact that a table is
+/// large only has to be newer than `table_changed_at`, the last change to the whole table.
 pub(super) async fn of_owner(
     peers: Arc<dyn ListingPeers>,
     target: &Listable,
@@ -98,7 +99,8 @@ pub(super) async fn of_owner(
     Some(Listed::small(target.clone(), objects, facts, sent_at.checked_sub(age)?))
 }
 
-/// Returns what a peer wants listed, the listing's maximum age, and the age of the last change of the whole table.
+/// Decodes a peer's request into the target to list, the listing's maximum age, and the time since the last change to the whole
+/// table.
 pub(super) fn decode_request(request: &[u8], sources: &SourceRegistry) -> Result<(Listable, Duration, Option<Duration>)> {
     let invalid = |why: &dyn std::fmt::Display| Error::invalid(format!("a request for a listing: {why}"));
     let ListingRequest { version, table, folder, extent, max_age, invalidated } =

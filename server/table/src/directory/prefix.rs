@@ -24,19 +24,19 @@ use super::listings::{ListingCache, ListingKey};
 use super::tree::{FileRun, Keep, Tree};
 use crate::{LeftOut, PartitionFilter, TableDefinition};
 
-/// An open table. A small table has all its files in the listing `whole`.
+/// An open directory table. For a small table, the listing `whole` has all files.
 pub(crate) enum ListedDirectory {
     Small { tree: Box<Tree>, whole: CachedFiles, chosen: Arc<Chosen> },
     Large(Box<LargeTable>),
 }
 
-/// The versions that a directory's listings state.
+/// The object versions from a directory's listings.
 pub struct ListedVersions(Vec<CachedFiles>);
 
 impl ListedVersions {
-    /// What the listings say of an object; an error of the kind `Changed` if they lack the object.
+    /// Returns an object's listed version and the time of its listing. Fails with `Changed` if the listings lack the object.
     pub fn of(&self, object: &ObjectRef) -> Result<Option<(&Version, Instant)>> {
-        // The listings are in the order of their folders, so the nearest one before the object mostly has it.
+        // The listings are sorted by folder, so the nearest listing before the object usually contains it.
         let before = self.0.partition_point(|listed| listed.target.part.fixed_beginning() <= object.url());
         let (listed, asked_at) = (self.0[..before].iter().rev())
             .find_map(|listed| Some((listed.listing.find(object)?, listed.listing.asked_at)))
@@ -87,7 +87,8 @@ impl ListedDirectory {
         }
     }
 
-    /// Returns the tree in which the first and the last file are found. A walk there does not decide how a scan lists a folder.
+    /// Returns the tree in which the first and the last file are looked up. Walking this tree does not affect how a scan lists a
+    /// folder.
     pub(super) fn sampled_tree(&self) -> &Tree {
         if let Self::Large(large) = self { &large.levels } else { self.tree() }
     }
@@ -97,7 +98,7 @@ impl ListedDirectory {
         self.tree().table.url()
     }
 
-    /// Returns the keys that have values with leading zeros in the listings so far.
+    /// Returns the partition keys that have values with leading zeros in the listings used so far.
     pub(super) fn padded_keys(&self) -> PaddedKeys {
         [self.sampled_tree(), self.tree()].into_iter().flat_map(Tree::chosen).flat_map(|it| it.padded_keys.clone()).collect()
     }
@@ -126,12 +127,13 @@ impl ListedDirectory {
         &all[..all.len() - usize::from(has_time && !definition.has_folder_time(self.tree().table.table_options()))]
     }
 
-    /// Returns whether a key occurs twice in a sampled path. The inner value holds, so the outer value rules out no folder.
+    /// Returns whether a partition key occurs twice in a sampled path. The inner value takes precedence, so the outer value
+    /// cannot prune a folder.
     pub(super) fn is_repeated(&self, column: &Field) -> bool {
         matches!(self, Self::Large(large) if large.drawn.repeated_keys.contains(&column.name().to_lowercase()))
     }
 
-    /// Returns whether the definition or the source asks for the schema of all files.
+    /// Returns whether the definition or the source requires the schema to be merged from all files.
     pub(super) fn has_full_schema(&self, definition: &TableDefinition) -> bool {
         definition.full_schema || self.tree().table.table_options().full_schema
     }
@@ -152,7 +154,7 @@ impl ListedDirectory {
         self.tree().runs(keep, meter).await?.ok_or_else(|| too_many_files(self.url()))
     }
 
-    /// Lists the folders that these objects lie in, or else all.
+    /// Returns the listed versions, after listing the folders that contain `objects`, or all folders if `objects` is `None`.
     pub(super) async fn versions(&self, objects: Option<&[&ObjectRef]>, meter: &Arc<ScanMeter>) -> Result<ListedVersions> {
         let mut paths: Vec<&str> = objects.unwrap_or_default().iter().map(|object| object.path_in_source()).collect();
         paths.sort_unstable();
@@ -166,7 +168,7 @@ impl ListedDirectory {
         Ok(ListedVersions(self.tree().listings()))
     }
 
-    /// Returns a hash of the listings so far and the time of the oldest, if they state the version of every file.
+    /// Returns a hash of the listings used so far and the time of the oldest listing, if they state the version of every file.
     pub(crate) fn versioned_listing(&self) -> Option<(u64, Instant)> {
         let mut listings = self.tree().listings();
         if let Self::Large(large) = self {
@@ -184,7 +186,7 @@ impl ListedDirectory {
         if let Self::Large(large) = self { large.list_all_keys(false, meter).await.map(drop) } else { Ok(()) }
     }
 
-    /// Returns the bytes of the listings so far.
+    /// Returns the memory size in bytes of the listings used so far.
     pub(crate) fn weight_bytes(&self) -> u64 {
         self.tree().listings().iter().map(|listed| listed.entry.weight_bytes()).sum()
     }
@@ -204,7 +206,8 @@ impl ListedDirectory {
         listed.listing.find(object).map(|object| object.modified_ms)
     }
 
-    /// Returns the files of the listings so far that are no part of the table, and those of them that are data of another format.
+    /// Returns the numbers of listed files that are excluded from the table, and the excluded files that hold data in another
+    /// format.
     pub(super) fn left_out(&self) -> (LeftOut, ForeignFiles) {
         let mut left_out = LeftOut::new();
         let mut foreign = ForeignFiles::default();
@@ -221,7 +224,7 @@ impl ListedDirectory {
         (left_out, foreign)
     }
 
-    /// Warns the request of the data files that are known not to be Parquet, of links that are not followed, and of folders
+    /// Adds warnings to the request about data files that are known not to be Parquet, links that are not followed, and folders
     /// that do not fit the layout.
     pub(super) fn warn(&self, meter: &ScanMeter) {
         warn(self.url(), &self.tree().chosen(), meter);

@@ -1,7 +1,8 @@
-//! The sample of a large table, which gives its partition columns and tells how large its folders are.
+//! The sample of a large table, from which its partition columns are inferred and the sizes of its folders are estimated.
 //!
-//! The sample is the first and the last file in the order of keys. Each folder beside the way to these files adds its own first
-//! file, if its name would add a column, rule out a type or give the first time. So the sample depends on the listings alone.
+//! The sample starts with the first and the last file in key order. Each sibling of a folder on the paths to these files adds its
+//! own first file, if the sibling's name would add a column, rule out a type or provide the first time. The sample therefore
+//! depends only on the listings.
 
 use std::collections::BTreeSet;
 use std::hash::Hash as _;
@@ -16,39 +17,41 @@ use super::folder_time::{TimeLevels, has_date, is_dated};
 use super::layout::Shape;
 use super::listed::ListedFiles;
 
-/// What a folder at one depth is expected to hold.
+/// The estimated size of a folder at one depth.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FolderSize {
-    /// The files in it and below it.
+    /// Number of files in the folder and in all its subfolders.
     pub(super) files: usize,
     pub(super) folders: usize,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
-    /// A hash of its listings.
+    /// A hash of the listings that the sample was drawn from.
     pub(super) id: u64,
     /// The path of each folder that was listed, and the id of its listing.
     pub(super) folders: Vec<(String, u64)>,
     pub(super) columns: HiveColumns,
     pub(super) shape: Arc<Shape>,
     pub(super) partitions: Vec<Field>,
-    /// The keys, in lower case, that occur twice in a path. The inner value holds, so the outer one rules out no folder.
+    /// The partition keys, in lower case, that occur twice in a path. The inner value takes precedence, so the outer value cannot
+    /// prune a folder.
     pub(super) repeated_keys: BTreeSet<String>,
-    /// The largest that its folders have at each depth.
+    /// The estimated folder size at each depth, based on the largest sampled folder at that depth.
     pub(super) sizes: Arc<[FolderSize]>,
 }
 
 /// The two steps by which a table's whole listing corrects its sample. A step that changes nothing is `None`.
 pub(super) struct Corrections {
-    /// The sample with the keys that it lacks. Its own keys keep their types.
+    /// The sample with its missing partition keys added. The existing keys keep their types.
     pub(super) with_names: Option<Sample>,
-    /// The sample with all keys, and with types that fit all files.
+    /// The sample with all partition keys, and with types that fit all files.
     pub(super) with_types: Option<Sample>,
 }
 
 impl Sample {
-    /// Returns the sample of the files at `paths`, which were found in `listings`. The table's first and last file come first.
+    /// Creates the sample of the files at `paths`, which were found in `listings`. `paths` must begin with the table's first and
+    /// last file.
     pub(super) fn new(table: &Pattern, paths: &[String], listings: &[&ListedFiles]) -> Self {
         let columns = HiveColumns::infer(paths.iter().map(String::as_str));
         let path = |listed: &ListedFiles| listed.target.part.path_in_source().to_owned();
@@ -71,7 +74,7 @@ impl Sample {
         }
     }
 
-    /// Returns the corrections that follow from `paths`, which stand for all files and are in ascending order.
+    /// Returns the corrections that follow from `paths`, which must represent all files and be in ascending order.
     pub(super) fn corrections(&self, table: &Pattern, paths: &[String]) -> Corrections {
         let columns = HiveColumns::infer(paths.iter().map(String::as_str));
         let dated: Vec<_> = paths.iter().filter(|path| has_date(path)).map(|path| folder_of(table, path, true)).collect();
@@ -94,11 +97,11 @@ impl Sample {
         super::schema::named(&self.partitions, name).next()
     }
 
-    /// Returns the keys that the sample lacks, or would give another type, if it also had the files at `paths`.
+    /// Returns the partition keys that would be added to the sample, or would change their type, if the sample included `paths`.
     pub(super) fn misfits<'a>(&self, paths: impl Iterator<Item = &'a str>) -> Vec<Field> {
         let mut keys = self.columns.clone();
         paths.for_each(|path| _ = keys.add(path));
-        // Text holds the values of every type.
+        // A string column can hold the values of every type.
         let fits = |key: &Field| {
             self.key(key.name()).is_some_and(|own| own.data_type() == key.data_type() || own.data_type().is_string())
         };
@@ -106,7 +109,7 @@ impl Sample {
     }
 }
 
-/// Returns a test of whether a folder's name would change the partition columns that `paths` give.
+/// Returns a predicate that tests whether a folder's name would change the partition columns inferred from `paths`.
 pub(super) fn tells_more(table: &Pattern, paths: &[String]) -> impl Fn(&str) -> bool + use<> {
     let columns = HiveColumns::infer(paths.iter().map(String::as_str));
     let own = table.path_in_source().len();
@@ -134,7 +137,7 @@ fn repeated_keys(path: &str) -> Vec<String> {
     hive_directories(path).map(|(name, _)| name.to_lowercase()).filter(|name| !seen.insert(name.clone())).collect()
 }
 
-/// Returns the size of a folder at each depth. `pick` chooses among the [`levels`] of one depth.
+/// Estimates the size of a folder at each depth. `pick` chooses between the counts of the [`levels`] that have the same depth.
 pub(super) fn sizes(levels: &[(usize, usize, usize)], pick: fn(usize, usize) -> usize) -> Vec<FolderSize> {
     let mut sizes = vec![FolderSize::default(); levels.iter().map(|(depth, ..)| depth + 1).max().unwrap_or_default()];
     let mut files_below = 0_usize;

@@ -1,4 +1,4 @@
-//! The snapshot of a listed directory for one scan: which footers are read, and which of those files the scan gets.
+//! Builds the snapshot of a listed directory for one scan: decides which footers are read, and which files the scan gets.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,14 +22,14 @@ use crate::definition::{Declaration, TableDefinition};
 use crate::field_names::position;
 use crate::{DataFile, FooterReader, MappingRules, PartitionFilter, Snapshot, Wanted};
 
-/// What a table's first and last file are to a snapshot's schema.
+/// How a table's first and last file contribute to a snapshot's schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ends {
-    /// They count only if the scan needs them.
+    /// The two files contribute only if the scan needs them.
     Skipped,
-    /// It has their columns, even if the scan needs neither.
+    /// The schema includes the columns of the two files, even if the scan needs neither file.
     Read,
-    /// It has their columns and no others, as a planner has been told so before it knew its filters.
+    /// The schema has only the columns of the two files, because a planner received that schema before it knew its filters.
     Alone,
 }
 
@@ -46,8 +46,8 @@ impl ListedDirectory {
         DirectoryScan { listed: self, definition, footers, meter: footers.meter() }
     }
 
-    /// Lists a large table whole if its declared columns leave the type of a partition column open. The schema of such a table is
-    /// announced before any scan could correct it.
+    /// Lists all of a large table if its declared columns omit the type of a partition column. The schema of such a table is sent
+    /// to the client before any scan could correct it.
     pub(crate) async fn type_declared_keys(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<()> {
         let Self::Large(large) = self else { return Ok(()) };
         let is_open = |field: &Field| field.data_type().is_null() && conflict(field).is_none();
@@ -70,7 +70,7 @@ impl DirectoryScan<'_> {
         Ok(is_inferred && large.is_above_limit(self.meter).await?)
     }
 
-    /// Lists the folders that a filter keeps, as a snapshot would.
+    /// Lists the folders that may match `filter`, as building a snapshot would.
     pub(super) async fn list_for(&self, filter: Option<&dyn PartitionFilter>) -> Result<()> {
         if matches!(self.listed, ListedDirectory::Large(_)) {
             self.listed.select(filter, &pruning_columns(self.partitions(), &self.definition.declaration()?), self.meter).await?;
@@ -82,7 +82,7 @@ impl DirectoryScan<'_> {
         Ok(())
     }
 
-    /// Corrects the sample for a request that opens all files, and reads the rows of those that `filter` keeps.
+    /// Corrects the sample for a request that opens all files, but reads rows only from the files that may match `filter`.
     async fn correct_for_all_files(&self, filter: Option<&dyn PartitionFilter>) -> Result<()> {
         let ListedDirectory::Large(large) = self.listed else { return Ok(()) };
         large.list_all_keys(self.listed.has_full_schema(self.definition), self.meter).await?;
@@ -92,7 +92,8 @@ impl DirectoryScan<'_> {
         Ok(())
     }
 
-    /// Takes the types of the whole listing if a file that `filter` keeps does not fit the sample's. Returns whether it did.
+    /// Switches to the key types of the whole listing if a file that may match `filter` does not fit the sample's types. Returns
+    /// whether the types changed.
     pub(super) async fn fit_key_types(&self, filter: Option<&dyn PartitionFilter>) -> Result<bool> {
         let ListedDirectory::Large(large) = self.listed else { return Ok(false) };
         let Some(sample) = large.has_misfit_keys().then(|| large.sample()) else { return Ok(false) };
@@ -107,7 +108,7 @@ impl DirectoryScan<'_> {
         Ok(!fits && large.list_all_keys(true, self.meter).await?)
     }
 
-    /// Makes the snapshot of one scan. It starts over if the partition columns of a large table were corrected meanwhile.
+    /// Builds the snapshot for one scan. Starts over if the partition columns of a large table were corrected in the meantime.
     pub(super) async fn snapshot(&self, wanted: Wanted<'_>, ends: Ends) -> Result<Snapshot> {
         loop {
             let id = self.listed.id();
@@ -128,15 +129,15 @@ impl DirectoryScan<'_> {
         }
         let first_filter = filter.filter(|_| declaration.is_complete || wanted.names_columns);
         let assumed = pruning_columns(self.partitions(), &declaration);
-        // These files only tell columns. They may be of other listings than the scan's.
+        // These files only contribute columns to the schema. They may come from other listings than the scan's files.
         let mut others = if ends == Ends::Skipped { Vec::new() } else { read_ends(self.listed, self.footers).await? };
-        // The last file counts among the few.
+        // The last file has been read already, and counts toward `FEW_FILES`.
         let limit = (wanted.rows, FEW_FILES - usize::from(ends != Ends::Skipped));
         let mut scanned = match wanted.rows {
             Some(0) if ends != Ends::Skipped => Vec::new(),
             _ => self.read(first_filter, &assumed, limit).await?,
         };
-        // Without any file, nothing would tell the types of the scan's columns.
+        // At least one readable file is needed to determine the types of the scan's columns.
         if !declaration.is_complete && others.iter().chain(&scanned).all(|read| read.head.is_err()) {
             others.extend(read_end(self.listed, false, |read| read.head.is_ok(), self.footers).await?);
         }
@@ -199,7 +200,7 @@ impl DirectoryScan<'_> {
         Ok(snapshot)
     }
 
-    /// Reads the footers of the files that may match a filter, up to a limit of [`read_files`].
+    /// Reads the footers of the files that may match `filter`. `limit` stops the reading early, as described at [`read_files`].
     pub(super) async fn read(
         &self,
         filter: Option<&dyn PartitionFilter>,
@@ -258,7 +259,7 @@ pub(super) fn assemble(
 ) -> Snapshot {
     let is_declared = definition.is_declared();
     let id = if is_declared { xxh3_64_with_seed(definition.to_string().as_bytes(), id) } else { id };
-    // A column of the files wins over `folder_time`.
+    // A column named `folder_time` in the files takes precedence over the column derived from folders.
     let is_in_files = || opened.iter().any(|(_, head)| position(head.schema.fields(), FOLDER_TIME).is_some());
     partitions.pop_if(|last| TimeLevels::of(last).is_some() && !declaration.is_complete && is_in_files());
     let id = partitions.last().and_then(TimeLevels::of).map_or(id, |_| xxh3_64_with_seed(FOLDER_TIME.as_bytes(), id));

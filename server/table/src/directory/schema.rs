@@ -1,4 +1,4 @@
-//! The schema of a directory: what its files and its `key=value` directories have together.
+//! Merges the schema of a directory from the schemas of its files and from its `key=value` directories.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,20 +13,23 @@ use crate::field_names::{by_name, position};
 use crate::mapping::partition_value;
 use crate::{DataFile, FileHead, TimestampNeed, file_metadata};
 
-/// A file, and what its footer says.
+/// A file, with the facts from its footer.
 pub(crate) type OpenedFile = (DataFile, Arc<FileHead>);
 
-/// A column while the files are merged.
+/// The state of one column while the schemas of the files are merged.
 struct MergedColumn<'a> {
     field: FieldRef,
-    /// The first file with values in it, and its type there. Until there is one, the type is provisional.
+    /// The URL of the first file that has values in the column, and the column's type there. While `None`, the type is
+    /// provisional.
     first: Option<(&'a str, &'a DataType)>,
     conflict: Option<String>,
 }
 
-/// The files' columns in the order in which they first appear, then the partition columns that no file has.
+/// Returns the merged schema: the files' columns in order of first appearance, followed by the partition columns that no file
+/// has.
 ///
-/// A column is nullable if some file says so, or lacks it. A column without a common type is kept, and fails the scans that use it.
+/// A column is nullable if it is nullable or missing in any file. A column without a common type is kept, and fails the scans
+/// that use it.
 pub(super) fn merged(files: &[OpenedFile], partitions: &[Field], declared: &Declaration) -> SchemaRef {
     if let ([(_, head)], []) = (files, partitions)
         && declared.fields.is_empty()
@@ -50,7 +53,8 @@ pub(super) fn merged(files: &[OpenedFile], partitions: &[Field], declared: &Decl
     Arc::new(Schema::new_with_metadata(fields, file_metadata::common(&heads)))
 }
 
-/// The declared columns, and `folder_time` if the table has it. Partition columns without a type get the one of their values.
+/// Returns the declared columns, and `folder_time` if the table has it. A partition column without a declared type gets the type
+/// inferred from its values.
 pub(super) fn declared_fields(declared: &Declaration, partitions: &[Field]) -> Vec<Field> {
     let typed = |field: &Field| {
         if !field.data_type().is_null() || conflict(field).is_some() {
@@ -63,7 +67,8 @@ pub(super) fn declared_fields(declared: &Declaration, partitions: &[Field]) -> V
     declared.fields.iter().map(typed).chain(time.cloned()).collect()
 }
 
-/// The columns, in lower case, whose timestamps need the range of microseconds more than the digits of nanoseconds.
+/// Returns the lower-case names of the columns whose timestamps need the range of microseconds more than the precision of
+/// nanoseconds.
 fn far_columns(files: &[OpenedFile]) -> HashSet<String> {
     let mut needs = HashMap::new();
     for (_, head) in files {
@@ -79,11 +84,11 @@ fn file_columns(files: &[OpenedFile]) -> Vec<FieldRef> {
     let far = far_columns(files);
     let mut columns: Vec<MergedColumn<'_>> = Vec::new();
     let mut seen = HashSet::new();
-    // Files without rows come last: they only add columns.
+    // Files without rows come last, because they may only add columns and must not affect types.
     let (with_rows, without_rows): (Vec<_>, Vec<_>) = files.iter().partition(|(_, head)| head.rows > 0);
     for (file, head) in with_rows.into_iter().chain(without_rows) {
         let is_first = seen.is_empty();
-        // Files of one schema share its fields.
+        // Files with the same schema share one allocation of its fields, so comparing pointers is enough.
         if !seen.insert((head.schema.fields().as_ptr(), &head.null_columns, head.rows == 0)) {
             continue;
         }
@@ -118,7 +123,8 @@ fn file_columns(files: &[OpenedFile]) -> Vec<FieldRef> {
 }
 
 impl<'a> MergedColumn<'a> {
-    /// Takes the field of one more file. `values` names the file, unless the column has no values there.
+    /// Merges the field of one more file into this column. `values` holds the file's URL and the column's type in that file, or
+    /// is `None` if the column has no values there.
     fn merge(&mut self, field: &FieldRef, values: Option<(&'a str, &'a DataType)>, rows: u64, far: &HashSet<String>) {
         let renamed = |name: &String| Arc::new(field.as_ref().clone().with_name(name).with_nullable(true));
         match (self.first, values) {
@@ -138,7 +144,7 @@ impl<'a> MergedColumn<'a> {
     }
 }
 
-/// The field of a column that some files have, and that others have as a directory.
+/// Returns the field for a column that is stored in some files, and given by a `key=value` directory for other files.
 fn with_partition(field: &Field, partition: &Field, files: &[OpenedFile]) -> Field {
     let name = partition.name().to_lowercase();
     let has_column = |head: &FileHead| position(head.schema.fields(), field.name()).is_some();

@@ -124,7 +124,7 @@ async fn a_folder_that_is_no_table_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn small_and_large_tables_have_the_same_layout() {
-    // The counts are those of the other files that are read, with the usual `exclude` and with an empty one.
+    // The counts are the numbers of files read from `others`, with the default `exclude` and with an empty `exclude`.
     for (bulk, others, expected, counts) in [
         ("d=1/", "d=2/*1 d=2/_SUCCESS d=2/a.csv _temporary/*1", "d", [1, 1]),
         ("d=1/", "d=1/tmp/*1 d=2/*1 staging/d=x/*2", "d", [1, 4]),
@@ -143,7 +143,7 @@ async fn small_and_large_tables_have_the_same_layout() {
 
 #[tokio::test(start_paused = true)]
 async fn a_sample_lists_few_folders_and_is_corrected_for_one_request() {
-    // The columns are those of the sample, those with all names, and those with all types.
+    // The expected columns are those of the sample, those after adding all key names, and those after correcting all types.
     for (middle, sampled_folders, expected) in [
         ("d=2/h=1/", 5, ["d h", "d h", "d h"]),
         ("d=2x/h=1/", 7, ["'d' h", "'d' h", "'d' h"]),

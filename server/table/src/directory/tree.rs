@@ -1,9 +1,10 @@
-//! The folders of a table, as one request walks them.
+//! Walks the folders of a table on behalf of one request.
 //!
-//! A small table has one listing, which all walks use. A large one is listed level by level, and a walk enters only the folders that
-//! its filter keeps. Where those are more than the pages of all that lies below their parent, the parent is listed flat instead.
+//! A small table has one listing, which all walks use. A large table is listed level by level, and a walk enters only the folders
+//! that may match its filter. If entering those folders would take more requests than listing all keys below their parent, the
+//! parent is listed *flat*, which means recursively.
 //!
-//! A request lists each folder once, in one way, so all its walks find the same files.
+//! A request lists each folder only once, so all its walks find the same files.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -23,33 +24,33 @@ use super::listed::{Bound, Extent, FILE_BYTES, Listable, max_flat_files, no_room
 use super::listings::ListingCache;
 use super::sample::{FolderSize, depth};
 
-/// Folders that a walk lists at a time.
+/// Maximum number of folders that a walk lists concurrently.
 const FOLDERS_AT_A_TIME: usize = 32;
 
 pub(crate) struct Tree {
     listings: ListingCache,
     pub(super) table: Pattern,
-    /// No walk takes what this leaves out.
+    /// The layout, which excludes files and folders from every walk.
     pub(super) layout: Layout,
     bound: Bound,
-    /// By depth. Without them, all is listed level by level.
+    /// The estimated folder size at each depth. If empty, every folder is listed level by level.
     sizes: Arc<[FolderSize]>,
-    /// The listings so far, by their paths in the source. The lock guards map operations only.
+    /// The listings used so far, by their folder's path in the source. The lock guards map operations only.
     listed: Mutex<BTreeMap<String, CachedFiles>>,
     listed_bytes: AtomicU64,
 }
 
-/// Marks the files of a listing, and then its folders, that a walk takes.
+/// Returns which entries of a listing a walk keeps: one bit for each file, followed by one bit for each folder.
 pub(super) type Keep<'a> = &'a (dyn Fn(&CachedFiles) -> BooleanBuffer + Sync);
 
 /// Which files a walk finds, and in which order.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Walk<'a> {
     pub(super) keep: Option<Keep<'a>>,
-    /// The walk yields the folders for whose paths this holds, and does not enter them.
+    /// If this returns true for a folder's path, the walk yields the folder instead of entering it.
     pub(super) stop_at: Option<&'a (dyn Fn(&str) -> bool + Sync)>,
     pub(super) is_backward: bool,
-    /// Only about so many files will be taken.
+    /// The approximate number of files that the caller will consume, if it does not need all files.
     pub(super) files: Option<usize>,
 }
 
@@ -61,7 +62,7 @@ pub(super) enum Branch {
     Files(FileRun),
 }
 
-/// The marked files among some that follow each other in a listing.
+/// A range of consecutive files in a listing, with a mask of the selected files.
 #[derive(Clone)]
 pub(super) struct FileRun {
     pub(super) listed: CachedFiles,
@@ -69,7 +70,7 @@ pub(super) struct FileRun {
     marked: BooleanBuffer,
 }
 
-/// A listing, and the place of a file in it.
+/// A listing, and the index of a file in it.
 pub(super) type ListedFile = (CachedFiles, usize);
 
 impl FileRun {
@@ -98,7 +99,7 @@ impl Tree {
         Self { listings, table, layout, bound, sizes: Arc::default(), listed: Mutex::default(), listed_bytes: AtomicU64::new(0) }
     }
 
-    /// A tree of the same table and request, of which nothing is listed yet.
+    /// Returns an empty tree for the same table and request, with the given estimates of folder sizes.
     pub(super) fn with_sizes(&self, sizes: Arc<[FolderSize]>) -> Self {
         Self { sizes, ..Self::new(self.listings.clone(), self.table.clone(), self.layout.clone(), self.bound) }
     }
@@ -112,26 +113,26 @@ impl Tree {
         lock(&self.listed).entry(path.to_owned()).or_insert(listed).clone()
     }
 
-    /// Returns the listings so far, in the order of their folders.
+    /// Returns the listings used so far, sorted by folder.
     pub(super) fn listings(&self) -> Vec<CachedFiles> {
         lock(&self.listed).values().cloned().collect()
     }
 
-    /// Returns the innermost listing so far that a path lies in.
+    /// Returns the listing of the innermost listed folder that contains `path`.
     pub(super) fn listing_around(&self, path: &str) -> Option<CachedFiles> {
         let listed = lock(&self.listed);
         let mut folders = path.rmatch_indices('/').map(|(at, _)| &path[..=at]).chain([self.table.path_in_source()]);
         folders.find_map(|folder| listed.get(folder)).cloned()
     }
 
-    /// Returns what the layout chooses from each of the listings so far.
+    /// Returns the files that the layout chooses from each listing used so far.
     pub(super) fn chosen(&self) -> Vec<Arc<Chosen>> {
         self.listings().iter().map(|listed| listed.chosen(&self.layout)).collect()
     }
 
-    /// Returns all files of a walk, or `None` if they are more than a request may open.
+    /// Returns all files that `keep` selects, or `None` if there are more than a request may open.
     pub(super) async fn runs(&self, keep: Option<Keep<'_>>, meter: &Arc<ScanMeter>) -> Result<Option<Vec<FileRun>>> {
-        // Where folders are small, a flat listing shows at less cost that they are too many.
+        // If the folders are small, a flat listing needs fewer requests to show that there are too many files.
         let root = self.table.path_in_source();
         let max_flat_files = max_flat_files(self.listings.room_bytes());
         let is_counted_flat = self.sizes.first().is_some_and(|size| size.is_cheaper_to_count_flat(max_flat_files));
@@ -151,7 +152,7 @@ impl Tree {
         Ok(Some(runs))
     }
 
-    /// The files of a branch. No folder is listed long before its files are taken.
+    /// Streams the files of a branch. Folders are listed lazily, shortly before their files are consumed.
     pub(super) fn files<'a>(
         &'a self,
         from: Branch,
@@ -165,7 +166,7 @@ impl Tree {
         files.try_flatten().boxed()
     }
 
-    /// The runs of files below a branch and the folders at which the walk stops, in the order of their keys.
+    /// Streams the runs of files below a branch, and the folders at which the walk stops, in key order.
     pub(super) fn walk<'a>(&'a self, from: Branch, walk: Walk<'a>, meter: &'a Arc<ScanMeter>) -> BoxStream<'a, Result<Branch>> {
         let is_entered = move |branch: &Branch| matches!(branch, Branch::Folder(path) if !walk.stops_at(path));
         let branches = async_stream::try_stream! {
@@ -184,7 +185,8 @@ impl Tree {
                 }
                 let entered = next.into_iter().map(|branch| self.enter(branch, walk, meter));
                 let found: Vec<Branch> = futures::future::try_join_all(entered).await?.into_iter().flatten().collect();
-                // A walk that has reached the files of these folders and goes on needs more than was thought.
+                // If the walk continues past these files, it needs more files than estimated, so it then lists more folders at a
+                // time.
                 if !found.iter().any(is_entered) {
                     width = FOLDERS_AT_A_TIME.min(2 * width);
                 }
@@ -196,7 +198,7 @@ impl Tree {
         branches.boxed()
     }
 
-    /// Returns what a walk takes of a folder. Any other branch stays as it is.
+    /// Lists a folder, and returns the files and subfolders that the walk keeps. Any other branch is returned unchanged.
     async fn enter(&self, branch: Branch, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Vec<Branch>> {
         let listed = match &branch {
             Branch::Folder(path) if !walk.stops_at(path) => self.listing(path, walk, meter).await?,
@@ -226,7 +228,7 @@ impl Tree {
         walk.keep.map_or_else(|| chosen.clone(), |keep| &keep(listed) & chosen)
     }
 
-    /// Returns the listing of a folder that this request uses.
+    /// Returns this request's listing of the folder at `path`, and lists the folder first if necessary.
     pub(super) async fn listing(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<CachedFiles> {
         if let Some(listed) = lock(&self.listed).get(path) {
             return Ok(listed.clone());
@@ -255,7 +257,7 @@ impl Tree {
         }
         let room_bytes = self.listings.room_bytes();
         let level = self.list(path, Extent::Level, meter).await?.ok_or_else(|| no_room(self.table.url(), room_bytes))?;
-        // No request can name such a folder. The flat listing tells whether it holds files of the table.
+        // A folder with such a name cannot be listed by itself. The flat listing shows whether it holds files of the table.
         if let Some(odd) = level.facts.folders.iter().find_map(|folder| unreadable_key(folder)) {
             let message = format!("{}: the folder {odd:?} cannot be listed; rename it", self.table.url());
             return flat().await?.ok_or_else(|| Error::new(ErrorKind::Unsupported, message));
@@ -285,19 +287,21 @@ impl Walk<'_> {
 }
 
 impl FolderSize {
-    /// Whether one request lists all that is below it. A folder without folders needs no other listing than that of its level.
+    /// Returns whether the folder has subfolders, and its flat listing fits in one page. A folder without subfolders needs only
+    /// the listing of its own level.
     fn is_one_page(self) -> bool {
         self.folders > 0 && self.files <= PAGE_KEYS
     }
 
-    /// Whether its flat listing takes fewer requests than entering so many of its folders, of which only some `files` are taken.
+    /// Returns whether a flat listing takes fewer requests than listing `entered` subfolders. `files` is the number of files that
+    /// the walk needs, if it does not need all.
     fn is_cheaper_flat(self, entered: usize, files: Option<usize>) -> bool {
         let needed = files.map_or(entered, |files| entered.min((files * self.folders).div_ceil(self.files.max(1))));
         self.folders > 0 && needed > self.files.div_ceil(PAGE_KEYS)
     }
 
-    /// Whether it is too large for a flat listing, and one that is cut off takes fewer requests than its folders do until they have
-    /// more files than a request may open.
+    /// Returns whether the folder is too large for a flat listing, and an aborted flat listing is the cheaper way to prove that.
+    /// The alternative is to list subfolders until they have more files than a request may open.
     fn is_cheaper_to_count_flat(self, max_flat_files: usize) -> bool {
         self.files > max_flat_files && MAX_OBJECTS * self.folders / self.files > max_flat_files / PAGE_KEYS
     }
