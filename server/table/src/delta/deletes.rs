@@ -1,4 +1,4 @@
-//! The deletion vector of a data file, as a cached bitmap.
+//! Loads the deletion vector of a data file as a cached bitmap.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{FORMAT, paths};
 use crate::versioned::{MetadataReader, read_deletion_vector};
 use crate::{DeletedRows, DeletedRowsSource};
 
-/// A stored vector has its length before it, and its checksum after it.
+/// Number of bytes around a stored deletion vector: its length before it, and its checksum after it.
 const FRAME_BYTES: u64 = 8;
 
 #[derive(Clone)]
@@ -24,14 +24,14 @@ pub(super) struct DeletionVector {
     reader: MetadataReader,
     data_file: Arc<str>,
     descriptor: Arc<DeletionVectorDescriptor>,
-    /// `None` if the log has the vector itself.
+    /// The file that stores the vector, or `None` if the vector is inline in the log.
     stored_in: Option<ObjectRef>,
     root: Url,
     identity: u64,
 }
 
 impl DeletionVector {
-    /// Denied unless the caller may read the vector's file.
+    /// Creates a loader for a deletion vector. Fails with `Denied` unless the caller may read the vector's file.
     pub(super) fn new(
         reader: &MetadataReader,
         identity: u64,

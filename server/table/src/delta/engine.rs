@@ -1,7 +1,7 @@
-//! The kernel's engine. It reads the table's `_delta_log/` and nothing else, through the server's sources.
+//! The I/O engine for `delta_kernel`. It reads only the table's `_delta_log/`, through the server's sources.
 //!
-//! The kernel's own engine would fetch any URL that looks presigned, and ignore buckets. The kernel blocks, so it runs on a blocking thread. When
-//! its caller leaves, its next read fails and it ends.
+//! The kernel's default engine is not used, because it would fetch any URL that looks presigned, and ignore buckets. The kernel's
+//! calls block, so they run on a blocking thread. If the caller is cancelled, the kernel's next read fails, which ends the call.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -46,21 +46,21 @@ pub(super) struct LogEngine {
     pub(super) asked_at: Instant,
     runtime: Handle,
     abandoned: CancellationToken,
-    /// The kernel is told that the log has no [`HINT`], so it lists all of the log.
+    /// Whether to tell the kernel that the log has no [`HINT`], so that it lists the whole log.
     ignores_hint: bool,
-    /// The lock is held only to read or replace a field.
+    /// The current listing and the first failure. The lock is held only to read or replace a field.
     progress: Arc<Mutex<Progress>>,
 }
 
 #[derive(Default)]
 struct Progress {
     listing: Option<Arc<LogListing>>,
-    /// The first read that failed. The kernel would lose its kind.
+    /// The error of the first failed read. It is kept here because the kernel would discard the error's kind.
     failure: Option<Error>,
 }
 
 impl LogEngine {
-    /// Runs work that calls the kernel.
+    /// Runs `work`, which calls the kernel, on a blocking thread.
     pub(super) async fn run<T: Send + 'static>(
         reader: &MetadataReader,
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
@@ -77,7 +77,7 @@ impl LogEngine {
         };
         let result = reader.parse(reader.location(), move || work(&engine)).await;
         if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Corrupt) {
-            // A sidecar that is repaired may keep its name and size.
+            // Evict the cached sidecars, because a repaired sidecar may keep its name and size.
             reader.evict(&format!("{LOG}/_sidecars"));
         }
         result
@@ -104,19 +104,19 @@ impl LogEngine {
         let build =
             |engine: &Self| version.into_iter().fold(Snapshot::builder_for(ROOT), SnapshotBuilder::at_version).build(engine);
         let snapshot = match build(self) {
-            // The hint may name a checkpoint that was deleted, or one of a table that was dropped.
+            // Retry without `_last_checkpoint`, which may name a deleted checkpoint, or a checkpoint of a dropped table.
             Err(KernelError::InvalidCheckpoint(_)) => build(&Self { ignores_hint: true, ..self.clone() }),
             built => built,
         };
         let snapshot = snapshot.map_err(|error| self.error(error))?;
-        // The kernel would take the first commit that is left for the table's first, and lose the files of all before it.
+        // The kernel would treat the oldest remaining commit as the table's first, and lose the files of all earlier commits.
         if snapshot.log_segment().checkpoint_version.is_none() && self.listing().find(&format!("{:020}.json", 0)).is_none() {
             return Err(FORMAT.damaged(self.reader.location(), "its log has neither a checkpoint nor its first commit"));
         }
         Ok(snapshot)
     }
 
-    /// A snapshot that has only the listed commits after one version and up to another.
+    /// Returns a kernel snapshot that contains only the listed commits after the version `after`, up to and including `version`.
     pub(super) fn commits(&self, (metadata, protocol): &(Metadata, Protocol), after: u64, version: u64) -> Result<SnapshotRef> {
         let listing = self.listing();
         let commit = |version: u64| {
@@ -133,7 +133,8 @@ impl LogEngine {
         snapshot().map(Arc::new).map_err(|error| self.error(error))
     }
 
-    /// A listing that begins at this name or earlier. The store is asked unless the last listing does.
+    /// Returns a listing of the log that covers all names after `after`. Reuses the last listing if it does, and lists the store
+    /// otherwise.
     pub(super) fn list_after(&self, after: &str) -> Result<Arc<LogListing>> {
         if self.progress().listing.as_ref().is_none_or(|listing| listing.after.as_str() > after) {
             self.use_listing(self.wait(LogListing::of_store(&self.reader, after.to_owned())).map_err(|error| self.error(error))?);
@@ -145,17 +146,17 @@ impl LogEngine {
         self.progress().listing = Some(listing);
     }
 
-    /// Fails if a read has failed.
+    /// Returns the error of the first failed read, if there was one.
     pub(super) fn check(&self) -> Result<()> {
         self.progress().failure.clone().map_or(Ok(()), Err)
     }
 
-    /// The last listing that was asked for.
+    /// Returns the most recent listing of the log.
     pub(super) fn listing(&self) -> Arc<LogListing> {
         self.progress().listing.clone().unwrap_or_default()
     }
 
-    /// The typed error of a call of the kernel.
+    /// Converts a kernel error to this crate's error. If a read has failed, returns that read's error instead.
     pub(super) fn error(&self, error: KernelError) -> Error {
         if let Err(failure) = self.check() {
             return failure;
@@ -189,7 +190,8 @@ impl LogEngine {
         }
     }
 
-    /// The name of a file within the log. The right to the table covers no other.
+    /// Returns a file's name relative to the log's directory. Fails for a file outside the log, which the right to the table does
+    /// not cover.
     fn name(&self, url: &Url) -> Result<String> {
         let location = self.reader.location();
         let url = paths::of_url(location, url);
@@ -202,7 +204,7 @@ impl LogEngine {
     async fn read(self, url: Url, size: Option<u64>) -> Result<Bytes> {
         let name = self.name(&url)?;
         let object = self.reader.object(&format!("{}{LOG}/{name}", self.reader.location()))?;
-        // Sidecars are not listed, and have unique names.
+        // The listed version identifies a file's content. Sidecars are not listed, but have unique names, so their size is used.
         let content = match self.listing().find(&name) {
             Some(listed) => listed.version.as_ref().map(ToString::to_string),
             None => size.filter(|_| name.starts_with("_sidecars/")).map(|size| size.to_string()),
@@ -217,7 +219,7 @@ impl LogEngine {
         Ok(Bytes::clone(&*self.reader.cached(&url, &bytes_key(content), load).await?))
     }
 
-    /// The batches that `decode` makes of each file, in order. Later files are read meanwhile.
+    /// Returns the batches that `decode` produces from each file, in order. Later files are prefetched.
     fn batches(
         &self,
         files: &[FileMeta],

@@ -1,4 +1,4 @@
-//! The files that a log names, and how they are sorted into blocks.
+//! The data files that a Delta log names, and their arrangement in sorted blocks.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::statistics::{Statistics, child};
 use crate::versioned::{MetadataReader, path_hash};
 
 pub(super) const BLOCK_FILES: usize = 256;
-/// What the allocator adds to an allocation, at most.
+/// Maximum overhead that the allocator adds to one allocation, in bytes.
 const ALLOCATION_BYTES: usize = 16;
 
-/// The hash of a path and of its deletion vector's id. Of all actions with one key, the newest holds.
+/// A hash of a file's path and of its deletion vector's id. Among the actions with the same key, the newest takes effect.
 pub(super) type FileKey = [u8; 16];
 
 #[derive(Clone)]
@@ -27,12 +27,12 @@ pub(super) struct LogFile {
     pub(super) url: Box<str>,
     pub(super) size: u64,
     pub(super) modified_ms: i64,
-    /// With the deleted ones.
+    /// Number of rows in the file, including deleted rows.
     pub(super) rows: Option<u64>,
     pub(super) deletes: Option<Arc<DeletionVectorDescriptor>>,
 }
 
-/// The statistics of a file, as far as they count its rows.
+/// The row count in a file's statistics.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RowCount {
@@ -45,7 +45,7 @@ pub(super) struct Block {
     pub(super) statistics: Statistics,
 }
 
-/// Collects files. If they would take too much memory, it drops the statistics of the last columns.
+/// Collects files into blocks. If the files would take too much memory, the statistics of the last columns are dropped.
 pub(super) struct BlockBuilder<'a> {
     reader: &'a MetadataReader,
     partition_columns: usize,
@@ -73,7 +73,7 @@ fn text(array: &ArrayRef, row: usize) -> Option<&str> {
     }
 }
 
-/// The key of an `add`, a `remove` or one of the kernel's scan rows.
+/// Returns the file key of an `add` action, a `remove` action or one of the kernel's scan rows.
 pub(super) fn key_of(actions: &StructArray, row: usize) -> Option<FileKey> {
     let path = text(actions.column_by_name("path")?, row).filter(|_| actions.is_valid(row))?;
     let vectors = actions.column_by_name("deletionVector")?.as_struct_opt()?;
@@ -86,7 +86,7 @@ pub(super) fn key_of(actions: &StructArray, row: usize) -> Option<FileKey> {
 }
 
 impl LogFile {
-    /// The files of a batch of the kernel's scan rows.
+    /// Returns the files in a batch of the kernel's scan rows, or `None` if a row is invalid.
     pub(super) fn all(batch: &StructArray, location: &str) -> Option<Vec<Self>> {
         let vectors = batch.column_by_name("deletionVector")?.as_struct_opt()?;
         let vector = |row: usize| {
@@ -100,7 +100,7 @@ impl LogFile {
             }))
         };
         let records = batch.column_by_name("stats_parsed").and_then(|statistics| child(statistics, &["numRecords"]));
-        // The kernel parses no statistics of a table that keeps none of its columns.
+        // The kernel parses no statistics if the table keeps none for its columns, so the row count is then read from the JSON.
         let rows = |row: usize| match &records {
             Some(records) => long(records, row)?.try_into().ok(),
             None => Some(serde_json::from_str::<RowCount>(text(batch.column_by_name("stats")?, row)?).ok()?.num_records),
@@ -119,7 +119,8 @@ impl LogFile {
         (0..batch.len()).map(file).collect()
     }
 
-    /// The order in which files are scanned. That of a replay would depend on where the checkpoint is.
+    /// Compares two files by the order in which they are scanned. The order of a replay is not used, because it depends on the
+    /// checkpoint.
     pub(super) fn scan_order(&self, other: &Self) -> Ordering {
         (self.modified_ms, &self.url, &self.key).cmp(&(other.modified_ms, &other.url, &other.key))
     }
@@ -170,7 +171,8 @@ impl<'a> BlockBuilder<'a> {
         Ok(())
     }
 
-    /// Sorts the files by partition, and then in scan order. So a block has narrow bounds, whatever the order in the log.
+    /// Sorts the files by partition and then in scan order, and splits them into blocks. Sorting gives each block narrow bounds,
+    /// regardless of the order in the log.
     pub(super) fn finish(self) -> Vec<Arc<Block>> {
         let Self { partition_columns, files, statistics: parts, .. } = self;
         let statistics = Statistics::concat(&parts);

@@ -1,4 +1,4 @@
-//! The files of a version are a stack of immutable layers, which it shares with other versions.
+//! Stores the files of a Delta version as a stack of immutable layers, which the version shares with other versions.
 //!
 //! ```text
 //!  commit 13     adds e,    supersedes b e      version 13 has  a   d e
@@ -6,10 +6,12 @@
 //!  version 10    has a b c
 //! ```
 //!
-//! 1. A layer is the replay of some commits. It supersedes every key that they add or remove, in all layers below it.
-//! 2. New commits become a new layer. It absorbs those below it that are at most [`GROWTH`] times as large. So the number of
-//!    layers is logarithmic, and the layers above one supersede less than a third of it.
-//! 3. The blocks of a layer and its index are cache entries of their own. If one was evicted, the layer is replayed again.
+//! 1. A layer is the result of replaying some commits. It supersedes every key that these commits add or remove, in all layers
+//!    below it.
+//! 2. New commits become a new layer, which absorbs the layers below it that are at most [`GROWTH`] times as large. The number of
+//!    layers is therefore logarithmic, and the layers above any layer supersede less than a third of it.
+//! 3. Each block of a layer and the layer's index are separate cache entries. If one of them was evicted, the layer is replayed
+//!    again.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -25,14 +27,14 @@ const GROWTH: usize = 4;
 const GROUP_BLOCKS: usize = 64;
 
 pub(super) struct Layer {
-    /// The hash of its version's id and of its contents.
+    /// A hash of the id of the layer's version and of the layer's contents.
     pub(super) id: u64,
-    /// The version of the layer below it. `None` if it has all files of its version.
+    /// The version of the layer below, or `None` if this is the lowest layer, which has all files of its version.
     pub(super) after: Option<u64>,
     pub(super) version: u64,
     pub(super) size: usize,
     pub(super) blocks: usize,
-    /// Concurrent requests share one replay. The lock is held during it.
+    /// The result of the last replay, which concurrent requests share. The lock is held during the replay.
     pub(super) replayed: tokio::sync::Mutex<Weak<LayerContents>>,
 }
 
@@ -42,20 +44,20 @@ pub(super) struct LayerContents {
     _charge: Charge,
 }
 
-/// Tells which blocks a request needs.
+/// The index of a layer, from which a request finds the blocks that it needs.
 pub(super) struct LayerIndex {
-    /// Sorted.
+    /// The keys that this layer supersedes in lower layers, sorted.
     pub(super) superseded: Vec<FileKey>,
     block_bounds: Statistics,
-    /// The bounds of each [`GROUP_BLOCKS`] blocks.
+    /// The bounds of each group of [`GROUP_BLOCKS`] blocks.
     group_bounds: Statistics,
     /// The file of each block that comes first in scan order.
     pub(super) first_files: Vec<LogFile>,
-    /// A short hash of each file's URL, with the file's position. Sorted.
+    /// A short hash of each file's URL, with the file's position in the layer, sorted by hash.
     positions: Vec<(u32, u32)>,
 }
 
-/// How many of the lowest layers stay if one of `size` is added. It absorbs the others.
+/// Returns how many of the lowest layers remain when a layer of `size` is added on top. The new layer absorbs the others.
 pub(super) fn unmerged(sizes: &[usize], mut size: usize) -> usize {
     let is_absorbed = |below: &&usize| {
         let is_small = **below <= size * GROWTH;
@@ -82,13 +84,13 @@ impl Layer {
         Self { id: hash.digest(), after, version, size, blocks: blocks.len(), replayed: tokio::sync::Mutex::default() }
     }
 
-    /// What the cache calls a block, or the index.
+    /// Returns the cache label of a block, or of the index if `block` is `None`.
     pub(super) fn key(&self, block: Option<usize>) -> String {
         format!("layer {} {block:?}", self.id)
     }
 
-    /// Caches the index and the blocks, within three quarters of the capacity. If one block is `wanted`, it caches only a quarter's
-    /// worth around that, as more would evict the version itself.
+    /// Caches the index, and as many blocks as fit in three quarters of the memory's capacity. If a particular block is `wanted`,
+    /// only the nearest blocks that fit in one quarter are cached, because more would evict the version itself.
     pub(super) fn cache(&self, contents: &LayerContents, wanted: Option<usize>, reader: &MetadataReader) {
         let mut nearest: Vec<usize> = (0..self.blocks).collect();
         nearest.sort_by_key(|block| block.abs_diff(wanted.unwrap_or(self.blocks)));
@@ -105,7 +107,7 @@ impl Layer {
         reader.put(reader.location(), &self.key(None), Arc::clone(&contents.index), contents.index.weight_bytes() as u64);
     }
 
-    /// Its index and all its blocks, unless one was evicted.
+    /// Returns the layer's index and all its blocks from the cache, or `None` if any of them was evicted.
     pub(super) fn cached(&self, reader: &MetadataReader) -> Option<(Arc<LayerIndex>, Vec<Arc<Block>>)> {
         Some((self.part(None, reader)?, (0..self.blocks).map(|at| self.part(Some(at), reader)).collect::<Option<_>>()?))
     }
@@ -122,7 +124,7 @@ impl Layer {
 }
 
 impl LayerContents {
-    /// The number of its files and of its superseded keys.
+    /// Returns the number of files plus the number of superseded keys.
     pub(super) fn size(&self) -> usize {
         self.index.positions.len() + self.index.superseded.len()
     }
@@ -151,12 +153,12 @@ fn blocks_of(group: usize, blocks: usize) -> Range<usize> {
     group * GROUP_BLOCKS..blocks.min((group + 1) * GROUP_BLOCKS)
 }
 
-/// Whether one of these layers supersedes a file of a lower one.
+/// Returns whether one of the layers `above` supersedes a file of a lower layer.
 pub(super) fn is_superseded(file: &LogFile, above: &[Arc<LayerIndex>]) -> bool {
     above.iter().any(|index| index.superseded.binary_search(&file.key).is_ok())
 }
 
-/// The blocks that may have matching rows, each with its layer, in the scan order of their first files.
+/// Returns the blocks that may have matching rows as pairs of layer and block index, in the scan order of their first files.
 pub(super) fn kept_blocks(layers: &[Arc<LayerIndex>], pruner: Option<&Pruner>) -> Vec<(usize, usize)> {
     let groups = layers.iter().map(|index| (&index.group_bounds, 0..index.first_files.len().div_ceil(GROUP_BLOCKS)));
     let groups = Rows(groups.collect()).kept(pruner);
@@ -167,7 +169,7 @@ pub(super) fn kept_blocks(layers: &[Arc<LayerIndex>], pruner: Option<&Pruner>) -
 }
 
 impl LayerIndex {
-    /// The block and the row of each file that may have this URL.
+    /// Returns the block and the row of each file that may have this URL.
     pub(super) fn positions_of(&self, url: &str) -> Vec<(usize, usize)> {
         let hash = short_hash(url);
         let start = self.positions.partition_point(|&(other, _)| other < hash);

@@ -1,4 +1,4 @@
-//! Listings of a log. The end of one is kept with each version, and tells whether the log has only grown since.
+//! Listings of a Delta log. Each version keeps the end of its listing, to detect later whether the log has only been appended to.
 
 use std::sync::Arc;
 
@@ -8,19 +8,19 @@ use flightcache_proto::Result;
 use super::LOG;
 use crate::versioned::MetadataReader;
 
-/// Without a later checkpoint, so many commits are listed again and compared.
+/// Maximum number of recent commits that are listed again and compared. Commits before the last checkpoint are not compared.
 const COMPARED_COMMITS: u64 = 64;
 const VERSION_DIGITS: usize = 20;
 pub(super) const CHECKPOINT: &str = ".checkpoint.";
 
-/// The commits, checkpoints and checksums of a log whose names sort after a name. All begin with a zero.
+/// The commits, checkpoints and checksums of a log whose names sort after `after`. All these names begin with a zero.
 #[derive(Default)]
 pub(super) struct LogListing {
     pub(super) after: String,
     pub(super) files: Vec<ListedName>,
 }
 
-/// What the cache calls the bytes of a log file whose content has this version.
+/// Returns the cache label for the bytes of a log file whose object version is `content`.
 pub(super) fn bytes_key(content: impl std::fmt::Display) -> String {
     format!("bytes {content}")
 }
@@ -34,8 +34,8 @@ impl LogListing {
         Ok(Arc::new(Self { files: reader.list(LOG, "0", &after).await?, after }))
     }
 
-    /// Whether it still has all files of an earlier listing. Otherwise commits may have been removed and written anew. Without
-    /// versions, a listing cannot tell.
+    /// Returns whether this listing still has all files of an `earlier` listing, unchanged. Otherwise, commits may have been
+    /// removed and rewritten. Returns `false` if the store states no object versions.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         !earlier.files.is_empty()
             && earlier.files.iter().all(|file| file.version.is_some() && self.find(&file.name) == Some(file))
@@ -50,19 +50,20 @@ impl LogListing {
         self.files.iter().filter(move |file| version_of(file).is_some_and(|of_file| of_file <= version))
     }
 
-    /// The version of the last checkpoint up to a version, or 0.
+    /// Returns the version of the last checkpoint at or before `version`, or 0 if there is none.
     pub(super) fn last_checkpoint(&self, version: u64) -> u64 {
         self.up_to(version).rfind(|file| file.name.contains(CHECKPOINT)).and_then(version_of).unwrap_or(0)
     }
 
-    /// The files up to a version, from the last checkpoint on, and of [`COMPARED_COMMITS`] at most.
+    /// Returns the end of the listing: the files from the last checkpoint up to `version`, for at most [`COMPARED_COMMITS`]
+    /// commits.
     pub(super) fn end(&self, version: u64) -> Arc<Self> {
         let after = format!("{:020}", self.last_checkpoint(version).max(version.saturating_sub(COMPARED_COMMITS)));
         let after = after.max(self.after.clone());
         Arc::new(Self { files: self.up_to(version).filter(|file| file.name > after).cloned().collect(), after })
     }
 
-    /// Evicts the bytes of its files that come before a later listing.
+    /// Evicts the cached bytes of this listing's files that precede the start of a `later` listing.
     pub(super) fn evict_before(&self, later: &Self, reader: &MetadataReader) {
         for ListedName { name, version, .. } in self.files.iter().take_while(|file| file.name < later.after) {
             if let Some(version) = version {

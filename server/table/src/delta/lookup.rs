@@ -1,4 +1,4 @@
-//! How one request finds files in the layers of a version. It touches only the blocks that may have them.
+//! Finds files in the layers of a Delta version for one request. Only the blocks that may contain the files are loaded.
 
 use std::sync::Arc;
 
@@ -15,14 +15,16 @@ use super::{FORMAT, state_at};
 use crate::versioned::{Cached, MetadataReader, Pruner, Selection, StateHeader, StatedRows, TableState};
 use crate::{DataFile, PartitionValues};
 
-/// Blocks are pruned in rounds, as a `LIMIT` may need only the first. Each round takes so many times the blocks of the last.
+/// Factor by which the number of blocks grows from one round of pruning to the next. Blocks are pruned in rounds because a
+/// `LIMIT` may need only the first blocks.
 const ROUND_GROWTH: usize = 8;
 
 struct Lookup<'a> {
     state: &'a DeltaState,
     reader: &'a MetadataReader,
     indexes: Vec<Arc<LayerIndex>>,
-    /// By layer. A request replays each once at most, however small the cache is.
+    /// The replayed contents of each layer. Holding them ensures that a request replays each layer at most once, however small
+    /// the cache is.
     replayed: Vec<Option<Arc<LayerContents>>>,
 }
 
@@ -40,7 +42,8 @@ impl<'a> Lookup<'a> {
         self.part(layer, Some(at), |all| (Arc::clone(&all.blocks[at]), all.blocks[at].weight_bytes())).await
     }
 
-    /// A block or an index. If it is not cached, `pick` takes it from a replay, with its bytes.
+    /// Returns a block of the layer `at`, or its index if `block` is `None`. On a cache miss, the layer is replayed, and `pick`
+    /// extracts the part and its size in bytes.
     async fn part<T: Send + Sync + 'static>(
         &mut self,
         at: usize,
@@ -67,7 +70,8 @@ impl<'a> Lookup<'a> {
         Ok(part)
     }
 
-    /// Adds the files that may match and come after `last`, in scan order. `last` follows them.
+    /// Adds the files that may match and come after `last` to `selection`, in scan order. Advances `last` past these files, so
+    /// that a retry can resume there.
     async fn select(mut self, pruner: Option<&Pruner>, selection: &mut dyn Selection, last: &mut Option<LogFile>) -> Result<()> {
         let kept = kept_blocks(&self.indexes, pruner);
         let mut blocks: Vec<Arc<Block>> = Vec::new();
@@ -133,7 +137,7 @@ impl<'a> Lookup<'a> {
 }
 
 impl DeltaState {
-    /// The same version from a new replay, after the log files of an evicted layer were cleaned up.
+    /// Returns the same version from a full replay. This is needed after the log files of an evicted layer were cleaned up.
     async fn replayed_whole(&self, reader: &MetadataReader) -> Result<Cached<Self>> {
         self.invalidate_newest(reader);
         let state = state_at(reader, self.version, |_| false).await?;

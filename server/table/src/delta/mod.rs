@@ -1,12 +1,12 @@
-//! Delta Lake, by `delta_kernel`.
+//! Reads Delta Lake tables, using `delta_kernel`.
 //!
 //! ```text
 //!  _delta_log/ --engine.rs, replay.rs--> layers of blocks of files --state.rs--> DeltaState --lookup.rs, deletes.rs--> DataFiles
 //! ```
 //!
-//! A version shares its layers (`layer.rs`) with the one before it, so a refresh reads only the new commits. `listing.rs` tells
-//! whether that is safe. `files.rs`, `partition_values.rs` and `statistics.rs` read what the log says of each file. `schema.rs`,
-//! `type_changes.rs` and `unsupported.rs` deal with types.
+//! A version shares its layers (`layer.rs`) with the previous version, so a refresh reads only the new commits. `listing.rs`
+//! decides whether that is safe. `files.rs`, `partition_values.rs` and `statistics.rs` read the log's information about each
+//! file. `schema.rs`, `type_changes.rs` and `unsupported.rs` handle types.
 //!
 //! Tests: `ci/tests/test_delta_commits.py`, `ci/tests/test_warm_equals_fresh.py`.
 
@@ -43,7 +43,7 @@ pub(super) const LOG: &str = "_delta_log";
 
 struct Head {
     asked_at: Instant,
-    /// `None` if there is no log.
+    /// The latest version, or `None` if the directory has no log.
     latest: Option<Latest>,
 }
 
@@ -52,13 +52,13 @@ struct Latest {
     version: u64,
     id: u64,
     identity: u64,
-    /// The log has only grown since this time, so a version that was read later is still the same.
+    /// The time since which the log has only been appended to. A version that was read after this time is still valid.
     continuous_since: Instant,
-    /// The end of the log. While a listing has the same, the table is the same.
+    /// The listing of the end of the log. While that listing is unchanged, so is the table.
     listing: Arc<LogListing>,
 }
 
-/// Opens the table in a directory; `None` if that has no log.
+/// Opens the table in a directory. Returns `None` if the directory has no Delta log.
 pub(super) async fn open(reader: MetadataReader, travel: &TimeTravel) -> Result<Option<VersionedTable>> {
     let head = reader.head(|head: &Head| head.asked_at, load_head).await?;
     let Some(latest) = &head.latest else { return Ok(None) };
@@ -84,7 +84,7 @@ pub(super) async fn open(reader: MetadataReader, travel: &TimeTravel) -> Result<
     Ok(Some(VersionedTable { state, reader: reader.confirmed_at(head.asked_at) }))
 }
 
-/// Loads the state that a ticket names. The caller checks that it is the same.
+/// Loads the state that a ticket names. The caller must check that the loaded state matches `pinned`.
 pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -> Result<Cached<dyn TableState>> {
     let PinnedAt::Delta { version } = pinned.at else { return Err(Error::internal("the state is not Delta's")) };
     Ok(state_at(reader, version, |state| state.header().pinned.id == pinned.id).await?.into_state())
@@ -123,7 +123,8 @@ async fn load_head(reader: MetadataReader, before: Option<Cached<Head>>) -> Resu
     Ok((Head { asked_at, latest }, bytes))
 }
 
-/// `listing` was just made, and continues that of `before`.
+/// Reads and caches the latest version, or returns `None` if there is no log. `listing`, if set, is a new listing of the log.
+/// `before` is the previous latest version, if `listing` continues its log.
 async fn read_latest(
     reader: &MetadataReader,
     listing: Option<Arc<LogListing>>,

@@ -1,4 +1,4 @@
-//! The values of partition columns, which the log has as text.
+//! Parses the values of partition columns, which the log stores as text.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use delta_kernel::expressions::{Expression, MapToStructOptions};
 use delta_kernel::schema::{DataType as Delta, StructField, StructType};
 use delta_kernel::{KernelError, KernelResult};
 
-/// The values of one column in a batch of the kernel's scan rows. `name` is its physical name.
+/// Returns the values of one partition column in a batch of the kernel's scan rows. `name` is the column's physical name.
 pub(super) fn of_column(files: &RecordBatch, name: &str, kind: &Delta, data_type: &DataType) -> KernelResult<ArrayRef> {
     let parsed_as = |kind: Delta| -> KernelResult<ArrayRef> {
         let texts = Expression::column(["fileConstantValues", "partitionValues"]);
@@ -19,7 +19,8 @@ pub(super) fn of_column(files: &RecordBatch, name: &str, kind: &Delta, data_type
         Ok(Arc::clone(rows.as_struct().column(0)))
     };
     let DataType::Decimal128(precision, scale) = *data_type else { return Ok(cast(&parsed_as(kind.clone())?, data_type)?) };
-    // The kernel takes a decimal only with exactly its type's places. A value has fewer if its column was widened since.
+    // The kernel parses a decimal only if it has exactly the scale of its type, but a value written before a widening has fewer
+    // digits.
     let texts = parsed_as(Delta::STRING)?;
     let value =
         |text: &str| unscaled(text, precision, scale).ok_or_else(|| KernelError::ParseError(text.to_owned(), kind.clone()));
@@ -27,7 +28,8 @@ pub(super) fn of_column(files: &RecordBatch, name: &str, kind: &Delta, data_type
     Ok(Arc::new(values.collect::<KernelResult<Decimal128Array>>()?.with_data_type(data_type.clone())))
 }
 
-/// A number such as `-1.5` or `15E-1` as a decimal's integer; `None` unless the type holds it exactly.
+/// Parses a number such as `-1.5` or `15E-1` into a decimal's unscaled value. Returns `None` unless the type holds the number
+/// exactly.
 fn unscaled(text: &str, precision: u8, scale: i8) -> Option<i128> {
     let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, places) = number.split_once('.').unwrap_or((number, ""));

@@ -1,14 +1,15 @@
-//! The URLs that a log names. They are percent-encoded, and object URLs here are not.
+//! Converts the percent-encoded paths in a Delta log to object URLs, which are not encoded.
 
 use percent_encoding::percent_decode_str;
 use url::Url;
 
 use crate::versioned::absolute_url;
 
-/// What the kernel is told that the table's location is. A real one may have characters that URLs read otherwise, such as `%` and `#`.
+/// The placeholder location that the kernel is given. A real location may have characters with a special meaning in URLs, such as
+/// `%` and `#`.
 pub(super) const ROOT: &str = "flightcache://table/";
 
-/// The object URL of a path in a log: relative to the table's location, or absolute.
+/// Returns the object URL for a path in the log, which is either absolute or relative to the table's location.
 pub(super) fn of_path(location: &str, path: &str) -> String {
     let has_scheme =
         path.split_once(":/").is_some_and(|(scheme, _)| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c)));
@@ -21,7 +22,7 @@ pub(super) fn of_path(location: &str, path: &str) -> String {
     absolute_url(&format!("{base}{decoded}")).into_owned()
 }
 
-/// The object URL of a URL that the kernel has made.
+/// Returns the object URL for a URL that the kernel has built.
 pub(super) fn of_url(location: &str, url: &Url) -> String {
     match url.as_str().strip_prefix(ROOT) {
         Some(path) => format!("{location}{}", percent_decode_str(path).decode_utf8_lossy()),

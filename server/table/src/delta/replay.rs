@@ -1,4 +1,4 @@
-//! Makes layers: by replaying a whole version or some commits, and by merging other layers.
+//! Builds layers by replaying a whole version or some commits, or by merging other layers.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use super::statistics::Statistics;
 use super::{FORMAT, partition_values};
 use crate::versioned::{MetadataReader, StateHeader};
 
-/// Replays the log files of a snapshot. Unless it `is_whole`, those are commits that follow another layer.
+/// Replays the log files of a snapshot into a layer. Unless `is_whole` is set, these files are only the commits that follow
+/// another layer.
 pub(super) fn replay(engine: &LogEngine, snapshot: &SnapshotRef, header: &StateHeader, is_whole: bool) -> Result<LayerContents> {
     let superseded = if is_whole { Vec::new() } else { changed_keys(engine, snapshot).map_err(|error| engine.error(error))? };
     let location = engine.reader.location();
@@ -47,7 +48,8 @@ pub(super) fn replay(engine: &LogEngine, snapshot: &SnapshotRef, header: &StateH
     Ok(LayerContents::new(blocks.finish(), superseded, &engine.reader))
 }
 
-/// The keys that the commits of a snapshot add or remove. Fails if they also change the metadata or the protocol.
+/// Returns the file keys that the commits of a snapshot add or remove. Fails if the commits also change the metadata or the
+/// protocol.
 fn changed_keys(engine: &LogEngine, snapshot: &SnapshotRef) -> KernelResult<Vec<FileKey>> {
     let text = |name: &str| StructField::nullable(name, Delta::STRING);
     let nested = |name: &str, fields: Vec<StructField>| StructType::try_new(fields).map(|kind| StructField::nullable(name, kind));
@@ -76,7 +78,7 @@ fn changed_keys(engine: &LogEngine, snapshot: &SnapshotRef) -> KernelResult<Vec<
     Ok(keys)
 }
 
-/// What [`replay`] would make of the commits of these layers, of which the lowest comes first.
+/// Merges `layers`, given from lowest to highest, into the layer that [`replay`] would build from their commits.
 pub(super) fn merge(
     layers: Vec<(Arc<LayerIndex>, Vec<Arc<Block>>)>,
     header: &StateHeader,

@@ -1,4 +1,4 @@
-//! Delta's schemas as Arrow's, and the rules by which their fields are found in files.
+//! Converts Delta schemas to Arrow schemas, and builds the rules by which their fields are found in files.
 
 use std::collections::HashMap;
 use std::sync::Arc;

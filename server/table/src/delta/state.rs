@@ -1,7 +1,7 @@
-//! One version of a Delta table, and how it is derived from the newest one that this node knows.
+//! One version of a Delta table, which is derived incrementally from the newest version that this node knows.
 //!
-//! It is replayed whole if the end of the known log has changed, a commit is missing or damaged, the metadata or the protocol
-//! changed, or a checkpoint is cheaper to read.
+//! A version is instead replayed in full if the end of the known log has changed, if a commit is missing or corrupt, if the
+//! metadata or the protocol has changed, or if a checkpoint is cheaper to read.
 
 use std::sync::Arc;
 
@@ -20,32 +20,33 @@ use super::replay::{merge, replay};
 use super::{FORMAT, schema, state_key};
 use crate::versioned::{MetadataReader, PinnedAt, PinnedState, StateHeader};
 
-/// Estimated bytes of a field of the schema, and of a layer without its contents.
+/// Estimated memory size in bytes of one field of the schema. `LAYER_BYTES` is the same for a layer without its contents.
 const FIELD_BYTES: usize = 512;
 const LAYER_BYTES: usize = 192;
-/// Reading a checkpoint is taken to cost as much as so many commits, and one more for so many files.
+/// Estimated base cost of reading a checkpoint, as a number of commits. Every `FILES_PER_COMMIT` files add the cost of one more
+/// commit.
 const CHEAP_COMMITS: u64 = 32;
 const FILES_PER_COMMIT: u64 = 1_000;
-/// What the cache calls the state that others are derived from.
+/// The cache label of the newest state, from which other states are derived.
 const NEWEST: &str = "newest version";
 
 #[derive(Clone)]
 pub(super) struct DeltaState {
     pub(super) header: Arc<StateHeader>,
     pub(super) version: u64,
-    /// When the log was asked for.
+    /// When the log was requested from the store.
     pub(super) asked_at: Instant,
-    /// The end of the log up to this version.
+    /// The listing of the end of the log, up to this version.
     pub(super) listing: Arc<LogListing>,
-    /// The lowest comes first. All have the same `definition`.
+    /// The layers from lowest to highest. All have the same `definition`.
     pub(super) layers: Vec<Arc<Layer>>,
     definition: Arc<(Metadata, Protocol)>,
-    /// The version and the layers of the state that this one succeeded. They stay cached for scans in flight.
+    /// The version and the layers of the previous newest state, which stay cached for scans in flight.
     previous: Option<(u64, Vec<Arc<Layer>>)>,
 }
 
 impl DeltaState {
-    /// Reads a version, or the latest.
+    /// Reads `version`, or the latest version if it is `None`.
     pub(super) fn read(engine: &LogEngine, version: Option<u64>) -> Result<Self> {
         let reader = &engine.reader;
         let known = reader.resident::<Self>(reader.location(), NEWEST);
@@ -74,14 +75,15 @@ impl DeltaState {
         Ok(state.with_layers(&[], &contents, &engine.reader))
     }
 
-    /// Adds the commits up to a version to the layers from before it. `None` on any doubt.
+    /// Derives `version` by adding the commits up to it to this state's earlier layers. Returns `None` if a full replay is
+    /// needed.
     fn derive(&self, engine: &LogEngine, version: Option<u64>) -> Option<Self> {
         let version = version.or_else(|| engine.listing().latest_version())?;
         if version == self.version {
             return Some(Self { asked_at: engine.asked_at, listing: engine.listing().end(version), ..self.clone() });
         }
         let mut below = &self.layers[..self.layers.partition_point(|layer| layer.version < version)];
-        // This may take a longer listing, and the table may have changed before that.
+        // Reading the commits may list the log again, so check that the new listing still continues this state's log.
         let commits_after = |below: &[Arc<Layer>]| {
             self.commits(engine, below.last()?.version, version).ok().filter(|_| engine.listing().continues(&self.listing))
         };
@@ -102,7 +104,8 @@ impl DeltaState {
         Some(state.with_layers(below, &contents, &engine.reader))
     }
 
-    /// A snapshot of the commits after a version. `NotFound` if a checkpoint saves reading many of them.
+    /// Returns a kernel snapshot of the commits after `after`, up to `version`. Fails with `NotFound` if a checkpoint would save
+    /// reading many of these commits.
     fn commits(&self, engine: &LogEngine, after: u64, version: u64) -> Result<SnapshotRef> {
         let checkpoint = engine.list_after(&format!("{:020}", after + 1))?.last_checkpoint(version);
         let files: usize = self.layers.iter().map(|layer| layer.size).sum();
@@ -129,7 +132,7 @@ impl DeltaState {
         self
     }
 
-    /// Evicts what only the state before `known` needs.
+    /// Makes this state the successor of `known`, and evicts the cache entries that only the state before `known` needs.
     fn succeed(&mut self, known: &Self, reader: &MetadataReader) {
         known.listing.evict_before(&self.listing, reader);
         if self.layers.last().map(|top| top.id) == known.layers.last().map(|top| top.id) {
@@ -137,7 +140,7 @@ impl DeltaState {
             return;
         }
         if let Some((version, layers)) = &known.previous {
-            // The version of a lowest layer cannot be derived again.
+            // Keep the state of the lowest layer's version, because it cannot be derived again from other layers.
             if self.layers.first().is_some_and(|lowest| lowest.version != *version) {
                 reader.invalidate(reader.location(), &state_key(*version));
             }
@@ -147,7 +150,7 @@ impl DeltaState {
         self.previous = Some((known.version, known.layers.clone()));
     }
 
-    /// Has the next state that is read replayed whole, unless it would be derived from none of this one's layers anyway.
+    /// Forces a full replay for the next state that is read, unless the newest cached state shares no layer with this state.
     pub(super) fn invalidate_newest(&self, reader: &MetadataReader) {
         let shares = |newest: &Self| newest.layers.iter().zip(&self.layers).any(|(a, b)| a.id == b.id);
         if reader.resident::<Self>(reader.location(), NEWEST).is_some_and(|newest| shares(&newest)) {
@@ -155,7 +158,8 @@ impl DeltaState {
         }
     }
 
-    /// Replays and caches a layer whose index or block was evicted. `Changed` if the log no longer gives the same layer.
+    /// Replays and caches a layer whose index or block was evicted. Fails with `Changed` if the log no longer yields the same
+    /// layer.
     pub(super) async fn replay_again(
         &self,
         layer: &Arc<Layer>,
@@ -184,7 +188,7 @@ impl DeltaState {
         })
     }
 
-    /// Without the contents of its layers.
+    /// Returns the state's memory size in bytes, without the contents of its layers.
     pub(super) fn weight_bytes(&self) -> u64 {
         let schema_bytes = self.header.schema.flattened_fields().len() * FIELD_BYTES + self.definition.0.schema_string().len();
         (schema_bytes + self.layers.len() * LAYER_BYTES) as u64 + self.listing.weight_bytes()
@@ -202,7 +206,7 @@ fn header(engine: &LogEngine, snapshot: &SnapshotRef) -> Result<StateHeader> {
     }
     let (schema, rules) = schema::to_arrow(location, &snapshot.schema(), configuration.column_mapping_mode())?;
     let version = snapshot.version();
-    // A log that was written anew may have the same id and version, but its commit is another object.
+    // The id includes the commit's object version, because a rewritten log may have the same table id and version.
     let commit = engine.listing().find(&format!("{version:020}.json")).map(|commit| (commit.version.clone(), commit.size));
     let id = xxh3_64(format!("{location} {} {version} {commit:?}", metadata.id()).as_bytes()).max(1);
     let partitioning = configuration.logical_partition_columns().to_vec();

@@ -1,4 +1,4 @@
-//! What the log says of the values of each file: for columns, and for the fields of structs at any depth.
+//! The statistics that the log has for each file, for columns and for struct fields at any depth.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -14,27 +14,28 @@ use delta_kernel::table_features::ColumnMappingMode;
 use super::files::LogFile;
 use crate::versioned::{Containers, Nulls, Pruner, ValueRange, above_prefix};
 
-/// Writers cut texts in statistics to so many characters by default.
+/// Number of characters to which writers truncate strings in statistics by default.
 const PREFIX_CHARS: usize = 32;
-/// What Spark appends to a greatest text that it has cut.
+/// The characters that Spark appends to a maximum string that it has truncated.
 const CUT_MARKS: [char; 3] = ['\u{7F}', '\u{FFFD}', char::MAX];
-/// Some writers state decimals as doubles, which have so many digits exactly.
+/// Maximum precision of a decimal whose bounds are used. Some writers state decimal bounds as doubles, which hold only this many
+/// digits exactly.
 const EXACT_DIGITS: u8 = 15;
-/// Bytes of the allocations around an array's buffers.
+/// Estimated memory overhead of an array in bytes, in addition to its buffers.
 const ARRAY_BYTES: usize = 128;
 
-/// The statistics of the fields that have some, with a row for each file or block. Partition columns come first.
+/// The statistics of all fields that have any, with one row for each file or block. Partition columns come first.
 #[derive(Default)]
 pub(super) struct Statistics(Vec<FieldStatistics>);
 
 struct FieldStatistics {
-    /// The names on the way to the field.
+    /// The names on the path from the root column to the field.
     path: Arc<[String]>,
-    /// The least values, the greatest values, and whether all values are NULL (true) or none is (false). NULL means unknown.
+    /// The minimums, the maximums, and whether all values are NULL (true) or none is (false). A NULL entry means unknown.
     arrays: [ArrayRef; 3],
 }
 
-/// Some rows of several statistics, which are pruned together.
+/// Ranges of rows from several `Statistics`, which are pruned together.
 pub(super) struct Rows<'a>(pub(super) Vec<(&'a Statistics, Range<usize>)>);
 
 impl Statistics {
@@ -48,7 +49,8 @@ impl Statistics {
         });
     }
 
-    /// Adds those of a column. `parsed` is the kernel's `stats_parsed` of the files, which has the physical names.
+    /// Adds the statistics of a column and its nested fields. `parsed` is the kernel's `stats_parsed` for `files`, which uses
+    /// physical names.
     pub(super) fn add(
         &mut self,
         column: &Field,
@@ -87,7 +89,7 @@ impl Statistics {
         }
     }
 
-    /// The rows of all parts, with the fields that all of them have.
+    /// Concatenates the rows of all `parts`, and keeps only the fields that all parts have.
     pub(super) fn concat(parts: &[Self]) -> Self {
         let Some(first) = parts.first() else { return Self::default() };
         first.map(|field, which| {
@@ -101,11 +103,11 @@ impl Statistics {
         self.map(|field, which| take(&field.arrays[which], &rows, None).ok())
     }
 
-    /// One row that holds for all of these.
+    /// Returns statistics with a single row that covers all `rows`.
     pub(super) fn bounds(&self, rows: Range<usize>) -> Self {
         self.map(|field, which| {
             let values = field.arrays[which].slice(rows.start, rows.len());
-            // A range says nothing of NaN, which a partition value may be.
+            // Floats get no bounds, because a partition value may be NaN, which a range does not cover.
             let is_known = values.logical_null_count() == 0 && !values.data_type().is_floating();
             let order = is_known.then(|| make_comparator(&values, &values, SortOptions::default()).ok()).flatten();
             let row = order.and_then(|order| match which {
@@ -117,7 +119,7 @@ impl Statistics {
         })
     }
 
-    /// Makes each of the three arrays of each field anew. A field is left out if that fails.
+    /// Rebuilds the three arrays of each field by calling `array`. A field is omitted if any of these calls returns `None`.
     fn map(&self, array: impl Fn(&FieldStatistics, usize) -> Option<ArrayRef>) -> Self {
         let field = |field: &FieldStatistics| {
             Some(FieldStatistics {
@@ -132,7 +134,7 @@ impl Statistics {
         self.0.iter().find(|field| is_path(&field.path))
     }
 
-    /// Compares two rows by the first fields.
+    /// Returns a comparator that orders rows by the minimums of the first `fields` fields.
     pub(super) fn order(&self, fields: usize) -> impl Fn(usize, usize) -> Ordering {
         let order = |field: &FieldStatistics| make_comparator(&field.arrays[0], &field.arrays[0], SortOptions::default()).ok();
         let orders: Vec<_> = self.0.iter().take(fields).filter_map(order).collect();
@@ -147,7 +149,7 @@ impl Statistics {
         self.0.len()
     }
 
-    /// Keeps the first fields. Returns the bytes of the others.
+    /// Keeps only the first `fields` fields, and returns the number of bytes freed.
     pub(super) fn truncate(&mut self, fields: usize) -> usize {
         Self(self.0.split_off(fields.min(self.0.len()))).weight_bytes()
     }
@@ -171,7 +173,7 @@ impl FieldStatistics {
 }
 
 impl Rows<'_> {
-    /// The rows that may match, each with the place of its statistics.
+    /// Returns the rows that may match, each as the index of its statistics and its row there.
     pub(super) fn kept(&self, pruner: Option<&Pruner>) -> Vec<(usize, usize)> {
         let all: Vec<_> = self.0.iter().enumerate().flat_map(|(at, (_, rows))| rows.clone().map(move |row| (at, row))).collect();
         Pruner::kept(pruner, self).into_iter().map(|at| all[at]).collect()
@@ -192,18 +194,19 @@ impl Containers for Rows<'_> {
     }
 }
 
-/// The field at a path of structs. It is NULL where one of those is.
+/// Returns the nested field at `path` within a struct array. The field is NULL wherever an enclosing struct is NULL.
 pub(super) fn child(array: &ArrayRef, path: &[&str]) -> Option<ArrayRef> {
     let Some((name, rest)) = path.split_first() else { return Some(Arc::clone(array)) };
     child(&nullif(array.as_struct_opt()?.column_by_name(name)?, &is_null(array).ok()?).ok()?, rest)
 }
 
-/// Statistics say nothing of NaN.
+/// Returns whether the bounds of this type are reliable. They are not for floats, where they ignore NaN, or for decimals with
+/// more digits than a double holds.
 fn has_exact_bounds(data_type: &DataType) -> bool {
     !data_type.is_floating() && !matches!(data_type, DataType::Decimal128(digits, _) if *digits > EXACT_DIGITS)
 }
 
-/// Bounds that allow for what writers cut off: digits below milliseconds, and the ends of long texts.
+/// Widens bounds to cover what writers truncate: the digits below milliseconds, and the ends of long strings.
 fn widened(bounds: ArrayRef, are_greatest: bool) -> ArrayRef {
     match bounds.data_type() {
         DataType::Timestamp(TimeUnit::Microsecond, zone) => {

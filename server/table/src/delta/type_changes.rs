@@ -1,5 +1,5 @@
-//! The record of a field's earlier types. The protocol has readers refuse a table with any change that "Type Widening" does not
-//! list.
+//! Validates the recorded type changes of a field. The Delta protocol requires readers to refuse a table with any change that its
+//! section "Type Widening" does not list.
 
 use delta_kernel::schema::{ColumnMetadataKey, MetadataValue, PrimitiveType, StructField};
 use flightcache_proto::Result;
@@ -15,7 +15,7 @@ struct TypeChange {
     to_type: Value,
 }
 
-/// Fails unless all changes of a field are widenings. They include those of its elements, keys and values.
+/// Fails unless all type changes of a field are widenings, including the changes of its elements, keys and values.
 pub(super) fn check(location: &str, field: &StructField) -> Result<()> {
     let name = field.name();
     let changes = match field.get_config_value(&ColumnMetadataKey::TypeChanges) {
@@ -35,7 +35,8 @@ pub(super) fn check(location: &str, field: &StructField) -> Result<()> {
     }
 }
 
-/// Texts of any length are stored alike.
+/// Parses the name of a primitive type. `char` and `varchar` of any length count as `string`, because they are stored the same
+/// way.
 fn primitive(name: &Value) -> Option<PrimitiveType> {
     let is_text = name.as_str().is_some_and(|name| name.starts_with("char(") || name.starts_with("varchar("));
     if is_text { Some(PrimitiveType::String) } else { PrimitiveType::deserialize(name).ok() }
@@ -43,7 +44,7 @@ fn primitive(name: &Value) -> Option<PrimitiveType> {
 
 fn widens((from, to): (PrimitiveType, PrimitiveType)) -> bool {
     use PrimitiveType::{Byte, Date, Decimal, Double, Float, Integer, Long, Short, TimestampNtz, Void};
-    // The digits before the point, and those after it.
+    // Returns the numbers of digits before and after the decimal point.
     let digits = |kind: &PrimitiveType| match kind {
         Byte | Short | Integer => Some((10, 0)),
         Long => Some((20, 0)),

@@ -1,8 +1,8 @@
 //! Columns of types that are not supported, such as geometries, intervals and Spark's user-defined types.
 //!
-//! The kernel refuses a log that names a type which it lacks. So the actions are rewritten on their way to it: such a type
-//! becomes `binary`, and its root column gets a note with the type's name. `schema.rs` makes that a column which fails the
-//! requests that read it.
+//! The kernel refuses a log that names a type unknown to it, so actions are rewritten before the kernel sees them. Each such type
+//! becomes `binary`, and its root column gets a metadata entry with the type's name. `schema.rs` turns such a column into one
+//! that fails only the requests that read it.
 
 use std::sync::Arc;
 
@@ -16,22 +16,23 @@ use serde_json::Value;
 
 use super::schema::of_primitive;
 
-/// The key of a root column's metadata that names the type.
+/// The metadata key under which a root column records the name of the unsupported type.
 const NOTE: &str = "flightcache.unsupportedType";
-/// Parsed JSON takes many times its bytes. The kernel is given a larger checksum file as empty, and does without it.
+/// Maximum size of a checksum file that is rewritten, in bytes, because parsed JSON takes many times its size. The kernel
+/// receives a larger file as empty, and works without it.
 const MAX_CHECKSUM_BYTES: usize = 4 << 20;
 
-/// Returns the text that replaces another, if that needs it.
+/// Returns the replacement for a string, or `None` if the string needs no change.
 type Rewrite = fn(&str) -> Option<String>;
 
-/// The action, its field, and how the texts there are rewritten.
+/// The rewrites to apply, each as an action, a field of that action, and the function that rewrites the field's strings.
 const REWRITES: [([&str; 2], Rewrite); 3] = [
     (["metaData", "schemaString"], known_schema),
     (["protocol", "readerFeatures"], known_feature),
     (["protocol", "writerFeatures"], known_feature),
 ];
 
-/// The type that was replaced in a root column.
+/// Returns the name of the unsupported type that was replaced in a root column, if any.
 pub(super) fn replaced_type(column: &StructField) -> Option<&str> {
     if let MetadataValue::String(name) = column.metadata.get(NOTE)? { Some(name) } else { None }
 }
@@ -42,7 +43,7 @@ pub(super) fn in_actions(actions: RecordBatch) -> Result<RecordBatch, ArrowError
     Ok(REWRITES.iter().try_fold(Arc::new(StructArray::from(actions)) as ArrayRef, rewrite)?.as_struct().into())
 }
 
-/// Rewrites a checksum file, which repeats the newest of these actions.
+/// Rewrites a checksum file, which repeats the newest metadata and protocol actions.
 pub(super) fn in_checksum(bytes: Bytes) -> Bytes {
     if bytes.len() > MAX_CHECKSUM_BYTES {
         return Bytes::new();
@@ -86,12 +87,12 @@ fn in_array(array: &ArrayRef, path: &[&str], rewrite: Rewrite) -> Result<ArrayRe
     })
 }
 
-/// This feature only allows types. The one that replaces it asks nothing of readers.
+/// Replaces the table feature `geospatial`, which only enables types, with a feature that requires nothing of readers.
 fn known_feature(feature: &str) -> Option<String> {
     (feature == "geospatial").then(|| "vacuumProtocolCheck".to_owned())
 }
 
-/// A schema that is malformed stays so, for the kernel to report.
+/// Replaces the unsupported types in a schema's JSON. A malformed schema is left unchanged, so that the kernel reports it.
 fn known_schema(text: &str) -> Option<String> {
     let mut schema: Value = serde_json::from_str(text).ok()?;
     let mut is_changed = false;
@@ -104,7 +105,8 @@ fn known_schema(text: &str) -> Option<String> {
     is_changed.then(|| schema.to_string())
 }
 
-/// Returns the name of the first type that it replaced. Structs keep their shape, which the statistics of files have too.
+/// Replaces each unsupported type within `kind` with `binary`, and returns the name of the first. Structs keep their shape,
+/// because the statistics of files have that shape too.
 fn replace_unsupported(kind: &mut Value) -> Option<String> {
     let is_supported = |kind: &Value| PrimitiveType::deserialize(kind).is_ok_and(|kind| of_primitive(&kind).is_some());
     let name = match (kind.as_str(), kind["type"].as_str()) {

@@ -1,4 +1,4 @@
-//! The records of manifests and manifest lists, which are Avro files.
+//! Reads the records of manifests and manifest lists, which are Avro files.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Once;
@@ -10,19 +10,20 @@ use flightcache_proto::{Error, Result};
 
 use super::{FORMAT, values};
 
-/// A block of records may have so many bytes, and so may any value in it. Writers end blocks at 64 KiB.
+/// Maximum size in bytes of a block of records, and of any value in a block. Writers end blocks at 64 KiB.
 const MAX_BLOCK_BYTES: usize = 64 << 20;
-/// The records in arrays are keys with values, or summaries of partitions.
+/// Maximum number of fields in a record within an array. Such records are key-value pairs or partition summaries.
 const MAX_ITEM_FIELDS: usize = 8;
 
-/// One record of a file.
+/// One record of an Avro file.
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a> {
     url: &'a str,
     fields: &'a [(String, Value)],
 }
 
-/// Takes any name. Java and `PyIceberg` write partition columns such as `año` as they are, which Avro's specification forbids.
+/// A validator that accepts any name. Java and `PyIceberg` write partition column names such as `año` unescaped, although Avro's
+/// specification forbids that.
 struct AnyName;
 
 impl RecordFieldNameValidator for AnyName {
@@ -32,13 +33,13 @@ impl RecordFieldNameValidator for AnyName {
 }
 
 impl SchemaNameValidator for AnyName {
-    /// Returns where the name begins after its namespace.
+    /// Returns the offset at which the name begins, after its namespace.
     fn validate(&self, name: &str) -> AvroResult<usize> {
         Ok(name.rfind('.').map_or(0, |dot| dot + 1))
     }
 }
 
-/// Visits the records of a file. Returns the file's own metadata.
+/// Calls `visit` for each record of an Avro file, and returns the key-value metadata from the file's header.
 pub(super) fn for_each(
     url: &str,
     bytes: &[u8],
@@ -47,7 +48,7 @@ pub(super) fn for_each(
     static CONFIGURED: Once = Once::new();
     CONFIGURED.call_once(|| {
         apache_avro::util::max_allocation_bytes(MAX_BLOCK_BYTES);
-        // A program that embeds the server may have set its own.
+        // Errors are ignored, because a program that embeds the server may have set its own validators.
         _ = validator::set_record_field_name_validator(Box::new(AnyName));
         _ = validator::set_schema_name_validator(Box::new(AnyName));
     });
@@ -55,7 +56,8 @@ pub(super) fn for_each(
     if !is_bounded(reader.writer_schema(), &mut HashSet::new()) {
         return Err(FORMAT.damaged(url, "its Avro schema is not that of a manifest"));
     }
-    // The header ends with the marker that ends each block. The library takes a file that ends within a block's first bytes for whole.
+    // The header and each block end with the same sync marker, so a complete file with blocks has its last 16 bytes at least
+    // twice. The Avro library does not notice a file that is truncated within the first bytes of a block.
     let (before, marker) = bytes.split_at(bytes.len().saturating_sub(16));
     let has_blocks = before.windows(16).any(|bytes| bytes == marker);
     let metadata = reader.user_metadata().clone();
@@ -68,7 +70,8 @@ pub(super) fn for_each(
     Ok(metadata)
 }
 
-/// Whether few bytes can only stand for few values: no record contains itself, and each item of an array takes bytes.
+/// Returns whether a schema prevents a small input from decoding to a huge number of values. This requires that no record
+/// contains itself, and that each array item takes at least one byte.
 fn is_bounded(schema: &Schema, records: &mut HashSet<String>) -> bool {
     let takes_bytes =
         |schema: &Schema| !matches!(schema, Schema::Null | Schema::Record(_) | Schema::Fixed(_) | Schema::Ref { .. });
@@ -94,7 +97,7 @@ fn is_bounded(schema: &Schema, records: &mut HashSet<String>) -> bool {
     }
 }
 
-/// A value without its union; `None` for NULL.
+/// Unwraps a value from its union, or returns `None` if the value is NULL.
 fn present(value: &Value) -> Option<&Value> {
     match value {
         Value::Null => None,
@@ -120,7 +123,7 @@ impl<'a> Record<'a> {
         if let Value::Record(fields) = present(value)? { Some(Self { fields, ..self }) } else { None }
     }
 
-    /// The error of a field that is missing or has an impossible value.
+    /// Returns the error for a field that is missing or has an invalid value.
     pub(super) fn invalid(self, name: &str) -> Error {
         FORMAT.damaged(self.url, format_args!("a record has no valid {name}"))
     }
@@ -129,7 +132,7 @@ impl<'a> Record<'a> {
         long(self.get(name)?)
     }
 
-    /// A number that has to be there, and not negative.
+    /// Returns the value of a required, non-negative integer field.
     pub(super) fn count(self, name: &str) -> Result<u64> {
         self.long(name).and_then(|number| number.try_into().ok()).ok_or_else(|| self.invalid(name))
     }
@@ -162,7 +165,8 @@ impl<'a> Record<'a> {
         self.items(name).iter().filter_map(long)
     }
 
-    /// The values of a data file's partition tuple, serialized as bounds are. Widened numbers are equal to what they were before.
+    /// Returns the values of a data file's partition tuple, serialized like bounds. Numbers use their widest type, so a value is
+    /// the same before and after its column is widened.
     pub(super) fn partition_values(self) -> Result<Vec<Option<Box<[u8]>>>> {
         let serialized = |value: &Value| -> Option<Vec<u8>> {
             Some(match value {

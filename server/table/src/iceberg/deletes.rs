@@ -1,12 +1,12 @@
-//! Which delete files apply to a data file, and the one bitmap that they come to.
+//! Finds the delete files that apply to a data file, and combines them into one bitmap.
 //!
 //! | kind | applies to data files of | with a sequence number |
 //! |---|---|---|
-//! | deletion vector | its path; then no position deletes do | up to its own |
+//! | deletion vector | the path that it names, for which position deletes are then ignored | up to its own |
 //! | position deletes | its partition | up to its own |
-//! | equality deletes | its partition, or all if it has none | below its own |
+//! | equality deletes | its partition, or all partitions if it is unpartitioned | below its own |
 //!
-//! A bitmap is cached by its data file and the deletes that apply, so snapshots share it until another delete applies.
+//! A bitmap's cache key is its data file and the deletes that apply, so snapshots share the bitmap until another delete applies.
 
 mod equality;
 
@@ -44,16 +44,17 @@ pub(super) struct DeleteFile {
     pub(super) kind: DeleteKind,
 }
 
-/// A spec's id, and the values of a partition of it.
+/// A partition spec's id, and the values of one partition under that spec.
 type Partition = (i32, Vec<Option<Box<[u8]>>>);
 
-/// The delete files of a snapshot, by what they apply to. Snapshots with the same delete manifests share it.
+/// The delete files of a snapshot, indexed by the data files or partitions that they apply to. Snapshots with the same delete
+/// manifests share one index.
 pub(super) struct DeleteIndex {
     by_data_file: HashMap<String, Vec<Arc<DeleteFile>>>,
     positions: HashMap<Partition, Vec<Arc<DeleteFile>>>,
-    /// By partition, if they have one, and then by their key fields.
+    /// The equality deletes by partition, or under `None` if they are unpartitioned. Each group has the same key fields.
     equality: HashMap<Option<Partition>, Vec<Arc<equality::Group>>>,
-    /// Those outside the table's location.
+    /// The URLs of the delete files that lie outside the table's location.
     outside: Vec<String>,
 }
 
@@ -138,7 +139,7 @@ impl DeleteIndex {
         Ok((Self { by_data_file, positions, equality, outside }, bytes))
     }
 
-    /// `None` if no delete applies.
+    /// Returns the deletes that apply to a data file, or `None` if there are none.
     pub(super) fn of_file(
         &self,
         metadata: &Arc<TableMetadata>,
@@ -168,7 +169,7 @@ impl DeleteIndex {
 }
 
 impl FileDeletes {
-    /// The most rows that they may delete.
+    /// Returns an upper bound on the number of deleted rows.
     pub(super) fn max_rows(&self) -> u64 {
         if self.equality.is_empty() {
             self.positions.iter().map(|delete| delete.rows).fold(0, u64::saturating_add)
@@ -177,7 +178,8 @@ impl FileDeletes {
         }
     }
 
-    /// Only then is [`Self::max_rows`] exact: position deletes may repeat a row, and name those of other files.
+    /// Returns whether the deletes are a single deletion vector. Only then is [`Self::max_rows`] exact, because position deletes
+    /// may repeat a row, or name rows of other files.
     pub(super) fn is_one_vector(&self) -> bool {
         self.equality.is_empty() && matches!(&self.positions[..], [delete] if matches!(delete.kind, DeleteKind::Vector { .. }))
     }
@@ -228,7 +230,7 @@ impl DeletedRowsSource for FileDeletes {
     }
 }
 
-/// The positions of a position delete file, by data file.
+/// Reads a position delete file. Returns the deleted positions by the URL of their data file, and their memory size in bytes.
 async fn read_positions(
     reader: MetadataReader,
     table: Arc<TableMetadata>,

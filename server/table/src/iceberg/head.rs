@@ -1,16 +1,20 @@
-//! Which files of `metadata/` are listed to find the newest one. `newest.rs` chooses among them.
+//! Decides which files of `metadata/` to list in order to find the newest metadata file. `newest.rs` chooses among the listed
+//! files. The *hint* is the file `version-hint.text`.
 //!
-//! A folder of few keys is listed whole, and so is any folder of a store that cannot list a range of names. A long history is
-//! searched by number, because names do not sort by age:
+//! A folder with few keys is listed completely, and so is any folder in a store that cannot list a range of names. A long history
+//! is searched by version number, because names do not sort by age:
 //!
-//! 1. The search begins at the last known file, which has to be unchanged, or else at the hint.
-//! 2. It lists the *window* of that number in both namings. For 5042, that is `v50` after `v5042`, and `050` after `05042`.
-//!    It goes on to the next window until a number is missing.
-//! 3. Without a hint, it also looks for new files of the numbers 0 to 9. A table that is made beside a dropped one's files has those.
-//!    And it lists some keys beyond the first window, which show a commit after a gap.
-//! 4. On any doubt, the whole folder is listed. Only the files that decide are kept. Without a hint, a refresh casts doubt.
+//! 1. The search begins at the last known file, which must be unchanged, or else at the hint.
+//! 2. It lists the *window* of that number in both naming schemes. For 5042, these are the names that start with `v50` and sort
+//!    after `v5042`, and those that start with `050` and sort after `05042`. It continues with the next window until a number is
+//!    missing.
+//! 3. Without a hint, it also looks for new files with the numbers 0 to 9, which appear when a table is created next to the files
+//!    of a dropped table. It also lists some keys beyond the first window, to detect a commit after a gap.
+//! 4. If the result is uncertain, the whole folder is listed, and only the files that decide the choice are kept in memory.
+//!    Without a hint, a refresh also makes the result uncertain.
 //!
-//! Any writer may convert the table to Delta. No one key has to exist in a Delta log, so only a listing of `_delta_log/` shows that.
+//! Any writer may convert the table to Delta. No particular key has to exist in a Delta log, so only a listing of `_delta_log/`
+//! detects the conversion.
 //!
 //! Tests: `ci/tests/test_warm_equals_fresh.py`, `ci/tests/test_large_iceberg.py`.
 
@@ -30,39 +34,42 @@ use crate::versioned::{Cached, MetadataReader};
 
 const FOLDER: &str = "metadata";
 const HINT: &str = "version-hint.text";
-/// A folder of more keys takes more than one page to list, and has a long history.
+/// Maximum number of keys in a folder that is always listed completely. A folder with more keys needs several pages, and is
+/// treated as a long history.
 const FEW_KEYS: usize = PAGE_KEYS - 1;
 /// Maximum number of keys that are listed at once in a store that cannot list a range of names.
 const MAX_UNORDERED_KEYS: usize = 500_000;
-/// Number of keys that are listed from the last known number on, in each naming. They span about 200 numbers or more.
+/// Number of keys that are listed after the last known number, in each naming scheme. They span about 200 numbers or more.
 const KEYS_AHEAD: usize = 25;
-/// So many files of the first numbers are remembered.
+/// Maximum number of remembered files that have the numbers 0 to 9.
 const MAX_FIRST_FILES: usize = 100;
-/// A window has the numbers that differ in their last two digits only.
+/// Number of versions in a window. The numbers in a window differ only in their last two digits.
 const WINDOW: u64 = 100;
-/// A search that passes more windows, or finds more keys in one, is given up.
+/// Maximum number of windows in a search. A search that needs more windows, or finds more than `MAX_WINDOW_KEYS` keys in one
+/// window, is abandoned.
 const MAX_WINDOWS: usize = 32;
 const MAX_WINDOW_KEYS: usize = 999;
-/// The listing of a whole folder is shortened at so many metadata files.
+/// Maximum number of metadata files that are held while a whole folder is listed. At this number, irrelevant files are discarded.
 const MAX_HELD_FILES: usize = 4_096;
-/// What the numbers 0 to 9 begin with in a catalog's naming.
+/// The common prefix of the numbers 0 to 9 in the naming scheme of catalogs.
 const FIRST_NUMBERS: &str = "0000";
-/// Without a hint, a longer time without commits casts doubt: they may lie beyond a gap, as in a copy that is updated now and then.
+/// Maximum time without commits for which a search without a hint is trusted. After that, new commits may lie beyond a gap in the
+/// numbers, as in a copy of a table that is updated only occasionally.
 const MAX_QUIET: Duration = Duration::from_mins(10);
 
 pub(super) struct Head {
     pub(super) asked_at: Instant,
-    /// `None` if the directory has no metadata file, or is read as Delta.
+    /// The newest metadata file, or `None` if the directory has no metadata file or is read as Delta.
     pub(super) newest: Option<Newest>,
     seen: Seen,
 }
 
-/// What the store showed beside the newest file.
+/// What the last search found in `metadata/`, apart from the newest file.
 enum Seen {
-    /// The hash of all metadata files and the hint. While a listing has the same hash, the newest file is the same.
+    /// A hash of the complete listing of the metadata files and the hint. While this hash is unchanged, so is the newest file.
     All(u64),
-    /// The hint of a long history, and the files of its first numbers that have been considered. The search last began
-    /// without a known file at `began_at`.
+    /// For a long history, the `hint`, and the `first` files with the numbers 0 to 9 that were already considered. `began_at` is
+    /// when the last search without a known file began.
     Part { hint: Option<String>, first: Vec<ListedName>, began_at: Instant },
 }
 
@@ -88,7 +95,7 @@ async fn find(reader: &MetadataReader, before: Option<&Head>) -> Result<Found> {
     if let Some(before) = before {
         match after_known(reader, before).await {
             Ok(Some(found)) => return Ok(found),
-            // Only the whole folder shows that a choice is ambiguous.
+            // An ambiguous choice or a missing file falls through to a full search, because only the whole folder can confirm it.
             Err(error) if !matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::NotFound) => return Err(error),
             _ => {}
         }
@@ -115,7 +122,7 @@ async fn find(reader: &MetadataReader, before: Option<&Head>) -> Result<Found> {
     in_whole_folder(reader, hint).await
 }
 
-/// Searches a long history from the last known file on. `None` on any doubt.
+/// Searches a long history, starting at the last known file. Returns `None` if the result is uncertain.
 async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Found>> {
     let (Some(known), Seen::Part { hint: known_hint, first: known_first, began_at }) = (&before.newest, &before.seen) else {
         return Ok(None);
@@ -127,7 +134,8 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
         return Ok(None);
     }
     let later = windows(reader, start, !known.is_hinted && reader.source().lists_ranges());
-    // A job may try to create its table at each run. Then the files of number 0 are as many as the commits, and are skipped.
+    // A job may try to create its table at each run, which leaves as many files of number 0 as commits. These files are then
+    // skipped.
     let after = if known_first.len() > MAX_FIRST_FILES { "00001" } else { "" };
     let first =
         async { if known.is_hinted { Ok(Some(Vec::new())) } else { list(reader, FIRST_NUMBERS, after, MAX_WINDOW_KEYS).await } };
@@ -141,7 +149,8 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
     files.extend_from_slice(&first);
     first.extend_from_slice(known_first);
     let followed = match &hint {
-        // The hint has led to the known file before. Its own file may lie before the window.
+        // The unchanged hint may name a file before the window. If the hint led to the known file before, continue from that
+        // file.
         Some(text) if hint == *known_hint && number(text) != Some(start) => known.is_hinted.then(|| start.to_string()),
         Some(_) if hint == *known_hint && !known.is_hinted => None,
         hint => hint.clone(),
@@ -164,12 +173,13 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
     Ok(Some((newest, Seen::Part { hint, first, began_at: *began_at })))
 }
 
-/// The metadata files from a number on, and the last number before a missing one. `None` if there are too many.
+/// Returns the metadata files from the number `start` on, and the last number before the first gap. Returns `None` if there are
+/// too many files.
 async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Result<Option<(Vec<ListedName>, u64)>> {
     let mut files = Vec::new();
     let mut numbers = HashSet::new();
     let mut last = start;
-    // The numbers from `start` up to this one, which is excluded, have been listed.
+    // The numbers in `start..end` have been listed.
     let mut end = start;
     for _ in 0..MAX_WINDOWS {
         let from = end;
@@ -188,7 +198,7 @@ async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Resu
         while numbers.contains(&last) && numbers.contains(&(last + 1)) {
             last += 1;
         }
-        // `v1000` sorts before `v999`, so the keys ahead do not show it.
+        // `v1000` sorts before `v999`, so looking ahead misses it, and the next window has to be listed.
         let gains_digit = looks_ahead && from >= WINDOW && end.ilog10() > from.ilog10();
         if !numbers.contains(&last) || last + 1 < end && !gains_digit {
             return Ok(Some((files, last)));
@@ -200,7 +210,7 @@ async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Resu
 /// Lists the metadata files from `name` to the end of its window. With `looks_ahead`, the same request also returns later files.
 async fn window(reader: &MetadataReader, name: &str, looks_ahead: bool) -> Result<Option<Vec<ListedName>>> {
     let beginning = &name[..name.len() - 2];
-    // The first window has all names that begin with `v`, and `v10` sorts before `v9`.
+    // The first window is listed from the start of all names that begin with `v`, because `v10` sorts before `v9`.
     if !looks_ahead || beginning == "v" {
         return list(reader, beginning, if beginning == "v" { "" } else { name }, MAX_WINDOW_KEYS).await;
     }
@@ -230,12 +240,13 @@ async fn in_whole_folder(reader: &MetadataReader, hint: Option<String>) -> Resul
     };
     reader.visit(FOLDER, NameRange { limit: usize::MAX, ..NameRange::default() }, visit).await?;
     files.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    // A shortened listing has gaps of its own, at which a hint would stop.
+    // Discarding files leaves artificial gaps at which a hint would stop, so the hint is used only with a complete listing.
     let newest = choose(reader, &files, hint.as_deref().filter(|_| is_whole)).await?;
     Ok((newest, Seen::Part { hint, first, began_at: Instant::now() }))
 }
 
-/// The metadata files and the hint among the keys with a beginning, sorted by name. `None` if there are more than `max_keys` keys.
+/// Lists the metadata files and the hint among the keys that start with `beginning` and sort after `after`. The result is sorted
+/// by name, and is `None` if there are more than `max_keys` keys.
 async fn list(reader: &MetadataReader, beginning: &str, after: &str, max_keys: usize) -> Result<Option<Vec<ListedName>>> {
     let mut files = Vec::new();
     reader.visit(FOLDER, NameRange { beginning, after, limit: max_keys + 1 }, |file| files.push(file)).await?;
@@ -249,7 +260,7 @@ fn is_commit(file: &ListedName) -> bool {
     is_metadata_file(&file.name) && !file.name.contains('/') && !file.name.starts_with('.')
 }
 
-/// The number or the file's name that the hint states.
+/// Returns the version number or file name in the hint file, or `None` if there is no hint.
 async fn read_hint(reader: &MetadataReader) -> Result<Option<String>> {
     let hint = match reader.read(&reader.object(&format!("{}{FOLDER}/{HINT}", reader.location()))?).await {
         // Hadoop's writer deletes the hint before it writes the next.
@@ -258,6 +269,6 @@ async fn read_hint(reader: &MetadataReader) -> Result<Option<String>> {
     };
     let text = String::from_utf8_lossy(&hint.bytes);
     let name = text.trim_start_matches('\u{FEFF}').trim().rsplit('/').next();
-    // No file has a longer name, and the head keeps this one.
+    // Limit the length, because the cached head keeps this name and no file has a longer name.
     Ok(name.filter(|name| name.len() <= 1_024).map(str::to_owned))
 }

@@ -1,4 +1,4 @@
-//! The live files of one manifest, in a compact form.
+//! Reads the live files of one manifest into a compact form.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(super) const MANIFESTS_AT_A_TIME: usize = 16;
 /// The field id of `file_path` in position delete files.
 pub(super) const FILE_PATH_ID: i32 = 2_147_483_546;
 const STATUS_DELETED: u64 = 2;
-// What a column's counts say.
+// Flags that summarise a column's statistics.
 const NO_NULLS: u8 = 1;
 const ALL_NULLS: u8 = 2;
 const NO_NANS: u8 = 4;
@@ -29,10 +29,10 @@ const COUNTS_ALL_ROWS: u8 = 32;
 
 pub(super) struct Manifest {
     pub(super) spec: i32,
-    /// The distinct partition tuples of its files. Each value is both bounds.
+    /// The distinct partition tuples of the manifest's files. Each value is stored as both the lower and the upper bound.
     pub(super) partitions: Vec<Vec<PartitionBounds>>,
     pub(super) files: Vec<ManifestEntry>,
-    /// The places of its files, sorted by URL. Tickets name files by URL.
+    /// The indexes of `files`, sorted by URL, for finding the files that a ticket names.
     by_url: Vec<u32>,
 }
 
@@ -46,14 +46,14 @@ pub(super) struct ManifestEntry {
     pub(super) partition: usize,
     /// For each column: its id (4 bytes), flags (1), the lengths of its bounds (1 each), and the bounds.
     statistics: Box<[u8]>,
-    /// `None` for a data file.
+    /// How this delete file identifies rows, or `None` for a data file.
     pub(super) deletes: Option<Box<DeleteKind>>,
 }
 
-/// How a delete file names rows.
+/// How a delete file identifies the deleted rows.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum DeleteKind {
-    /// By data file and position; of one data file, if that is known.
+    /// By data file and row position. `data_file` is set if all positions are known to belong to that one file.
     Positions {
         data_file: Option<String>,
     },
@@ -62,7 +62,7 @@ pub(super) enum DeleteKind {
         offset: u64,
         length: u64,
     },
-    /// By the values of these fields.
+    /// By the values of the fields with these ids.
     Equality {
         ids: Vec<i32>,
     },
@@ -213,12 +213,12 @@ impl ManifestEntry {
     fn range(&self, id: i32, column: &Field, is_in_struct: bool) -> ValueRange {
         let ColumnStatistics { flags, lower, upper } = self.statistics_of(id).unwrap_or_default();
         let has = |flag: u8| flags & flag != 0;
-        // Bounds leave NaN out.
+        // Bounds ignore NaN, so the bounds of a float column are usable only if the column has no NaN.
         let covers_all = !column.data_type().is_floating() || has(NO_NANS);
         let bound = |bytes: &[u8], flag: u8| {
             values::bound(bytes, column.data_type(), flag == HAS_UPPER).filter(|_| has(flag) && covers_all)
         };
-        // A writer may leave the rows whose struct is NULL out of the counts of its fields.
+        // A writer may omit the rows whose struct is NULL from the counts of the struct's fields.
         let nulls = match (has(NO_NULLS) && (!is_in_struct || has(COUNTS_ALL_ROWS)), has(ALL_NULLS)) {
             (true, _) => Nulls::None,
             (_, true) => Nulls::All,
@@ -228,14 +228,15 @@ impl ManifestEntry {
     }
 }
 
-/// The data file that all positions of a delete file are of, if its bounds show one.
+/// Returns the data file that all positions of a delete file belong to, if the delete file's bounds prove that there is only one.
 fn only_data_file(file: Record<'_>) -> Option<&str> {
     let bound = |name: &str| file.records(name).find(|pair| pair.long("key") == Some(FILE_PATH_ID.into()))?.bytes("value");
     let path = bound("lower_bounds").filter(|&lower| Some(lower) == bound("upper_bounds"))?;
     std::str::from_utf8(path).ok()
 }
 
-/// Bounds of more than 255 bytes are left out. Writers truncate them to 16 characters by default.
+/// Packs a file's column statistics into bytes. Bounds of more than 255 bytes are omitted. By default, writers truncate bounds to
+/// 16 characters.
 fn pack_statistics(file: Record<'_>, rows: u64) -> Box<[u8]> {
     let mut columns: BTreeMap<i32, ColumnStatistics<'_>> = BTreeMap::new();
     for name in ["value_counts", "null_value_counts", "nan_value_counts", "lower_bounds", "upper_bounds"] {

@@ -15,29 +15,29 @@ use super::{FORMAT, values};
 use crate::rules::field_id;
 use crate::versioned::{Containers, MetadataReader, Nulls, ValueRange};
 
-/// A manifest, as a list states it.
+/// A manifest's entry in a manifest list.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ListedManifest {
     pub(super) url: String,
     pub(super) length: u64,
-    /// `None` if only the manifest itself says it.
+    /// The id of the manifest's partition spec, or `None` if only the manifest itself states it.
     pub(super) spec: Option<i32>,
     pub(super) is_of_deletes: bool,
-    /// Its new entries inherit this.
+    /// The manifest's sequence number, which its entries inherit if they have none.
     pub(super) sequence: i64,
-    /// How many of its entries are live, if the list says.
+    /// Number of live entries in the manifest, if the list states it.
     pub(super) files: Option<u64>,
-    /// One for each field of its partition spec, or none.
+    /// The bounds for each field of the manifest's partition spec. Empty if the list states no bounds.
     partitions: Vec<PartitionBounds>,
 }
 
-/// The values that a partition field has in a manifest or a file.
+/// The range of a partition field's values in a manifest or a file.
 #[derive(Clone, Debug)]
 pub(super) struct PartitionBounds {
     pub(super) lower: Option<Box<[u8]>>,
     pub(super) upper: Option<Box<[u8]>>,
     pub(super) nulls: Nulls,
-    /// There may be a NaN besides the values within the bounds.
+    /// Whether the field may also have NaN values, which the bounds do not cover.
     pub(super) may_omit_nan: bool,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct ManifestRanges<'a> {
     pub(super) specs: &'a HashMap<i32, Vec<PartitionField>>,
 }
 
-/// The manifests that have live entries, oldest first.
+/// Reads a snapshot's manifest list, and returns the manifests that have live entries, oldest first.
 pub(super) async fn read(
     reader: &MetadataReader,
     metadata: &Arc<TableMetadata>,
@@ -118,7 +118,7 @@ impl ListedManifest {
         })
     }
 
-    /// The words for its content in the keys of the cache.
+    /// Returns the label that identifies the manifest's content in cache keys.
     pub(super) fn cached_as(&self, table: &TableMetadata) -> String {
         format!("manifest {} {} {} {:?}", table.identity, self.length, self.sequence, self.files)
     }
@@ -134,13 +134,13 @@ impl PartitionBounds {
     }
 }
 
-/// The field at the end of a path, and its Iceberg id.
+/// Returns the Iceberg id of the last field of `path`, and that field.
 pub(super) fn last_field<'a>(path: &[&'a Field]) -> Option<(i32, &'a Field)> {
     let field = *path.last()?;
     Some((field_id(field)?.parse().ok()?, field))
 }
 
-/// The range of a column in rows of these partition values.
+/// Returns the range of the column with this `id` in rows whose partition values lie within `bounds`.
 pub(super) fn partition_range(spec: &[PartitionField], bounds: &[PartitionBounds], id: i32, column: &Field) -> ValueRange {
     let of_column = spec.iter().zip(bounds).filter(|(field, _)| field.source_id == Some(id) && spec.len() == bounds.len());
     of_column.fold(ValueRange::default(), |range, (field, PartitionBounds { lower, upper, nulls, may_omit_nan })| {
@@ -150,7 +150,8 @@ pub(super) fn partition_range(spec: &[PartitionField], bounds: &[PartitionBounds
     })
 }
 
-/// The hashes of values that a filter asks for; `None` if one has none, or if no partition field has buckets of the column.
+/// Returns the bucket hashes of the `values` that a filter searches for. Returns `None` if a value cannot be hashed, or if no
+/// partition field buckets the column.
 pub(super) fn bucket_hashes<'a>(
     mut fields: impl Iterator<Item = &'a PartitionField>,
     (id, column): (i32, &Field),
@@ -160,7 +161,7 @@ pub(super) fn bucket_hashes<'a>(
     values.iter().map(|value| bucket_hash(value, column.data_type())).collect()
 }
 
-/// Whether these partition values have none of the buckets of these hashes of a column.
+/// Returns whether the partition `bounds` exclude the buckets of all `hashes` of the column with this `id`.
 pub(super) fn lacks_buckets(spec: &[PartitionField], bounds: &[PartitionBounds], id: i32, hashes: &[u32]) -> bool {
     spec.iter().zip(bounds).filter(|(field, _)| field.source_id == Some(id) && spec.len() == bounds.len()).any(
         |(field, bounds)| {

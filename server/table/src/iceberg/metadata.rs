@@ -21,10 +21,11 @@ use crate::definition::TimeTravel;
 use crate::versioned::{Cached, MetadataReader};
 
 const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
-/// Parsed metadata takes less than this for each byte of its JSON.
+/// Upper bound on the memory size of parsed metadata, in bytes per byte of JSON.
 const BYTES_PER_JSON_BYTE: u64 = 4;
 
-/// The content of a metadata file, and when the store was asked for it. A table that is made anew may reuse the file's name.
+/// A parsed metadata file, and the time at which it was requested from the store. The time matters because a recreated table may
+/// reuse the file's name.
 pub(super) struct MetadataFile {
     pub(super) metadata: Arc<TableMetadata>,
     pub(super) version: Option<Version>,
@@ -36,14 +37,14 @@ pub(super) struct TableMetadata {
     pub(super) url: String,
     /// A hash of the file's bytes.
     pub(super) hash: u64,
-    /// A hash of the table's UUID, and of how its paths are read.
+    /// A hash of the table's UUID, and of how its paths are resolved.
     pub(super) identity: u64,
     pub(super) uuid: String,
     pub(super) paths: Paths,
     pub(super) last_updated_ms: i64,
-    /// The names of the metadata files that it follows on.
+    /// The names of the preceding metadata files, from the metadata log.
     pub(super) earlier_files: HashSet<String>,
-    /// Oldest first.
+    /// The table's schemas, oldest first.
     pub(super) schemas: Vec<TableSchema>,
     current_schema: i32,
     pub(super) specs: HashMap<i32, Vec<PartitionField>>,
@@ -61,7 +62,7 @@ pub(super) struct SnapshotEntry {
     pub(super) snapshot_id: i64,
     pub(super) timestamp_ms: i64,
     pub(super) manifest_list: Option<String>,
-    /// Version 1 may list them here.
+    /// The paths of the manifests, which format version 1 may list here instead of in a manifest list.
     pub(super) manifests: Option<Vec<String>>,
     schema_id: Option<i32>,
     pub(super) key_id: Option<String>,
@@ -108,7 +109,7 @@ struct FormatVersion {
     format_version: i64,
 }
 
-/// Version 1 may have `schema` and `partition-spec` alone.
+/// The JSON of a metadata file. Format version 1 may have only `schema` and `partition-spec`, instead of their plural forms.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Json {
@@ -131,7 +132,7 @@ struct Json {
 }
 
 impl MetadataFile {
-    /// The cached file if it `is_wanted`, or else the one that the store has now.
+    /// Returns the cached file if `is_wanted` accepts it, and otherwise reads the file's current content from the store.
     pub(super) async fn get(
         reader: &MetadataReader,
         object: &ObjectRef,
@@ -144,14 +145,15 @@ impl MetadataFile {
             .await
     }
 
-    /// The file as fresh as its source asks, or as the store had it no earlier than `since`.
+    /// Returns the file as the store had it no earlier than `since`, or within its source's freshness bound if `since` is `None`.
     pub(super) async fn fresh(reader: &MetadataReader, object: &ObjectRef, since: Option<Instant>) -> Result<Cached<Self>> {
         let file = object.clone();
         let load = move |reader: MetadataReader, stale: Option<Cached<Self>>| Self::load(reader, file, stale);
         reader.fresh(object.url(), cached_as(reader), since, |file: &Self| file.asked_at, load).await
     }
 
-    /// The read is not conditional: `SeaweedFS`'s catalog overwrites metadata files without changing their entity tags.
+    /// Reads and parses the file. The read is not conditional, because `SeaweedFS`'s catalog overwrites metadata files without
+    /// changing their entity tags.
     async fn load(reader: MetadataReader, object: ObjectRef, stale: Option<Cached<Self>>) -> Result<(Self, u64)> {
         let asked_at = Instant::now();
         let read = reader.read(&object).await?;
@@ -169,12 +171,12 @@ impl MetadataFile {
     }
 }
 
-/// The word for a metadata file in the keys of the cache.
+/// Returns the label for a metadata file in cache keys.
 fn cached_as(reader: &MetadataReader) -> &'static str {
     if reader.is_moved() { "moved metadata" } else { "metadata" }
 }
 
-/// The metadata, and the bytes that it takes.
+/// Parses a metadata file, which may be compressed. Returns the metadata and its estimated memory size in bytes.
 fn parse(url: String, bytes: &[u8], max_bytes: u64, is_moved: bool) -> Result<(TableMetadata, u64)> {
     let mut unzipped = Vec::new();
     let text = if bytes.starts_with(&GZIP_MAGIC) {
@@ -191,7 +193,7 @@ fn parse(url: String, bytes: &[u8], max_bytes: u64, is_moved: bool) -> Result<(T
     }
     let text = text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text);
     let json = serde_json::from_slice::<Json>(text);
-    // A later version may have another layout.
+    // A newer format version may not parse at all, so the version is read separately in order to report it as unsupported.
     let format_version = match &json {
         Ok(json) => json.format_version,
         Err(_) => serde_json::from_slice::<FormatVersion>(text).map_err(|e| FORMAT.damaged(&url, e))?.format_version,
@@ -239,7 +241,8 @@ fn parse(url: String, bytes: &[u8], max_bytes: u64, is_moved: bool) -> Result<(T
 }
 
 impl TableMetadata {
-    /// The ids of a state's snapshot and schema. The table and its branches have the current schema; any other snapshot has its own.
+    /// Returns the ids of the snapshot and the schema that `travel` selects. The latest state and all branches use the current
+    /// schema. Any other snapshot uses its own schema.
     pub(super) fn resolve(&self, travel: &TimeTravel) -> Result<(Option<i64>, i32)> {
         let not_found =
             |what: String| Error::new(ErrorKind::NotFound, format!("{}: the Iceberg table has no {what}", self.paths.location));

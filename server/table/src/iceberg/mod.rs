@@ -6,8 +6,9 @@
 //!                                                                                 delete files --deletes.rs--> bitmaps
 //! ```
 //!
-//! `values.rs` reads bounds and defaults, and `transform.rs` makes ranges of partition values. `paths.rs` finds the files of a table that
-//! was moved. Manifests are cached one by one, and so are their ranges (`ranges.rs`), so a commit costs only its new ones.
+//! `values.rs` reads bounds and defaults, and `transform.rs` derives value ranges from partition values. `paths.rs` finds the
+//! files of a table that was moved. Each manifest is cached separately, and so are its ranges (`ranges.rs`), so only the new
+//! manifests are read after a commit.
 
 mod avro;
 mod deletes;
@@ -35,12 +36,12 @@ use super::versioned::{Cached, Format, MetadataReader, PinnedAt, PinnedState, Re
 
 const FORMAT: Format = Format::Iceberg;
 
-/// Whether a name or a URL is that of a metadata file.
+/// Returns whether a name or a URL refers to an Iceberg metadata file.
 pub(super) fn is_metadata_file(name: &str) -> bool {
     name.ends_with(".metadata.json") || name.ends_with(".metadata.json.gz")
 }
 
-/// Opens the table in a directory; `None` if that has no metadata.
+/// Opens the table in a directory. Returns `None` if the directory has no Iceberg metadata.
 pub(super) async fn open_directory(
     reader: MetadataReader,
     context: &Arc<ReadContext>,
@@ -52,7 +53,8 @@ pub(super) async fn open_directory(
     open(context, &file, Some(head.asked_at), travel).await.map(Some)
 }
 
-/// Opens the table of a metadata file that a user named, or a catalog at the time `named_at`.
+/// Opens the table of a given metadata file. `named_at` is the time at which a catalog named the file, or `None` if a user named
+/// it.
 pub(super) async fn open_file(
     context: &Arc<ReadContext>,
     object: &ObjectRef,
@@ -64,7 +66,8 @@ pub(super) async fn open_file(
     open(context, &file, named_at, travel).await
 }
 
-/// `newest_at` is when the file was the table's newest. A file that a user named need not be.
+/// Opens the requested state of a metadata file. `newest_at` is the time at which the file was known to be the table's newest. It
+/// is `None` for a file that a user named, which need not be the newest.
 async fn open(
     context: &Arc<ReadContext>,
     file: &MetadataFile,
@@ -89,7 +92,7 @@ async fn open(
     Ok(VersionedTable { state: state.into_state(), reader })
 }
 
-/// Loads the state that a ticket names. The caller checks that it is the same.
+/// Loads the state that a ticket names. The caller must check that the loaded state matches `pinned`.
 pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -> Result<Cached<dyn TableState>> {
     let PinnedAt::Iceberg { metadata_url, metadata_hash, snapshot, schema } = &pinned.at else {
         return Err(Error::internal("the state is not Iceberg's"));

@@ -1,11 +1,11 @@
-//! The newest metadata file of a table that no catalog names.
+//! Chooses the newest metadata file of a table that is not read through a catalog.
 //!
-//! - With `version-hint.text`, it is the file that the hint names, or the last of those that follow it without a gap. Writers update the hint
-//!   after their commit, and may fail to.
-//! - Without, it is the file with the highest number, unless other files cast doubt on that.
+//! - With `version-hint.text`, the newest file is the one that the hint names, or the last file whose number follows it without a
+//!   gap. Writers update the hint after their commit, and may fail to do so.
+//! - Without a hint, the newest file is the one with the highest number, unless other files make that choice ambiguous.
 //!
-//! A writer that creates a table writes a file of number 0 before its catalog finds that the table exists. Such a file has
-//! another UUID and no snapshot, and casts no doubt.
+//! A writer that creates a table writes a file of number 0 before its catalog finds that the table already exists. Such a file
+//! has another UUID and no snapshot, and does not make the choice ambiguous.
 
 use std::collections::HashMap;
 
@@ -16,22 +16,23 @@ use super::FORMAT;
 use super::metadata::{MetadataFile, TableMetadata};
 use crate::versioned::{Cached, MetadataReader};
 
-/// Files outside the newest one's history that are read to see whether they are of another table or of a later commit.
+/// Maximum number of files outside the newest file's history that are read to check whether they belong to another table or to a
+/// later commit.
 const MAX_DOUBTS: usize = 8;
-/// Each of the orders of [`shorten`] keeps so many files.
+/// Number of files that [`shorten`] keeps for each of its sort orders.
 const KEPT_FILES: usize = 256;
 
 #[derive(Clone)]
 pub(super) struct Newest {
     pub(super) listed: ListedName,
     pub(super) object: ObjectRef,
-    /// The hash of its bytes.
+    /// A hash of the file's bytes.
     pub(super) hash: u64,
-    /// A hint leads to it, so other files cast no doubt.
+    /// Whether a hint led to this file, in which case other files cannot make the choice ambiguous.
     pub(super) is_hinted: bool,
 }
 
-/// The newest of these metadata files; `None` if there are none.
+/// Returns the newest of the metadata `files`, or `None` if there are no files.
 pub(super) async fn choose(reader: &MetadataReader, files: &[ListedName], hint: Option<&str>) -> Result<Option<Newest>> {
     let hinted = hint.and_then(|hint| hinted(hint, files));
     let files: Vec<&ListedName> = files.iter().collect();
@@ -48,8 +49,8 @@ pub(super) async fn choose(reader: &MetadataReader, files: &[ListedName], hint: 
     Ok(Some(Newest { listed: chosen.clone(), object, hash: file.metadata.hash, is_hinted: hinted.is_some() }))
 }
 
-/// Keeps the files that [`choose`] looks at without a hint: those without a number or with the highest, the commits that were
-/// written last, and the attempts to create the table that were written last and first.
+/// Reduces `files` to those that [`choose`] inspects without a hint: the files with no number or with the highest numbers, the
+/// most recently written commits, and the last and the first attempts to create the table.
 pub(super) fn shorten(files: &mut Vec<ListedName>) {
     type Order = fn(&ListedName) -> (bool, i128);
     let orders: [Order; 4] = [
@@ -65,7 +66,8 @@ pub(super) fn shorten(files: &mut Vec<ListedName>) {
     }
 }
 
-/// The file of a table without commits, among those of later attempts to create it. A table may be created with rows.
+/// Returns the original file of number 0 of a table without later commits, among the files of later attempts to create the table.
+/// A file with snapshots is preferred, because a table may be created with rows.
 async fn first_created<'a>(reader: &MetadataReader, files: &[&'a ListedName]) -> Result<Option<&'a ListedName>> {
     let mut created: Vec<&ListedName> = files.iter().copied().filter(|file| is_of_creation(file)).collect();
     created.sort_by_key(|file| file.modified_ms);
@@ -84,7 +86,8 @@ async fn read(reader: &MetadataReader, listed: &ListedName, may_be_cached: bool)
     Ok((object, file))
 }
 
-/// The file that a hint leads to; `None` if it names no one file of the listing, or if two files follow that one.
+/// Returns the file that `hint` leads to. Returns `None` if the hint does not match exactly one file, or if two files have the
+/// same following number.
 pub(super) fn hinted<'a>(hint: &str, files: &'a [ListedName]) -> Option<&'a ListedName> {
     let matching = |is_it: &dyn Fn(&str) -> bool| files.iter().filter(|file| is_it(&file.name)).collect::<Vec<_>>();
     let mut found = match hint.parse::<u64>() {
@@ -104,7 +107,7 @@ pub(super) fn hinted<'a>(hint: &str, files: &'a [ListedName]) -> Option<&'a List
     None
 }
 
-/// Fails if another file has the same number, is of another table, or was committed later.
+/// Fails if another file has the same number as `highest`, belongs to another table, or was committed later.
 async fn check_unambiguous(
     reader: &MetadataReader,
     files: &[&ListedName],
@@ -125,10 +128,12 @@ async fn check_unambiguous(
     if let Some(other) = strays.iter().find(is_rival) {
         return Err(ambiguous(other));
     }
-    // The history lists only the last files, so most strays are just older. Those that were written last would be the ones that are not.
+    // The history lists only recent files, so most strays are simply older commits. Only the most recently written could
+    // conflict.
     strays.sort_by_key(|file| std::cmp::Reverse(file.modified_ms));
     let is_doubt = |(at, file): &(usize, &ListedName)| *at == 0 || file.modified_ms >= highest.modified_ms;
-    // A job may try to create its table at each run. Those files must not crowd out the others.
+    // A job may try to create its table at each run. Its files of number 0 are counted separately, so they cannot crowd out
+    // commits.
     let (created, committed): (Vec<_>, Vec<_>) = strays.into_iter().partition(|file| is_of_creation(file));
     let mut doubts = Vec::new();
     for strays in [committed, created] {
@@ -151,7 +156,7 @@ fn is_of_creation(file: &ListedName) -> bool {
     number(&file.name) == Some(0)
 }
 
-/// The number of `v7.metadata.json` or `00007-….metadata.json`.
+/// Returns the version number in a name such as `v7.metadata.json` or `00007-….metadata.json`.
 pub(super) fn number(name: &str) -> Option<u64> {
     name.strip_prefix('v').unwrap_or(name).split(['.', '-']).next()?.parse().ok()
 }

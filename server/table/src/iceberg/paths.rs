@@ -1,4 +1,4 @@
-//! Where the files are that a table's metadata names.
+//! Resolves the paths in a table's metadata to URLs.
 //!
 //! | the metadata | the table's location | its paths |
 //! |---|---|---|
@@ -11,14 +11,15 @@ use std::borrow::Cow;
 use crate::versioned::absolute_url;
 
 pub(super) struct Paths {
-    /// Canonical, and ends in `/`.
+    /// The table's location, as a canonical URL that ends in `/`.
     pub(super) location: String,
-    /// The stated location, if paths below it are rebased.
+    /// The location that the metadata states, if the paths below it are rebased onto `location`.
     moved_from: Option<String>,
 }
 
 impl Paths {
-    /// `is_in_use` tells whether the table has metadata below a directory.
+    /// Determines the table's location from the metadata file's URL and the `stated` location. `is_in_use` returns whether the
+    /// table has metadata below a given directory.
     pub(super) fn new(metadata_url: &str, stated: &str, is_moved: bool, is_in_use: impl Fn(&str) -> bool) -> Self {
         let stated = format!("{}/", normalized(stated).trim_end_matches('/'));
         let is_rebased = is_moved || !stated.contains("://");
@@ -30,7 +31,8 @@ impl Paths {
         }
     }
 
-    /// The canonical URL of a path. A relative one counts from where a relative location does, or else from the table's directory.
+    /// Returns the canonical URL of a path. A relative path is resolved against the same base as a relative table location, or
+    /// else against the table's directory.
     pub(super) fn url(&self, path: &str) -> String {
         let path = normalized(path);
         let stated = self.moved_from.as_deref();
@@ -44,13 +46,13 @@ impl Paths {
         }
     }
 
-    /// Differs between two ways to read the same metadata.
+    /// Returns a string that differs between two ways of resolving the paths of the same metadata.
     pub(super) fn key(&self) -> String {
         format!("{} {:?}", self.location, self.moved_from)
     }
 }
 
-/// A canonical URL, or a relative path. `PyIceberg` reads `file://wh/t` and `file:wh/t` as `wh/t`.
+/// Normalizes a path to a canonical URL or a relative path. `PyIceberg` reads `file://wh/t` and `file:wh/t` as `wh/t`.
 pub(super) fn normalized(path: &str) -> Cow<'_, str> {
     let local = path.strip_prefix("file://").or_else(|| path.strip_prefix("file:")).unwrap_or(path);
     if local.starts_with('/') || local.starts_with("localhost/") || local.contains("://") {

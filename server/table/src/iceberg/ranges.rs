@@ -1,7 +1,8 @@
 //! Pruning by cached ranges. A field's ranges are decoded when a filter first tests it, and cached in two forms:
 //!
 //! - as arrays over a manifest's files, or over a list's manifests;
-//! - as the one range that covers a manifest. That rules the manifest out by any column, even after it was evicted.
+//! - as a single range that covers a whole manifest. This range can prune the manifest by any column, even after the manifest was
+//!   evicted.
 
 use std::collections::HashSet;
 
@@ -12,10 +13,10 @@ use crate::rules::field_id;
 use crate::versioned::{Containers, MetadataReader, Nulls, Pruner, RangeColumn, ValueRange};
 use crate::{FieldNames, MappingRules};
 
-/// The URL of a manifest or a metadata file, and the words for its content in the keys of the cache.
+/// The URL of a manifest or a metadata file, and the label that identifies its content in cache keys.
 pub(super) type Origin<'a> = (&'a str, &'a str);
 
-/// One request's filter on one state.
+/// Prunes one table state by one request's filter, and caches the decoded ranges.
 #[derive(Clone, Copy)]
 pub(super) struct CachingPruner<'a> {
     pub(super) pruner: Option<&'a Pruner>,
@@ -23,31 +24,32 @@ pub(super) struct CachingPruner<'a> {
     pub(super) reader: &'a MetadataReader,
 }
 
-/// Manifests or files, with the ranges that their origin states.
+/// Manifests or files, with the ranges that the file at `origin` states for them.
 struct Stated<'a> {
     cache: CachingPruner<'a>,
     origin: Origin<'a>,
     containers: &'a dyn Containers,
 }
 
-/// Manifests, with the ranges that are cached of them.
+/// Manifests, each with its cached covering range.
 struct Covered<'a> {
     cache: CachingPruner<'a>,
     origins: &'a [Origin<'a>],
 }
 
 impl CachingPruner<'_> {
-    /// The places of the manifests or files that may have matching rows.
+    /// Returns the indexes of the manifests or files that may have matching rows.
     pub(super) fn kept(self, origin: Origin<'_>, containers: &dyn Containers) -> Vec<usize> {
         Pruner::kept(self.pruner, &Stated { cache: self, origin, containers })
     }
 
-    /// The places of the manifests that no cached range rules out.
+    /// Returns the indexes of the manifests that their cached covering ranges do not prune.
     pub(super) fn kept_manifests(self, origins: &[Origin<'_>]) -> Vec<usize> {
         Pruner::kept(self.pruner.filter(|_| origins.len() > 1), &Covered { cache: self, origins })
     }
 
-    /// With a name mapping, a file that has no column of a mapped name yields the default or NULL, whatever its manifest states.
+    /// Returns whether the table has a name mapping. If so, a file without a column of a mapped name yields the default or NULL,
+    /// regardless of the statistics in its manifest.
     fn is_mapped(self) -> bool {
         matches!(self.rules.by_name, FieldNames::Mapped(_))
     }
@@ -56,7 +58,8 @@ impl CachingPruner<'_> {
         self.is_mapped() && path.iter().filter_map(|field| field_id(field)).any(|id| self.rules.defaults.contains_key(id))
     }
 
-    /// All that a field's ranges depend on beside their origin; `None` if they say nothing.
+    /// Returns the part of a cache key that covers everything a field's ranges depend on, except their origin. Returns `None` if
+    /// the ranges are unusable.
     fn key(self, path: &[&Field]) -> Option<String> {
         let field = path.last().filter(|_| !self.may_be_default(path))?;
         Some(format!("{} {} {} {}", field_id(field)?, field.data_type(), path.len(), self.is_mapped()))

@@ -24,33 +24,34 @@ use crate::nested_partitions;
 use crate::versioned::{Cached, MetadataReader, PinnedAt, PinnedState, Pruner, Selection, StateHeader, StatedRows, TableState};
 use crate::{DataFile, PartitionValues};
 
-/// Estimated bytes of a field of the schema.
+/// Estimated memory size of one field of the schema, in bytes.
 const FIELD_BYTES: u64 = 512;
 
 pub(super) struct IcebergState {
     header: StateHeader,
     metadata: Arc<TableMetadata>,
-    /// The sources of identity partitions by field id, each with the name under which files state its value.
+    /// The source fields of identity partitions by field id, each with its name in a file's partition values.
     identities: HashMap<i32, (String, FieldRef)>,
     data: Vec<ListedManifest>,
     deletes: Arc<[ListedManifest]>,
     deletes_hash: u64,
-    /// The manifests that lie outside the table's location.
+    /// The URLs of the manifests that lie outside the table's location.
     outside: Vec<String>,
-    /// The lock guards operations on the list only.
+    /// The manifests read so far. The lock guards map operations only.
     read: Mutex<ReadManifests>,
 }
 
-/// The data manifests that were read for this state, by their places. The cache may evict them.
+/// Weak references to the data manifests that were read for this state, by index. The cache may evict the manifests.
 #[derive(Default)]
 struct ReadManifests {
     manifests: BTreeMap<usize, Weak<Manifest>>,
-    /// The place of the one in which a file was last found. Tickets mostly name their files in order.
+    /// The index of the manifest in which a file was last found. Searches start there, because tickets usually name their files
+    /// in order.
     last_found: usize,
 }
 
 impl ReadManifests {
-    /// The place of a manifest that is still in memory and has this file.
+    /// Returns the index of a manifest that is still in memory and contains the file at `url`.
     fn find(&mut self, url: &str) -> Option<usize> {
         let mut manifests = self.manifests.range(self.last_found..).chain(self.manifests.range(..self.last_found));
         let (&at, _) = manifests.find(|(_, manifest)| manifest.upgrade().is_some_and(|manifest| manifest.find(url).is_some()))?;
@@ -134,7 +135,7 @@ impl IcebergState {
         ))
     }
 
-    /// The data manifests at these places, in that order.
+    /// Streams the data manifests at the indexes `places`, in that order.
     fn manifests<'a>(&'a self, places: Vec<usize>, reader: &'a MetadataReader) -> BoxStream<'a, Result<Cached<Manifest>>> {
         let read = move |at: usize| async move {
             let manifest = Manifest::get(reader, &self.metadata, &self.data[at]).await?;
@@ -144,7 +145,7 @@ impl IcebergState {
         futures::stream::iter(places).map(read).buffered(MANIFESTS_AT_A_TIME).boxed()
     }
 
-    /// The places of the data manifests that may have matching rows.
+    /// Returns the indexes of the data manifests that may have matching rows.
     fn kept_manifests(&self, pruner: CachingPruner<'_>) -> Vec<usize> {
         let listed = ManifestRanges { manifests: &self.data, specs: &self.metadata.specs };
         let kept = pruner.kept((&self.metadata.url, &format!("state {}", self.header.pinned.id)), &listed);
@@ -156,8 +157,8 @@ impl IcebergState {
         pruner.kept_manifests(&origins).into_iter().map(|at| kept[at]).collect()
     }
 
-    /// Takes the URLs out of `missing` that the manifests at these places have, and returns their files. It reads each manifest
-    /// once at most, as the cache may not hold them all.
+    /// Searches the manifests at the indexes `places` for the URLs in `missing`. Removes the URLs that it finds, and returns
+    /// their files. Each manifest is read at most once, because the cache may be too small to hold them all.
     async fn find_in<'a>(
         &self,
         places: Vec<usize>,
@@ -202,7 +203,7 @@ impl IcebergState {
         spec.map(Vec::as_slice).ok_or_else(invalid)
     }
 
-    /// A data file, and what the manifests say of its rows.
+    /// Returns the data file of a manifest entry, and the row counts that the manifests state for it.
     fn data_file(
         &self,
         manifest: &Manifest,
@@ -239,7 +240,7 @@ impl IcebergState {
     }
 }
 
-/// See [`IcebergState::identities`]. Fields whose type is not supported are left out.
+/// Computes [`IcebergState::identities`]. Fields of unsupported types are skipped.
 fn identity_sources(metadata: &TableMetadata, schema: &Schema) -> HashMap<i32, (String, FieldRef)> {
     let identities = metadata.specs.values().flatten().filter(|field| field.transform == Transform::Identity);
     let ids: HashSet<i32> = identities.filter_map(|field| field.source_id).collect();

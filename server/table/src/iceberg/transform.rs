@@ -1,4 +1,4 @@
-//! Partition transforms, read backwards: what a partition value says of its source column.
+//! Inverts partition transforms, to derive the range of a source column from its partition values.
 
 use arrow::datatypes::DataType;
 use chrono::NaiveDate;
@@ -11,7 +11,7 @@ use crate::versioned::{Nulls, ValueRange, above_prefix};
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct PartitionField {
-    /// `None` for a transform of several columns.
+    /// The id of the source field, or `None` for a transform of several columns.
     pub(super) source_id: Option<i32>,
     pub(super) name: String,
     pub(super) transform: Transform,
@@ -27,9 +27,9 @@ pub(super) enum Transform {
     Month,
     Day,
     Hour,
-    /// Always NULL. Version 1 drops a partition field so.
+    /// Always yields NULL. Format version 1 uses this transform to drop a partition field.
     Void,
-    /// Says nothing.
+    /// An unrecognised transform, which gives no information about its source column.
     Unknown(String),
 }
 
@@ -49,7 +49,7 @@ impl From<String> for Transform {
 }
 
 impl Transform {
-    /// The transform of a column, for people.
+    /// Formats this transform of `column` for display, such as `bucket(16, id)`.
     pub(super) fn of_column(&self, column: &str) -> String {
         match self {
             Self::Identity => column.to_owned(),
@@ -60,12 +60,13 @@ impl Transform {
         }
     }
 
-    /// The range of the source column in rows whose partition values lie between two bounds, or are NULL.
+    /// Returns the range of the source column in rows whose partition values lie between `lower` and `upper`, or are NULL.
     pub(super) fn source_range(&self, lower: Option<&[u8]>, upper: Option<&[u8]>, nulls: Nulls, source: &DataType) -> ValueRange {
         if matches!(self, Self::Void | Self::Unknown(_)) {
             return ValueRange::default();
         }
-        // The truncation of the least integers wraps around to a great one, which is no multiple of the width.
+        // Truncating the smallest integers wraps around to a large integer, which is not a multiple of the width and bounds
+        // nothing.
         if let Self::Truncate(width) = self
             && source.is_integer()
             && upper.and_then(values::integer).is_none_or(|upper| upper % i64::from(*width) != 0)
@@ -110,7 +111,7 @@ impl Transform {
         }
     }
 
-    /// When a period begins, in microseconds since 1970.
+    /// Returns the start of the year, month, day or hour with the number `period`, in microseconds since 1970.
     fn start(&self, period: i64) -> Option<i128> {
         let months = match self {
             Self::Hour => return Some(i128::from(period) * i128::from(MICROS_PER_DAY / 24)),
@@ -124,7 +125,8 @@ impl Transform {
     }
 }
 
-/// The hash that a value's bucket is the remainder of (Appendix B); `None` if the value is not of the column's type.
+/// Returns the hash that determines a value's bucket (Appendix B of Iceberg's specification), or `None` if the value does not
+/// have the column's type.
 pub(super) fn bucket_hash(value: &ScalarValue, source: &DataType) -> Option<u32> {
     use ScalarValue as V;
     let bytes = match value {

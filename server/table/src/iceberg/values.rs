@@ -1,4 +1,4 @@
-//! Single values, as Appendix D of Iceberg's specification serializes them: binary in bounds, JSON in defaults.
+//! Decodes single values as Appendix D of Iceberg's specification serializes them: binary in bounds, and JSON in defaults.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use crate::rules::field_id;
 
 pub(super) const MICROS_PER_DAY: i64 = 86_400_000_000;
 
-/// A value of a column of this type. Bytes that were written before the column was widened have the old width.
+/// Decodes a binary value of type `data_type`. A value that was written before its column was widened still has the old width.
 pub(super) fn from_bytes(bytes: &[u8], data_type: &DataType) -> Option<ScalarValue> {
     match data_type {
         DataType::Boolean => Some(ScalarValue::Boolean(Some(*bytes.first()? != 0))),
-        // Partition values have each `float` as a `double`.
+        // Partition values store each `float` as a `double`.
         DataType::Float32 if bytes.len() == 8 => Some((f64::from_le_bytes(bytes.try_into().ok()?) as f32).into()),
         DataType::Float32 => Some(f32::from_le_bytes(bytes.try_into().ok()?).into()),
         DataType::Float64 if bytes.len() == 4 => Some(f64::from(f32::from_le_bytes(bytes.try_into().ok()?)).into()),
@@ -35,7 +35,8 @@ pub(super) fn from_bytes(bytes: &[u8], data_type: &DataType) -> Option<ScalarVal
     }
 }
 
-/// A bound of a column's values. NaN is none, and a bound of zero may not tell the two zeros apart.
+/// Decodes a lower or upper bound. NaN is not a valid bound. A zero is widened to cover both signs, because writers may not
+/// distinguish them.
 pub(super) fn bound(bytes: &[u8], data_type: &DataType, is_upper: bool) -> Option<ScalarValue> {
     let zero = if is_upper { 0.0_f32 } else { -0.0 };
     match from_bytes(bytes, data_type)? {
@@ -47,19 +48,19 @@ pub(super) fn bound(bytes: &[u8], data_type: &DataType, is_upper: bool) -> Optio
     }
 }
 
-/// An `int` or a `long`.
+/// Decodes an `int` or a `long`.
 pub(super) fn integer(bytes: &[u8]) -> Option<i64> {
     bytes.try_into().map(i64::from_le_bytes).or_else(|_| bytes.try_into().map(|bytes| i32::from_le_bytes(bytes).into())).ok()
 }
 
-/// A decimal's unscaled value.
+/// Decodes a decimal's unscaled value.
 pub(super) fn decimal(bytes: &[u8]) -> Option<i128> {
     let mut wide = [if *bytes.first()? >= 0x80 { 0xFF } else { 0 }; 16];
     wide[16_usize.checked_sub(bytes.len())?..].copy_from_slice(bytes);
     Some(i128::from_be_bytes(wide))
 }
 
-/// The fewest bytes that hold a decimal's unscaled value.
+/// Encodes a decimal's unscaled value in the fewest possible bytes.
 pub(super) fn decimal_bytes(value: i128) -> Vec<u8> {
     let sign_bits = if value < 0 { value.leading_ones() } else { value.leading_zeros() };
     value.to_be_bytes()[(sign_bits as usize - 1) / 8..].to_vec()
@@ -69,7 +70,7 @@ pub(super) fn of_micros(micros: i128, unit: TimeUnit, data_type: &DataType) -> O
     of_integer(if unit == TimeUnit::Nanosecond { micros * 1_000 } else { micros }, data_type)
 }
 
-/// The value that a type stores as this integer; `None` if it does not fit.
+/// Returns the value of `data_type` that is stored as the integer `value`, or `None` if the integer does not fit the type.
 pub(super) fn of_integer(value: i128, data_type: &DataType) -> Option<ScalarValue> {
     let long = || i64::try_from(value).ok();
     Some(match data_type {
@@ -86,7 +87,7 @@ pub(super) fn of_integer(value: i128, data_type: &DataType) -> Option<ScalarValu
     })
 }
 
-/// A default. The fields that a struct's default leaves out have their own `defaults`.
+/// Decodes a default value from JSON. Fields that a struct's default omits take their own values from `defaults`.
 pub(super) fn from_json(json: &Value, data_type: &DataType, defaults: &HashMap<String, ScalarValue>) -> Option<ScalarValue> {
     let array = |items: &Value, field: &Field| -> Option<ArrayRef> {
         let values: Vec<_> =
@@ -121,7 +122,7 @@ pub(super) fn from_json(json: &Value, data_type: &DataType, defaults: &HashMap<S
             let bytes: Vec<u8> = digits.chunks(2).map(|pair| Some((pair[0] * 16 + pair.get(1)?) as u8)).collect::<Option<_>>()?;
             from_bytes(&bytes, data_type)
         }
-        // A named zone needs a database of zones, which an offset does not.
+        // Parse with the offset `+00:00`, because a named zone would require a time zone database.
         (Value::String(text), DataType::Timestamp(unit, Some(_))) => {
             let instant = ScalarValue::from(text.as_str()).cast_to(&DataType::Timestamp(*unit, Some("+00:00".into()))).ok()?;
             let ScalarValue::Int64(Some(value)) = instant.cast_to(&DataType::Int64).ok()? else { return None };

@@ -1,7 +1,8 @@
-//! The metadata of tables, in the server's one memory. Concurrent requests share one load, and the last one to leave stops it.
+//! Caches table metadata within the server's memory budget. Concurrent requests share one load, which is cancelled when the last
+//! of them stops waiting.
 //!
-//! A key is the URL that the value comes from and a word for what it is. Only a *head* can go stale: it says which metadata is the newest.
-//! All other keys name their content.
+//! A key consists of the URL that the value comes from and a label for the kind of value. Only a *head*, which says which
+//! metadata is the newest, can become stale. All other keys identify immutable content.
 
 use std::any::Any;
 use std::num::NonZeroUsize;
@@ -18,32 +19,33 @@ use super::TableState;
 use super::format::Format;
 
 const PARTITIONS: usize = 8;
-/// Locations whose format is remembered.
+/// Maximum number of locations whose format and identity are cached.
 const MAX_KNOWN: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
-/// After this time a directory is listed again, as its table may have been converted to a format that is refused.
+/// Time after which a cached format expires and the directory is listed again. The table may have been converted to an
+/// unsupported format.
 const FORMAT_TTL: Duration = Duration::from_mins(10);
-/// Bytes of an entry, beside its key and its value.
+/// Memory overhead of a cache entry in bytes, in addition to its key and its value.
 const ENTRY_BYTES: u64 = 256;
-/// URLs have no control characters, so this ends a key's URL.
+/// Separates the URL from the label in a key. URLs never contain control characters.
 const SEPARATOR: char = '\n';
 const HEAD: &str = "head";
 
 type AnyValue = Arc<dyn Any + Send + Sync>;
 
-/// The lock of `known` guards map operations only.
+/// The cache of Iceberg and Delta metadata. The lock of `known` guards map operations only.
 pub(crate) struct MetadataCache {
     resident: Arc<Cache<Arc<str>, AnyValue, Error>>,
     known: Mutex<LruCache<String, KnownTable>>,
 }
 
-/// What was last seen at a location. It outlasts the table's metadata.
+/// The format and identity of the table that was last seen at a location. They stay cached after the table's metadata is evicted.
 #[derive(Default)]
 struct KnownTable {
-    /// The format that its directory is read in, and when that was found out.
+    /// The format in which the directory is read, and when that format was detected.
     format: Option<(Format, Instant)>,
-    /// Its identity in each format, as one table may have the metadata of both.
+    /// The table's identity in each format, because one table may have both Iceberg and Delta metadata.
     identities: [Option<u64>; 2],
-    /// When one of them last changed, or was first seen.
+    /// When one of the identities last changed, or was first seen.
     known_since: Option<Instant>,
 }
 
@@ -53,7 +55,7 @@ impl KnownTable {
     }
 }
 
-/// A value that stays charged to the memory while this is held.
+/// A cached value, which stays charged to the memory budget while this handle exists.
 pub(crate) struct Cached<T: ?Sized> {
     value: Arc<T>,
     entry: Pinned<AnyValue>,
@@ -72,7 +74,7 @@ impl<T: Send + Sync + 'static> Cached<T> {
         Some(Self { value: Arc::clone(&**entry).downcast().ok()?, entry })
     }
 
-    /// The value, for a holder that accounts for it by itself.
+    /// Returns the value without its memory charge, for a holder that does its own accounting.
     pub(crate) fn shared(&self) -> Arc<T> {
         Arc::clone(&self.value)
     }
@@ -101,7 +103,8 @@ impl MetadataCache {
         Self::key(location, HEAD)
     }
 
-    /// The cached value if it `is_usable`, or else the result of `load`, which gets the unusable one and returns a value with its bytes.
+    /// Returns the cached value if `is_usable` accepts it, and otherwise calls `load`. `load` receives the rejected value, if
+    /// any, and returns the new value with its size in bytes.
     pub(super) async fn get<T, F>(
         &self,
         key: Arc<str>,
@@ -136,7 +139,8 @@ impl MetadataCache {
                 }
             };
             drop((group, stale));
-            // The first load that a request joins may have begun before it arrived. A second one has not.
+            // The first load that a request joins may have begun before the request arrived, so its error is ignored. Any later
+            // load began after the request arrived.
             match joined.wait().await {
                 Ok(entry) if is_usable(&entry) => break entry,
                 Err(error) if has_waited => return Err(error.or_abandoned(abandoned)),
@@ -146,7 +150,7 @@ impl MetadataCache {
         Cached::of(entry).ok_or_else(abandoned)
     }
 
-    /// The cached value, however old.
+    /// Returns the cached value, regardless of its age.
     pub(super) fn cached<T: Send + Sync + 'static>(&self, key: &Arc<str>, request: u64) -> Option<Cached<T>> {
         self.resident.get(key, request).and_then(Cached::of)
     }
@@ -155,22 +159,22 @@ impl MetadataCache {
         self.resident.remove(key);
     }
 
-    /// Adds a value that another one's load came upon.
+    /// Caches a value of `bytes` bytes that was obtained as a by-product of another load.
     pub(super) fn put<T: Send + Sync + 'static>(&self, key: &Arc<str>, request: u64, value: T, bytes: u64) {
         self.resident.put(key, request, Arc::new(value), ENTRY_BYTES + key.len() as u64 + bytes);
     }
 
-    /// The format in which the directory at a location was last read.
+    /// Returns the format in which the directory at `location` was last read, unless that format has expired.
     pub(crate) fn format_at(&self, location: &str) -> Option<Format> {
         self.known().get(location)?.fresh_format().map(|(format, _)| format)
     }
 
-    /// The format in which the directory at a location was last read, however long ago.
+    /// Returns the format in which the directory at `location` was last read, even if that format has expired.
     pub(crate) fn last_format_at(&self, location: &str) -> Option<Format> {
         self.known().peek(location)?.format.map(|(format, _)| format)
     }
 
-    /// Invalidates the format of a location, unless it is the one that the store has just shown.
+    /// Invalidates the cached format of `location`, unless it equals `shown`, the format that the store's latest listing showed.
     pub(crate) fn invalidate_format_unless(&self, location: &str, shown: Option<Format>) {
         if let Some(table) = self.known().peek_mut(location) {
             table.format = table.format.filter(|(format, _)| Some(*format) == shown);
@@ -181,7 +185,8 @@ impl MetadataCache {
         self.known().contains(location)
     }
 
-    /// Remembers the table at a location, and its format if its directory was read. Returns whether another table was there before.
+    /// Records the identity of the table at `location`, and also its format if `is_of_directory` is set. Returns whether the
+    /// table has replaced a table with another identity.
     pub(crate) fn note(&self, location: &str, format: Format, identity: u64, is_of_directory: bool) -> bool {
         let mut known = self.known();
         let table = known.get_or_insert_mut(location.to_owned(), KnownTable::default);
@@ -193,7 +198,7 @@ impl MetadataCache {
         before.is_some_and(|before| before != identity)
     }
 
-    /// When this node first saw the table at a location, if that has this identity.
+    /// Returns when this node first saw the table at `location`, or `None` if the known table there has another identity.
     pub(super) fn known_since(&self, location: &str, format: Format, identity: u64) -> Option<Instant> {
         self.known().peek(location).filter(|table| table.identities[format as usize] == Some(identity))?.known_since
     }
@@ -203,7 +208,7 @@ impl MetadataCache {
         self.known().pop(location);
     }
 
-    /// Evicts all that comes from URLs that match.
+    /// Evicts all metadata that was read from the URLs for which `matches` returns true.
     pub(crate) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
         for (_, table) in self.known().iter_mut().filter(|(location, _)| matches(location)) {
             table.format = None;

@@ -1,4 +1,4 @@
-//! Deletion vectors. Delta and Iceberg store them alike:
+//! Decodes deletion vectors, which Delta and Iceberg store in the same format:
 //!
 //! | bytes | |
 //! |---|---|
@@ -11,7 +11,8 @@ use roaring::RoaringTreemap;
 
 const MAGIC: [u8; 4] = [0xD1, 0xD3, 0x39, 0x64];
 
-/// The deleted positions, which have to be as many as the metadata states.
+/// Decodes a deletion vector into the deleted row positions. Fails unless their number equals `cardinality`, which the metadata
+/// states.
 pub(crate) fn read_deletion_vector(bytes: &[u8], cardinality: u64) -> Result<RoaringTreemap, String> {
     let cut_off = || "the deletion vector is cut off".to_owned();
     let (length, rest) = bytes.split_first_chunk().ok_or_else(cut_off)?;

@@ -1,4 +1,4 @@
-//! The formats whose tables have metadata, and their errors.
+//! The table formats that have metadata, and constructors for their errors.
 
 use std::fmt;
 
@@ -6,7 +6,8 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 
-/// Of two formats in one directory, the greater is read. Delta's `UniForm` writes Iceberg metadata too, which may lag.
+/// A table format. If a directory has both formats, the greater variant is read, because Delta's `UniForm` also writes Iceberg
+/// metadata, which may be outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Format {
     Iceberg,
@@ -18,7 +19,7 @@ impl Format {
         Error::new(ErrorKind::Corrupt, format!("{url}: damaged {self} metadata: {}", excerpt(&why.to_string())))
     }
 
-    /// The error of a Parquet file of deletes, which names the format if the file is damaged.
+    /// Adds the format's name to the error from reading a Parquet delete file, if the error says that the file is corrupt.
     pub(crate) fn of_delete_file(self, error: Error) -> Error {
         if error.kind != ErrorKind::Corrupt {
             return error;

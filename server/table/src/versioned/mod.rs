@@ -1,12 +1,13 @@
-//! What Iceberg and Delta have in common: metadata names the files of each state of a table, and no file is ever overwritten.
+//! The code that Iceberg and Delta share. In both formats, metadata names the files of each table state, and no file is ever
+//! overwritten.
 //!
 //! ```text
 //!  location --head: the newest metadata, as fresh as the source asks--> TableState --pruning.rs--> DataFiles --> Snapshot
 //!  ticket ----------------- PinnedState: one state, on any node ---------^
 //! ```
 //!
-//! All metadata is read through `reader.rs`, which checks paths, and is cached in the server's one memory (`cache.rs`).
-//! `row_counts.rs` counts rows without a snapshot.
+//! All metadata is read through `reader.rs`, which checks paths, and is cached within the server's memory budget (`cache.rs`).
+//! `row_counts.rs` counts rows without building a snapshot.
 //!
 //! Tests: `ci/tests/test_formats.py`, `ci/tests/test_format_changes.py`.
 
@@ -39,16 +40,16 @@ use super::definition::TableDefinition;
 pub(super) use super::definition::{PinnedAt, PinnedState};
 use super::{DataFile, MappingRules, PartitionFilter, PartitionValues, Snapshot, Wanted};
 
-/// What is known of a state without its files.
+/// The description of a table state, without its files.
 pub(super) struct StateHeader {
     pub(super) pinned: PinnedState,
-    /// Differs between a table and one that was made anew at the same location.
+    /// Distinguishes this table from a table that was recreated at the same location.
     pub(super) identity: u64,
     pub(super) schema: SchemaRef,
     pub(super) rules: MappingRules,
-    /// The columns whose values files may state.
+    /// The names of the partition columns, whose values the metadata may state for each file.
     pub(super) partitions: Vec<String>,
-    /// What `info` says, as far as it does not depend on the files.
+    /// The part of the `info` output that does not depend on the files.
     pub(super) summary: TableSummary,
 }
 
@@ -56,7 +57,7 @@ pub(super) struct StateHeader {
 pub(super) trait TableState: Send + Sync {
     fn header(&self) -> &StateHeader;
 
-    /// Adds the files that may have matching rows, until the selection is full.
+    /// Adds the files that may have matching rows to `selection`, until the selection is full.
     fn select<'a>(
         &'a self,
         pruner: Option<&'a Pruner>,
@@ -64,8 +65,8 @@ pub(super) trait TableState: Send + Sync {
         reader: &'a MetadataReader,
     ) -> BoxFuture<'a, Result<()>>;
 
-    /// The files at some URLs, up to the first that is none of this state's. A filter has probably selected them, so a format
-    /// whose metadata has parts may read those first that match.
+    /// Returns the files at `urls` in order, and stops at the first URL that is not part of this state. The scan's filter has
+    /// probably selected these files, so a format may use `pruner` to decide which parts of its metadata to read first.
     fn find<'a>(
         &'a self,
         urls: &'a [&'a str],
@@ -81,7 +82,7 @@ pub(super) struct VersionedTable {
 }
 
 impl VersionedTable {
-    /// The snapshot, with the files that a scan may need. No footer is read.
+    /// Returns a snapshot with the files that a scan may need. No footer is read.
     pub(super) async fn snapshot(&self, definition: &TableDefinition, wanted: Wanted<'_>) -> Result<Snapshot> {
         let mut selection = ScannedFiles { files: Vec::new(), missing_rows: wanted.rows };
         self.select(wanted.filter, &mut selection).await?;
@@ -101,7 +102,7 @@ impl VersionedTable {
         self.state.select(pruner.as_ref(), selection, &self.reader).await.map_err(|error| self.reader.outdated(error))
     }
 
-    /// The snapshot, with the files that a ticket names.
+    /// Returns a snapshot with the files at `urls`, which a ticket names.
     pub(super) async fn of_urls(
         &self,
         definition: &TableDefinition,
@@ -137,7 +138,7 @@ impl PinnedState {
         }
     }
 
-    /// Fails unless a loaded state is this one.
+    /// Fails with `Changed` unless the `loaded` state equals this pinned state.
     pub(super) fn check(&self, loaded: &StateHeader) -> Result<()> {
         if loaded.pinned == *self {
             return Ok(());
@@ -147,8 +148,8 @@ impl PinnedState {
     }
 }
 
-/// Evaluates a filter on the files' partition values. That decides what bounds cannot, such as `extract(month FROM day) = 3`.
-/// The result is empty if they decide nothing.
+/// Evaluates a filter on the files' partition values, and returns whether each file may match. This prunes by conditions that
+/// bounds cannot decide, such as `extract(month FROM day) = 3`. The result is empty if the filter cannot be evaluated this way.
 fn may_match<'a>(
     files: impl Iterator<Item = &'a DataFile>,
     header: &StateHeader,

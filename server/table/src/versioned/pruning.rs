@@ -1,4 +1,4 @@
-//! Pruning by metadata: which manifests or files may have rows that match a filter.
+//! Uses table metadata to prune the manifests and files that cannot have rows that match a filter.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
@@ -16,7 +16,7 @@ use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicate
 use flightcache_datafusion::fields::{FieldColumns, FieldPath};
 use flightcache_datafusion::monotone;
 
-/// What metadata says of a column's values in a manifest or a file. Bounds need not be values that occur.
+/// The bounds and NULL status of a column in a manifest or a file, according to metadata. Bounds need not be values that occur.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ValueRange {
     pub(crate) least: Option<ScalarValue>,
@@ -32,37 +32,38 @@ pub(crate) enum Nulls {
     All,
 }
 
-/// Manifests or files.
+/// A list of manifests or files that can be pruned.
 pub(crate) trait Containers {
     fn count(&self) -> usize;
 
-    /// The range of a field in each container, in the field's type. `path` has a column, and then a field of each struct on the
-    /// way. The field of a NULL struct counts as NULL.
+    /// Returns the range of a field in each container, in the field's type. `path` consists of a column, followed by one field
+    /// for each level of structs. A field of a NULL struct counts as NULL.
     fn ranges(&self, path: &[&Field]) -> Vec<ValueRange>;
 
-    /// The same ranges as arrays; `None` if nothing is known of them.
+    /// Returns the ranges of a field as arrays, or `None` if nothing is known about them.
     fn column(&self, path: &[&Field]) -> Option<RangeColumn> {
         RangeColumn::new(self.ranges(path), path.last()?.data_type())
     }
 
-    /// For each container, whether it has none of these values. Ranges need not be considered.
+    /// Returns, for each container, whether the field certainly has none of `values`. An implementation need not check the
+    /// ranges.
     fn lacks(&self, _path: &[&Field], _values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
         None
     }
 }
 
-/// The least values, greatest values and NULL counts of one field. Each container counts as one row, which is NULL or not.
+/// The minimums, maximums and NULL counts of one field. Each container counts as a single row, so a NULL count is 0 or 1.
 #[derive(Clone)]
 pub(crate) struct RangeColumn(pub(crate) [ArrayRef; 3]);
 
-/// A filter, as a test of ranges.
+/// A filter that is compiled into a predicate over value ranges.
 pub(crate) struct Pruner {
     predicate: PruningPredicate,
     table: SchemaRef,
 }
 
 impl ValueRange {
-    /// The range of a column that has one value, or NULL, in all rows.
+    /// Returns the range of a column that has the same value, possibly NULL, in all rows.
     #[cfg(test)]
     pub(crate) fn of_constant(value: ScalarValue) -> Self {
         if value.is_null() {
@@ -71,13 +72,13 @@ impl ValueRange {
         Self { least: Some(value.clone()), greatest: Some(value), nulls: Nulls::None }
     }
 
-    /// Fills in what this range does not know from another one of the same values.
+    /// Fills in the unknown parts of this range from `other`, which describes the same values.
     pub(crate) fn or(self, other: Self) -> Self {
         let nulls = if self.nulls == Nulls::Unknown { other.nulls } else { self.nulls };
         Self { least: self.least.or(other.least), greatest: self.greatest.or(other.greatest), nulls }
     }
 
-    /// The smallest range that covers all of these. A bound is unknown if one of theirs is.
+    /// Returns the smallest range that covers all `ranges`. A bound is unknown if it is unknown in any of the ranges.
     pub(crate) fn covering(ranges: &[Self]) -> Self {
         let extreme = |bound: fn(&Self) -> Option<&ScalarValue>, outward: Ordering| {
             let outer = |outer, range| Some(if bound(range)?.partial_cmp(outer)? == outward { bound(range)? } else { outer });
@@ -106,7 +107,8 @@ impl RangeColumn {
 }
 
 impl Pruner {
-    /// `None` if ranges can rule nothing out. The filter may take a field by a call, or by a column that is named by its path.
+    /// Creates a pruner, or returns `None` if ranges cannot prune anything for this filter. The filter may refer to a nested
+    /// field by a function call, or by a column whose name is the field's path.
     pub(super) fn new(filter: Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Self> {
         let mut columns = FieldColumns::new(table);
         let reassigned = filter.transform_up(|expr| {
@@ -120,7 +122,8 @@ impl Pruner {
             .then(|| Self { predicate, table: Arc::clone(table) })
     }
 
-    /// The places of the containers that may have matching rows, ascending. Without a pruner, those are all.
+    /// Returns the indexes of the containers that may have matching rows, in ascending order. Without a pruner, returns all
+    /// indexes.
     pub(crate) fn kept(pruner: Option<&Self>, containers: &dyn Containers) -> Vec<usize> {
         let may_match = pruner.filter(|_| containers.count() > 0).and_then(|Self { predicate, table }| {
             monotone::prune(predicate, &RangeArrays { containers, table, columns: RefCell::default() }).ok()
@@ -129,7 +132,7 @@ impl Pruner {
     }
 }
 
-/// Ranges as `DataFusion` takes them.
+/// Provides the ranges of containers as `DataFusion`'s pruning statistics.
 struct RangeArrays<'a> {
     containers: &'a dyn Containers,
     table: &'a SchemaRef,
@@ -137,8 +140,8 @@ struct RangeArrays<'a> {
 }
 
 impl RangeArrays<'_> {
-    /// `None` unless the column is flat and only structs lead to it. Metadata has no ranges of the items of lists, or of the
-    /// parts of variants.
+    /// Returns the fields on the path to a column. Returns `None` unless the column is a non-nested field that lies only within
+    /// structs, because metadata has no ranges for list items or for the parts of variants.
     fn path(&self, column: &Column) -> Option<Vec<&Field>> {
         let columns = self.table.fields();
         let steps = match columns.find(column.name()) {
@@ -187,7 +190,7 @@ impl PruningStatistics for RangeArrays<'_> {
     }
 }
 
-/// A text that is greater than all that begin with `prefix`, if there is one.
+/// Returns a string that is greater than all strings that begin with `prefix`, if such a string exists.
 pub(crate) fn above_prefix(prefix: &str) -> Option<String> {
     prefix.char_indices().rev().find_map(|(at, last)| Some(format!("{}{}", &prefix[..at], (last..=char::MAX).nth(1)?)))
 }

@@ -1,7 +1,8 @@
-//! How one request reads a table's metadata. Every path that metadata names becomes an object here, so none is requested unchecked.
+//! Reads a table's metadata on behalf of one request. Every path in the metadata is resolved to an object here, so no path is
+//! requested without a check of sources and rights.
 //!
-//! Loads are shared between callers. So a path is checked before the cache is asked, and a cached value that stands for many files lists
-//! those outside the table's location, which each request checks again.
+//! Loads are shared between callers, so each path is checked before the cache is consulted. A cached value that covers many files
+//! lists the files outside the table's location, and each request checks those files again.
 //!
 //! Tests: `ci/tests/test_format_rights.py`.
 
@@ -25,13 +26,14 @@ use super::cache::{Cached, MetadataCache};
 use super::format::Format;
 use crate::{DataFile, DataFileReader, FileOrigin, PartitionValues, TableIdentity};
 
-/// Larger metadata files are refused, and so are those that would take more than half of capacity and reserve.
+/// Maximum size of a metadata file, in bytes. A file is also refused if it would take more than half of the memory's capacity
+/// plus reserve.
 const MAX_FILE_BYTES: u64 = 1 << 30;
-/// More metadata files in one directory are refused.
+/// Maximum number of metadata files that are listed in one directory.
 const MAX_LISTED: usize = 200_000;
 const NEWEST_STATE: &str = "newest state";
 
-/// What all reads of one request share.
+/// The state that all metadata reads of one request share.
 pub(crate) struct ReadContext {
     pub(crate) sources: SourceRegistry,
     pub(crate) limits: FetchLimits,
@@ -53,13 +55,13 @@ pub(crate) struct MetadataReader {
     location: Arc<str>,
     /// The source of the location.
     source: Arc<Source>,
-    /// The store has to confirm the head, even during an outage.
+    /// Whether the store must confirm the table's head, so that no cached head is used even during an outage.
     is_of_now: bool,
-    /// Starting over would find no newer state.
+    /// Whether the head was confirmed after the request arrived, so that a retry would find no newer state.
     is_current: bool,
 }
 
-/// The bytes of a metadata file, charged to the memory while they are parsed.
+/// The bytes of a metadata file, which are charged to the memory budget while they are parsed.
 pub(crate) struct MetadataBytes {
     pub(crate) bytes: Bytes,
     pub(crate) version: Option<Version>,
@@ -67,7 +69,8 @@ pub(crate) struct MetadataBytes {
 }
 
 impl MetadataReader {
-    /// Denied unless the location lies in a source, and the caller may read all of it. With `now`, the store confirms the head.
+    /// Creates a reader for the table at `location`. Fails with `Denied` unless the location lies in a source and the caller may
+    /// read all of it. If `now` is set, the store must confirm the head.
     pub(crate) fn new(context: &Arc<ReadContext>, format: Format, location: &str, now: bool) -> Result<Self> {
         let inside = context.sources.object(&format!("{location}metadata"), &context.caller)?;
         context.caller.check_read(location)?;
@@ -81,7 +84,7 @@ impl MetadataReader {
         })
     }
 
-    /// A reader of one metadata file that the caller may read, before the table's location is known.
+    /// Creates a reader for one metadata file that the caller may read, for use before the table's location is known.
     pub(crate) fn of_file(context: &Arc<ReadContext>, format: Format, file: &ObjectRef) -> Self {
         Self {
             context: Arc::clone(context),
@@ -93,7 +96,7 @@ impl MetadataReader {
         }
     }
 
-    /// The same for a state whose head the store confirmed at this time.
+    /// Returns this reader, updated for a state whose head the store confirmed at the time `at`.
     pub(crate) fn confirmed_at(self, at: Instant) -> Self {
         Self { is_current: at >= self.context.arrived_at, ..self }
     }
@@ -114,12 +117,12 @@ impl MetadataReader {
         &self.context.files
     }
 
-    /// Whether the table's definition says that it was moved or copied here.
+    /// Returns whether the table's definition sets `allow_moved_paths`.
     pub(crate) fn is_moved(&self) -> bool {
         self.context.is_moved
     }
 
-    /// The object at a URL that the table's metadata names. No I/O.
+    /// Resolves a URL from the table's metadata to an object, and checks its source and the caller's rights. Performs no I/O.
     pub(crate) fn object(&self, url: &str) -> Result<ObjectRef> {
         self.context.sources.object(url, &self.context.caller).map_err(|error| {
             let kind = if error.kind == ErrorKind::InvalidRequest { ErrorKind::Denied } else { error.kind };
@@ -128,7 +131,7 @@ impl MetadataReader {
         })
     }
 
-    /// A Parquet file that the metadata of the table with this `identity` names.
+    /// Resolves a Parquet file that is named in the metadata of the table with this `identity`.
     pub(crate) fn data_file(&self, identity: u64, url: &str, size: u64, partition_values: PartitionValues) -> Result<DataFile> {
         let known_since =
             self.context.cache.known_since(&self.location, self.format, identity).unwrap_or(self.context.arrived_at);
@@ -136,7 +139,7 @@ impl MetadataReader {
         Ok(DataFile { size: Some(size), partition_values, origin, ..DataFile::new(self.object(url)?) })
     }
 
-    /// The URLs among these that the right to the table's location does not cover.
+    /// Returns the `urls` that lie outside the table's location, and so need their own check of the caller's rights.
     pub(crate) fn outside<'a>(&self, urls: impl Iterator<Item = &'a str>) -> Vec<String> {
         urls.filter(|url| !url.starts_with(&*self.location)).map(str::to_owned).collect()
     }
@@ -145,7 +148,7 @@ impl MetadataReader {
         urls.iter().try_for_each(|url| self.object(url).map(drop))
     }
 
-    /// The most bytes that one metadata file, or what is made of it, may take.
+    /// Returns the maximum size in bytes of one metadata file, or of its parsed form.
     pub(crate) fn max_bytes(&self) -> u64 {
         let memory = self.context.cache.memory();
         (memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / 2).min(MAX_FILE_BYTES)
@@ -171,7 +174,7 @@ impl MetadataReader {
         let ReadContext { limits, meter, .. } = &*self.context;
         let bytes = match object.ranges(None, std::slice::from_ref(&range), limits, meter).await {
             Ok(bytes) => bytes.get(range.clone()),
-            // Stores have no error of their own for a range beyond the end.
+            // Stores have no distinct error for a range beyond the end of an object, so the object's size is checked.
             Err(error)
                 if error.kind == ErrorKind::Unavailable
                     && meter.paying(object.size()).await.is_some_and(|size| size < range.end) =>
@@ -194,7 +197,7 @@ impl MetadataReader {
         }
     }
 
-    /// The files of a directory below the table's location.
+    /// Lists the files of a directory below the table's location whose names start with `beginning` and sort after `after`.
     pub(crate) async fn list(&self, directory: &str, beginning: &str, after: &str) -> Result<Vec<ListedName>> {
         let directory = self.object(&format!("{}{directory}", self.location))?;
         let names = directory.list_names(NameRange { beginning, after, limit: MAX_LISTED + 1 }, &self.context.meter).await?;
@@ -204,12 +207,12 @@ impl MetadataReader {
         Ok(names)
     }
 
-    /// Visits some files of a directory below the table's location, in any order.
+    /// Calls `visit` for each file in `range` of a directory below the table's location, in any order.
     pub(crate) async fn visit(&self, directory: &str, range: NameRange<'_>, visit: impl FnMut(ListedName)) -> Result<()> {
         self.object(&format!("{}{directory}", self.location))?.visit_names(range, &self.context.meter, visit).await
     }
 
-    /// Runs CPU-bound parsing on a blocking thread. A library's panic counts as damage.
+    /// Runs CPU-bound parsing on a blocking thread. A panic in the parser is reported as corrupt metadata.
     pub(crate) async fn parse<T: Send + 'static>(
         &self,
         url: &str,
@@ -218,7 +221,7 @@ impl MetadataReader {
         tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(self.format.damaged(url, "parsing it panicked")))
     }
 
-    /// The table's head. See [`MetadataReader::cached_if`].
+    /// Returns the table's head, which identifies its newest metadata. `load` works as in [`MetadataReader::cached_if`].
     pub(crate) async fn head<T, F>(
         &self,
         asked_at: fn(&T) -> Instant,
@@ -231,7 +234,8 @@ impl MetadataReader {
         self.revalidated(MetadataCache::head_key(&self.location), None, asked_at, load).await
     }
 
-    /// A value of `url` that can go stale: as fresh as the source asks, or asked for no earlier than `since`.
+    /// Returns a value derived from `url` that can become stale. If `since` is set, the value was requested no earlier than
+    /// `since`. Otherwise, the value meets the source's freshness bound.
     pub(crate) async fn fresh<T, F>(
         &self,
         url: &str,
@@ -247,7 +251,8 @@ impl MetadataReader {
         self.revalidated(MetadataCache::key(url, what), since, asked_at, load).await
     }
 
-    /// A fresh value. During an outage of the store, a cached one within the source's stale-if-error window.
+    /// Returns a fresh value for `key`. During an outage of the store, returns a cached value that is within the source's
+    /// stale-if-error window.
     async fn revalidated<T, F>(
         &self,
         key: Arc<str>,
@@ -287,7 +292,8 @@ impl MetadataReader {
         validity.read(source, (source.store(), Subject::Metadata(Arc::clone(&key))), cached, revalidate, meter).await
     }
 
-    /// A value that `url` and `what` determine. `load` returns it with its bytes.
+    /// Returns the immutable value that `url` and the label `what` identify. On a miss, `load` returns the value and its size in
+    /// bytes.
     pub(crate) async fn cached<T, F>(&self, url: &str, what: &str, load: impl FnOnce(Self) -> F) -> Result<Cached<T>>
     where
         T: Send + Sync + 'static,
@@ -296,7 +302,7 @@ impl MetadataReader {
         self.cached_if(url, what, |_| true, |reader, _| load(reader)).await
     }
 
-    /// The same for a value that may be unusable. Then `load` gets it.
+    /// Like `cached`, but reloads the value if `is_usable` rejects it. `load` then receives the rejected value.
     pub(crate) async fn cached_if<T, F>(
         &self,
         url: &str,
@@ -316,12 +322,13 @@ impl MetadataReader {
         self.context.cache.put(&MetadataCache::key(url, what), self.context.meter.number(), value, bytes);
     }
 
-    /// A value that was [`put`](Self::put), if it is still cached.
+    /// Returns a value that was cached by [`put`](Self::put), unless it has been evicted.
     pub(crate) fn resident<T: Send + Sync + 'static>(&self, url: &str, what: &str) -> Option<Cached<T>> {
         self.context.cache.cached(&MetadataCache::key(url, what), self.context.meter.number())
     }
 
-    /// Notes that a value is the table's newest state, and evicts the one that was. Otherwise each commit would add a state.
+    /// Records that a value is the table's newest state, and evicts the previous newest state. Otherwise, each commit would add a
+    /// state to the cache.
     pub(crate) fn supersede(&self, url: &str, what: &str) {
         let key = MetadataCache::key(url, what);
         if let Some(earlier) = self.resident::<Arc<str>>(&self.location, NEWEST_STATE).filter(|earlier| **earlier != key) {
@@ -331,7 +338,7 @@ impl MetadataReader {
         self.put(&self.location, NEWEST_STATE, key, bytes);
     }
 
-    /// Evicts what was read from a directory below the table's location.
+    /// Evicts the metadata that was read from a directory below the table's location.
     pub(crate) fn evict(&self, directory: &str) {
         let prefix = format!("{}{directory}/", self.location);
         self.context.cache.evict_if(|url| url.starts_with(&prefix));
@@ -345,7 +352,8 @@ impl MetadataReader {
         self.context.cache.memory()
     }
 
-    /// A missing file may have been removed after a later commit. Unless the state is the newest, the request starts over.
+    /// Turns `NotFound` into `Changed`, so that the request is retried, unless the state is the newest. The missing file may have
+    /// been removed after a later commit.
     pub(crate) fn outdated(&self, error: Error) -> Error {
         if error.kind != ErrorKind::NotFound || self.is_current {
             return error;
@@ -355,11 +363,12 @@ impl MetadataReader {
     }
 }
 
-/// The canonical URL of an absolute path, as writers spell it: `s3a://b/k`, `file:/a`, `file:///a` or `/a`.
+/// Returns the canonical URL of an absolute path in any spelling that writers use: `s3a://b/k`, `file:/a`, `file:///a` or `/a`.
 pub(crate) fn absolute_url(path: &str) -> Cow<'_, str> {
     let local = path.strip_prefix("file:").unwrap_or(path);
     let url = if local.starts_with('/') && !local.starts_with("//") { format!("file://{local}").into() } else { canonical(path) };
-    // A location that ends in a slash leads to paths with two. Hadoop's file systems write their objects with one.
+    // A location with a trailing slash leads to paths with a double slash, but Hadoop's file systems write such keys with a
+    // single slash.
     match url.split_once("://") {
         Some((scheme, rest)) if rest.contains("//") => format!("{scheme}://{}", rest.replace("//", "/")).into(),
         _ => url,

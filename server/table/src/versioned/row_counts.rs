@@ -1,10 +1,10 @@
-//! The numbers of a table's rows by partition, from its metadata.
+//! Counts a table's rows by partition, from the table's metadata where possible.
 //!
 //! | a data file | what is read for it |
 //! |---|---|
 //! | without deletes, or with one deletion vector | nothing |
-//! | with position deletes | those |
-//! | with equality deletes | those, and its key columns |
+//! | with position deletes | the delete files |
+//! | with equality deletes | the delete files, and the data file's key columns |
 //! | without a stated number of rows | its footer |
 
 use std::collections::HashMap;
@@ -24,9 +24,10 @@ use crate::{DataFile, FOOTERS_AT_A_TIME, FooterReader, PartitionFilter, Table, T
 struct RowCounter<'a> {
     columns: &'a [String],
     rows: HashMap<Vec<ScalarValue>, u64>,
-    /// The files whose metadata does not tell how many of their rows are left, each with its values and its stored rows.
+    /// The files whose number of live rows the metadata does not state, each with its partition values and its number of stored
+    /// rows.
     uncounted: Vec<(DataFile, Vec<ScalarValue>, Option<u64>)>,
-    /// A file states no value of one of the columns, as it was written with another partition spec.
+    /// Whether some file has no stated value for one of the columns, because it was written with another partition spec.
     lacks_values: bool,
 }
 
@@ -55,8 +56,9 @@ impl Selection for RowCounter<'_> {
 }
 
 impl Table {
-    /// The distinct values of some partition columns, and the number of rows that have each. The numbers are exact for the values
-    /// that match the filter, which names no other columns. `None` unless the table's metadata states these values for each file.
+    /// Returns the distinct values of the partition `columns`, and the number of rows for each. The counts are exact for the
+    /// values that match `filter`, which must refer to no other columns. Returns `None` unless the table's metadata states these
+    /// values for every file.
     #[doc(hidden)]
     pub async fn rows_by_partition(
         &self,
@@ -77,7 +79,7 @@ impl Table {
         };
         let values = fields.iter().enumerate().map(column).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
-        // A scan reports the file whose required column is NULL.
+        // If a required column is NULL, return `None`. The scan that runs instead reports the faulty file.
         let values = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), values, &options).ok();
         Ok(values.map(|values| (values, rows.into_values().collect())))
     }

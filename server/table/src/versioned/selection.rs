@@ -1,4 +1,4 @@
-//! The files of a state that a scan needs.
+//! Collects the files of a table state that a scan needs.
 
 use flightcache_object::MAX_OBJECTS;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -6,28 +6,28 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::DataFile;
 
-/// What metadata says of the rows of a file.
+/// The row counts that metadata states for a file.
 #[derive(Clone, Copy)]
 pub(crate) struct StatedRows {
-    /// With the deleted ones.
+    /// Number of rows in the file, including deleted rows.
     pub(crate) stored: Option<u64>,
     pub(crate) max_deleted: u64,
-    /// Exactly `max_deleted` rows are deleted.
+    /// Whether exactly `max_deleted` rows are deleted.
     pub(crate) is_exact: bool,
 }
 
-/// Takes the files of a state that may have matching rows.
+/// Receives the files of a table state that may have matching rows.
 pub(crate) trait Selection: Send {
     fn push(&mut self, file: DataFile, rows: StatedRows) -> Result<()>;
 
-    /// Whether it needs no more files.
+    /// Returns whether the selection needs no more files.
     fn is_full(&self) -> bool;
 }
 
 /// Collects the files of a scan.
 pub(super) struct ScannedFiles {
     pub(super) files: Vec<DataFile>,
-    /// How many more rows are needed, if any rows will do.
+    /// Number of rows that are still needed to reach the scan's limit, if any rows can satisfy that limit.
     pub(super) missing_rows: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ impl Selection for ScannedFiles {
     }
 }
 
-/// Fails if a request that holds so many files may hold no more.
+/// Fails if a request that already holds `files` files may not add another file.
 pub(super) fn check_room(files: usize) -> Result<()> {
     if files < MAX_OBJECTS {
         return Ok(());
@@ -54,7 +54,7 @@ pub(super) fn check_room(files: usize) -> Result<()> {
     Err(Error::new(ErrorKind::ResourceExhausted, message))
 }
 
-/// Stands for a file's URL in indexes. It is long enough that no two collide.
+/// Returns a hash that represents a file's URL in indexes. With 128 bits, collisions are negligible.
 pub(crate) fn path_hash(url: &str) -> [u8; 16] {
     xxh3_128(url.as_bytes()).to_le_bytes()
 }

@@ -1,7 +1,7 @@
 //! Equality deletes: rows are deleted by the values of their key fields. NULL equals NULL.
 //!
-//! Streaming writers leave hundreds of such files. Those of one partition and key become one map from a key to the last sequence number
-//! that deleted it, so each row of a data file is looked up once.
+//! Streaming writers leave hundreds of equality delete files. The files with the same partition and key fields are merged into
+//! one map from each key to the last sequence number that deleted it, so each row of a data file needs only one lookup.
 
 use std::collections::HashMap;
 use std::hash::{Hash as _, Hasher as _};
@@ -22,7 +22,7 @@ use crate::iceberg::metadata::TableMetadata;
 use crate::versioned::MetadataReader;
 use crate::{ColumnMapper, DataFile, FileRole, PartitionValues};
 
-/// Bytes that a key takes in the map, beside its own.
+/// Memory overhead of one key in the map, in bytes.
 const KEY_BYTES: usize = 56;
 
 /// The equality delete files of one partition that have the same key fields.
@@ -42,12 +42,12 @@ impl Group {
         Self { ids, files, hash: hasher.finish() }
     }
 
-    /// The files that apply to a data file of this sequence number.
+    /// Returns the delete files that apply to a data file with this sequence number.
     pub(super) fn after(&self, sequence: i64) -> impl Iterator<Item = &Arc<DeleteFile>> {
         self.files.iter().filter(move |file| file.sequence > sequence)
     }
 
-    /// The positions of the rows that the group deletes in a data file of this sequence number.
+    /// Returns the positions of the rows that the group deletes in `file`, whose sequence number is `sequence`.
     pub(super) async fn matches(
         self: &Arc<Self>,
         reader: &MetadataReader,
@@ -56,7 +56,7 @@ impl Group {
         sequence: i64,
     ) -> Result<RoaringTreemap> {
         let mapper = self.mapper(metadata)?;
-        // A key that is widened has other bytes.
+        // The types are part of the cache key, because widening a key field changes its encoded bytes.
         let types: Vec<String> = mapper.schema().fields().iter().map(|field| field.data_type().to_string()).collect();
         let what = format!("keys {} {} {types:?}", metadata.identity, self.hash);
         let keys = reader.cached(reader.location(), &what, |reader| Arc::clone(self).read(reader, Arc::clone(metadata))).await?;
@@ -72,7 +72,7 @@ impl Group {
         Ok(deleted)
     }
 
-    /// Reads one root column for each key field, with only the structs that lead to it.
+    /// Returns a mapper that reads one root column for each key field, reduced to the structs that lead to that field.
     fn mapper(&self, metadata: &TableMetadata) -> Result<ColumnMapper> {
         let fields = self.ids.iter().map(|&id| metadata.key_field(id)).collect::<Result<Vec<_>>>()?;
         let (schema, rules) = metadata.to_arrow(&fields)?;
@@ -103,7 +103,7 @@ impl Group {
     }
 }
 
-/// The keys of a batch. A field of a struct that is NULL is NULL.
+/// Encodes the keys of a batch in Arrow's row format. A field of a NULL struct counts as NULL.
 fn key_rows(batch: &RecordBatch) -> Result<Rows> {
     fn leaf(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         column

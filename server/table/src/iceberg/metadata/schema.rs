@@ -1,4 +1,4 @@
-//! Iceberg's schemas as Arrow's, and the rules by which their fields are found in files.
+//! Converts Iceberg schemas to Arrow schemas, and builds the rules by which their fields are found in files.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,7 +35,8 @@ pub(crate) struct NestedField {
     initial_default: Option<Value>,
 }
 
-/// Read through a `Value`, since an untagged enum would parse each level again for each level above it.
+/// An Iceberg type. It is deserialized through a `Value`, because an untagged enum would parse each nesting level again for each
+/// level above it.
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "Value")]
 enum Type {
@@ -93,7 +94,7 @@ impl NestedField {
         }
     }
 
-    /// The first type within it that is not supported, such as `geometry`.
+    /// Returns the first unsupported type within this field, such as `geometry`.
     fn unsupported_type(&self) -> Option<&str> {
         match &self.kind {
             Type::Primitive(kind) => (!matches!(kind.as_str(), "uuid" | "variant") && primitive(kind).is_none()).then_some(kind),
@@ -101,7 +102,7 @@ impl NestedField {
         }
     }
 
-    /// Its Arrow field. Adds its default, and those of its children.
+    /// Converts this field to an Arrow field, and adds its default and the defaults of its children to `defaults`.
     fn to_arrow(&self, url: &str, defaults: &mut HashMap<String, ScalarValue>) -> Result<Field> {
         let Self { id, name, required, .. } = self;
         if let Some(kind) = self.unsupported_type() {
@@ -125,7 +126,8 @@ impl NestedField {
         Ok(with_field_id(field, (*id).into()))
     }
 
-    /// The field with nothing but the structs that lead to the field `id`, if that is it or lies within it. All are optional.
+    /// Returns this field reduced to the structs that lead to the field `id`, with all fields optional. Returns `None` unless
+    /// this field is or contains the field `id`.
     fn leading_to(&self, id: i32) -> Option<Self> {
         let kind = match &self.kind {
             Type::Primitive(_) if self.id == id => self.kind.clone(),
@@ -168,7 +170,7 @@ fn primitive(name: &str) -> Option<DataType> {
 }
 
 impl TableMetadata {
-    /// Fields of the table as an Arrow schema, and how they are found in its files.
+    /// Converts fields of the table to an Arrow schema, and returns it with the rules for finding these fields in files.
     pub(crate) fn to_arrow(&self, fields: &[NestedField]) -> Result<(Schema, MappingRules)> {
         let mut defaults = HashMap::new();
         let schema =
@@ -179,13 +181,15 @@ impl TableMetadata {
         Ok((schema, MappingRules { by_field_id: true, by_name, defaults, is_declared: true, ..MappingRules::default() }))
     }
 
-    /// The root field that leads to a key of equality deletes, from the newest schema that has it. The column may have been dropped since.
+    /// Returns the root field that leads to the equality delete key `id`. The field comes from the newest schema that has it,
+    /// because the column may have been dropped since.
     pub(crate) fn key_field(&self, id: i32) -> Result<NestedField> {
         let found = self.schemas.iter().rev().flat_map(|schema| &schema.fields).find_map(|field| field.leading_to(id));
         found.ok_or_else(|| FORMAT.damaged(&self.url, format_args!("equality deletes name the field {id}, which no schema has")))
     }
 
-    /// The names of the fields in files without ids. Without a name mapping, their own names do if no name ever changed its meaning.
+    /// Returns the names by which fields are found in files without field ids. Without a name mapping, the fields' own names are
+    /// used, provided that no field was ever renamed and no name was reused.
     fn field_names(&self) -> Result<FieldNames> {
         if let Some(json) = &self.name_mapping {
             let mut left: Vec<MappedName> =
