@@ -1,4 +1,5 @@
-//! Bearer tokens for a REST catalog: a configured one, or those of OAuth's client credentials grant (RFC 6749, section 4.4).
+//! Provides bearer tokens for a REST catalog: either a configured token, or tokens from OAuth's client credentials grant (RFC
+//! 6749, section 4.4).
 
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use super::secret::SecretSource;
 use super::settings::CatalogSettings;
 use super::sigv4::Signer;
 
-/// The scope that the REST specification names.
+/// The default scope of a token request, as given in Iceberg's REST specification.
 const DEFAULT_SCOPE: &str = "catalog";
-/// A token is replaced this long before it expires, or in the last fifth of a short lifetime.
+/// Time before a token's expiry at which it is replaced. For a short-lived token, the margin is a fifth of its lifetime.
 const REFRESH_MARGIN: Duration = Duration::from_mins(5);
 
 pub(super) enum Bearer {
@@ -26,10 +27,10 @@ pub(super) enum Bearer {
 
 pub(super) struct OAuthClient {
     url: Url,
-    /// The catalog issues the tokens itself, so it gets its headers and signature. Another server gets neither.
+    /// Whether the catalog issues the tokens itself. Only then do token requests carry the catalog's headers and signature.
     is_at_catalog: bool,
     headers: HeaderMap,
-    /// The fields of the request, but for the secret.
+    /// The form fields of a token request, except for the secret.
     form: Vec<(&'static str, String)>,
     secret: SecretSource,
     token: Latest<AccessToken>,
@@ -38,20 +39,20 @@ pub(super) struct OAuthClient {
 #[derive(Clone)]
 struct AccessToken {
     header: HeaderValue,
-    /// A token without a stated lifetime is used until the catalog rejects it.
+    /// The age at which the token is replaced. A token without a stated lifetime is used until the catalog rejects it.
     refresh_after: Duration,
 }
 
 #[derive(Deserialize)]
 struct TokenResponse {
     access_token: String,
-    /// Seconds. Some servers send them as a string.
+    /// The token's lifetime in seconds, which some servers send as a string.
     #[serde(default)]
     expires_in: Value,
 }
 
 impl Bearer {
-    /// `None` if the settings have no credentials of this kind.
+    /// Returns the token provider that the settings describe, or `None` if they have neither a token nor client credentials.
     pub(super) fn new(settings: &CatalogSettings, catalog: &Url) -> Result<Option<Self>> {
         let Some(secret) = SecretSource::new(settings.client_secret.as_ref(), settings.client_secret_file.as_deref())? else {
             return Ok(SecretSource::new(settings.token.as_ref(), settings.token_file.as_deref())?.map(Self::Token));
@@ -71,7 +72,8 @@ impl Bearer {
         Ok(Some(Self::OAuth(Box::new(OAuthClient { url, is_at_catalog, headers, form, secret, token: Latest::default() }))))
     }
 
-    /// The value of `Authorization`. `rejected` is one that the catalog has just refused, and is replaced if that is possible.
+    /// Returns the value of the `Authorization` header. `rejected` is a value that the catalog has just refused, and is replaced
+    /// if possible.
     pub(super) async fn header(
         &self,
         client: &ApiClient,

@@ -17,7 +17,7 @@ use super::protocol::{CatalogTable, Entry, ListedLocation, ListedTable, Pages, P
 use super::settings::CatalogSettings;
 use super::sigv4::{Signer, region};
 
-/// The most that `GetPartitions` allows.
+/// Number of partitions requested per page, which is the maximum that `GetPartitions` allows.
 const PARTITIONS_PER_PAGE: u32 = 1_000;
 
 pub(super) struct GlueCatalog {
@@ -50,7 +50,7 @@ struct TableResponse {
 }
 
 impl GlueCatalog {
-    /// Makes no request.
+    /// Creates a client without making any request.
     pub(super) fn new(settings: &CatalogSettings, timeout: Duration) -> Result<Self> {
         let uri = match (&settings.uri, region(settings)) {
             (Some(uri), _) => uri.clone(),
@@ -76,7 +76,8 @@ impl GlueCatalog {
         Ok(self.client.send(&request, Some(&self.signer)).await?)
     }
 
-    /// What `keep` makes of each entry of a listing. Entries are dropped page by page, as they have whole schemas.
+    /// Fetches all pages of a listing, and returns the result of `keep` for each entry. Entries are dropped page by page, because
+    /// they contain whole schemas.
     async fn list<T: DeserializeOwned + Send + 'static, U>(
         &self,
         target: &'static str,
@@ -99,7 +100,8 @@ impl GlueCatalog {
         }
     }
 
-    /// The table, unless reading the files below its location would miss or mislabel a partition.
+    /// Returns the description of a table. Fails if reading the files below the table's location would miss or mislabel a
+    /// registered partition.
     async fn checked(&self, database: &str, table: &GlueTable) -> Result<CatalogTable> {
         let described = table.describe()?;
         if let CatalogTable::Parquet(definition) = &described

@@ -1,4 +1,5 @@
-//! What a table of Glue is: Iceberg, Delta, a directory of Parquet files, or something that is refused by name.
+//! Classifies a Glue table as Iceberg, Delta or a directory of Parquet files. Any other table is refused with an error that names
+//! its format.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,9 @@ use crate::{TableDefinition, declared_column};
 
 /// The parameter in which Spark names the format of a table that it manages itself.
 const PROVIDER: &str = "spark.sql.sources.provider";
-/// Ends the location that Spark states where the real one is in the serializer's `path`.
+/// The suffix of the dummy location that Spark states when the real location is in the serializer's `path` parameter.
 const PLACEHOLDER: &str = "__PLACEHOLDER__";
-/// Words in the classes and parameters that tell a format, and that format. The first that is found counts.
+/// Pairs of a word in a table's Java classes or parameters, and the format that the word indicates. The first match wins.
 const FORMATS: [(&str, &str); 10] = [
     ("symlink", "symlink manifest"),
     ("hudi", "Hudi"),
@@ -75,7 +76,7 @@ struct Column {
 }
 
 impl Storage {
-    /// The format that its Java classes read; `None` if it names none.
+    /// Returns the format that the storage's Java classes read, or `None` if the storage names no class.
     fn format(&self) -> Option<String> {
         let library = self.serde_info.as_ref().and_then(|serde| serde.serialization_library.as_deref());
         let classes: Vec<&str> =
@@ -94,7 +95,8 @@ fn format_named(text: &str) -> String {
 }
 
 impl Column {
-    /// Its name and type, as in SQL. A type that is not supported is added to `unsupported`, and text stands in for it.
+    /// Returns the column's name and type, as in SQL. An unsupported type is added to `unsupported`, and is declared as `VARCHAR`
+    /// instead.
     fn declaration(&self, unsupported: &mut BTreeMap<String, String>) -> String {
         let hive = self.hive_type.as_deref().unwrap_or_default();
         let declared = |sql: &str| format!("{} {sql}", quote_identifier(&self.name));
@@ -104,7 +106,8 @@ impl Column {
         })
     }
 
-    /// Whether a directory's value, where `None` is NULL, is the one that Glue has for a partition.
+    /// Returns whether the value in a `key=value` directory equals the value that Glue has `registered` for a partition. `None`
+    /// means NULL.
     fn is_same_value(&self, in_directory: Option<&str>, registered: &str) -> bool {
         let Some(value) = in_directory else { return matches!(registered, "__HIVE_DEFAULT_PARTITION__" | "NULL") };
         let is_integer = self.hive_type.as_deref().and_then(sql_type).is_some_and(|sql| sql.ends_with("INT"));
@@ -113,19 +116,19 @@ impl Column {
 }
 
 impl GlueTable {
-    /// Where its files are. A view has no location.
+    /// Returns the directory that holds the table's files. A view has no location.
     pub(super) fn location(&self) -> Option<String> {
         let storage = self.storage_descriptor.as_ref();
         let path = storage.and_then(|storage| storage.serde_parameter("path"));
         let stated = storage.and_then(|storage| storage.location.clone());
         let stated = stated.filter(|location| !location.is_empty() && !location.contains(PLACEHOLDER));
         let beside_metadata = || Some(self.parameters.get("metadata_location")?.rsplit_once("/metadata/")?.0.to_owned());
-        // Spark reads its own tables at `path`, and Hive reads the others at their location.
+        // Spark reads its own tables at `path`, and Hive reads all other tables at their stated location.
         let location = if self.parameters.get(PROVIDER).is_some() { path.or(stated) } else { stated.or(path) };
         location.or_else(beside_metadata).as_deref().map(directory_of)
     }
 
-    /// The table, as far as its own entry tells. Partitions are checked apart.
+    /// Returns the table's format and location, based only on its own entry. Its partitions are checked separately.
     pub(super) fn describe(&self) -> Result<CatalogTable> {
         let table_type = self.table_type.as_deref().unwrap_or_default().to_ascii_uppercase();
         if table_type.ends_with("VIEW") || self.parameters.is("table_type", "iceberg-view") {
@@ -152,7 +155,7 @@ impl GlueTable {
 
     fn format(&self) -> String {
         let of_classes = self.storage_descriptor.as_ref().and_then(Storage::format);
-        // These two have Parquet files with dead rows, whatever the parameters say.
+        // The Parquet files of these two formats include deleted rows, so the classes take precedence over the parameters.
         if let Some(format) = of_classes.clone().filter(|format| matches!(format.as_str(), "symlink manifest" | "Hudi")) {
             return format;
         }
@@ -181,7 +184,7 @@ impl GlueTable {
             self.check_projection(location)?;
         }
         let columns = match storage.and_then(|storage| storage.columns.as_deref()).unwrap_or_default() {
-            // Spark's stand-in for a schema that Hive cannot hold. The files have the real one.
+            // Spark writes this placeholder for a schema that Hive cannot represent. The real schema is in the files.
             [only]
                 if only.name == "col"
                     && only.hive_type.as_deref() == Some("array<string>")
@@ -199,7 +202,7 @@ impl GlueTable {
         Ok(definition)
     }
 
-    /// With Athena's partition projection, registered partitions do not count.
+    /// Returns whether the table uses Athena's partition projection, in which case registered partitions are ignored.
     fn is_projected(&self) -> bool {
         self.parameters.is("projection.enabled", "true")
     }
@@ -231,7 +234,8 @@ impl GlueTable {
         }
     }
 
-    /// Fails unless a partition has Parquet files, in the `key=value` directories of its values below the table's location.
+    /// Fails unless a partition has Parquet files, and lies below the table's `location` in the `key=value` directories of its
+    /// values.
     pub(super) fn check_partition(&self, location: &str, partition: &Partition) -> Result<()> {
         let Some(storage) = &partition.storage_descriptor else { return Ok(()) };
         let values = partition.values.as_deref().unwrap_or_default();

@@ -1,35 +1,37 @@
-//! Hive's types, as Glue states them, in the SQL of declared columns: `map<string,array<int>>` is `MAP(VARCHAR, ARRAY<INT >)`.
+//! Translates the Hive types that Glue states into the SQL of declared columns. For example, `map<string,array<int>>` becomes
+//! `MAP(VARCHAR, ARRAY<INT >)`.
 
 use flightcache_proto::text::quote_identifier;
 
-/// Types are read by recursion.
+/// Maximum nesting depth of a type, which is limited because types are parsed recursively.
 const MAX_DEPTH: usize = 32;
 
-/// `None` for a type that is malformed, nests too deep, or has no counterpart, such as `uniontype`.
+/// Returns the SQL for a Hive type, or `None` if the type is malformed, nests too deeply, or has no counterpart, such as
+/// `uniontype`.
 pub(super) fn sql_type(hive: &str) -> Option<String> {
     let mut rest = Rest(hive);
     let sql = rest.data_type(0)?;
     rest.0.trim().is_empty().then_some(sql)
 }
 
-/// The text that is not read yet.
+/// The input that is not parsed yet.
 struct Rest<'a>(&'a str);
 
 impl<'a> Rest<'a> {
-    /// Takes the text up to one of `ends`, or all.
+    /// Consumes and returns the input up to the first of the characters `ends`, or all input if none occurs.
     fn until(&mut self, ends: &[char]) -> &'a str {
         let (taken, rest) = self.0.split_at(self.0.find(ends).unwrap_or(self.0.len()));
         self.0 = rest;
         taken
     }
 
-    /// Takes a character, if it is the next after white space.
+    /// Consumes the character `expected` if it comes next, ignoring white space.
     fn take(&mut self, expected: char) -> Option<()> {
         self.0 = self.0.trim_start().strip_prefix(expected)?;
         Some(())
     }
 
-    /// A space precedes each `>`, since SQL reads `>>` as one token.
+    /// Parses a type, and returns its SQL. A space precedes each `>` in the result, because SQL reads `>>` as one token.
     fn data_type(&mut self, depth: usize) -> Option<String> {
         let name = self.until(&['<', '>', '(', ',']).trim().to_ascii_lowercase();
         if self.take('<').is_none() {
@@ -55,7 +57,7 @@ impl<'a> Rest<'a> {
         self.take('>').map(|()| sql)
     }
 
-    /// Takes a name and its colon. Within backticks, a backtick is doubled.
+    /// Consumes a field name and its colon, and returns the name. Within backticks, a backtick is escaped by doubling it.
     fn field_name(&mut self) -> Option<String> {
         let mut pieces = Vec::new();
         while self.take('`').is_some() {

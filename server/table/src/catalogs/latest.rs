@@ -1,20 +1,22 @@
-//! The latest result of one request to a catalog, which concurrent callers share.
+//! Caches the latest result of one kind of request to a catalog, and shares it between concurrent callers.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use flightcache_proto::{ErrorKind, Result};
 use tokio::time::Instant;
 
-/// Requests run one at a time, and are numbered as they begin. A caller takes the last result if
+/// A cached result with single flight. Requests run one at a time, and are numbered as they begin. A caller reuses the last
+/// result if:
 ///
-/// 1. its request began after the caller arrived, even if it failed; or
-/// 2. it is a value that the caller finds fresh, given the time of its request.
+/// 1. the result's request began after the caller arrived, even if that request failed; or
+/// 2. the result is a value that the caller considers fresh, given the time of its request.
 ///
-/// So any number of callers that arrive during one request cause one more at most.
+/// Any number of callers that arrive during one request therefore cause at most one more request.
 pub(super) struct Latest<T> {
-    /// Never held across an await.
+    /// The last result and the request counter. The lock is never held across an await.
     state: Mutex<State<T>>,
-    /// Held while the request is in flight. So callers of [`Latest::get`] run in tasks that no reader can pause.
+    /// The lock that is held while a request is in flight. Callers of [`Latest::get`] must therefore run in tasks that no reader
+    /// can pause.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -22,12 +24,12 @@ struct State<T> {
     /// The number of the last request that began.
     begun: u64,
     last: Option<Fetched<T>>,
-    /// The last result other than `Unavailable`, while `last` is that.
+    /// While `last` is an `Unavailable` error, the last result from before the outage.
     before_outage: Option<Fetched<T>>,
 }
 
 impl<T> State<T> {
-    /// The catalog's last response.
+    /// Returns the last result that the catalog actually sent, ignoring a current outage.
     fn responded(&self) -> Option<&Fetched<T>> {
         self.before_outage.as_ref().or(self.last.as_ref())
     }
@@ -51,14 +53,15 @@ impl<T: Clone> Latest<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last value and when it was asked for, however old, unless the catalog has refused it since.
+    /// Returns the last value and the time of its request, regardless of its age. Returns `None` if the catalog has since
+    /// responded with an error.
     pub(super) fn cached(&self) -> Option<(T, Instant)> {
         let state = self.state();
         let last = state.responded()?;
         Some((last.result.clone().ok()?, last.asked_at))
     }
 
-    /// A value and when it was asked for. `fetch` is polled only if no other request's result will do.
+    /// Returns a value and the time of its request. `fetch` is polled only if no other request's result is usable.
     pub(super) async fn get(
         &self,
         is_fresh: impl Fn(&T, Instant) -> bool,

@@ -1,13 +1,14 @@
-//! Catalogs: the name `prod.sales.orders` in, a table's format and location out.
+//! Resolves a name in an external catalog, such as `prod.sales.orders`, to a table's format and location.
 //!
 //! ```text
 //!  name.rs --> Catalogs: cache, rights --protocol.rs--+--> rest.rs, rest_table.rs, bearer.rs --+--> sigv4.rs, flightcache_object::api
 //!                 walk.rs: listings, letter case      +--> glue.rs, glue_table.rs -------------+
 //! ```
 //!
-//! The server asks a catalog under its own identity, and all callers share the responses (`latest.rs`). A caller learns of a table only if
-//! they may read its location, or if it is granted by name. The location has to lie in a declared source, unless the catalog has
-//! `any_location`. Neither a grant nor that setting makes a URL readable: they widen only the [`Scope`] in which the table is opened.
+//! The server calls a catalog under its own identity, and all callers share the responses (`latest.rs`). A caller learns of a
+//! table only if they may read its location, or if the table is granted to them by name. The location must lie in a declared
+//! source, unless the catalog has `any_location`. Neither a grant nor that setting makes a URL readable: they widen only the
+//! [`Scope`] in which the table is opened.
 
 mod bearer;
 mod glue;
@@ -48,26 +49,26 @@ use self::rest::RestCatalog;
 pub use self::settings::{CatalogKind, CatalogSettings};
 use self::walk::Contents;
 
-/// Names of one catalog whose tables are cached.
+/// Maximum number of cached tables for each catalog.
 const MAX_CACHED_TABLES: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
-/// All parts of a name together.
+/// Maximum total length of all parts of a table's name, in bytes.
 const MAX_NAME_BYTES: usize = 1 << 10;
-/// The scheme of the names of catalogs and their tables in the log of changes.
+/// The URL scheme under which the log of changes records catalogs and their tables.
 const LOG_SCHEME: &str = "catalog://";
 const MAX_LISTING_TTL: Duration = Duration::from_mins(1);
-/// Bounds all requests of one load or listing together.
+/// Maximum total time for all requests of one table load or catalog listing.
 const DEADLINE: Duration = Duration::from_mins(5);
 
 /// The catalogs of a server. There are none until they are configured.
 #[derive(Default)]
 pub struct Catalogs(OnceLock<Vec<Arc<Catalog>>>, Arc<ChangeLog>);
 
-/// What one caller may read of a catalog. Sorted.
+/// The namespaces and tables of a catalog that one caller may read, sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogListing {
     pub catalog: String,
     pub namespaces: Vec<Vec<String>>,
-    /// Each with its location.
+    /// The tables, each with its location.
     pub tables: Vec<(CatalogTableName, String)>,
 }
 
@@ -82,30 +83,32 @@ struct Catalog {
     name: String,
     protocol: Arc<dyn Protocol>,
     sources: SourceRegistry,
-    /// The options of stores outside the sources; `None` if tables there are refused.
+    /// The store options for tables outside all declared sources, or `None` if such tables are refused.
     store_options: Option<BTreeMap<String, String>>,
-    /// The sources with one more for such a table, by its location. The lock guards map operations only.
+    /// For the location of each table outside the declared sources, the sources extended by that location. The lock guards map
+    /// operations only.
     outside: Mutex<LruCache<String, SourceRegistry>>,
     listing_ttl: Duration,
-    /// By the name as it was asked for. The lock guards map operations only.
+    /// The cached tables, by the name in the spelling that was requested. The lock guards map operations only.
     tables: Mutex<LruCache<CatalogTableName, Arc<Latest<Loaded>>>>,
     contents: Arc<Latest<Arc<Contents>>>,
-    /// A catalog may be down while its tables' stores are up.
+    /// Tracks outages of the catalog itself, which may be down while the stores of its tables are up.
     origin: Arc<Origin>,
     changes: Arc<ChangeLog>,
 }
 
-/// What the catalog said of a name. `None` is no such table, which is never cached: a new table is found at once.
+/// The catalog's response for a name. `None` means that the table does not exist. That result is never reused, so a new table is
+/// found at once.
 type Loaded = Option<Arc<Found>>;
 
 struct Found {
-    /// As the catalog spells it.
+    /// The table's name, as the catalog spells it.
     name: CatalogTableName,
     sources: SourceRegistry,
     location: Option<String>,
     table: Result<CatalogTable>,
     ttl: Duration,
-    /// That of its location's source. `None` if it is never served stale.
+    /// The revalidation policy of the source that holds the table. `None` if the table is never served stale.
     revalidation: Option<Arc<Revalidation>>,
 }
 
@@ -121,12 +124,13 @@ impl Catalogs {
         Self(OnceLock::new(), Arc::clone(changes))
     }
 
-    /// Lists the top namespaces of a catalog, which tries its address and its credentials. The error does not name the catalog.
+    /// Checks a catalog's address and credentials by listing its top-level namespaces. The error does not name the catalog.
     pub async fn check(settings: &CatalogSettings, timeout: Duration) -> Result<()> {
         connect(settings, timeout)?.namespaces(&[]).await.map(drop)
     }
 
-    /// Sets the catalogs, once. Makes no request. `freshness` is the server's default, and `timeout` bounds each request.
+    /// Sets the catalogs, which can be done only once. Makes no request. `freshness` is the server's default, and `timeout`
+    /// limits each request.
     pub fn configure(
         &self,
         settings: &[CatalogSettings],
@@ -151,25 +155,27 @@ impl Catalogs {
         self.all().iter().find(|catalog| catalog.name.eq_ignore_ascii_case(name))
     }
 
-    /// The configured catalogs. No I/O.
+    /// Returns the names of the configured catalogs. Performs no I/O.
     pub fn names(&self) -> Vec<String> {
         self.all().iter().map(|catalog| catalog.name.clone()).collect()
     }
 
-    /// The name that a text is, if it has three or more parts and the first is a configured catalog in any letter case. No I/O.
+    /// Parses `text` as the name of a catalog's table. Returns `None` unless it has three or more parts, and the first is a
+    /// configured catalog in any letter case. Performs no I/O.
     pub fn parse(&self, text: &str) -> Option<CatalogTableName> {
         let catalog = self.named(text.split_once('.')?.0.trim_matches('"'))?;
         let name = CatalogTableName::parse(text).filter(|name| name.catalog.eq_ignore_ascii_case(&catalog.name))?;
         Some(CatalogTableName { catalog: catalog.name.clone(), ..name })
     }
 
-    /// A table, as fresh as the source of its location asks, and when the catalog was asked for it. From then on this server reads the
-    /// location with the credentials that the catalog vends. A table that the caller may not read is as unknown as any other name.
+    /// Returns a table within the freshness bound of its location's source, and the time at which it was requested from the
+    /// catalog. From then on, this server reads the location with the credentials that the catalog vends. A table that the caller
+    /// may not read gives the same error as an unknown name.
     pub async fn load(&self, name: &CatalogTableName, caller: &Caller) -> Result<(CatalogTable, Instant)> {
         self.load_for(name, caller, Instant::now(), &ScanMeter::preliminary()).await.map(|(table, asked_at, _)| (table, asked_at))
     }
 
-    /// [`Catalogs::load`] for the request of `meter`, which learns if the table is stale.
+    /// Like [`Catalogs::load`], but also returns the scope for reading the table, and records in `meter` if the result is stale.
     pub(crate) async fn load_for(
         &self,
         name: &CatalogTableName,
@@ -187,7 +193,7 @@ impl Catalogs {
         let loaded = catalog.load(name, arrived_at, meter).await;
         let loaded = loaded.map_err(|error| about_table(Error::new(error.kind, format!("catalog {}: {error}", catalog.name))))?;
         let (Some(found), asked_at) = loaded else { return Err(unknown()) };
-        // A directory's files are read by their URLs.
+        // A grant by name does not apply to a Parquet directory, because its files are read by their URLs.
         let is_granted = !matches!(found.table, Ok(CatalogTable::Parquet(_))) && found.name.is_granted_to(caller);
         let reader =
             found.location.as_ref().filter(|_| is_granted).map_or_else(|| caller.clone(), |location| caller.reading(location));
@@ -201,18 +207,20 @@ impl Catalogs {
         Ok((found.table.clone().map_err(about_table)?, asked_at, Scope { sources: found.sources.clone(), caller: reader }))
     }
 
-    /// Whether the catalog was asked for a table already. Credentials that it vended then renew themselves.
+    /// Returns whether a table was already requested from its catalog. If so, any vended credentials renew themselves.
     pub(crate) fn was_loaded(&self, name: &CatalogTableName) -> bool {
         self.all().iter().any(|catalog| catalog.name == name.catalog && catalog.tables().contains(name))
     }
 
-    /// What the caller may read of each catalog. A catalog that fails, or takes longer than `wait`, is logged and listed as empty.
+    /// Returns what the caller may read in each catalog. A catalog that fails, or takes longer than `wait`, is logged and listed
+    /// as empty.
     pub async fn list(&self, caller: &Caller, wait: Duration) -> Vec<CatalogListing> {
         let listings: Vec<_> = self.all().iter().map(|catalog| catalog.list(caller, wait)).collect();
         futures::future::join_all(listings).await
     }
 
-    /// Invalidates the tables at outdated locations, and the listings that have one. The catalog is asked for them again.
+    /// Invalidates the tables whose location satisfies `is_outdated`, and the listings that contain such a table. They are
+    /// requested from the catalog again on their next use.
     pub fn invalidate(&self, is_outdated: impl Fn(&str) -> bool) {
         for catalog in self.all() {
             let loaded: Vec<_> = catalog.tables().iter().filter_map(|(_, latest)| latest.cached()?.0?.location.clone()).collect();
@@ -297,12 +305,12 @@ impl Catalog {
         if self.store_options.is_none() {
             return Ok(Some(Arc::new(self.admit(name, entry))));
         }
-        // Opening a store reads files.
+        // Use a blocking thread, because opening a store outside the sources reads local files.
         let found = tokio::task::spawn_blocking(move || self.admit(name, entry)).await;
         Ok(Some(Arc::new(found.map_err(|e| Error::internal(e.to_string()))?)))
     }
 
-    /// Checks an entry's location against the sources, and hands them its credentials.
+    /// Checks an entry's location against the sources, and passes the entry's vended credentials to the sources.
     fn admit(&self, name: CatalogTableName, Entry { location, table, vended }: Entry) -> Found {
         let found = Found { name, sources: self.sources.clone(), location, table, ttl: Duration::ZERO, revalidation: None };
         let Some(location) = &found.location else { return found };
@@ -325,7 +333,7 @@ impl Catalog {
         }
     }
 
-    /// The sources with which the table at a location is read. May block.
+    /// Returns the sources with which the table at `location` is read. May block.
     fn sources_for(&self, location: &str, table: &Result<CatalogTable>) -> Result<SourceRegistry> {
         let Err(outside) = self.sources.source_of_directory(location) else { return Ok(self.sources.clone()) };
         let options = match (&self.store_options, table) {
@@ -346,7 +354,8 @@ impl Catalog {
 
     async fn contents(self: &Arc<Self>) -> Result<Arc<Contents>> {
         let catalog = Arc::clone(self);
-        // A warm rule polls its table all the time, which is no reason to list the whole catalog.
+        // `Demand::Poll` is ignored, because a warm rule polls its table constantly and must not cause listings of the whole
+        // catalog.
         let is_fresh = move |contents: &Arc<Contents>, asked_at: Instant| {
             let own_url = format!("{LOG_SCHEME}{}", catalog.name.to_lowercase());
             let mut urls = contents.tables.iter().map(|(_, location)| location).chain([&own_url]);
@@ -386,7 +395,7 @@ impl Catalog {
     }
 }
 
-/// Gets a value in a task of its own, so a caller that pauses or leaves disturbs no other.
+/// Gets a value from `latest` in a separate task, so that a caller that pauses or is cancelled does not affect other callers.
 async fn in_task<T: Clone + Send + Sync + 'static>(
     latest: Arc<Latest<T>>,
     is_fresh: impl Fn(&T, Instant) -> bool + Send + Sync + 'static,

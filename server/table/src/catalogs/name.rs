@@ -8,25 +8,27 @@ use flightcache_proto::text::quote_identifier;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CatalogTableName {
     pub catalog: String,
-    /// One part for each level.
+    /// The namespace, with one element for each level.
     pub namespace: Vec<String>,
     pub table: String,
 }
 
 impl CatalogTableName {
-    /// Reads three or more parts between dots. A part may be in double quotes, in which a quote is doubled. Letter case is kept.
+    /// Parses three or more parts that are separated by dots. A part may be in double quotes, within which a quote is doubled.
+    /// Letter case is kept.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = split(text)?;
         let table = parts.pop().filter(|_| parts.len() >= 2)?;
         Some(Self { catalog: parts.remove(0), namespace: parts, table })
     }
 
-    /// Whether a text has the form of such a name, whichever catalogs there are.
+    /// Returns whether `text` has the form of a catalog table's name, regardless of which catalogs are configured.
     pub(crate) fn is_name(text: &str) -> bool {
         text.contains('.') && Self::parse(text).is_some()
     }
 
-    /// Whether a role of the caller names this table, or a catalog or namespace around it followed by `.*`.
+    /// Returns whether a role of the caller grants this table, either by its name or by an enclosing catalog or namespace
+    /// followed by `.*`.
     pub(crate) fn is_granted_to(&self, caller: &Caller) -> bool {
         caller.granted_tables().any(|grant| {
             let around = grant.strip_suffix(".*");
@@ -38,7 +40,7 @@ impl CatalogTableName {
         })
     }
 
-    /// The catalog of an entry of a role's `tables`; `None` if that can name no table.
+    /// Returns the catalog that an entry of a role's `tables` refers to, or `None` if the entry cannot match any table.
     pub fn catalog_of_grant(grant: &str) -> Option<String> {
         let around = grant.strip_suffix(".*");
         let parts = split(around.unwrap_or(grant)).filter(|parts| around.is_some() || parts.len() >= 3)?;
@@ -62,7 +64,7 @@ fn split(mut text: &str) -> Option<Vec<String>> {
     }
 }
 
-/// The part that a text begins with, and the text after it.
+/// Splits `text` into its first part, without quotes, and the remaining text.
 fn first_part(text: &str) -> Option<(String, &str)> {
     let Some(mut rest) = text.strip_prefix('"') else {
         let (part, after) = text.split_at(text.find(['.', '"']).unwrap_or(text.len()));
@@ -82,7 +84,7 @@ pub(super) fn is_same_ignoring_case(a: &str, b: &str) -> bool {
     a == b || a.to_lowercase() == b.to_lowercase()
 }
 
-/// Parts are quoted where SQL would change or refuse their characters.
+/// Writes the name, and quotes each part whose characters SQL would otherwise change or refuse.
 impl fmt::Display for CatalogTableName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_plain = |part: &str| {

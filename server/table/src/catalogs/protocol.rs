@@ -1,4 +1,4 @@
-//! What each kind of catalog implements, and the properties, paging and locations that they have in common.
+//! The trait that each kind of catalog implements, and shared code for properties, paging and locations.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::TableDefinition;
 
-/// Namespaces of a catalog, tables of a catalog, and partitions of a table.
+/// Maximum number of namespaces in a catalog, of tables in a catalog, and of partitions in a table.
 pub(super) const MAX_ENTRIES: usize = 100_000;
 const MAX_PAGES: usize = 10_000;
 
@@ -24,9 +24,9 @@ pub enum CatalogTable {
     Parquet(TableDefinition),
 }
 
-/// An entry of a catalog. Its location decides who may learn of it, even if it cannot be read.
+/// An entry of a catalog. The entry's location decides who may learn of it, even if the table cannot be read.
 pub(super) struct Entry {
-    /// A view has none.
+    /// The table's directory, or `None` for a view.
     pub(super) location: Option<String>,
     pub(super) table: Result<CatalogTable>,
     pub(super) vended: Vec<VendedDirectory>,
@@ -49,28 +49,28 @@ pub(super) enum ListedLocation {
     At(String),
     /// The listing shows that the table cannot be read.
     Unsupported,
-    /// Only [`Protocol::load`] tells.
+    /// The listing does not state the location, so [`Protocol::load`] must be called.
     Unknown,
 }
 
-/// Names are exact here, and errors do not name the catalog.
+/// The client of one kind of catalog. Names are matched exactly, and errors do not name the catalog.
 #[async_trait]
 pub(super) trait Protocol: Send + Sync {
-    /// The namespaces below `parent`, each with all its levels. A server may return others too.
+    /// Returns the namespaces below `parent`, each with all its levels. A server may return other namespaces too.
     async fn namespaces(&self, parent: &[String]) -> Result<Vec<Vec<String>>>;
 
     async fn tables(&self, namespace: &[String]) -> Result<Vec<ListedTable>>;
 
-    /// `None` if there is no such table. Credentials are asked for only if the table `is_read`.
+    /// Loads a table, or returns `None` if it does not exist. Credentials are requested only if `is_read` is set.
     async fn load(self: Arc<Self>, namespace: &[String], table: &str, is_read: bool) -> Result<Option<Entry>>;
 }
 
-/// A map of strings. Servers also send `null`, numbers and booleans.
+/// A map of string properties. It also accepts `null`, numbers and booleans, which some servers send.
 #[derive(Default, Deserialize)]
 pub(super) struct Properties(Option<BTreeMap<String, Value>>);
 
 impl Properties {
-    /// A value that is not empty, as text.
+    /// Returns the value of `key` as a string, or `None` if the value is missing or empty.
     pub(super) fn get(&self, key: &str) -> Option<String> {
         match self.0.as_ref()?.get(key)? {
             Value::String(text) => (!text.is_empty()).then(|| text.clone()),
@@ -79,13 +79,13 @@ impl Properties {
         }
     }
 
-    /// Whether a key has this value, in any letter case.
+    /// Returns whether `key` has this value, in any letter case.
     pub(super) fn is(&self, key: &str, value: &str) -> bool {
         self.get(key).is_some_and(|found| found.trim().eq_ignore_ascii_case(value))
     }
 }
 
-/// Follows the page tokens of one listing, and ends one that would go on for ever.
+/// Follows the page tokens of one listing, and fails a listing that would never end.
 #[derive(Default)]
 pub(super) struct Pages {
     /// The token of the next page; `None` for the first.
@@ -96,7 +96,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Takes the number of a page's entries, and its token. Returns whether another page follows.
+    /// Records a page's number of entries and its next-page token. Returns whether another page follows.
     pub(super) fn advance(&mut self, entries: usize, token: Option<String>) -> Result<bool> {
         self.entries += entries;
         if self.entries > MAX_ENTRIES || self.seen.len() >= MAX_PAGES {
@@ -113,7 +113,7 @@ impl Pages {
     }
 }
 
-/// A catalog's path as a canonical URL. Hadoop writes local paths as `file:/data` or `/data`.
+/// Converts a path from a catalog to a canonical URL. Hadoop writes local paths as `file:/data` or `/data`.
 pub(super) fn url_of(path: &str) -> String {
     match path.strip_prefix("file:").unwrap_or(path) {
         local if local.starts_with('/') && !local.starts_with("//") => format!("file://{local}"),
@@ -121,7 +121,7 @@ pub(super) fn url_of(path: &str) -> String {
     }
 }
 
-/// A catalog's path as the canonical URL of a directory.
+/// Converts a path from a catalog to the canonical URL of a directory, which ends in `/`.
 pub(super) fn directory_of(path: &str) -> String {
     format!("{}/", url_of(path).trim_end_matches('/'))
 }

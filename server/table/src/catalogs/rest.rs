@@ -23,16 +23,17 @@ use super::rest_table::LoadedTable;
 use super::settings::CatalogSettings;
 use super::sigv4::Signer;
 
-/// All but the unreserved characters of RFC 3986.
+/// The characters that are percent-encoded in names: all except the unreserved characters of RFC 3986.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// A server states its separator and its prefix already encoded.
+/// The characters that are percent-encoded in a namespace separator. `%` is kept, because a server states its separator and its
+/// prefix already encoded.
 const SEPARATOR: &AsciiSet = &NAME.remove(b'%');
 const PREFIX: &AsciiSet = &SEPARATOR.remove(b'/').remove(b':').remove(b'@').remove(b'=');
 const DEFAULT_SEPARATOR: &str = "%1F";
-/// Iceberg's default: a catalog behind Amazon API Gateway.
+/// The default service name for signing. As in Iceberg, it assumes a catalog behind Amazon API Gateway.
 const DEFAULT_SIGNING_NAME: &str = "execute-api";
 const ACCESS_DELEGATION: &str = "x-iceberg-access-delegation";
-/// A warehouse that is made anew may have another prefix.
+/// Time for which the server's configuration is cached. It expires because a recreated warehouse may have another prefix.
 const CONFIG_TTL: Duration = Duration::from_mins(10);
 
 pub(super) struct RestCatalog {
@@ -43,17 +44,18 @@ pub(super) struct RestCatalog {
     bearer: Option<Bearer>,
     signer: Option<Signer>,
     config: Latest<Arc<ServerConfig>>,
-    /// The catalog has refused a request that asked for no credentials, and taken it with that header.
+    /// Whether the catalog has refused a request without the access delegation header, and accepted the same request with that
+    /// header.
     needs_delegation: AtomicBool,
 }
 
-/// The settings after the server's defaults and overrides.
+/// The effective settings, after the server's defaults and overrides are applied.
 struct ServerConfig {
-    /// `{uri}/v1/{prefix}/namespaces`.
+    /// The URL `{uri}/v1/{prefix}/namespaces`.
     namespaces_url: String,
-    /// Percent-encoded.
+    /// The separator between the levels of a namespace, percent-encoded.
     separator: String,
-    /// For tables that state no mode of their own.
+    /// Whether scans must be planned on the server, for tables that state no planning mode of their own.
     plans_on_server: bool,
 }
 
@@ -80,7 +82,7 @@ struct Identifier {
 }
 
 impl RestCatalog {
-    /// Makes no request.
+    /// Creates a client without making any request.
     pub(super) fn new(settings: &CatalogSettings, timeout: Duration) -> Result<Self> {
         let uri = settings.endpoint("uri", settings.uri.as_deref().unwrap_or_default())?;
         let service = settings.signing_name.as_deref().unwrap_or(DEFAULT_SIGNING_NAME);
@@ -96,8 +98,9 @@ impl RestCatalog {
         })
     }
 
-    /// `BigLake` in its vending mode refuses any request that asks for no credentials, and other catalogs refuse those that do. So a
-    /// request that needs none asks for them only after a refusal.
+    /// Sends a GET request, and parses the response. `BigLake` in its vending mode refuses any request that does not request
+    /// credentials, and other catalogs refuse requests that do. A request that needs no credentials therefore requests them only
+    /// after a refusal.
     async fn get<T: DeserializeOwned + Send + 'static>(&self, url: &str, wants_credentials: bool) -> Result<T, Failure> {
         let asks = wants_credentials || self.needs_delegation.load(Ordering::Relaxed);
         match self.send(url, asks).await {
@@ -114,7 +117,7 @@ impl RestCatalog {
         }
     }
 
-    /// If the catalog rejects the token, the request is sent once more with a new one.
+    /// Sends an authenticated GET request. If the catalog rejects the token, the request is retried once with a new token.
     async fn send<T: DeserializeOwned + Send + 'static>(&self, url: &str, wants_credentials: bool) -> Result<T, Failure> {
         let url = url.parse().map_err(|e| Error::invalid(format!("the request's URL: {e}")))?;
         let mut request = api::get(&url, self.headers.clone())?;
@@ -145,7 +148,7 @@ impl RestCatalog {
         let query = self.settings.warehouse.as_deref().map(|warehouse| format!("?warehouse={}", encoded(warehouse)));
         let url = format!("{}/v1/config{}", self.uri.as_str().trim_end_matches('/'), query.unwrap_or_default());
         let ConfigResponse { defaults, overrides } = self.get(&url, false).await.map_err(|error| match error.kind {
-            // It is the settings that are wrong, not the name of a table.
+            // Report a configuration error, because `NotFound` would suggest that the table's name is wrong.
             ErrorKind::NotFound => Error::invalid(format!("v1/config was not found, so check uri and warehouse: {error}")),
             _ => error.into(),
         })?;
@@ -164,7 +167,8 @@ impl RestCatalog {
         }))
     }
 
-    /// All pages of a listing. `url` ends in `?` or `&`. The first request has an empty token, which asks the server to page.
+    /// Fetches all pages of a listing. `url` must end in `?` or `&`. The first request has an empty page token, which enables
+    /// paging on the server.
     async fn pages(&self, url: &str) -> Result<Vec<Page>> {
         let mut all = Vec::new();
         let mut pages = Pages::default();
@@ -180,7 +184,8 @@ impl RestCatalog {
         }
     }
 
-    /// Loads the table again for the credentials of one of its directories. All catalogs have that route, unlike `loadCredentials`.
+    /// Renews the credentials for one directory of a table by loading the table again. All catalogs support that route, unlike
+    /// `loadCredentials`.
     async fn renew(self: Arc<Self>, table_url: String, directory: String) -> Result<Option<ExpiringKeys>> {
         match self.get::<LoadedTable>(&table_url, true).await {
             Ok(loaded) => loaded.credentials_for(&directory),
@@ -254,7 +259,7 @@ impl Protocol for RestCatalog {
 }
 
 impl ServerConfig {
-    /// A namespace as one segment of a path; `None` if the server would take that for something else.
+    /// Encodes a namespace as one path segment. Returns `None` if the server would misinterpret the segment.
     fn segment(&self, namespace: &[String]) -> Option<String> {
         let separator = percent_decode_str(&self.separator).decode_utf8_lossy();
         if namespace.iter().any(|level| level.is_empty() || level.contains(&*separator) || level.contains('\u{1f}')) {
@@ -270,7 +275,8 @@ impl ServerConfig {
     }
 }
 
-/// How catalogs respond that cannot vend credentials, or may not: Polaris without STS with 400, others with 403 or 406.
+/// Returns whether an error may mean that the catalog cannot or may not vend credentials. Polaris without STS responds with 400,
+/// and other catalogs with 403 or 406.
 fn is_refusal(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::InvalidRequest | ErrorKind::Denied | ErrorKind::Unsupported)
 }
@@ -279,7 +285,8 @@ fn encoded(name: &str) -> String {
     utf8_percent_encode(name, NAME).to_string()
 }
 
-/// URLs resolve `.` and `..` however they are encoded, so no request can name them.
+/// Returns whether an encoded name is usable as a path segment. URLs resolve `.` and `..` however they are encoded, so no request
+/// can name them.
 fn is_segment(encoded: &str) -> bool {
     !matches!(encoded, "" | "." | "..")
 }

@@ -1,4 +1,4 @@
-//! What a REST catalog's `LoadTableResult` says: where the table is, and with which credentials it is read.
+//! Parses a REST catalog's `LoadTableResult`, which has the table's location and the credentials for reading it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use serde::Deserialize;
 
 use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
 
-/// Directories of one table that get credentials of their own.
+/// Maximum number of directories of one table that get their own credentials.
 const MAX_DIRECTORIES: usize = 64;
 
-/// The metadata is skipped but for its location. The table's format reads it from the store.
+/// A `LoadTableResult`. Only the location is taken from its metadata, because the Iceberg reader reads the metadata from the
+/// store.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct LoadedTable {
@@ -42,7 +43,8 @@ impl LoadedTable {
         directory_of(&self.metadata.location)
     }
 
-    /// `plans_on_server` is the catalog's mode, which the table's own overrides.
+    /// Returns the table's description, or fails if it is unsupported. `plans_on_server` is the catalog's planning mode, which
+    /// the table's own mode overrides.
     pub(super) fn table(&self, plans_on_server: bool) -> Result<CatalogTable> {
         if self.config.get("scan-planning-mode").map_or(plans_on_server, |mode| mode.eq_ignore_ascii_case("server")) {
             return Err(unsupported("the catalog requires server-side scan planning, which is not supported"));
@@ -52,7 +54,8 @@ impl LoadedTable {
         Ok(CatalogTable::Iceberg { location: self.location(), metadata_url: url_of(metadata) })
     }
 
-    /// The location, and the directories in it that credentials are stated for. Prefixes elsewhere are not this table's to claim.
+    /// Returns the table's location, and the directories within it that have their own credentials. Prefixes outside the location
+    /// are ignored, so that one table cannot set the credentials of another.
     pub(super) fn credential_directories(&self) -> Vec<String> {
         let location = self.location();
         let stated = self.storage_credentials.iter().flatten().map(|credential| directory_of(&credential.prefix));
@@ -60,10 +63,10 @@ impl LoadedTable {
         within.into_iter().take(MAX_DIRECTORIES).collect()
     }
 
-    /// The credentials with the longest prefix of a directory, or else those of `config`.
+    /// Returns the credentials whose prefix is the longest match for `directory`, or else the credentials in `config`.
     pub(super) fn credentials_for(&self, directory: &str) -> Result<Option<ExpiringKeys>> {
         let stated = self.storage_credentials.iter().flatten().filter_map(|StorageCredential { prefix, config }| {
-            // A prefix may be a scheme alone, which is no URL.
+            // A prefix may be just a scheme, which is not a valid URL.
             let prefix = match prefix.trim_end_matches([':', '/']) {
                 "s3" | "s3a" | "s3n" => "s3".to_owned(),
                 "gs" | "gcs" => "gs".to_owned(),

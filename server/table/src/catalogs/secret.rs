@@ -30,7 +30,7 @@ pub(super) enum SecretSource {
 }
 
 impl SecretSource {
-    /// The source that the settings name, if any. Fails if that is a file without a secret.
+    /// Returns the source of a secret that the settings name, if any. Fails if the source is a file that is unreadable or empty.
     pub(super) fn new(given: Option<&Secret>, file: Option<&Path>) -> Result<Option<Self>> {
         match file {
             Some(file) => read_file(file).map(|_| Some(Self::File(file.to_owned()))),

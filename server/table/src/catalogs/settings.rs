@@ -1,4 +1,4 @@
-//! A `[[catalog]]` of the configuration file. Its keys have Iceberg's property names as aliases.
+//! The settings of one `[[catalog]]` in the configuration file. Iceberg's property names are accepted as aliases of the keys.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use url::Url;
 
 use super::secret::Secret;
 
-/// The catalog of SQL that has the server's own table names.
+/// The name of the SQL catalog that holds the server's own tables, which no external catalog may use.
 const RESERVED_NAME: &str = "flightcache";
 const MAX_NAME_BYTES: usize = 64;
 
@@ -36,7 +36,8 @@ impl fmt::Display for CatalogKind {
     }
 }
 
-/// One catalog, as docs/reference/catalogs.md describes it. It is made by deserializing, which checks it. Serializing masks its secrets.
+/// The settings of one catalog, as docs/reference/catalogs.md describes them. Deserializing validates the settings, and
+/// serializing masks their secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>")]
 pub struct CatalogSettings {
@@ -67,13 +68,13 @@ pub struct CatalogSettings {
     pub(super) session_token: Option<Secret>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) headers: BTreeMap<String, Secret>,
-    /// Options as a source has them, for the tables that lie in none.
+    /// Store options, as in the settings of a source, for the tables that lie outside all sources.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) store: BTreeMap<String, Secret>,
 }
 
 impl CatalogSettings {
-    /// The first part of its tables' names.
+    /// Returns the catalog's name, which is the first part of its tables' names.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -82,24 +83,24 @@ impl CatalogSettings {
         self.kind
     }
 
-    /// Whether its tables are read wherever they lie.
+    /// Returns whether the catalog's tables may be read even if they lie outside all sources.
     pub fn has_any_location(&self) -> bool {
         self.any_location == Some(true)
     }
 
-    /// The options of the store of a table that lies in no source; `None` if such tables are refused.
+    /// Returns the store options for tables outside all sources, or `None` if such tables are refused.
     pub(super) fn store_options(&self) -> Option<BTreeMap<String, String>> {
         self.has_any_location().then(|| self.store.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect())
     }
 
-    /// What tells this catalog from others, for nodes to compare. Has no secret.
+    /// Returns a description that identifies the catalog, so that nodes can compare their settings. It contains no secret.
     pub fn summary(&self) -> String {
         let kind = self.kind.to_string();
         let places = [&self.uri, &self.warehouse, &self.prefix, &self.region, &self.catalog_id].into_iter().flatten();
         [&kind].into_iter().chain(places).map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 
-    /// Fails if two catalogs have one name, in any letter case.
+    /// Fails if two catalogs have the same name, in any letter case.
     pub fn check_names(catalogs: &[Self]) -> Result<()> {
         for (at, catalog) in catalogs.iter().enumerate() {
             if catalogs[..at].iter().any(|other| other.name.eq_ignore_ascii_case(&catalog.name)) {
@@ -109,7 +110,7 @@ impl CatalogSettings {
         Ok(())
     }
 
-    /// The files that have its secrets.
+    /// Returns mutable references to the paths of the files that hold the catalog's secrets.
     pub fn files_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         [&mut self.token_file, &mut self.client_secret_file, &mut self.secret_access_key_file].into_iter().flatten()
     }
@@ -118,7 +119,8 @@ impl CatalogSettings {
         self.kind == CatalogKind::Glue || self.sigv4.unwrap_or(self.signing_name.is_some())
     }
 
-    /// A checked URL that this catalog's credentials may be sent to. Errors do not show it, as it may have a password.
+    /// Parses the URL `text` of the setting `key`, and checks that the catalog's credentials may be sent there. Errors do not
+    /// show the URL, because it may contain a password.
     pub(super) fn endpoint(&self, key: &str, text: &str) -> Result<Url> {
         let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.ok_or_else(|| Error::invalid(format!("{key} is no URL such as https://catalog.example/")))?;
@@ -152,7 +154,7 @@ impl CatalogSettings {
         self.client_secret.is_some() || self.client_secret_file.is_some()
     }
 
-    /// Takes the keys that its kind of catalog has.
+    /// Builds the settings from `keys`, and fails on any key that this kind of catalog does not have.
     fn read(name: String, keys: &mut Keys) -> Result<Self> {
         let kind = match keys.text(&["kind", "type"])?.map(|kind| kind.trim().to_ascii_lowercase()).as_deref() {
             Some("iceberg-rest" | "iceberg_rest" | "rest") => CatalogKind::IcebergRest,
@@ -258,7 +260,7 @@ impl CatalogSettings {
     }
 }
 
-/// Errors name keys, and never show a value other than the catalog's name.
+/// Validates a TOML table. Errors name keys, but never show a value other than the catalog's name.
 impl TryFrom<BTreeMap<String, Value>> for CatalogSettings {
     type Error = Error;
 
@@ -272,7 +274,8 @@ impl TryFrom<BTreeMap<String, Value>> for CatalogSettings {
     }
 }
 
-/// The keys that are not taken yet, with their values as text. TOML reads `rest.sigv4-enabled` as a nested table, so those are flattened.
+/// The keys that are not consumed yet, with their values as strings. TOML reads `rest.sigv4-enabled` as a nested table, so nested
+/// tables are flattened.
 struct Keys(Vec<(String, String)>);
 
 impl Keys {
@@ -289,7 +292,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Takes the key that has one of these spellings, with `_` or `-`, in any letter case.
+    /// Removes the key that has one of `spellings`, with `_` or `-` and in any letter case, and returns its value.
     fn text(&mut self, spellings: &[impl AsRef<str>]) -> Result<Option<String>> {
         let is_it = |key: &str| spellings.iter().any(|spelling| spelling.as_ref().eq_ignore_ascii_case(&key.replace('-', "_")));
         let mut found = self.0.extract_if(.., |(key, _)| is_it(key));
@@ -309,7 +312,7 @@ impl Keys {
         }
     }
 
-    /// Takes the keys with one of these beginnings, and returns them without it.
+    /// Removes the keys that start with one of `beginnings`, and returns them without that prefix, with their values.
     fn below(&mut self, beginnings: &[&str]) -> BTreeMap<String, Secret> {
         let name_in = |key: &str| beginnings.iter().find_map(|beginning| key.strip_prefix(beginning)).map(str::to_owned);
         let taken = self.0.extract_if(.., |(key, _)| name_in(key).is_some());

@@ -13,7 +13,7 @@ use url::Url;
 use super::secret::SecretSource;
 use super::settings::CatalogSettings;
 
-/// Where Iceberg's clients put a bearer token when the signature takes its header.
+/// The header to which Iceberg's clients move a bearer token when the signature occupies `Authorization`.
 const RELOCATED_AUTHORIZATION: &str = "original-authorization";
 
 pub(super) struct Signer {
@@ -28,11 +28,12 @@ enum Keys {
         secret: SecretSource,
         token: Option<String>,
     },
-    /// Found as for S3: in `AWS_*` variables, in a profile, by web identity, or by the role of the container or instance.
+    /// Credentials that are found as for S3: in `AWS_*` variables, in a profile, by web identity, or by the role of the container
+    /// or instance.
     Environment(AwsCredentialProvider),
 }
 
-/// The region of the settings, else that in an AWS host name, else that of the environment.
+/// Returns the region from the settings, or else from an AWS host name, or else from the environment.
 pub(super) fn region(settings: &CatalogSettings) -> Option<String> {
     let of_host = || region_of_host(Url::parse(settings.uri.as_deref()?).ok()?.host_str()?);
     settings.region.clone().or_else(of_host).or_else(default_region).filter(|region| fits_a_header(region))
@@ -44,7 +45,7 @@ fn region_of_host(host: &str) -> Option<String> {
 }
 
 impl Signer {
-    /// Makes no request. Without a region it signs for `us-east-1`, as the S3 store does.
+    /// Creates a signer without making any request. Without a region, it signs for `us-east-1`, as the S3 store does.
     pub(super) fn new(settings: &CatalogSettings, service: &str) -> Result<Self> {
         let secret = SecretSource::new(settings.secret_access_key.as_ref(), settings.secret_access_key_file.as_deref())?;
         let keys = if let Some((key_id, secret)) = settings.access_key_id.clone().zip(secret) {
@@ -71,7 +72,7 @@ impl Sign for Signer {
             request.headers_mut().insert(RELOCATED_AUTHORIZATION, bearer);
         }
         AwsAuthorizer::new(&keys, &self.service, &self.region).authorize(request, None);
-        // The client derives it from the URL. HTTP/2 has `:authority` in its place.
+        // The HTTP client derives `Host` from the URL, and HTTP/2 uses `:authority` instead.
         request.headers_mut().remove(http::header::HOST);
         if let Some(token) = request.headers_mut().get_mut("x-amz-security-token") {
             token.set_sensitive(true);

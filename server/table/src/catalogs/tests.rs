@@ -11,11 +11,12 @@ use super::*;
 
 const WINDOW: Duration = Duration::from_hours(1);
 
-/// Tables by their names, with their locations. One named `orc` is unsupported, and one named `broken` fails.
+/// A catalog in memory that maps table names to locations. A table named `orc` is unsupported, and loading a table named `broken`
+/// fails.
 struct Memory {
     tables: BTreeMap<CatalogTableName, String>,
     loads: AtomicUsize,
-    /// If set, every load fails so.
+    /// If set, every load fails with this kind of error.
     failure: Mutex<Option<ErrorKind>>,
 }
 

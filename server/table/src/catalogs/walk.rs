@@ -1,4 +1,4 @@
-//! Walks a catalog's namespaces: to list all its tables, or to find one whose name is in another letter case.
+//! Walks a catalog's namespaces, either to list all its tables or to find a table whose name is in another letter case.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,22 +9,23 @@ use futures::StreamExt as _;
 use super::name::{CatalogTableName, is_same_ignoring_case};
 use super::protocol::{ListedLocation, ListedTable, MAX_ENTRIES, Protocol};
 
-/// Half of a catalog's requests, so a listing leaves room for queries.
+/// Maximum number of concurrent requests in a walk. This is half of a catalog's limit, so that a listing leaves room for queries.
 const REQUESTS_AT_A_TIME: usize = 8;
 const MAX_LEVELS: usize = 16;
 
-/// All that a catalog has, whoever may read it. Sorted.
+/// All namespaces and tables of a catalog, sorted, and not filtered by any caller's rights.
 pub(super) struct Contents {
     pub(super) namespaces: Vec<Vec<String>>,
-    /// The tables that can be read, with their locations.
+    /// The supported tables, with their locations.
     pub(super) tables: Vec<(CatalogTableName, String)>,
 }
 
-/// One walk. It goes on past a namespace or a table that fails, since catalogs commonly deny or have lost some.
+/// The state of one walk. A walk continues after a namespace or a table fails, because catalogs often deny access to some entries
+/// or have lost them.
 struct Walk<'a> {
     protocol: &'a Arc<dyn Protocol>,
     failures: usize,
-    /// One of the failures: an outage, if there was one.
+    /// The error of one of the failures. An outage takes precedence over other errors.
     failure: Option<Error>,
 }
 
@@ -66,7 +67,7 @@ async fn locate(
     (namespace, table.name, location)
 }
 
-/// The namespace and name of the one table that has this name in some letter case, if exactly one has.
+/// Returns the namespace and the name of the table that matches `name` in any letter case, if exactly one table matches.
 pub(super) async fn in_any_case(protocol: &Arc<dyn Protocol>, name: &CatalogTableName) -> Result<Option<(Vec<String>, String)>> {
     let wanted = &name.namespace;
     let leads_there = |namespace: &[String]| namespace.iter().zip(wanted).all(|(a, b)| is_same_ignoring_case(a, b));
@@ -74,7 +75,7 @@ pub(super) async fn in_any_case(protocol: &Arc<dyn Protocol>, name: &CatalogTabl
     let top = match protocol.namespaces(&[]).await {
         Ok(top) => top,
         Err(error) if error.kind == ErrorKind::Unavailable => return Err(error),
-        // The tables of a namespace may be listed even if the namespaces may not.
+        // Listing the tables of a namespace may be allowed even if listing the namespaces is not.
         Err(_) => vec![wanted.clone()],
     };
     let mut namespaces = walk.namespaces(top, wanted.len().min(MAX_LEVELS), leads_there).await?;
@@ -98,8 +99,8 @@ impl Walk<'_> {
         })
     }
 
-    /// The wanted namespaces among `top` and below them, sorted. Each is asked for its children once, so a server that ignores the parent
-    /// causes no loop.
+    /// Returns the namespaces at and below `top` that satisfy `is_wanted`, sorted. The children of each namespace are requested
+    /// only once, so a server that ignores the parent causes no loop.
     async fn namespaces(
         &mut self,
         top: Vec<Vec<String>>,
@@ -142,7 +143,7 @@ impl Walk<'_> {
 async fn children(protocol: Arc<dyn Protocol>, parent: Vec<String>) -> Result<Vec<Vec<String>>> {
     match protocol.namespaces(&parent).await {
         Ok(listed) => Ok(listed.into_iter().filter(|child| child.len() > parent.len() && child.starts_with(&parent)).collect()),
-        // That is how catalogs with one level of namespaces refuse a parent.
+        // Catalogs with only one level of namespaces refuse a parent with one of these errors.
         Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported | ErrorKind::NotFound) => {
             Ok(Vec::new())
         }

@@ -1,6 +1,8 @@
-//! What the names in a folder say of it. Footers could say more, but would cost a request for each file.
+//! Judges from the names of a folder's entries whether the folder is a table. Footers would reveal more, but would cost one
+//! request per file.
 //!
-//! Each entry is judged by itself, and the strongest evidence counts. So a further entry never weakens a folder's.
+//! Each entry is judged separately, and the strongest evidence counts. An additional entry therefore never weakens a folder's
+//! evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,25 +10,28 @@ use crate::directory::layout::FolderKind;
 use crate::directory::{has_no_extension, has_parquet_extension, is_ducklake_file, is_hidden};
 use crate::iceberg::is_metadata_file;
 
-/// Spark, pyarrow and `DuckDB` name their files by these words and a number or a random id.
+/// The words that Spark, pyarrow and `DuckDB` combine with a number or a random id to name their files.
 const WORDS_OF_WRITERS: [&str; 2] = ["part", "data"];
-/// These names say nothing of what a file holds. Nor do names of one or two letters.
+/// File names that do not describe the file's contents. Names of one or two letters are treated the same way.
 const GENERIC_NAMES: [&str; 8] = ["data", "export", "file", "latest", "output", "result", "snapshot", "table"];
-/// The last group of a UUID has so many digits.
+/// Minimum number of hexadecimal digits in a random id. The last group of a UUID has this many digits.
 const ID_DIGITS: usize = 12;
-/// It stands for one level of dated folders in a table's URL.
+/// The glob that matches one level of dated folders in a table's URL.
 pub(super) const ANY_DATE: &str = "[0-9]*/";
-/// The partitions beside other entries are searched one by one if they are no more than these, or than the other folders.
+/// Maximum number of partitions that are searched individually when they lie next to other entries. If there are more
+/// non-partition folders than this, their number is the limit.
 const FEW_PARTITIONS: usize = 16;
 
-/// Why a folder may be one table, from weak to strong.
+/// The evidence that a folder is one table, ordered from weak to strong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Evidence {
     #[default]
     None,
-    /// It has `orders.parquet` or `2026-05-02/orders/`. That is probably a table, but may be a part, as `london.parquet` is.
+    /// The folder has an entry such as `orders.parquet` or `2026-05-02/orders/`. That entry is probably a table itself, but may
+    /// be a part of a table, as `london.parquet` is.
     Named,
-    /// It has `sales_2026.parquet`, or `2026/` with no days. Either may as well lie beside other tables.
+    /// The folder has an entry such as `sales_2026.parquet`, or `2026/` without days. Such an entry could also be one of several
+    /// separate tables.
     Numbered,
     Parts,
     Dated,
@@ -35,9 +40,9 @@ pub(super) enum Evidence {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileKind {
-    /// A writer has named it, as `part-0.parquet`.
+    /// A writer has generated the file's name, such as `part-0.parquet`.
     Part,
-    /// It has a generic name, or its folder's.
+    /// The file has a generic name, or the name of its folder.
     Generic,
     Numbered,
     Named,
@@ -48,38 +53,38 @@ pub(crate) enum Subfolder {
     Key,
     Time,
     Number,
-    /// It has a random id, as dbt gives the folder of each run.
+    /// The folder's name is a random id, such as dbt gives to the folder of each run.
     Run,
     Plain,
 }
 
-/// The entries of a folder that matter, by their names.
+/// The entries of a folder that are relevant to discovery, classified by their names.
 #[derive(Default)]
 pub(super) struct Folder {
     pub(super) folders: Vec<(String, Subfolder)>,
     /// Files that may be Parquet.
     pub(super) files: Vec<(String, FileKind)>,
-    /// It is a Delta or Iceberg table.
+    /// Whether the folder is a Delta or Iceberg table.
     pub(super) is_versioned: bool,
     pub(super) has_iceberg_metadata: bool,
-    /// It is a table of a format that is not supported, whose Parquet files include dead rows.
+    /// Whether the folder is a table of an unsupported format, whose Parquet files include deleted rows.
     pub(super) is_unsupported: bool,
     pub(super) partitions: Partitions,
-    /// The limit that has kept some of its entries from being judged.
+    /// A description of the limit that prevented some of the folder's entries from being examined.
     pub(super) gap: Option<String>,
 }
 
-/// What the keys in a folder's partitions show.
+/// The findings from the keys in a folder's partitions.
 #[derive(Default)]
 pub(super) struct Partitions {
     pub(super) evidence: Evidence,
-    /// The named files and folders in its dated folders, such as `[0-9]*/seats.parquet`.
+    /// Globs for the named files and folders within the dated folders, such as `[0-9]*/seats.parquet`.
     pub(super) globs: BTreeSet<String>,
-    /// A partition is a Delta or Iceberg table.
+    /// Whether some partition is a Delta or Iceberg table.
     pub(super) has_versioned: bool,
-    /// A partition is or holds a table that needs a name of its own.
+    /// Whether some partition is or contains a table that needs its own name.
     has_tables: bool,
-    /// A partition has several runs.
+    /// Whether some partition has several runs.
     has_runs: bool,
 }
 
@@ -106,7 +111,7 @@ impl Subfolder {
 }
 
 impl FileKind {
-    /// The kind of a file of the table at `url`. `None` if it is no Parquet file.
+    /// Classifies the file `name` of the table at `url`. Returns `None` if the name does not suggest a Parquet file.
     fn of(name: &str, url: &str) -> Option<Self> {
         let stem = name.split('.').next().unwrap_or_default();
         let is_number = |word: &str| has_digit(word) && word.chars().all(|c| c.is_ascii_hexdigit());
@@ -131,11 +136,11 @@ impl FileKind {
 impl Folder {
     pub(super) fn add_folder(&mut self, name: &str) {
         self.is_versioned |= name == "_delta_log";
-        // Firehose puts the records that it could not convert beside the years.
+        // Skip the folders in which Firehose stores the records that it could not convert. They lie next to the year folders.
         if !name.is_empty() && !is_hidden(name) && !["format-conversion-failed", "processing-failed"].contains(&name) {
             self.folders.push((name.to_owned(), Subfolder::of(name)));
         }
-        // Hudi has the first folder, and Paimon the other three.
+        // `.hoodie` marks a Hudi table, and these three folders together mark a Paimon table.
         let of_paimon = ["manifest", "schema", "snapshot"];
         self.is_unsupported |= name == ".hoodie" || of_paimon.contains(&name) && of_paimon.iter().all(|name| self.has(name));
     }
@@ -164,7 +169,8 @@ impl Folder {
         self.files.iter().map(of_file).fold(self.partitions.evidence, Evidence::max)
     }
 
-    /// Whether the names of its files differ in more than numbers.
+    /// Returns whether the folder has a file with a descriptive name, or numbered files whose names differ in more than their
+    /// numbers.
     pub(super) fn has_named_files(&self) -> bool {
         self.files.iter().any(|(_, kind)| *kind == FileKind::Named) || self.series().len() > 1
     }
@@ -173,13 +179,13 @@ impl Folder {
         self.files.iter().filter(|(_, kind)| *kind == FileKind::Numbered).map(|(name, _)| series(name).collect()).collect()
     }
 
-    /// Whether its dated and numbered folders are searched one by one, as they may be tables or hold some.
+    /// Returns whether the dated and numbered subfolders are searched individually, because they may be or contain tables.
     pub(super) fn enters_partitions(&self) -> bool {
         let are_few = self.count(Subfolder::is_number) <= self.count(|kind| !kind.is_number()).max(FEW_PARTITIONS);
         self.partitions.has_tables || are_few && self.has_others()
     }
 
-    /// Whether it has entries that are neither partitions nor parts.
+    /// Returns whether the folder has entries that are neither partitions nor part files.
     pub(super) fn has_others(&self) -> bool {
         self.folders.iter().any(|(name, kind)| !kind.is_partition() || is_instant(name))
             || self.has_named_files()
@@ -188,12 +194,12 @@ impl Folder {
 }
 
 impl Partitions {
-    /// Whether they show a table, and no names that further keys could add to.
+    /// Returns whether the keys so far show a table and give no globs, so that listing further keys is unnecessary.
     pub(super) fn is_settled(&self) -> bool {
         (self.has_tables || self.evidence > Evidence::Named) && self.globs.is_empty()
     }
 
-    /// Judges the keys of files by their paths below the folder at `url`.
+    /// Classifies the files at `paths`, which are relative to the folder at `url`.
     pub(super) fn of(url: &str, paths: &[String]) -> Self {
         let mut found = Self::default();
         let format_of = |path: &'_ String| {
@@ -210,14 +216,14 @@ impl Partitions {
             found.has_versioned |= table.split_terminator('/').all(|name| Subfolder::of(name) != Subfolder::Plain);
             found.has_tables = true;
         }
-        // This has each folder's first subfolder, by which any other is found to have a sibling.
+        // Maps each folder to its first subfolder, in order to detect subfolders that have a sibling.
         let mut first_in = BTreeMap::new();
         let mut has_siblings = false;
         for path in paths.iter().filter(|path| is_visible(path) && !tables.iter().any(|(table, _)| path.starts_with(table))) {
             let names: Vec<&str> = path.split('/').collect();
             let Some((file, folders)) = names.split_last() else { continue };
             let kinds: Vec<Subfolder> = folders.iter().map(|name| Subfolder::of(name)).collect();
-            // `2026/05/shop/orders/` has two dates, and its plain folders end after four.
+            // For `2026/05/shop/orders/`, `dates` is 2, and `named` is 4, the depth at which the plain folders end.
             let dates = kinds.iter().take_while(|kind| kind.is_number()).count();
             let named = dates + kinds[dates..].iter().take_while(|kind| **kind == Subfolder::Plain).count();
             for depth in (1..folders.len()).take_while(|depth| kinds[depth - 1] != Subfolder::Plain) {
@@ -236,7 +242,7 @@ impl Partitions {
                 _ => Evidence::Dated,
             };
             found.evidence = found.evidence.max(evidence);
-            // In `tenants/1001/orders/`, the number is no partition.
+            // In a path such as `tenants/1001/orders/`, the number is not a partition.
             if named > dates && kinds[0] == Subfolder::Number {
                 found.has_tables = true;
             } else if evidence == Evidence::Named {
@@ -244,18 +250,20 @@ impl Partitions {
                 found.globs.insert(ANY_DATE.repeat(dates) + &[&folders[dates..named], &[end]].concat().join("/"));
             }
         }
-        // Nor need a year be one, if it has both `orders/` and `users/`.
+        // A year folder may not be a partition either, for example if it contains both `orders/` and `users/`.
         found.has_tables |= has_siblings && found.evidence > Evidence::None;
         found
     }
 }
 
-/// Whether a folder is named as `20260502T131500Z`. Such a folder may be one export, and keeps a name of its own.
+/// Returns whether a folder's name is an instant such as `20260502T131500Z`. Such a folder may be one export, and keeps its own
+/// table name.
 fn is_instant(name: &str) -> bool {
     name.ends_with('Z') && FolderKind::of(name) == FolderKind::Time
 }
 
-/// A large table's first page may have only manifests.
+/// Returns whether a file name suggests Iceberg metadata. Avro files count, because the first page of a large table may have only
+/// manifests.
 fn is_of_iceberg(name: &str) -> bool {
     is_metadata_file(name) || name.rsplit_once('.').is_some_and(|(_, end)| end == "avro")
 }
@@ -268,7 +276,7 @@ fn words(stem: &str) -> impl Iterator<Item = &str> {
     stem.split(|c: char| !c.is_alphanumeric())
 }
 
-/// The words before a name's first dot, without numbers and the groups of random ids: `trips` in `trips_2024-01.parquet`.
+/// Returns the words before a name's first dot, without numbers and random ids. For `trips_2024-01.parquet`, this is `trips`.
 fn series(name: &str) -> impl Iterator<Item = &str> {
     let words = words(name.split('.').next().unwrap_or_default()).filter(|word| !word.chars().all(|c| c.is_ascii_hexdigit()));
     words.map(|word| word.trim_end_matches(|c: char| c.is_ascii_digit()))

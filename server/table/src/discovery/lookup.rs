@@ -1,7 +1,8 @@
 //! Looks up an unknown name by listing only the folders that it could mean: for `shop.orders`, the root, `shop/` and `shop/orders/`.
 //!
-//! The lookups of one source take turns at a bounded rate. A request waits for its turn, so it sees every earlier upload. A name
-//! that is missed for the first time is probably a typing error, so such names also share a small budget.
+//! The lookups of one source run one at a time, at a limited rate. A request waits for its own lookup, so it sees every earlier
+//! upload. A name that is unknown for the first time is probably mistyped, so the lookups of such names also share a small
+//! budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use super::verdict::Standing;
 use super::walk::Found;
 use super::{Discovery, LATER_WAIT, PAUSE, Search, naming};
 
-/// Number of unknown names that each source remembers.
+/// Maximum number of unknown names that each source remembers.
 const MAX_MISSED_NAMES: usize = 1_024;
-/// How far lookups may run ahead of their rate of one request in each [`PAUSE`].
+/// The burst allowance: how far lookups may run ahead of their rate of one request per [`PAUSE`].
 const BURST: Duration = Duration::from_secs(2);
 
 /// The latest lookup of a source.
@@ -24,7 +25,7 @@ const BURST: Duration = Duration::from_secs(2);
 pub(super) struct LastLookup {
     names: Arc<[String]>,
     began: Instant,
-    /// When the pauses for the requests of all lookups so far have passed.
+    /// The time at which the pauses for the requests of all lookups so far will have elapsed.
     paused_until: Instant,
 }
 
@@ -52,9 +53,10 @@ impl Discovery {
                 search.missed.truncate(MAX_MISSED_NAMES);
             }
         }
-        // A statement's threads have no timer.
+        // Wait on the server's runtime, because a statement's threads have no timer.
         let _ = runtime.spawn(async move { timeout(LATER_WAIT, join_all(lookups)).await }).await;
-        // The other tables of a new schema may hide known tables on a search path, so their names would never be missed.
+        // Search for the other tables of a new schema too. A search path may resolve their names to known tables, so that no
+        // lookup would ever find them.
         let is_in_new_schema =
             |name: &String| name.find('/').is_some_and(|end| !known.keys().any(|it| it.starts_with(&name[..=end])));
         if names.iter().any(|name| is_new(name) && is_in_new_schema(name)) {
@@ -83,7 +85,8 @@ impl Discovery {
 }
 
 impl Search {
-    /// Adds the tables with these names, and returns whether any is new. The lookup saw too little to judge other paths.
+    /// Adds the tables with these `names` from a lookup's result, and returns whether any is new. Other paths are ignored,
+    /// because the lookup listed too little to classify them.
     fn add_lookup(&mut self, names: &[String], seen: &Found, is_repeated: bool) -> bool {
         let has_failed = self.has_failed(seen);
         let Some(found) = &mut self.found else { return false };

@@ -1,14 +1,16 @@
-//! Tables that nobody declared, found by listing the sources.
+//! Discovers tables that nobody has declared, by listing the sources.
 //!
 //! ```text
 //!  source --walk.rs--> folder.rs --verdict.rs--> locations --naming.rs--> names, which the registry shows behind all others
 //! ```
 //!
-//! Each node searches by itself, and stores nothing. The first search begins with the server. A later one begins when a request
-//! lists tables that are older than the source's listings may be. An unknown name lists only a few folders (`lookup.rs`). An idle
-//! server thus costs nothing. Nor does a caller who may read nothing of a source.
+//! Each node searches independently, and persists nothing. The first search starts with the server. A later search starts when a
+//! request lists tables and the last result is older than the source's freshness bound. An unknown name causes only a few folders
+//! to be listed (`lookup.rs`). An idle server therefore makes no requests, and neither does a caller who may read nothing in a
+//! source.
 //!
-//! A search runs in a task of its own, so a request that leaves disturbs nobody. If it panics, the earlier tables stay.
+//! A search runs in its own task, so a cancelled request does not affect other requests. If a search panics, the previously found
+//! tables remain.
 //!
 //! Tests: `ci/tests/test_discovery.py`.
 
@@ -38,21 +40,23 @@ use self::walk::{Found, Walk};
 use crate::TableDefinition;
 use crate::refresh::{is_within, overlaps};
 
-/// Requests wait for a source's first search, and for one after a refresh, until it has run for so long, …
+/// Maximum time for which requests wait for a source's first search, or for a search after a refresh, counted from the search's
+/// start.
 const FIRST_WAIT: Duration = Duration::from_secs(10);
-/// … and for a later one until it has run for so long. Then they go on with the tables that are known.
+/// Maximum time for which requests wait for any other search, counted from its start. They then continue with the known tables.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// The pause after a lookup or a search, for each request that it made.
+/// The pause after a lookup or a search, per request to the store that it made.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Number of requests of a search that cause no pause.
+/// Number of requests that a search may make without lengthening the pause before the next search.
 const FREE_REQUESTS: usize = 100;
-/// New unknown names may spend the requests of this many searches in vain, …
+/// Size of the burst that is allowed for fruitless lookups of new unknown names, in units of one full search's requests.
 const FRUITLESS_BURST: u32 = 3;
-/// … and then those of one search in this time for each request of a search, within these bounds.
+/// After a burst, the time to regain the budget of one search, per request of that search. The total is clamped between
+/// `MIN_FRUITLESS_PAUSE` and `MAX_FRUITLESS_PAUSE`.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(2);
 const MIN_FRUITLESS_PAUSE: Duration = Duration::from_secs(10);
 const MAX_FRUITLESS_PAUSE: Duration = Duration::from_mins(10);
-/// A search that an error has left without a source's tables is repeated no later than this.
+/// The pause before a search is repeated after it failed to list the source's root, unless the freshness bound is shorter.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The tables by their names in the registry. All names are in lower case.
@@ -62,30 +66,30 @@ pub(crate) type Names = BTreeMap<String, Discovered>;
 pub(crate) struct Discovered {
     pub(crate) url: String,
     pub(crate) verdict: Verdict,
-    /// The URL that has the name which this table's path spells.
+    /// The URL of the other table that got the name that this table's path would give it, if any.
     pub(crate) beaten_by: Option<String>,
 }
 
 impl Discovered {
-    /// Its definition's text.
+    /// Returns the text of the table's definition.
     pub(crate) fn text(&self) -> String {
         if self.verdict.runs.is_some() { TableDefinition::of_runs(&self.url).to_string() } else { self.url.clone() }
     }
 
-    /// The warning that another path has its name.
+    /// Returns a warning if the table is called `name` because another path has taken its natural name.
     pub(crate) fn clash(&self, name: &str) -> Option<String> {
         let other = self.beaten_by.as_ref().filter(|_| self.verdict.standing > Standing::Doubtful)?;
         Some(format!("{} is named {}, because {other} spells the same name", self.url, name.replace('/', ".")))
     }
 }
 
-/// What the last searches have found, whoever may read it.
+/// The results of the last searches, not filtered by any caller's rights.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct DiscoveryReport {
-    /// The folders that were judged, and the files that are listed as tables.
+    /// The folders that were classified, and the files that are listed as tables.
     pub paths: Vec<JudgedPath>,
-    /// The roots of the sources whose tables may not all be known, each with the cause.
+    /// The roots of the sources in which tables may have been missed, each with the cause.
     pub gaps: Vec<(String, String)>,
 }
 
@@ -93,20 +97,21 @@ pub struct DiscoveryReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JudgedPath {
     pub url: String,
-    /// Its name in the registry, if it is a table.
+    /// The path's name in the registry, if the path is a table.
     pub name: Option<String>,
-    /// A name that is not listed still resolves.
+    /// Whether lists of tables show the name. An unlisted name can still be queried.
     pub is_listed: bool,
-    /// Why it is a table, or is none.
+    /// Why the path is, or is not, a table.
     pub reason: &'static str,
-    /// Another path has its name, or it has the folders of several runs.
+    /// A warning if another path has taken this path's name, or if this path holds the folders of several runs.
     pub problem: Option<String>,
 }
 
-/// It finds nothing until it is started.
+/// Discovers the tables of the sources. It finds nothing until `start` is called.
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
-    /// The lock guards the states only, and is never held across an await. Names are published under it, so they stay in order.
+    /// The search state of each source. The lock is never held across an await. Names are published while it is held, so that
+    /// updates stay in order.
     searches: Mutex<Vec<Search>>,
     runtime: OnceLock<Handle>,
     names: watch::Sender<Arc<Names>>,
@@ -115,29 +120,33 @@ pub(crate) struct Discovery {
 #[derive(Debug)]
 struct Search {
     walk: Arc<Walk>,
-    /// `None` until the first search has ended.
+    /// The result of the last search, or `None` until the first search has ended.
     found: Option<Found>,
     /// When the last search began.
     began: Instant,
     changes: Arc<ChangeLog>,
-    /// An unknown name was refreshed. The next search keeps no pause, and replaces one that is in flight.
+    /// Whether an unknown name was refreshed. If so, the next search starts without a pause, and replaces any search in flight.
     is_demanded: bool,
-    /// When the search began that `found` is of.
+    /// When the search that produced `found` began.
     found_at: Option<Instant>,
     fruitless: FruitlessSearches,
-    /// The requests of fruitless lookups that do not yet add up to one search in `fruitless`.
+    /// Number of requests by fruitless lookups that are not yet charged to `fruitless`, because they are fewer than one search
+    /// makes.
     fruitless_requests: usize,
-    /// The latest unknown names.
+    /// The most recent unknown names, newest first.
     missed: VecDeque<String>,
-    /// A lookup's task holds this lock until it ends or panics, and takes the lock of the searches after it.
+    /// The last lookup. A lookup's task holds this lock until it ends or panics, and takes it before the lock of
+    /// `Discovery::searches`.
     last_lookup: Arc<tokio::sync::Mutex<Option<lookup::LastLookup>>>,
-    /// The refreshes of unknown names since a search last found a change. They have their own bucket, which readers cannot empty.
+    /// The rate limit for refreshes of unknown names, which is reset when a search finds a change. It is a separate bucket, so
+    /// readers cannot exhaust it.
     demands: FruitlessSearches,
-    /// The search in flight: its end, and until when requests wait for that.
+    /// The search in flight: a token that is cancelled when the search ends, and the time until which requests wait for it.
     running: Option<(CancellationToken, Instant)>,
 }
 
-/// A token bucket for the searches that unknown names begin in vain. It has the time at which it is full again.
+/// A token bucket that limits the fruitless searches caused by unknown names. It stores the time at which the bucket is full
+/// again.
 #[derive(Debug)]
 struct FruitlessSearches(Instant);
 
@@ -157,10 +166,12 @@ impl FruitlessSearches {
 
 impl Search {
     fn is_due(&self, now: Instant, misses_name: bool) -> bool {
-        // After an error the tables are in doubt, and the name may well exist.
+        // An unknown name starts a search only after a change or an error. After an error, the table may exist but have been
+        // missed.
         let has_paused = now - self.began >= self.pause()
             && (!misses_name || self.has_changed() || self.found.as_ref().is_none_or(|it| self.has_failed(it)));
-        // A refused search costs one request, as a refused query of a URL does. The first query after a correction must work.
+        // A refused search is retried without a pause, so that the first query after a fix works. It costs only one request, like
+        // a refused query of a URL.
         (has_paused || self.found.as_ref().is_some_and(|found| found.is_refused))
             && self.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
     }
@@ -185,7 +196,7 @@ impl Search {
         found.failed.iter().any(|folder| folder == self.walk.root())
     }
 
-    /// The time from the last search to the next.
+    /// Returns the minimum time between the start of the last search and the start of the next.
     fn pause(&self) -> Duration {
         let Some(found) = &self.found else { return Duration::ZERO };
         let ttl = match self.walk.ttl() {
@@ -198,7 +209,7 @@ impl Search {
 }
 
 impl Discovery {
-    /// Begins to search the sources with these roots, in the current runtime. The folders in `excluded` are left out.
+    /// Starts searching the sources with the given `roots`, on the current runtime. The folders in `excluded` are skipped.
     pub(crate) fn start(
         self: &Arc<Self>,
         sources: &SourceRegistry,
@@ -207,7 +218,8 @@ impl Discovery {
         ledger: &Arc<Ledger>,
         changes: &Arc<ChangeLog>,
     ) {
-        // A source within another is searched as a folder of that one, unless an excluded one lies between them.
+        // A source within another source is searched as a folder of the outer source, unless an excluded source lies between
+        // them.
         let is_outermost = |root: &&String| {
             let around = roots.iter().chain(excluded).filter(|other| other != root && root.starts_with(*other));
             around.max_by_key(|other| other.len()).is_none_or(|other| excluded.contains(other))
@@ -240,7 +252,7 @@ impl Discovery {
         Arc::clone(&self.names.borrow())
     }
 
-    /// The roots of the sources whose tables may not all be known, each with the cause.
+    /// Returns the roots of the sources in which tables may have been missed, each with the cause.
     pub(crate) fn gaps(&self) -> Vec<(String, String)> {
         let gap = |search: &Search| {
             let cause = search.found.as_ref().map_or(Some("the search has not ended yet".to_owned()), |found| found.gap.clone());
@@ -282,7 +294,8 @@ impl Discovery {
         }
     }
 
-    /// Has the next request that needs a search see a new table anywhere. This is for an unknown name, so its rate is bounded.
+    /// Makes the next request that uses discovery start a full search of each source. Unknown names trigger this, so it is rate
+    /// limited.
     pub(crate) fn demand_search(&self) {
         let now = Instant::now();
         for search in self.searches().iter_mut() {
@@ -294,16 +307,17 @@ impl Discovery {
         }
     }
 
-    /// Begins the searches that are due, and waits a little for all that are in flight.
+    /// Starts the searches that are due, and waits a limited time for all searches in flight.
     pub(crate) async fn refresh(self: &Arc<Self>, misses_name: bool, caller: &Caller) {
         let Some(runtime) = self.runtime.get() else { return };
         for (ended, deadline) in self.begin_due(misses_name, caller) {
-            // A statement's threads have no timer.
+            // Wait on the server's runtime, because a statement's threads have no timer.
             let _ = runtime.spawn(async move { timeout_at(deadline, ended.cancelled()).await }).await;
         }
     }
 
-    /// Returns the searches in flight that are worth waiting for.
+    /// Starts the searches that are due. Returns the end token and the deadline of each search in flight whose deadline has not
+    /// passed.
     fn begin_due(self: &Arc<Self>, misses_name: bool, caller: &Caller) -> Vec<(CancellationToken, Instant)> {
         let Some(runtime) = self.runtime.get() else { return Vec::new() };
         let now = Instant::now();
@@ -340,7 +354,7 @@ impl Discovery {
         }
         search.found_at = Some(began);
         let earlier = search.found.take().unwrap_or_default();
-        // An outage or an expired credential drops no table.
+        // Keep the known tables of folders that could not be listed, so that an outage or an expired credential removes no table.
         for (url, verdict) in &earlier.paths {
             if found.failed.iter().any(|folder| url.starts_with(folder) || verdict.runs.is_some() && folder.starts_with(url)) {
                 found.paths.insert(url.clone(), verdict.clone());

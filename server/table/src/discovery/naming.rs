@@ -1,5 +1,5 @@
-//! A table's name follows from its path below its source: `shop/orders/` is `shop.orders`, and `Raw/sales.db/line-items.parquet`
-//! is `raw_sales.line_items`.
+//! Derives a table's name from its path below its source: `shop/orders/` becomes `shop.orders`, and
+//! `Raw/sales.db/line-items.parquet` becomes `raw_sales.line_items`.
 
 use std::collections::btree_map::Entry;
 
@@ -13,13 +13,14 @@ use crate::names::{MAX_NAME_BYTES, name_in_schema};
 
 const DEFAULT_SCHEMA: &str = "public";
 const RESERVED_SCHEMAS: [&str; 3] = ["information_schema", "pg_catalog", "system"];
-/// Writers put these before `.parquet`.
+/// The names of compression codecs, which writers put before `.parquet`.
 const CODECS: [&str; 7] = ["snappy", "zstd", "zst", "gz", "gzip", "lz4", "br"];
 
 /// Names the tables of several sources, each given by its root.
 ///
-/// If several tables want one name, the path that spells it exactly wins, then a folder, the earlier source and the smaller URL.
-/// A glob and a doubtful table come after all those. The others get a suffix from their URL, which no further table changes.
+/// If several tables map to one name, the path that spells the name exactly wins, then a folder, then the earlier source, and
+/// then the smaller URL. Globs and doubtful tables rank below all others. Each losing table gets a suffix derived from its URL,
+/// so adding tables never changes the suffix.
 pub(super) fn names<'a>(sources: impl Iterator<Item = (&'a str, &'a Verdicts)>) -> Names {
     let mut wanted = Vec::new();
     for (source, (root, verdicts)) in sources.enumerate() {
@@ -51,7 +52,8 @@ pub(super) fn names<'a>(sources: impl Iterator<Item = (&'a str, &'a Verdicts)>) 
     names
 }
 
-/// The name that a table wants, and whether its path spells that exactly. A source that is one table has its last folder's name.
+/// Returns the preferred name of the table at `url`, and whether its path spells that name exactly. A source that is itself a
+/// table is named after its last folder.
 fn name_of(root: &str, url: &str) -> (String, bool) {
     let path = url[root.len()..].trim_end_matches('/');
     let path = if path.is_empty() { root.trim_end_matches('/').rsplit('/').next().unwrap_or_default() } else { path };
@@ -69,13 +71,14 @@ fn name_of(root: &str, url: &str) -> (String, bool) {
     }
 }
 
-/// Returns whether the folder at `url` may be or hold the table `name`. Separators are ignored, as many paths spell one name.
+/// Returns whether the folder at `url` may be or contain the table `name`. Separators are ignored, because many paths map to the
+/// same name.
 pub(super) fn may_lead_to(root: &str, url: &str, name: &str) -> bool {
     let letters = |name: &str| name.replace(['_', '/'], "");
     let leads = |url: &str| letters(name).starts_with(&letters(&name_of(root, url).0));
     // A table has a suffix only if the lookup also sees the table that has won its name.
     let is_wanted = |own: &str| own == name || name.rsplit_once('_').is_some_and(|(won, suffix)| won == own && suffix.len() == 6);
-    // The runs of a table decide how it is read, so they are listed with all their folders.
+    // A table's runs decide how the table is read, so all folders within its runs are listed.
     let is_in_run = |(end, _): (usize, &str)| {
         let (table, below) = url.split_at(end + 1);
         table.len() >= root.len()
@@ -85,7 +88,8 @@ pub(super) fn may_lead_to(root: &str, url: &str, name: &str) -> bool {
     leads(url) || leads(&format!("{url}_")) || url.match_indices('/').any(is_in_run)
 }
 
-/// A name without Parquet's extension and a codec's. Spark gives folders such names too.
+/// Returns a name without its Parquet extension and codec suffix. This applies to folders too, because Spark gives them such
+/// names.
 pub(super) fn stem(name: &str) -> &str {
     let without_codec =
         |name: &'_ str| name.rsplit_once('.').filter(|(_, end)| CODECS.contains(&&*end.to_lowercase())).map(|it| it.0.len());
@@ -97,7 +101,7 @@ pub(super) fn stem(name: &str) -> &str {
     &name[..without_codec(name).unwrap_or(name.len())]
 }
 
-/// Lower case, with one `_` for each run of characters that are neither letters nor digits nor `_`.
+/// Converts a name to lower case, and replaces each sequence of characters other than letters, digits and `_` with one `_`.
 fn identifier(name: &str) -> String {
     let lower = name.to_lowercase();
     let words: Vec<&str> = lower.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty()).collect();

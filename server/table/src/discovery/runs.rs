@@ -1,7 +1,9 @@
-//! A table that lies in the folder of a run: `trips/<uuid>/`, or a Delta or Iceberg table in `trips/2026-05-02/`.
+//! Opens a table that lies in the folder of one *run* of a job, such as `trips/<uuid>/`, or a Delta or Iceberg table in
+//! `trips/2026-05-02/`.
 //!
-//! Each statement looks the run up, as fresh as the source's listings are. A search would be too seldom: it does not follow an
-//! upload, and two runs must not be read as one table unless that table has parts of its own beside them.
+//! Each statement looks up the run, within the freshness bound of the source's listings. Searches are too infrequent for this,
+//! because an upload starts no search, and two runs must not be read as one table unless that table has its own part files next
+//! to them.
 
 use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -18,8 +20,8 @@ pub(super) fn ambiguous(url: &str, runs: &[String]) -> Error {
 }
 
 impl Tables {
-    /// Opens the only run in the folder of `whole`. If the folder has files or partitions of its own, the run is a part of it.
-    /// Several runs beside parts or partitions are read too, and the table's layout warns of them.
+    /// Opens the only run in the folder of `whole`. If the folder has its own files or partitions, the run is read as a part of
+    /// the whole folder. Several runs next to part files or partitions are read too, with a warning from the table's layout.
     pub(crate) async fn open_run(&self, whole: TableDefinition, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
         let mut pending = vec![whole.url().to_owned()];
         let mut run: Option<(String, Result<Table>)> = None;
@@ -44,7 +46,8 @@ impl Tables {
                 }
                 match self.open_url(whole.clone().at(&folder), caller, footers).await {
                     Err(error) if error.kind == ErrorKind::NotFound => {}
-                    // A folder that holds a Delta or Iceberg table is refused.
+                    // Opening a folder that contains a Delta or Iceberg table is refused, so search that folder's subfolders
+                    // instead.
                     Err(error) if error.kind == ErrorKind::Unsupported && kind.is_partition() && !self.is_versioned(&folder) => {
                         pending.push(folder);
                     }

@@ -32,7 +32,7 @@ fn polling_an_unknown_name_begins_a_burst_of_searches_and_then_few() {
 const ROOT: &str = "s3://lake/";
 const RUNS: [&str; 2] = ["3f2b1c9e-0d4a-4c1e-9b7f-5a6e8d2c4b10", "b1946ac9-2492-4234-8c62-35b4d2611184"];
 
-/// The URLs of a bucket's files.
+/// A fake store, given as the URLs of a bucket's files.
 impl Store for BTreeSet<String> {
     fn level(&self, url: &str) -> Result<Pages> {
         let entry = |file: &String| Some(url.to_owned() + file.strip_prefix(url)?.split_inclusive('/').next()?);
@@ -119,7 +119,7 @@ fn a_lookup_lists_only_the_folders_that_its_name_could_mean() {
     }
 }
 
-/// A searched source that began with the table `shop.old`.
+/// A source with discovery, which initially holds only the table `shop.old`.
 struct Lake {
     store: Arc<InMemory>,
     changes: Arc<ChangeLog>,
@@ -189,7 +189,7 @@ fn key() -> impl Strategy<Value = String> {
     let folders = vec!["t", "shop", "errors", "tmp", "dt=1", "dt=2", "2025", "05", "2026-05-02", "1001", "RUN1", "RUN2"];
     let files =
         vec!["a#", "t#", "part-0#", "000000_0", "vat#", "vat_v2#", "vat_2025#", "vat_2026#", "fx_2026#", "a.csv", "_SUCCESS"];
-    // A format's metadata does end the names of the files around it, so each such table has a folder of its own.
+    // A format's metadata does remove the names of the files around it, so each such table gets its own folder.
     let ends = [files, vec!["delta/_delta_log/0.json", "2024-01-01/_delta_log/0.json"]].concat();
     (vec(select(folders), 0..4), select(ends)).prop_map(|(folders, end)| [folders, vec![end]].concat().join("/"))
 }

@@ -1,7 +1,7 @@
-//! Which of the listed folders and their files are tables. No I/O.
+//! Decides which of the listed folders and files are tables. Performs no I/O.
 //!
-//! Whatever may be a table gets a name, so more files only add names. Lists of tables show the names that probably are tables.
-//! They leave out a union of tables, the copies and the runs within a table, and its parts.
+//! Every path that may be a table gets a name, so adding files only adds names. Lists of tables show only the names that probably
+//! are tables. They omit a union of tables, and the copies, runs and parts within a table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ use crate::directory::layout::is_usual_copy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {
     NoTable,
-    /// As `Unlisted`, and it yields to any other path that spells its name.
+    /// Like `Unlisted`, but any other path that maps to the same name takes precedence.
     Doubtful,
-    /// Its name resolves, and is in no list.
+    /// The name can be queried, but lists of tables omit it.
     Unlisted,
     Listed,
 }
@@ -24,12 +24,12 @@ pub(crate) enum Standing {
 pub(crate) struct Verdict {
     pub(crate) standing: Standing,
     pub(crate) reason: &'static str,
-    /// The table is one of its subfolders, which each statement looks up (`runs.rs`). These are the runs that the search has seen,
-    /// unless they are read with the folder's own parts.
+    /// Set if the table is one of the folder's subfolders, which each statement looks up (`runs.rs`). Holds the runs that the
+    /// search has seen, and is empty if they are read together with the folder's own parts.
     pub(crate) runs: Option<Vec<String>>,
 }
 
-/// Verdicts by URL. That of a folder ends in `/`.
+/// Verdicts by URL. The URL of a folder ends in `/`.
 pub(super) type Verdicts = BTreeMap<String, Verdict>;
 
 impl Verdict {
@@ -42,7 +42,7 @@ impl Verdict {
     }
 }
 
-/// Judges the folder at `url`, and all that was listed below it.
+/// Returns the verdicts for the folder at `url`, and for everything that was listed below it.
 pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>) -> Verdicts {
     let only = |standing, reason| Verdicts::from([(url.to_owned(), Verdict::new(standing, reason))]);
     let folder = match folders.get(url) {
@@ -56,7 +56,7 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     let has = |verdicts: &Verdicts, least| verdicts.values().any(|verdict| verdict.standing >= least);
     let runs = children.iter().filter(|(kind, _, verdicts)| *kind == Subfolder::Run && has(verdicts, Standing::Doubtful));
     let mut runs: Vec<String> = runs.map(|(_, name, _)| format!("{url}{name}/")).collect();
-    // A run that holds several tables is none itself.
+    // A run that contains several tables is not a table itself.
     let is_table = |run: &String| {
         folders[run].files.len() == 1 || children.iter().any(|(.., verdicts)| verdicts.get(run).is_some_and(Verdict::is_listed))
     };
@@ -66,11 +66,13 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     });
     let has_named_files = folder.has_named_files();
     let globs = &folder.partitions.globs;
-    // If its dated folders hold files of one name, the folder is that table. It also has the files that no glob matches.
+    // If all files in the dated folders have the same name, the folder itself is the table. It includes the files that no glob
+    // matches.
     let names: BTreeSet<&str> = globs.iter().map(|glob| stem(glob.trim_start_matches(ANY_DATE))).collect();
     let has_one_name = names.len() == 1 && !names.iter().any(|name| name.ends_with('/'));
     let evidence = folder.evidence().max(if has_one_name { Evidence::Numbered } else { Evidence::None });
-    // A mixed folder is listed only on strong evidence. It is not mixed if its partitions get no names of their own.
+    // A folder that mixes its own data with other tables is listed only on strong evidence. A folder does not count as mixed if
+    // its partitions get no names of their own.
     let is_mixed = (has_neighbours || has_named_files) && (folder.enters_partitions() || folder.count(Subfolder::is_number) == 0);
     let is_strong = evidence == Evidence::Keyed || !is_root && (has_run || evidence >= Evidence::Parts);
     let is_listed = is_strong || !is_mixed && (has_run || evidence >= Evidence::Numbered);
@@ -97,7 +99,7 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
         } else {
             Verdict::new(Standing::Doubtful, "it is a part of its folder's table")
         };
-        // The parts of a folder that has nothing else need no names.
+        // Part files need no names if their folder contains nothing else.
         if verdict.is_listed() || is_root || has_named_files || !folder.folders.is_empty() || !has_digit(name) {
             verdicts.insert(format!("{url}{name}"), verdict);
         }
@@ -114,13 +116,13 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
             _ => (is_listed || !globs.is_empty()).then_some("it lies in a partition of a table"),
         };
         for (path, verdict) in below.iter_mut().filter(|(_, verdict)| verdict.is_listed()) {
-            // No glob reads a Delta or Iceberg table.
+            // A Delta or Iceberg table in a numbered folder stays listed, because no glob can read it.
             let is_apart = kind.is_number() && !has_run && folders.get(path).is_some_and(|folder| folder.is_versioned);
             if let Some(reason) = reason.filter(|_| !is_apart) {
                 (verdict.standing, verdict.reason) = (Standing::Unlisted, reason);
             }
         }
-        // A partition that was not searched gets a name too, as it had one while there were few.
+        // A partition that was not searched also gets a name, because it had that name while there were only a few partitions.
         if below.is_empty() && kind.is_number() && folder.has_others() && folder.partitions.evidence > Evidence::None {
             below.insert(format!("{url}{name}/"), Verdict::new(Standing::Unlisted, "it is a partition of a table"));
         }

@@ -1,7 +1,8 @@
-//! One search of one source. It lists folders by delimiter, and the keys in their partitions without one. It reads no object.
+//! Runs one search of one source. Folders are listed with a delimiter, and the keys in their partitions without a delimiter. No
+//! object is read.
 //!
-//! Folders with few siblings go first, so a folder with thousands of subfolders takes only the requests that are left. Then
-//! `verdict.rs` judges what was listed.
+//! Folders with few siblings are listed first, so a folder with thousands of subfolders gets only the requests that remain.
+//! `verdict.rs` then classifies what was listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,28 +23,28 @@ use super::folder::{Evidence, Folder, Partitions, Subfolder};
 use super::naming::may_lead_to;
 use super::verdict::{Verdicts, judge};
 
-/// A search makes at most so many requests, …
+/// Maximum number of requests to the store in one search.
 const MAX_REQUESTS: usize = 2_000;
-/// … reads so many pages of one folder, …
+/// Maximum number of pages that are read from the listing of one folder.
 const MAX_PAGES: usize = 20;
-/// … and so many of the keys in its partitions, …
+/// Maximum number of pages that are read from one listing of the keys in a folder's partitions.
 const MAX_PARTITION_PAGES: usize = 10;
-/// … goes so many folders below the root, …
+/// Maximum depth of a search, in folders below the source's root.
 const MAX_DEPTH: usize = 6;
-/// … and keeps so many listed tables, and so many other names.
+/// Maximum number of listed tables that a search keeps. `MAX_UNLISTED` limits all other paths.
 const MAX_TABLES: usize = 10_000;
 const MAX_UNLISTED: usize = 50_000;
 const FOLDERS_AT_A_TIME: usize = 16;
 
-/// Pages of the URLs of files that are not empty. Those of folders end in `/`.
+/// The pages of a listing, as the URLs of non-empty files and of folders. The URL of a folder ends in `/`.
 pub(super) type Pages = BoxStream<'static, Result<Vec<String>>>;
 
-/// The listings of a store.
+/// The list operations that a search needs from a store.
 pub(super) trait Store: Sync {
-    /// What lies directly in a folder.
+    /// Lists the direct children of the folder at `url`.
     fn level(&self, url: &str) -> Result<Pages>;
 
-    /// The files whose URLs have this beginning.
+    /// Lists all files whose URLs start with `url`.
     fn beginning(&self, url: &str) -> Result<Pages>;
 }
 
@@ -58,9 +59,9 @@ pub(super) struct Walk {
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) paths: Verdicts,
-    /// The folders that could not be listed for now.
+    /// The URLs of the folders whose listing failed, possibly temporarily.
     pub(super) failed: Vec<String>,
-    /// The root could not be listed for a reason that the user can correct, such as a wrong key or a missing bucket.
+    /// Whether the root could not be listed for a reason that the user can fix, such as a wrong key or a missing bucket.
     pub(super) is_refused: bool,
     /// Why tables may be missing: the first failure, or else the first limit that was reached.
     pub(super) gap: Option<String>,
@@ -84,12 +85,13 @@ impl Walk {
         &self.root
     }
 
-    /// How long the source's listings may be reused.
+    /// Returns how long the source's listings may be reused.
     pub(super) fn ttl(&self) -> Duration {
         self.sources.source_of_directory(&self.root).map_or(Duration::ZERO, |source| source.freshness().listing_ttl())
     }
 
-    /// All callers share a search, so it is charged to a user of its own.
+    /// Searches the source, or only the folders that may lead to `names`. All callers share a search, so its requests are charged
+    /// to a dedicated user.
     pub(super) async fn run(&self, names: Option<&[String]>) -> Found {
         let user = Caller::new(CallerKind::Server, "(discovery)".to_owned(), "", Vec::new(), ());
         ScanMeter::charged_to(&self.ledger, &user).paying(search(&self.sources, &self.root, &self.excluded, names)).await
@@ -114,7 +116,7 @@ pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String], 
                     below.retain(|url| names.is_none_or(|names| names.iter().any(|name| may_lead_to(root, url, name))));
                     let rank = rank.saturating_mul(below.len());
                     queue.extend(below.into_iter().map(|url| (rank, url)));
-                    // One more than can be listed shows that the requests have run out.
+                    // Keep one more folder than can be listed, so that the search reports when it runs out of requests.
                     while queue.len() > MAX_REQUESTS + 1 {
                         queue.pop_last();
                     }
@@ -139,7 +141,8 @@ pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String], 
 }
 
 impl<S: Store> Search<'_, S> {
-    /// The subfolders to search. A `key=value` folder is none, since it would be a table with a part of some table's rows.
+    /// Returns the URLs of the subfolders to search. `key=value` folders are skipped, because each would become a table with only
+    /// a part of another table's rows.
     fn below(&self, url: &str, folder: &Folder, found: &mut Found) -> Vec<String> {
         if folder.is_versioned || folder.is_unsupported {
             return Vec::new();
@@ -160,7 +163,7 @@ impl<S: Store> Search<'_, S> {
         }
         let mut folder = Folder::default();
         let mut pages = self.store.level(url)?;
-        // A large table is not listed to its end.
+        // Stop listing early once the folder clearly is one large table.
         let is_large = |folder: &Folder| {
             folder.files.len() + folder.folders.len() >= PAGE_KEYS / 2
                 && folder.count(|kind| !kind.is_partition()) == 0
@@ -174,7 +177,7 @@ impl<S: Store> Search<'_, S> {
         }
         if !folder.is_versioned && !folder.is_unsupported {
             self.list_partitions(url, &mut folder).await?;
-            // Its table may come after thousands of dated folders of other files.
+            // Continue the listing, because the Parquet files may come after thousands of dated folders with other files.
             if has_more && folder.evidence() < Evidence::Numbered {
                 self.list(url, &mut pages, &mut folder, |_| false).await?;
             }
@@ -182,7 +185,7 @@ impl<S: Store> Search<'_, S> {
         Ok(folder)
     }
 
-    /// Adds pages to a folder until it has enough. Returns whether more may be read.
+    /// Adds pages of a listing to `folder` until `is_enough` returns true. Returns whether more pages may be read.
     async fn list(&self, url: &str, pages: &mut Pages, folder: &mut Folder, is_enough: impl Fn(&Folder) -> bool) -> Result<bool> {
         for _ in 0..MAX_PAGES {
             let Some(page) = self.next(url, pages).await? else { return Ok(false) };
@@ -204,7 +207,7 @@ impl<S: Store> Search<'_, S> {
     /// Lists the keys in a folder's partitions, until a page shows the parts of a table and nothing else.
     async fn list_partitions(&self, url: &str, folder: &mut Folder) -> Result<()> {
         let names: Vec<&String> = folder.folders.iter().filter(|(_, kind)| kind.is_partition()).map(|(name, _)| name).collect();
-        // The partitions of one key, or of one first digit, are listed together.
+        // Partitions with the same key, or with the same first digit, share a prefix and are listed together.
         let beginnings: BTreeSet<&str> = names.iter().map(|name| &name[..=name.find('=').unwrap_or(0)]).collect();
         let mut beginnings: Vec<String> = beginnings.into_iter().rev().map(str::to_owned).collect();
         let is_in_partition = |path: &&str| path.split_once('/').is_some_and(|(name, _)| Subfolder::of(name).is_partition());
@@ -220,7 +223,8 @@ impl<S: Store> Search<'_, S> {
                     return Ok(());
                 }
             }
-            // Its newer partitions may have another format than the older ones.
+            // The listing was cut off, so also sample the middle and the last partition, which may have another format than older
+            // ones.
             if !beginning.ends_with('/') {
                 beginnings.extend([names.len() / 2, names.len() - 1].map(|at| format!("{}/", names[at])));
             }
@@ -232,7 +236,7 @@ impl<S: Store> Search<'_, S> {
         Ok(())
     }
 
-    /// The next page of a listing in the folder at `url`. A folder that is gone is empty.
+    /// Returns the next page of a listing in the folder at `url`. A subfolder that no longer exists counts as empty.
     async fn next(&self, url: &str, pages: &mut Pages) -> Result<Option<Vec<String>>> {
         if self.requests.fetch_add(1, Ordering::Relaxed) >= MAX_REQUESTS {
             let message = format!("a search ends after {MAX_REQUESTS} requests: give narrower sources");
@@ -241,7 +245,7 @@ impl<S: Store> Search<'_, S> {
         match pages.try_next().await {
             Err(error) if error.kind == ErrorKind::NotFound && url != self.root => Ok(None),
             Ok(None) => {
-                // The end of the pages took no request.
+                // Reaching the end of the stream made no request, so it is not counted.
                 self.requests.fetch_sub(1, Ordering::Relaxed);
                 Ok(None)
             }
@@ -280,7 +284,7 @@ impl std::fmt::Debug for Walk {
 }
 
 impl Found {
-    /// Keeps the verdicts within the limits. Folders come before files.
+    /// Stores as many verdicts as the limits allow, and prefers folders to files.
     fn keep(&mut self, verdicts: Verdicts) {
         let mut verdicts = Vec::from_iter(verdicts);
         verdicts.sort_by_key(|(url, _)| !url.ends_with('/'));

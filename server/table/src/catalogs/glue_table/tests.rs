@@ -1,4 +1,4 @@
-//! Entries as Athena, Spark and crawlers write them.
+//! Tests with Glue table entries as Athena, Spark and crawlers write them.
 
 use flightcache_proto::ErrorKind;
 use serde_json::{Value, json};
