@@ -1,4 +1,4 @@
-//! Who sent a request, and what they may do. The server's `access/` makes a [`Caller`] from credentials.
+//! The identity and the rights of a request's sender. The server's `access/` module builds a [`Caller`] from credentials.
 
 mod limits;
 mod login;
@@ -28,34 +28,35 @@ pub use self::session::{PostgresSession, Session, SessionState};
 pub use self::trail::{Need, Trail};
 pub use self::transaction::{Transaction, Transactions};
 
-/// The target of the audit log's lines.
+/// The `tracing` target of audit log lines.
 pub const AUDIT_TARGET: &str = "audit";
-/// The outcome in the audit line that precedes a response's rows.
+/// The outcome that is recorded in the audit line written before a response's rows are sent.
 #[doc(hidden)]
 pub const STARTED: &str = "started";
-/// Characters of a statement or of URLs that the audit log shows: far more than anybody writes by hand.
+/// Maximum number of characters of a statement or of URLs in an audit line. Statements written by hand are far shorter.
 const MAX_AUDITED_CHARS: usize = 64 << 10;
 
-/// Who asks, what they may, and when their request began. Whatever leads to rows or names takes one. Cheap to clone.
+/// The sender of a request, with its rights and the request's arrival time. Every operation that can reveal rows or names takes a
+/// caller. Cloning is cheap.
 #[derive(Clone)]
 pub struct Caller {
     rights: Arc<CallerRights>,
     /// The transactions of the request's connection.
     transactions: Option<Arc<Transactions>>,
     session: Option<Arc<Session>>,
-    /// The request's transaction keeps its tables here. Only SQL knows their type.
+    /// The table snapshots that the request's transaction has pinned. Only the SQL layer knows their concrete type.
     snapshots: Option<Arc<dyn Any + Send + Sync>>,
     login: Option<Arc<Login>>,
     /// The role whose rights apply within a granted view.
     owner: Option<Arc<str>>,
-    /// The lock guards the trail only.
+    /// The request's audit trail. The lock protects nothing else.
     trail: Option<Arc<Mutex<Trail>>>,
     arrived_at: Instant,
 }
 
 struct CallerRights {
     kind: CallerKind,
-    /// What the credentials have proved. Only the code that checked them knows its type.
+    /// The result of verifying the credentials. Only the code that verified them knows its concrete type.
     proof: Box<dyn Any + Send + Sync>,
     name: String,
     address: String,
@@ -65,7 +66,7 @@ struct CallerRights {
 /// Where a caller's rights come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallerKind {
-    /// The server asks nobody for credentials, and allows everything.
+    /// Authentication is disabled, so every request is allowed.
     Everybody,
     /// Another server of the cluster.
     Server,
@@ -87,19 +88,19 @@ impl Caller {
         }
     }
 
-    /// The caller of a request that came over a connection with these transactions.
+    /// Returns this caller for a new request on the connection that has the given transactions. The arrival time is reset to now.
     #[must_use]
     pub fn on(self, connection: &Arc<Transactions>) -> Self {
         Self { transactions: Some(Arc::clone(connection)), arrived_at: Instant::now(), ..self }
     }
 
-    /// The caller of a request that belongs to a session.
+    /// Returns this caller for a new request in `session`. The arrival time is reset to now.
     #[must_use]
     pub fn in_session(self, session: Arc<Session>) -> Self {
         Self { session: Some(session), arrived_at: Instant::now(), ..self }
     }
 
-    /// The caller of a statement in a `REPEATABLE READ` transaction.
+    /// Returns this caller with the pinned snapshots of a `REPEATABLE READ` transaction.
     #[doc(hidden)]
     #[must_use]
     pub fn with_snapshots(self, snapshots: Arc<dyn Any + Send + Sync>) -> Self {
@@ -115,7 +116,7 @@ impl Caller {
         self.session.as_deref()
     }
 
-    /// The session's `TimeZone`, if it is set. Fails if the session was lost.
+    /// Returns the session's `TimeZone`, if it is set. Fails if the session was lost.
     pub fn time_zone(&self) -> Result<Option<Arc<str>>> {
         self.session().map_or(Ok(None), Session::time_zone)
     }
@@ -124,35 +125,36 @@ impl Caller {
         self.session()?.postgres()
     }
 
-    /// All of the session that a statement's plan depends on. Fails if the session was lost.
+    /// Returns, as text, all session settings that a statement's plan depends on. Fails if the session was lost.
     pub fn plan_context(&self) -> Result<String> {
         let names = self.postgres().map(|session| (&session.database, &session.search_path));
         let interval_style = self.postgres().and_then(|session| session.settings.get("IntervalStyle"));
         Ok(format!("{:?} {names:?} {interval_style:?}", self.time_zone()?))
     }
 
-    /// The caller's state on the request's connection.
+    /// Returns the caller's transaction state on the request's connection.
     pub fn transaction(&self) -> Transaction<'_> {
         Transaction { connection: self.transactions.as_deref(), user: self.name() }
     }
 
-    /// Whoever asks a server that asks nobody who they are. May everything.
+    /// Returns the caller that is used when authentication is disabled, which has every right.
     pub fn everybody() -> Self {
         Self::new(CallerKind::Everybody, "everybody".to_owned(), "", Vec::new(), ())
     }
 
-    /// Somebody who was not asked, and may nothing.
+    /// Returns an unauthenticated caller that has no rights.
     pub fn nobody() -> Self {
         Self::new(CallerKind::Client, "nobody".to_owned(), "", Vec::new(), ())
     }
 
-    /// The server itself, where it reads no more than one directory for a caller whose right to that was checked.
+    /// Returns a caller that may read only `directory`. The server uses it to read on behalf of a user whose right to that
+    /// directory has already been checked.
     pub fn within(directory: &str) -> Self {
         let role = Role { read: vec![directory.to_owned()], ..Role::default() };
         Self::new(CallerKind::Client, "nobody".to_owned(), "", vec![Arc::new(role)], ())
     }
 
-    /// This caller while it reads one table that is granted by name, and so may read that table's location.
+    /// Returns this caller with the added right to read `location`, for reading a table that was granted to the caller by name.
     #[must_use]
     pub fn reading(&self, location: &str) -> Self {
         let role = Arc::new(Role { read: vec![location.to_owned()], ..Role::default() });
@@ -161,12 +163,12 @@ impl Caller {
         Self { owner: self.owner.clone(), trail: self.trail.clone(), ..reader }
     }
 
-    /// The entries of their roles' `tables`.
+    /// Returns the entries of `tables` in all of the caller's roles.
     pub fn granted_tables(&self) -> impl Iterator<Item = &String> {
         self.rights.roles.iter().flat_map(|role| &role.tables)
     }
 
-    /// Name for the audit log, such as `token:etl`.
+    /// Returns the caller's name for the audit log, such as `token:etl`.
     pub fn name(&self) -> &str {
         &self.rights.name
     }
@@ -179,19 +181,21 @@ impl Caller {
         self.rights.kind
     }
 
-    /// The proof that [`Caller::new`] was given, if it is of this type.
+    /// Returns the proof that was passed to [`Caller::new`], if it has the type `T`.
     pub fn proof<T: Any>(&self) -> Option<&T> {
         self.rights.proof.downcast_ref()
     }
 
-    /// Whether they may read all that a URL stands for: an object, a prefix (ends in `/`), or a glob.
+    /// Returns whether the caller may read everything that a URL denotes. The URL is an object, a prefix that ends in `/`, or a
+    /// glob.
     pub fn may_read(&self, url: &str) -> bool {
         self.is_everybody()
             || self.is_server()
             || literal_part(url).is_some_and(|part| self.allowed().any(|allowed| covers(allowed, part)))
     }
 
-    /// Denied if they may not read all of a URL, in the same words whether or not there is such an object.
+    /// Fails with `Denied` unless the caller may read everything that a URL denotes. The error does not reveal whether the URL
+    /// exists.
     pub fn check_read(&self, url: &str) -> Result<()> {
         if !self.may_read(url) {
             return Err(self.denied(url, &format!("{url}: you may not read this")));
@@ -200,19 +204,21 @@ impl Caller {
         Ok(())
     }
 
-    /// Whether the caller may write and delete all that a canonical URL stands for. Servers may not: their requests are not audited.
+    /// Returns whether the caller may write and delete everything that a canonical URL denotes. Servers of the cluster may not
+    /// write, because their requests are not audited.
     pub fn may_write(&self, url: &str) -> bool {
         let mut writable = self.rights.roles.iter().flat_map(|role| &role.write);
         self.is_everybody() || literal_part(url).is_some_and(|part| writable.any(|allowed| covers(allowed, part)))
     }
 
-    /// Whether there is any URL that the caller may write.
+    /// Returns whether there is any URL that the caller may write.
     #[doc(hidden)]
     pub fn is_writer(&self) -> bool {
         self.is_everybody() || self.rights.roles.iter().any(|role| !role.write.is_empty())
     }
 
-    /// Denied, and audited, unless [`Caller::may_write`] holds. The error does not tell whether the URL exists.
+    /// Fails with `Denied`, and audits the denial, unless [`Caller::may_write`] holds. The error does not reveal whether the URL
+    /// exists.
     pub fn check_write(&self, url: &str) -> Result<()> {
         if self.may_write(url) {
             Ok(())
@@ -221,7 +227,8 @@ impl Caller {
         }
     }
 
-    /// What they may read of a source: its root, or what their roles name within it.
+    /// Returns the URLs that the caller may read in the source at `root`: either `root` itself, or the URLs below it that the
+    /// caller's roles grant.
     pub fn readable_within(&self, root: &str) -> Vec<String> {
         if self.may_read(root) {
             return vec![root.to_owned()];
@@ -232,7 +239,8 @@ impl Caller {
         within
     }
 
-    /// Whether they may evict, resize and drain. Servers pass on what somebody did who may.
+    /// Returns whether the caller may evict, resize and drain. Servers of the cluster may, because they forward the requests of
+    /// users who have this right.
     pub fn may_manage(&self) -> bool {
         self.is_everybody() || self.is_server() || self.rights.roles.iter().any(|role| role.manage)
     }
@@ -241,7 +249,7 @@ impl Caller {
         if self.may_manage() { Ok(()) } else { Err(self.denied("", "you may not manage this server")) }
     }
 
-    /// Denied if they may not manage the server, or not read all of its sources, which have these roots.
+    /// Fails with `Denied` unless the caller may manage the server and read all of its sources, whose URLs are `roots`.
     pub fn check_manage_all<'a>(&self, mut roots: impl Iterator<Item = &'a str>) -> Result<()> {
         self.check_manage()?;
         if roots.all(|root| self.may_read(root)) {
@@ -250,7 +258,7 @@ impl Caller {
         Err(self.denied("", "only who may read all sources makes and drops names of tables and views"))
     }
 
-    /// Whether this is a server of the cluster. Never so where nobody is asked who they are.
+    /// Returns whether the caller is a server of the cluster. This is never true when authentication is disabled.
     pub fn is_server(&self) -> bool {
         self.rights.kind == CallerKind::Server
     }
@@ -262,13 +270,15 @@ impl Caller {
         Err(self.denied("", "only servers of the cluster may ask for this"))
     }
 
-    /// Whether this is the same caller, whatever they may by now.
+    /// Returns whether both callers have the same identity, even if their rights differ.
     pub fn is_same(&self, other: &Self) -> bool {
         self.rights.name == other.rights.name
     }
 
-    /// Writes a line of the audit log: what they did or read, and what came of it. None where nobody is asked who they are, nor of what
-    /// servers ask of each other: the one that a user speaks to has written it.
+    /// Writes an audit line that records what the caller did or read, and the outcome.
+    ///
+    /// Nothing is written when authentication is disabled. Requests between servers are not logged either, because the server
+    /// that received the user's request has logged it.
     pub fn audit(&self, what: &str, urls: &str, rows: u64, bytes: u64, outcome: &str) {
         let is_repeated = self.trail(|trail| {
             trail.has_failure_line |= outcome != "ok" && outcome != STARTED;
@@ -281,13 +291,14 @@ impl Caller {
         }
     }
 
-    /// Every refusal is audited where it is made.
+    /// Audits a denial and returns its error, so that every denial is logged where it is decided.
     pub fn denied(&self, url: &str, message: &str) -> Error {
         self.audit_refusal(url, message);
         Error::new(ErrorKind::Denied, message)
     }
 
-    /// Writes the audit line of a denial, with what the request asks for. A request that is planned again does not repeat it.
+    /// Writes the audit line of a denial, including the requested operation. A request that is planned again does not repeat the
+    /// line.
     #[doc(hidden)]
     pub fn audit_refusal(&self, url: &str, why: &str) {
         let what = self.trail(|trail| {
@@ -299,7 +310,7 @@ impl Caller {
         }
     }
 
-    /// The URLs of their roles.
+    /// Returns the URLs that the caller's roles may read.
     fn allowed(&self) -> impl Iterator<Item = &String> {
         self.rights.roles.iter().flat_map(|role| &role.read)
     }
