@@ -53,8 +53,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// Interval at which a node compares manifests with a peer, and checks the shards that no manifest lists.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// How long to wait for a node that is marked as silent to respond to a probe, before a call to that node fails.
-const SILENT_GRACE: Duration = Duration::from_millis(200);
+/// How long to wait for a node that is marked unhealthy to respond to a probe, before a call to that node fails.
+const PROBE_GRACE: Duration = Duration::from_millis(200);
 
 const MANIFESTS: &str = "manifests";
 const SHARDS: &str = "shards";
@@ -235,24 +235,28 @@ impl Scratch {
         }
     }
 
-    /// Awaits `calls` to `node`, but fails early instead of timing out if the node is marked as silent (unresponsive). A
-    /// node that is merely slow still takes part in every commit.
-    async fn unless_silent<T>(self: &Arc<Self>, node: &str, calls: impl Future<Output = Result<T>>) -> Result<T> {
-        let Some(error) = self.silence_of(node) else { return self.unless_sick(node, is_silent, calls).await };
-        // A node stays marked as silent for seconds after it recovers. Probe it, as a node that responds must not miss a
-        // commit.
-        tokio::time::timeout(SILENT_GRACE, self.call::<u64>(node, Request::FreeBytes)).await.map(drop).map_err(|_| error)?;
+    /// Awaits `calls` to `node`, but fails early if the node is marked unhealthy for a reason that `is_sick` accepts, and does not
+    /// respond promptly.
+    async fn if_prompt<T>(
+        self: &Arc<Self>,
+        node: &str,
+        is_sick: fn(Sickness) -> bool,
+        calls: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let Some(error) = self.sickness_of(node, is_sick) else { return self.unless_sick(node, is_sick, calls).await };
+        // A node stays marked for seconds after it recovers. Probe it, as a node that responds promptly must not miss a commit.
+        tokio::time::timeout(PROBE_GRACE, self.call::<u64>(node, Request::FreeBytes)).await.map(drop).map_err(|_| error)?;
         calls.await
     }
 
-    fn silence_of(&self, node: &str) -> Option<Error> {
-        self.host.until_sick(node, is_silent).now_or_never().filter(|_| node != self.config.node)
+    fn sickness_of(&self, node: &str, is_sick: fn(Sickness) -> bool) -> Option<Error> {
+        self.host.until_sick(node, is_sick).now_or_never().filter(|_| node != self.config.node)
     }
 
     /// Returns the members that are not marked as silent. A commit treats a silent member as if it were down.
     fn responsive_members(&self) -> Members {
         let mut members = self.members();
-        members.nodes.retain(|node| self.silence_of(&node.id).is_none());
+        members.nodes.retain(|node| self.sickness_of(&node.id, is_silent).is_none());
         members
     }
 

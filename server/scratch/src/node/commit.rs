@@ -1,12 +1,13 @@
 //! Serializes the commits to one dataset name.
 //!
 //! 1. The writer acquires a *claim*, an exclusive lock on the name, from the name's *arbiter*. The arbiter is the first
-//!    member that responds, in the name's rendezvous order.
+//!    member that responds promptly, in the name's rendezvous order.
 //! 2. The writer merges the arbiter's manifest into its own, edits the result, and stores it.
 //! 3. The writer sends the manifest to all members, and releases the claim once the arbiter has the manifest.
 //!
 //! As long as all nodes see the same members, exactly one of several concurrent `create`s wins, and writes are ordered
-//! regardless of clock skew. Each side of a network partition has its own arbiter. Nothing else depends on claims, because
+//! regardless of clock skew. Each side of a network partition has its own arbiter, and so has a node that the others have
+//! set aside. Nothing else depends on claims, because
 //! manifests merge.
 //!
 //! A commit runs in its own task, which outlives a cancelled caller. If a writer dies or panics, its claim expires.
@@ -17,6 +18,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flightcache_proto::action::Sickness;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::join_all;
 use tokio::sync::Notify;
@@ -133,7 +135,7 @@ impl Scratch {
         let mut arbiters: Vec<String> = self.members().ids().map(str::to_owned).collect();
         arbiters.sort_by_key(|node| xxh3_64_with_seed(node.as_bytes(), name.stable_hash() as u64));
         for arbiter in arbiters {
-            match self.unless_silent(&arbiter, self.claim_at(&arbiter, name, claim)).await {
+            match self.if_prompt(&arbiter, Sickness::is_lag, self.claim_at(&arbiter, name, claim)).await {
                 Ok(true) => return Ok(arbiter),
                 Ok(false) => break,
                 Err(error) => tracing::debug!(target: LOG_TARGET, %error, "trying the next arbiter of a scratch dataset"),
@@ -157,14 +159,26 @@ impl Scratch {
         Ok(false)
     }
 
+    /// Starts to send the manifest to `node`. A slow node still receives it after the commit has stopped waiting. The task ends
+    /// with the call's timeout.
+    fn send_manifest_in_task(self: &Arc<Self>, node: &str, name: &DatasetName) -> impl Future<Output = Result<()>> + use<> {
+        let scratch = Arc::clone(self);
+        let node = node.to_owned();
+        let name = name.clone();
+        let task = tokio::spawn(async move { scratch.send_manifest(&node, &name).await });
+        async { task.await.map_err(|e| Error::internal(format!("sending a manifest: {e}")))? }
+    }
+
     /// Sends the manifest to all members and releases the claim. Fails if one of `holders` may not have stored the manifest.
     async fn replicate(self: &Arc<Self>, name: &DatasetName, holders: &BTreeSet<String>, arbiter: &str, claim: Id) -> Result<()> {
         let mut nodes = holders.clone();
         nodes.extend(self.members().ids().chain([arbiter]).map(str::to_owned));
         let send = |node: String| async move {
-            let sending = self.send_manifest(&node, name);
-            let is_needed = node == arbiter || holders.contains(&node);
-            let sent = if is_needed { sending.await } else { self.unless_silent(&node, sending).await };
+            let sent = if node == arbiter || holders.contains(&node) {
+                self.send_manifest(&node, name).await
+            } else {
+                self.if_prompt(&node, Sickness::is_lag, self.send_manifest_in_task(&node, name)).await
+            };
             if node == arbiter {
                 _ = self.call::<()>(arbiter, Request::Release { name: name.clone(), claim }).await;
             }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use flightcache_proto::action::Sickness;
 use flightcache_proto::{Error, ErrorKind, Node, NodeState, Result};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -217,7 +218,7 @@ impl Scratch {
     /// Fetches the manifest of `name` from all members that respond, and merges the responses into the local manifest.
     pub(super) async fn refresh(self: &Arc<Self>, name: &DatasetName) {
         let others = self.other_members();
-        join_all(others.iter().map(|node| self.unless_silent(node, self.fetch_manifest(node, name)))).await;
+        join_all(others.iter().map(|node| self.if_prompt(node, Sickness::is_lag, self.fetch_manifest(node, name)))).await;
     }
 
     pub(super) async fn merge(self: &Arc<Self>, other: Arc<Manifest>) -> Result<()> {

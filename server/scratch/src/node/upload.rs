@@ -73,7 +73,10 @@ impl Scratch {
 
     async fn candidates_among(self: &Arc<Self>, nodes: Vec<String>) -> (Vec<Candidate>, Option<Error>) {
         let ask = |node: String| async {
-            Ok(Candidate { free_bytes: self.unless_silent(&node, self.call(&node, Request::FreeBytes)).await?, node })
+            Ok(Candidate {
+                free_bytes: self.if_prompt(&node, super::is_silent, self.call(&node, Request::FreeBytes)).await?,
+                node,
+            })
         };
         let mut failure = None;
         let responses = join_all(nodes.into_iter().map(ask)).await.into_iter();
