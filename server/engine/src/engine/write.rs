@@ -13,7 +13,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::Engine;
-use crate::write::{Batches, Change, Notice, PutCall};
+use crate::write::{Batches, Change, Notice, OBJECTS_VERSION, PutCall};
 
 impl Engine {
     /// Writes batches, and commits when their stream ends without an error. Dropping the future before that aborts the put.
@@ -66,6 +66,15 @@ impl Engine {
                 flightcache_object::RequestUrl::parse(&url)?;
                 self.invalidate_written(&url, version).await;
             }
+            Notice::ChangedObjects { version: OBJECTS_VERSION, objects } => {
+                objects.iter().try_for_each(|object| flightcache_object::RequestUrl::parse(&object.url).map(drop))?;
+                self.invalidate_objects(objects).await;
+            }
+            Notice::ChangedObjects { version, .. } => {
+                return Err(Error::invalid(format!("the notice of a write has version {version}, not {OBJECTS_VERSION}")));
+            }
+            Notice::OfferedObjects(offers) => self.writer().accept_all(offers).await,
+            Notice::ReadObjects(offers) => return self.writer().read_offered_objects(&offers).await,
             Notice::Missed(changes) => self.take_missed(changes).await?,
             Notice::Started => {
                 let changes = serde_json::to_vec(&self.changes_for_peers()).map_err(|e| Error::internal(e.to_string()))?;
@@ -82,7 +91,7 @@ impl Engine {
         let result = if keys.is_empty() {
             self.writer().put(&call, batches, &mut change).await
         } else {
-            self.writer().put_partitioned(&call, &keys, batches, &|change| self.publish_change(change).boxed()).await
+            self.writer().put_partitioned(&call, &keys, batches, &|changes| self.publish_objects(changes).boxed()).await
         };
         let (url, rows, bytes) = result.as_ref().map_or((&call.request.url, 0, 0), |put| (&put.url, put.rows, put.bytes));
         call.caller.audit(&format!("put {}", call.request.mode), url, rows, bytes, outcome(&result));
@@ -109,16 +118,29 @@ impl Engine {
         }
     }
 
+    async fn publish_objects(&self, changes: Vec<Change>) {
+        let object = |change: &Change| OverwrittenObject { url: change.url.clone(), version: change.version.clone() };
+        self.invalidate_objects(changes.iter().map(object).collect()).await;
+        self.writer().publish_all(changes).await;
+    }
+
+    /// Invalidates the other versions of written objects.
+    async fn invalidate_objects(&self, objects: Vec<OverwrittenObject>) {
+        for object in &objects {
+            self.share(&object.url, flightcache_object::Demand::Drop);
+            self.catalog.footers().invalidate(&object.url);
+        }
+        self.forget_overwritten(&RenewedRequest { objects }).await;
+    }
+
     /// Invalidates an object's other versions, or all below a prefix, with the loads in flight.
     ///
     /// Cached plans, descriptions and answers are looked up by listings and footers, so none of an old version is found again.
     async fn invalidate_written(&self, url: &str, version: Option<String>) {
-        self.share(url, flightcache_object::Demand::Drop);
         if !url.ends_with('/') {
-            self.catalog.footers().invalidate(url);
-            let objects = vec![OverwrittenObject { url: url.to_owned(), version }];
-            return self.forget_overwritten(&RenewedRequest { objects }).await;
+            return self.invalidate_objects(vec![OverwrittenObject { url: url.to_owned(), version }]).await;
         }
+        self.share(url, flightcache_object::Demand::Drop);
         if let Err(error) = self.drop_urls(&[url], &|other| other.starts_with(url)).await {
             flightcache_base::log!(warn, url, %error, "deleted objects are invalidated in memory only");
         }

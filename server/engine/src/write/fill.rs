@@ -4,6 +4,9 @@
 //! 2. [`Notice::Offered`]: each node that responded caches the footer, and the row groups that it owns.
 //! 3. [`Notice::Read`]: for that it reads ranges of the spool. Serving them waits for nothing, so two writers cannot block each other.
 //!
+//! A write of many objects sends each of these once for all of them: [`Notice::ChangedObjects`], [`Notice::OfferedObjects`] and
+//! [`Notice::ReadObjects`].
+//!
 //! A node that is not reached finds the change within its source's freshness. A fill that fails leaves the reading to the first scan.
 
 use std::collections::HashMap;
@@ -14,8 +17,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::ByteSegments;
-use flightcache_proto::action;
+use flightcache_proto::action::{self, OverwrittenObject};
 use flightcache_proto::{Error, ErrorKind, Node, Part, Result, Slot, SlotMap};
+use futures::StreamExt as _;
 use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -29,6 +33,12 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_READ_BYTES: u64 = 8 << 20;
 /// The length of a Parquet footer, and the magic bytes.
 const TRAILER_BYTES: u64 = 8;
+/// The version of [`Notice::ChangedObjects`].
+pub(crate) const OBJECTS_VERSION: u32 = 1;
+/// Size up to which an object among many is read whole, and only by the owners of its footer and of its first row group.
+const SMALL_OBJECT_BYTES: u64 = 1 << 20;
+/// Number of objects that a node caches at a time. Each needs one conditional request to the store.
+const FILLS_AT_A_TIME: usize = 8;
 
 /// An object, or all below a prefix, that may have changed.
 pub struct Change {
@@ -48,6 +58,13 @@ pub(crate) enum Notice {
     },
     Offered(Offer),
     Read(Offer, Range<u64>),
+    ChangedObjects {
+        version: u32,
+        objects: Vec<OverwrittenObject>,
+    },
+    OfferedObjects(Vec<Offer>),
+    /// The response has one result for each offer: all of its bytes, or none if its spool is gone.
+    ReadObjects(Vec<Offer>),
     Missed(MissedChanges),
     /// The sender has just started. The response is the receiver's [`MissedChanges`].
     Started,
@@ -85,31 +102,68 @@ impl Change {
     pub(super) fn new(url: &str, version: Option<String>) -> Self {
         Self { url: url.to_owned(), version, spool: None }
     }
+
+    /// Returns the bytes that the change holds in its spool.
+    pub(super) fn spooled_bytes(&self) -> u64 {
+        self.spool.as_ref().map_or(0, Spool::size)
+    }
 }
 
 impl Writer {
     /// Publishes a change that this node has invalidated for itself.
     pub async fn publish(&self, change: Change) {
-        let Change { url, version, spool } = change;
+        self.publish_all(vec![change]).await;
+    }
+
+    /// Publishes changes that this node has invalidated for itself. If there are several, each must be of one object.
+    pub(crate) async fn publish_all(&self, changes: Vec<Change>) {
         let cluster = self.peers.cluster();
         let map = cluster.all_zones_map();
-        let spool = spool.map(Arc::new);
-        let offer = spool.as_ref().zip(version.clone()).map(|(spool, version)| {
-            let offer =
-                Offer { node: cluster.node_id().to_owned(), id: rand::random(), url: url.clone(), version, size: spool.size() };
-            let mut offers = self.offers.lock();
-            offers.retain(|_, spool| spool.strong_count() > 0);
-            offers.insert(offer.clone(), Arc::downgrade(spool));
-            offer
-        });
-        let others = map.nodes().iter().filter(|node| node.id != cluster.node_id());
-        let there: Vec<_> = others.map(|node| self.tell(node, &map, &url, version.clone(), offer.clone())).collect();
-        let here = async {
-            if let Some(offer) = &offer {
-                self.accept(offer).await;
+        let mut objects = Vec::new();
+        let mut offers = Vec::new();
+        let mut spools = Vec::new();
+        self.offers.lock().retain(|_, spool| spool.strong_count() > 0);
+        for Change { url, version, spool } in changes {
+            if let Some((spool, version)) = spool.map(Arc::new).zip(version.clone()) {
+                let node = cluster.node_id().to_owned();
+                let offer = Offer { node, id: rand::random(), url: url.clone(), version, size: spool.size() };
+                self.offers.lock().insert(offer.clone(), Arc::downgrade(&spool));
+                offers.push(offer);
+                spools.push(spool);
             }
-        };
+            objects.push(OverwrittenObject { url, version });
+        }
+        let others = map.nodes().iter().filter(|node| node.id != cluster.node_id());
+        let there: Vec<_> = others.map(|node| self.tell_all(node, &map, &objects, &offers)).collect();
+        let here = a_few_at_a_time(offers.iter().map(|offer| self.accept(offer)).collect());
         self.peers.keep_informed(join(here, join_all(there)).await.1.into_iter().flatten());
+    }
+
+    /// Sends the notices of changed objects to a node, and returns that node if it has received all of them.
+    async fn tell_all<'a>(
+        &self,
+        node: &'a Node,
+        map: &SlotMap,
+        objects: &[OverwrittenObject],
+        offers: &[Offer],
+    ) -> Option<&'a Node> {
+        if objects.len() > 1 {
+            let notice = Notice::ChangedObjects { version: OBJECTS_VERSION, objects: objects.to_vec() };
+            match self.notify(node, map, &notice, STALL).await {
+                // A node of an earlier release takes one object at a time.
+                Err(error) if error.kind != ErrorKind::Unavailable => {}
+                Ok(_) if !offers.is_empty() && !self.peers.health().set_aside().contains_key(&node.id) => {
+                    let told = self.notify(node, map, &Notice::OfferedObjects(offers.to_vec()), FILL_TIMEOUT + STALL).await;
+                    return if_told(node, &objects[0].url, told);
+                }
+                told => return if_told(node, &objects[0].url, told),
+            }
+        }
+        let mut told = Vec::new();
+        for OverwrittenObject { url, version } in objects {
+            told.push(self.tell(node, map, url, version.clone(), offers.iter().find(|offer| offer.url == *url).cloned()));
+        }
+        a_few_at_a_time(told).await.iter().all(Option::is_some).then_some(node)
     }
 
     /// Sends the notice of a change to a node, and returns that node if it has received the notice.
@@ -132,10 +186,7 @@ impl Writer {
             }
             (told, _) => told,
         };
-        if let Err(error) = &told {
-            flightcache_base::log!(warn, url, node = node.id, %error, "a node may have missed a write, and is notified again when it responds");
-        }
-        told.ok().map(|_| node)
+        if_told(node, url, told)
     }
 
     async fn notify(&self, node: &Node, map: &SlotMap, notice: &Notice, within: Duration) -> Result<Vec<Bytes>> {
@@ -145,16 +196,47 @@ impl Writer {
 
     /// Caches this node's share of an offered object.
     pub async fn accept(&self, offer: &Offer) {
+        self.accept_from(offer, None).await;
+    }
+
+    /// Caches this node's share of many offered objects. It reads the small objects together, and skips those that it does not own.
+    pub(crate) async fn accept_all(&self, offers: Vec<Offer>) {
+        let cluster = self.peers.cluster();
+        let map = cluster.slot_map();
+        let (mut small, large): (Vec<_>, Vec<_>) = offers.into_iter().partition(|offer| offer.size <= SMALL_OBJECT_BYTES);
+        let owns = |url: &str, part| map.owners(Slot::of(url, part)).any(|owner| owner.id == cluster.node_id());
+        small.retain(|offer| owns(&offer.url, Part::Footer) || owns(&offer.url, Part::RowGroup(0)));
+        let fills = async {
+            while !small.is_empty() {
+                let mut bytes = 0;
+                let fitting = small.iter().take_while(|offer| {
+                    bytes += offer.size;
+                    bytes <= MAX_READ_BYTES
+                });
+                let count = fitting.count();
+                let batch: Vec<Offer> = small.drain(..count).collect();
+                let Some(read) = self.ask_writer(&batch[0], Notice::ReadObjects(batch.clone())).await else { break };
+                let objects = batch.iter().zip(read.unwrap_or_default());
+                a_few_at_a_time(objects.map(|(offer, bytes)| self.accept_from(offer, Some(bytes))).collect()).await;
+            }
+            a_few_at_a_time(large.iter().map(|offer| self.accept(offer)).collect()).await;
+        };
+        // The first scan reads whatever is not cached by then.
+        let _late = timeout(FILL_TIMEOUT, Box::pin(fills)).await;
+    }
+
+    /// `whole` has all bytes of the object, if they were read already.
+    async fn accept_from(&self, offer: &Offer, whole: Option<Bytes>) {
         let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("it took more than {FILL_TIMEOUT:?}")));
-        if let Err(error) = timeout(FILL_TIMEOUT, Box::pin(self.fill(offer))).await.unwrap_or_else(late) {
+        if let Err(error) = timeout(FILL_TIMEOUT, Box::pin(self.fill(offer, whole.as_ref()))).await.unwrap_or_else(late) {
             flightcache_base::log!(info, url = offer.url, %error, "a written object is not cached completely");
         }
     }
 
-    async fn fill(&self, offer: &Offer) -> Result<()> {
+    async fn fill(&self, offer: &Offer, whole: Option<&Bytes>) -> Result<()> {
         let object = self.object(&offer.url)?;
         let meter = Arc::new(ScanMeter::default());
-        let tail = self.fetch_footer(offer).await?;
+        let tail = self.fetch_footer(offer, whole).await?;
         let adopted = self.catalog.footers().adopt(&object, offer.version.parse()?, offer.size, tail, &meter).await?;
         let Some(footer) = adopted else { return Ok(()) };
         let footer = footer.open().await?;
@@ -172,7 +254,7 @@ impl Writer {
         let Some(tier) = tier else { return Ok(()) };
         for (row_group, range) in own {
             let _turn = self.budget.fills.acquire().await;
-            let bytes = self.fetch(offer, range).await?;
+            let bytes = self.fetch(offer, whole, range).await?;
             self.store.keep_written(&footer, row_group, &bytes, tier, meter.number()).await?;
         }
         if tier == Tier::Disk {
@@ -182,24 +264,37 @@ impl Writer {
     }
 
     /// The footer and the trailer, in one piece.
-    async fn fetch_footer(&self, offer: &Offer) -> Result<ByteSegments> {
+    async fn fetch_footer(&self, offer: &Offer, whole: Option<&Bytes>) -> Result<ByteSegments> {
         let missing = || Error::internal("the spool has no footer");
         let end = offer.size.checked_sub(TRAILER_BYTES).ok_or_else(missing)?;
-        let length = self.fetch(offer, end..end + 4).await?.get(end..end + 4);
+        let length = self.fetch(offer, whole, end..end + 4).await?.get(end..end + 4);
         let length = length.and_then(|bytes| bytes.first_chunk().copied()).map(u32::from_le_bytes).ok_or_else(missing)?;
         let start = end.checked_sub(length.into()).ok_or_else(missing)?;
-        Ok(ByteSegments::at(start, self.fetch(offer, start..offer.size).await?.get(start..offer.size).ok_or_else(missing)?))
+        Ok(ByteSegments::at(
+            start,
+            self.fetch(offer, whole, start..offer.size).await?.get(start..offer.size).ok_or_else(missing)?,
+        ))
     }
 
-    async fn fetch(&self, offer: &Offer, range: Range<u64>) -> Result<ByteSegments> {
+    /// Sends a notice to the node that made an offer. Returns `None` if that is this node, or if it has left.
+    async fn ask_writer(&self, offer: &Offer, notice: Notice) -> Option<Result<Vec<Bytes>>> {
         let cluster = self.peers.cluster();
         let map = cluster.all_zones_map();
-        let writer = map.nodes().iter().find(|node| node.id == offer.node && node.id != cluster.node_id());
+        let writer = map.nodes().iter().find(|node| node.id == offer.node && node.id != cluster.node_id())?;
+        Some(self.notify(writer, &map, &notice, STALL).await)
+    }
+
+    async fn fetch(&self, offer: &Offer, whole: Option<&Bytes>, range: Range<u64>) -> Result<ByteSegments> {
+        if let Some(whole) = whole {
+            // A slice would keep the whole response in memory.
+            let bytes = whole.get(range.start as usize..range.end as usize).ok_or_else(|| spool_is_gone(offer))?;
+            return Ok(ByteSegments::at(range.start, Bytes::copy_from_slice(bytes)));
+        }
         let mut pieces = Vec::new();
         for mut start in range.clone().step_by(MAX_READ_BYTES as usize) {
             let step = start..range.end.min(start.saturating_add(MAX_READ_BYTES));
-            let blocks = match writer {
-                Some(node) => self.notify(node, &map, &Notice::Read(offer.clone(), step), STALL).await?,
+            let blocks = match self.ask_writer(offer, Notice::Read(offer.clone(), step.clone())).await {
+                Some(blocks) => blocks?,
                 None => self.read_offered(offer, step).await?,
             };
             for block in blocks {
@@ -216,6 +311,35 @@ impl Writer {
             return Err(Error::invalid(format!("{}: bytes {range:?} of a spool cannot be read", offer.url)));
         }
         let spool = self.offers.lock().get(offer).and_then(Weak::upgrade);
-        spool.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("{}: its spool is gone", offer.url)))?.read(range).await
+        spool.ok_or_else(|| spool_is_gone(offer))?.read(range).await
     }
+
+    /// Returns all bytes of each of this node's offers, or no bytes for an offer whose spool is gone.
+    pub(crate) async fn read_offered_objects(&self, offers: &[Offer]) -> Result<Vec<Bytes>> {
+        if offers.iter().map(|offer| offer.size).fold(0, u64::saturating_add) > MAX_READ_BYTES {
+            return Err(Error::invalid(format!("at most {MAX_READ_BYTES} bytes of spools can be read at a time")));
+        }
+        let mut objects = Vec::new();
+        for offer in offers {
+            objects.push(self.read_offered(offer, 0..offer.size).await.unwrap_or_default().concat().into());
+        }
+        Ok(objects)
+    }
+}
+
+/// Runs futures with bounded concurrency, and returns their outputs in any order.
+async fn a_few_at_a_time<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
+    futures::stream::iter(futures).buffer_unordered(FILLS_AT_A_TIME).collect().await
+}
+
+fn spool_is_gone(offer: &Offer) -> Error {
+    Error::new(ErrorKind::NotFound, format!("{}: its spool is gone", offer.url))
+}
+
+/// Returns `node` if it has received a notice about `url`, and logs a warning otherwise.
+fn if_told<'a>(node: &'a Node, url: &str, told: Result<Vec<Bytes>>) -> Option<&'a Node> {
+    let warn = |error: Error| {
+        flightcache_base::log!(warn, url, node = node.id, %error, "a node may have missed a write, and is notified again when it responds");
+    };
+    told.map_err(warn).ok().map(|_| node)
 }

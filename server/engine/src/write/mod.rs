@@ -51,7 +51,7 @@ use tokio_util::task::TaskTracker;
 use self::budget::Budget;
 pub use self::exact::{cast_exactly, may_fit};
 use self::fill::Offers;
-pub(crate) use self::fill::{Change, MissedChanges, Notice};
+pub(crate) use self::fill::{Change, MissedChanges, Notice, OBJECTS_VERSION};
 use self::layout::Layout;
 pub use self::to_store::OTHER_EXTENSIONS;
 use crate::plan::{Catalog, task_panicked};

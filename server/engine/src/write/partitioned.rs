@@ -4,7 +4,7 @@
 //! Each object is committed on its own. After a failure or a cancellation, no further one begins, and those that are committed stay.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::partition;
@@ -27,13 +27,43 @@ use super::{Batches, Change, Destination, PutCall, UNWRITTEN, Writer, about, as_
 
 const PARTITIONS_AT_A_TIME: usize = 8;
 
-/// Takes an object that may have changed.
-type Publish<'a> = dyn Fn(Option<Change>) -> BoxFuture<'a, ()> + Sync + 'a;
+/// Changes are published at the end of a write, or once there are this many, …
+const MAX_UNPUBLISHED: usize = 256;
+/// … or once their spools hold this many bytes.
+const MAX_UNPUBLISHED_BYTES: u64 = 16 << 20;
+
+/// Takes objects that may have changed.
+type Publish<'a> = dyn Fn(Vec<Change>) -> BoxFuture<'a, ()> + Sync + 'a;
 
 struct Partition {
     /// Its directories, ending in `/`.
     path: String,
     batches: Batches,
+}
+
+/// The committed objects of a write that the caches do not know yet.
+struct Unpublished<'a, 'b> {
+    /// The lock is never held across an await.
+    changes: Mutex<Vec<Change>>,
+    publish: &'a Publish<'b>,
+}
+
+impl Unpublished<'_, '_> {
+    async fn add(&self, change: Option<Change>) {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner).extend(change);
+        let spooled_bytes = |changes: &[Change]| changes.iter().map(Change::spooled_bytes).sum::<u64>();
+        self.publish_if(|changes| changes.len() >= MAX_UNPUBLISHED || spooled_bytes(changes) >= MAX_UNPUBLISHED_BYTES).await;
+    }
+
+    async fn publish_if(&self, is_due: impl FnOnce(&[Change]) -> bool) {
+        let due = {
+            let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+            is_due(&changes).then(|| std::mem::take(&mut *changes))
+        };
+        if let Some(changes) = due {
+            (self.publish)(changes).await;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -80,6 +110,7 @@ impl Writer {
 
         let name = appended_name(call.request.token.as_deref());
         let (sender, mut partitions) = mpsc::channel(0);
+        let unpublished = Unpublished { changes: Mutex::default(), publish };
         let write = async {
             let mut progress = Progress::default();
             let mut in_flight = FuturesUnordered::new();
@@ -89,7 +120,7 @@ impl Writer {
                     next = partitions.next(), if in_flight.len() < PARTITIONS_AT_A_TIME => {
                         let Some(Partition { path, batches }) = next else { break };
                         let url = format!("{directory}{path}{name}");
-                        in_flight.push(self.write_partition(url, call, Arc::clone(&layout), batches, publish).boxed());
+                        in_flight.push(self.write_partition(url, call, Arc::clone(&layout), batches, &unpublished).boxed());
                     }
                 }
             }
@@ -97,6 +128,7 @@ impl Writer {
             while let Some(written) = in_flight.next().await {
                 progress.add(written);
             }
+            unpublished.publish_if(|changes| !changes.is_empty()).await;
             progress
         };
         let (input, Progress { objects, rows, bytes, failure }) =
@@ -120,13 +152,13 @@ impl Writer {
         call: &PutCall,
         layout: Arc<Layout>,
         batches: Batches,
-        publish: &Publish<'_>,
+        unpublished: &Unpublished<'_, '_>,
     ) -> Result<Written> {
         let object = self.object(&url)?;
         let target = Target { if_exists: if_appended_exists(&object, &call.request), object, layout, new_table: None };
         let mut change = None;
         let written = self.write_object(&url, call, &target, batches, &mut change).await;
-        publish(change).await;
+        unpublished.add(change).await;
         written
     }
 
