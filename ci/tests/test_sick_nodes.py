@@ -1,6 +1,7 @@
 """A node that hangs, crawls or has lost its store is set aside and named, and comes back with its cache. Expected rows are numpy's."""
 
 import contextlib
+import itertools
 import json
 import urllib.request
 
@@ -121,6 +122,32 @@ def test_a_cured_node_misses_no_commit_while_it_is_still_set_aside(start):
 
 
 @pytest.mark.slow
+def test_a_node_whose_store_crawls_is_set_aside_until_it_is_quick_again(start):
+    ward = start()
+    tables = (ward.write(f"cold-{number}") for number in itertools.count())
+    with ward.sick("store crawling"):
+        until_set_aside(ward, lambda: ward.sum(next(tables)), "slow")
+        before = store_bytes([ward.third])
+        ward.sum(next(tables))
+        assert store_bytes([ward.third]) == before
+    until(lambda: not any(map(ward.set_aside, range(3))), "the node returns")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sickness", ["crawling", "stalling"])
+def test_a_put_does_not_wait_for_a_node_that_is_set_aside(start, sickness):
+    ward = start()
+    with ward.sick(sickness):
+        until(lambda: ward.grouping() or ward.third_id in ward.set_aside(), "the third node is set aside")
+        # From here on, the node answers nothing until the puts are done.
+        ward.links[2].set("stalling")
+        for number in range(6):
+            put(ward.first, f"scratch://new{number}", ids(number), mode="create")
+            assert ids_at(ward.nodes[1], f"scratch://new{number}") == [number]
+    until(lambda: len(ward.third.act("stats")[0]["scratch"]["datasets"]) == 6, "the node learns of the puts")
+
+
+@pytest.mark.slow
 def test_a_store_that_throttles_all_nodes_sets_none_aside(start):
     ward = start("--store-retries", "100")
     with ward.sick("store throttling", nodes=range(3)):
@@ -138,7 +165,7 @@ def test_a_refresh_names_the_node_that_is_set_aside(start):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("sickness", ["crawling", "starved", "store refused", "store hanging"])
+@pytest.mark.parametrize("sickness", ["crawling", "starved", "store refused", "store hanging", "store crawling"])
 def test_nobody_is_set_aside_if_all_are_sick(start, sickness):
     ward = start("--freshness", "1s", "--stale-if-error", "1h")
     ward.sum()

@@ -235,7 +235,8 @@ impl State {
                 {
                     record.begin_probe(now);
                     let channel = channels.remove(location).or_else(|| self.options.channel(location, CONNECT_TIMEOUT).ok());
-                    let request = ProbeRequest { doubted: doubted.as_ref().map(|node| node.id.clone()), source: None };
+                    let request =
+                        ProbeRequest { doubted: doubted.as_ref().map(|node| node.id.clone()), ..ProbeRequest::default() };
                     probes.push(self.probe(location.clone(), channel, request, now));
                 }
                 self.publish(&records);
@@ -271,13 +272,14 @@ impl State {
             update(&|record| record.unanswered_since = None);
             let head = results.message().await?.and_then(|head| serde_json::from_slice::<ProbeResponse>(&head.body).ok());
             while results.message().await?.is_some() {}
-            Ok::<_, tonic::Status>(Outcome::Answered { lacks_store: head.is_some_and(|head| head.lacks_store) })
+            let ProbeResponse { lacks_store, has_slow_store } = head.unwrap_or_default();
+            Ok::<_, tonic::Status>(Outcome::Answered { lacks_store, has_slow_store })
         };
         let outcome = match timeout(PROBE_TIMEOUT, ask).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(status)) if from_status(&status).is_unreached() => Outcome::Unreachable,
             // A refusal is a response too. Released servers do not know the action.
-            Ok(Err(_)) => Outcome::Answered { lacks_store: false },
+            Ok(Err(_)) => Outcome::Answered { lacks_store: false, has_slow_store: false },
             Err(_) => Outcome::TimedOut,
         };
         update(&|record| record.end_probe(outcome, Instant::now()));

@@ -33,6 +33,7 @@ mod request;
 mod scratch;
 pub mod server;
 pub mod settings;
+mod slow_store;
 mod span_export;
 mod unreached;
 

@@ -253,6 +253,7 @@ impl Server {
                     engine.follow_erasures(),
                     engine.replicate_changes(),
                     engine.peers().follow_health(),
+                    crate::slow_store::follow(&engine),
                     sql.check_location(),
                     engine.store().catch_up_disk(),
                     keep_keys_current(&access, keys),

@@ -1,8 +1,10 @@
 //! Which peers are set aside, and when each is probed. Does no I/O, and reads no clock.
 //!
 //! 1. A peer's *pace* is the time that its last probe took, or that the current one has taken so far.
-//! 2. It is an *outlier* while its pace is over 100 ms, and over five times the median of its siblings.
-//! 3. Its *lag* grows with the time that it is an outlier, and shrinks with the time that it is none.
+//! 2. It is an *outlier* while its pace is over 100 ms, and over five times the median of its siblings. It is also one while it
+//!    reports that its store is far slower for it than for them.
+//! 3. Its *lag* grows with the time that it is an outlier, and shrinks with the time that it is none. The lag shrinks more slowly
+//!    for a peer whose link comes and goes.
 //! 4. It is set aside at a lag of 2.5 s, unless a third of the nodes are already.
 //!    For a silent peer, the limit is just under half. It returns at a lag of zero.
 //!
@@ -19,6 +21,12 @@ const FLOOR: Duration = Duration::from_millis(100);
 const FACTOR: u32 = 5;
 /// With the wait that leads to the first probe, a peer is set aside after about 3 s.
 const MAX_LAG: Duration = Duration::from_millis(2_500);
+/// The lag of a peer that is not set aside shrinks this many times more slowly than it grows, so repeated stalls add up.
+const DOUBT_DIVISOR: u32 = 2;
+/// If a peer is set aside again within this time after its return, …
+const RELAPSE_WITHIN: Duration = Duration::from_mins(2);
+/// … it has to be well for this many times as long before it returns.
+const RELAPSE_DIVISOR: u32 = 8;
 /// A probe says something about a peer for this long.
 const FRESH: Duration = Duration::from_secs(3);
 /// A peer that has sent no byte of a probe for this long is silent, and not just slow.
@@ -48,7 +56,10 @@ pub(super) struct Record {
     last: Option<(Instant, Duration)>,
     is_unreachable: bool,
     lacks_store: bool,
+    has_slow_store: bool,
     lag: Duration,
+    /// When the peer last returned after it was set aside for its lag.
+    returned_at: Option<Instant>,
     /// `None` while its pace, or that of its siblings, is unknown.
     is_outlier: Option<bool>,
     is_reference: bool,
@@ -59,7 +70,7 @@ pub(super) struct Record {
 /// How a probe ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    Answered { lacks_store: bool },
+    Answered { lacks_store: bool, has_slow_store: bool },
     TimedOut,
     Unreachable,
 }
@@ -101,8 +112,9 @@ impl Record {
         let is_outdated = self.sent_at.zip(self.aside).is_some_and(|(sent_at, (_, since))| sent_at < since);
         self.last = self.sent_at.take().map(|sent_at| (now, now - sent_at));
         self.is_unreachable = outcome == Outcome::Unreachable || self.is_unreachable && is_outdated;
-        if let Outcome::Answered { lacks_store } = outcome {
+        if let Outcome::Answered { lacks_store, has_slow_store } = outcome {
             self.lacks_store = lacks_store;
+            self.has_slow_store = has_slow_store;
             self.unanswered_since = None;
         }
     }
@@ -110,6 +122,15 @@ impl Record {
     fn pace(&self, now: Instant) -> Option<Duration> {
         let waiting = self.sent_at.map(|sent_at| now - sent_at).filter(|waiting| *waiting > FLOOR);
         waiting.max(self.last.filter(|(ended_at, _)| now - *ended_at < FRESH).map(|(_, took)| took))
+    }
+
+    /// Returns how many times more slowly the lag shrinks than it grows.
+    fn recovery_divisor(&self) -> u32 {
+        match self.aside {
+            None => DOUBT_DIVISOR,
+            Some((_, since)) if self.returned_at.is_some_and(|at| since - at < RELAPSE_WITHIN) => RELAPSE_DIVISOR,
+            Some(_) => 1,
+        }
     }
 
     /// Whether the peer seems slow, and is not set aside yet.
@@ -160,13 +181,16 @@ pub(super) fn judge(records: &mut [&mut Record], now: Instant, elapsed: Duration
         record.is_outlier = is_outlier;
         record.lag = match is_outlier {
             Some(true) => (record.lag + elapsed).min(MAX_LAG),
-            Some(false) => record.lag.saturating_sub(elapsed),
+            Some(false) => record.lag.saturating_sub(elapsed / record.recovery_divisor()),
             None => record.lag,
         };
     }
     for at in 0..records.len() {
         let sickness = sickness(records, at, now);
         let record = &mut *records[at];
+        if sickness.is_none() && record.sickness().is_some_and(Sickness::is_lag) {
+            record.returned_at = Some(now);
+        }
         record.aside = sickness.map(|sickness| (sickness, record.aside.map_or(now, |(_, since)| since)));
     }
     // A peer that is set aside needs no comparison until its probe has ended.
@@ -186,6 +210,9 @@ fn is_outlier(records: &[&mut Record], at: usize, now: Instant) -> Option<bool> 
     let siblings = || records.iter().enumerate().filter(|(other, record)| *other != at && record.can_be_reference());
     // A peer in another zone may be far away, so only its silence counts.
     let is_excused = !records[at].is_sibling && !records[at].is_silent(now);
+    if records[at].has_slow_store && records[at].is_sibling && siblings().next().is_some() {
+        return Some(true);
+    }
     if pace <= FLOOR || is_excused || siblings().next().is_none() {
         return Some(false);
     }
@@ -224,13 +251,15 @@ mod tests {
     struct Simulation {
         records: Vec<Record>,
         probes: Vec<u32>,
+        /// The peer that reports a slow store.
+        slow_store: Option<usize>,
         now: Instant,
     }
 
     impl Simulation {
         fn of(nodes: usize) -> Self {
             let records = (0..nodes).map(|_| Record::new(Node::default(), true)).collect();
-            Self { records, probes: vec![0; nodes], now: Instant::now() }
+            Self { records, probes: vec![0; nodes], slow_store: None, now: Instant::now() }
         }
 
         /// Lets seconds pass in which the first `watched` peers are waited for. Returns the verdicts at their end.
@@ -242,7 +271,10 @@ mod tests {
                     record.watched_at = (at < watched).then_some(now);
                     match record.sent_at.map(|sent_at| now - sent_at) {
                         Some(age) if age.as_millis() >= took_ms[at].into() => {
-                            record.end_probe(Outcome::Answered { lacks_store: false }, now);
+                            record.end_probe(
+                                Outcome::Answered { lacks_store: false, has_slow_store: self.slow_store == Some(at) },
+                                now,
+                            );
                         }
                         Some(age) if age.as_secs() >= 10 => record.end_probe(Outcome::TimedOut, now),
                         _ => {}
@@ -288,6 +320,28 @@ mod tests {
         for took_ms in [NEVER, 5, 5, 5, 5, 5].repeat(5) {
             assert_eq!(peers.run(1, 3, &[took_ms, 5, 5]), [None; 3]);
         }
+    }
+
+    #[test]
+    fn a_peer_whose_link_comes_and_goes_stays_set_aside() {
+        for (down_s, up_s) in [(2, 2), (4, 4), (5, 10)] {
+            let mut peers = Simulation::of(3);
+            for round in 0..8 {
+                peers.run(down_s, 3, &[NEVER, 5, 5]);
+                let verdict = peers.run(up_s, 3, &[5; 3])[0];
+                assert!(round < 2 || verdict.is_some(), "round {round} of {down_s} s down and {up_s} s up");
+            }
+            assert_eq!(peers.run(45, 0, &[5; 3]), [None; 3]);
+        }
+    }
+
+    #[test]
+    fn a_peer_is_set_aside_while_it_reports_a_slow_store() {
+        let mut peers = Simulation { slow_store: Some(0), ..Simulation::of(3) };
+        assert_eq!(peers.run(3, 1, &[5; 3]), [Some(Sickness::Slow), None, None]);
+        assert_eq!(peers.run(60, 0, &[5; 3]), [Some(Sickness::Slow), None, None]);
+        peers.slow_store = None;
+        assert_eq!(peers.run(30, 0, &[5; 3]), [None; 3]);
     }
 
     #[test]

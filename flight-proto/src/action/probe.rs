@@ -15,6 +15,10 @@ pub struct ProbeRequest {
     /// The root of a source to check, which only servers send. If it is set, the action returns no results, and fails unless the
     /// receiver's store responds.
     pub source: Option<String>,
+    /// The URL of an object, which only servers send. If it is set, the receiver reads a sample of the object from its store, and
+    /// then returns one result, `true`. The sender compares the time with that of its own read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sample: Option<String>,
 }
 
 /// The first result of [`PROBE`](super::PROBE).
@@ -23,6 +27,9 @@ pub struct ProbeRequest {
 pub struct ProbeResponse {
     /// Whether the node cannot reach a store that another node can reach.
     pub lacks_store: bool,
+    /// Whether the node reads from a store far more slowly than other nodes do.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_slow_store: bool,
 }
 
 /// The reason why a node is considered unhealthy and avoided.
@@ -34,7 +41,7 @@ pub enum Sickness {
     Unreachable,
     /// The node accepts connections, but does not respond.
     Silent,
-    /// The node responds far more slowly than the other nodes.
+    /// The node responds, or reads from its store, far more slowly than the other nodes.
     Slow,
     /// See [`ProbeResponse::lacks_store`].
     LacksStore,

@@ -1,6 +1,7 @@
 //! Performs one read of an object, with a concurrency limit, metrics and a typed error. `suffix.rs` and `ranges.rs` decide
 //! which reads are made.
 
+mod pace;
 mod ranges;
 mod suffix;
 
@@ -73,7 +74,7 @@ impl ObjectRef {
             }
             let answer: GetResult = self.source.store.get_opts(&self.path, options).await?;
             let (meta, bytes) = (answer.meta.clone(), if has_body { answer.range.end - answer.range.start } else { 0 });
-            let read = read(answer).await?;
+            let read = read(self.with_pace_watched(answer)).await?;
             limits.counter.count_bytes(bytes);
             Ok((meta, read, bytes))
         };

@@ -20,6 +20,8 @@ pub enum SourceStatus {
 pub(super) struct Health {
     /// The result of the last check or successful read. The lock is held only to read or replace the value.
     status: Mutex<SourceStatus>,
+    /// The URL of the last object whose response crawled. The lock is held only to take or replace the value.
+    crawling: Mutex<Option<Arc<str>>>,
     /// The admission control that tracks the store's outages. `None` if the store does not use HTTP.
     pub(super) admission: Option<Arc<Admission>>,
 }
@@ -31,6 +33,10 @@ impl Health {
 
     pub(super) fn status(&self) -> MutexGuard<'_, SourceStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn crawling(&self) -> MutexGuard<'_, Option<Arc<str>>> {
+        self.crawling.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn note_read(&self) {

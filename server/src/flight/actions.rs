@@ -204,6 +204,11 @@ async fn layout(sql: &Sql, request: ScanRequest, caller: &Caller, meter: &Arc<Sc
 pub(super) async fn probe(engine: &Engine, body: &[u8], caller: &Caller) -> Result<Vec<ActionResult>> {
     static PADDING: [u8; PROBE_BYTES] = [0; PROBE_BYTES];
     let request: ProbeRequest = if body.is_empty() { ProbeRequest::default() } else { parse(action::PROBE, body)? };
+    if let Some(url) = &request.sample {
+        caller.check_server()?;
+        engine.catalog().sources().object(url, caller)?.read_sample().await?;
+        return Ok(vec![to_result(&true)?]);
+    }
     let Some(root) = &request.source else {
         return Ok(vec![to_result(&engine.peers().probed(&request))?, ActionResult { body: Bytes::from_static(&PADDING) }]);
     };

@@ -14,7 +14,7 @@
 //!  catalog, nothing known of an object --footers.rs, DoAction--> the footer's owner --> its footers, or the store
 //!  table/, a listing that is not fresh --listings.rs, DoAction--> table/ of its owner --> its listings, or the store
 //!  load.rs --a row group's columns--> pull.rs --rate.rs, DoGet--> answer.rs of another server --> its memory, or its load
-//!  scan/, a row group of other owners --owners.rs, DoGet--> its scan there --> rows, or an aggregate's states
+//!  scan/, the row groups of another owner --owners.rs, DoGet--> its scan there --> rows, or an aggregate's states
 //!  a change of the nodes --> hand_over.rs --DoAction--> take_over.rs of the owner --> its pull.rs, from here
 //! ```
 //!
@@ -53,7 +53,7 @@ pub(crate) use self::answer::PeerAnswer;
 pub(crate) use self::erasures::ErasedUrls;
 pub use self::footers::FooterAnswer;
 pub(crate) use self::footers::{footer_answer, resident_footer};
-pub(crate) use self::owners::OwnerAnswer;
+pub(crate) use self::owners::{OwnerAnswer, Received, UNREAD_BYTES};
 pub(super) use self::pull::PulledChunk;
 pub(crate) use self::rate::Rate;
 
@@ -76,6 +76,7 @@ pub struct PeerPool {
     /// The last one that was made. The lock is held to compare or replace it.
     serving_map: Mutex<Option<health::ServingMap>>,
     lacks_store: AtomicBool,
+    has_slow_store: AtomicBool,
     rate: Rate,
     /// What the known erasures cover, and their digest. The lock is held to clone or replace that.
     erased: Mutex<(Arc<ErasedUrls>, u64)>,
@@ -83,7 +84,6 @@ pub struct PeerPool {
     pub(crate) informed: tokio::sync::watch::Sender<HashMap<String, u64>>,
     /// Made when it is first needed.
     owner_reader: Mutex<Option<OwnerReader>>,
-    answers_ahead: Arc<Semaphore>,
     /// Accounts for what other owners answer.
     memory: Arc<Memory>,
     metrics: Arc<Metrics>,
@@ -114,13 +114,13 @@ impl PeerPool {
             health,
             serving_map: Mutex::default(),
             lacks_store: AtomicBool::new(false),
+            has_slow_store: AtomicBool::new(false),
             cluster,
             connections: Mutex::default(),
             rate: Rate::new(bytes_per_second),
             erased: Mutex::default(),
             informed: tokio::sync::watch::Sender::default(),
             owner_reader: Mutex::default(),
-            answers_ahead: Arc::new(Semaphore::new(owners::ANSWERS_AHEAD)),
             memory,
             metrics,
         })

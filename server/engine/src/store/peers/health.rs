@@ -91,7 +91,16 @@ impl PeerPool {
 
     /// Whether the store of a source responds to another node within that time.
     pub async fn is_store_up_elsewhere(&self, root: &str, within: Duration) -> bool {
-        let request = ProbeRequest { source: Some(root.to_owned()), doubted: None };
+        self.has_witness(root, ProbeRequest { source: Some(root.to_owned()), ..ProbeRequest::default() }, within).await
+    }
+
+    /// Returns whether another node reads a sample of an object within that time.
+    pub async fn is_sampled_elsewhere(&self, root: &str, url: &str, within: Duration) -> bool {
+        self.has_witness(root, ProbeRequest { sample: Some(url.to_owned()), ..ProbeRequest::default() }, within).await
+    }
+
+    /// Sends a probe about a source to some nodes that have reached it. Returns whether one succeeds in time.
+    async fn has_witness(&self, root: &str, request: ProbeRequest, within: Duration) -> bool {
         let body = serde_json::to_vec(&request).unwrap_or_default();
         let map = self.cluster.all_zones_map();
         let set_aside = self.health.set_aside();
@@ -99,7 +108,16 @@ impl PeerPool {
         let witnesses = witnesses.iter().filter(|node| !set_aside.contains_key(&node.id)).take(WITNESSES);
         let asked: FuturesUnordered<_> =
             witnesses.map(|node| self.act_on(node, &map, action::PROBE, body.clone(), within)).collect();
-        asked.any(|response| ready(response.is_ok())).await
+        // A node of an earlier release ignores `sample`, and responds as to an ordinary probe.
+        asked.any(|response| ready(response.is_ok_and(|results| request.sample.is_none() || results == ["true"]))).await
+    }
+
+    /// Sets whether this node reports a slow store to probes. It probes itself too, so that it reports the same as the others.
+    pub fn set_slow_store(&self, is_slow: bool) {
+        self.has_slow_store.store(is_slow, Ordering::Relaxed);
+        if is_slow {
+            self.watch(self.cluster.node_id());
+        }
     }
 
     /// Sets what this node says of itself to probes. It probes itself too, so that it reports the same as the others.
@@ -116,7 +134,10 @@ impl PeerPool {
         if let Some(doubted) = request.doubted.as_ref().filter(|id| self.cluster.zones().zone_of(id) == self.cluster.zone()) {
             self.watch(doubted);
         }
-        ProbeResponse { lacks_store: self.lacks_store.load(Ordering::Relaxed) }
+        ProbeResponse {
+            lacks_store: self.lacks_store.load(Ordering::Relaxed),
+            has_slow_store: self.has_slow_store.load(Ordering::Relaxed),
+        }
     }
 
     fn watch(&self, id: &str) {
