@@ -7,22 +7,19 @@ import datetime
 import hashlib
 import itertools
 import json
-import os
 import pathlib
 import random
 import re
 import statistics
-import subprocess
 import tempfile
 import time
-import urllib.request
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import asyncpg
 import duckdb
+import nodes
 import psycopg
-from chdb import session
 
 TENANTS = 5_000
 FILE_ROWS = 1_000_000
@@ -36,6 +33,13 @@ STATEMENTS = {
     "latest 20 orders": "SELECT number, item, cents FROM {table} WHERE tenant = {tenant} ORDER BY placed DESC LIMIT 20",
     "one order by its number": "SELECT tenant, item, cents FROM {table} WHERE number = {number}",
 }
+# The statements by which clusters are compared with one node, on the files that are sorted by time.
+CLUSTER_STATEMENTS = STATEMENTS | {
+    "ten largest orders since a time": "SELECT number, cents FROM {table} WHERE placed >= {since} ORDER BY cents DESC, number LIMIT 10",
+    "a panel since a time": "SELECT tenant % 10 AS region, count(*), sum(cents) FROM {table} WHERE placed >= {since} GROUP BY 1 ORDER BY 1",
+}
+# The benchmark itself uses the PostgreSQL port, so all Flight requests come from other nodes.
+NODE_REQUESTS = 'requests_total{method="do_'
 CONNECTIONS = 32
 # A peer skips the rest of its statements after so much CPU time.
 PEER_SECONDS = 4
@@ -83,30 +87,26 @@ def requests(template: str, table: str, rows: int) -> Iterator[Request]:
 
 
 @contextlib.contextmanager
-def serving(program: str, folder: pathlib.Path, capacity: str) -> Iterator[tuple[Side, dict[str, str]]]:
-    """Yields a new server, and its addresses."""
+def serving(command: list[str], folder: pathlib.Path, count: int = 1) -> Iterator[tuple[Side, list[nodes.Node]]]:
+    """Yields new servers, which get the statements in turn."""
     config = folder / "server.toml"
     config.write_text("[tables]\n" + "".join(f'{table} = "file://{folder / table}/"\n' for table in [*LAYOUTS, TENFOLD]))
-    ports = [word for port in ("listen", "admin", "postgres") for word in (f"--{port}", "127.0.0.1:0")]
-    command = [program, "--source", f"file://{folder}/", "--config", str(config), "--capacity", capacity, *ports]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:
+    with contextlib.ExitStack() as stack:
+        servers = stack.enter_context(nodes.running([*command, "--source", f"file://{folder}/", "--config", str(config)], count))
+        connections = [psycopg.connect(server.addresses["postgres"], autocommit=True, cursor_factory=psycopg.RawCursor) for server in servers]
+        turns = itertools.cycle([stack.enter_context(connection) for connection in connections])
 
-        def cpu_seconds() -> float:
-            return sum(map(int, pathlib.Path(f"/proc/{server.pid}/stat").read_text().split()[13:15])) / os.sysconf("SC_CLK_TCK")
+        def run(sql: str, values: list[Any]) -> Rows:
+            return next(turns).execute(sql, values, prepare=True).fetchall()
 
-        try:
-            addresses = dict(re.findall(r"(\w+)=(\S+)", server.stdout.readline() if server.stdout else ""))
-            if "postgres" not in addresses:
-                raise SystemExit(f"the server did not start: {' '.join(command)}")
-            with psycopg.connect(addresses["postgres"], autocommit=True, cursor_factory=psycopg.RawCursor) as connection:
-                yield Side(lambda sql, values: connection.execute(sql, values, prepare=True).fetchall(), cpu_seconds), addresses
-        finally:
-            server.terminate()
+        yield Side(run, lambda: sum(server.cpu_seconds() for server in servers)), servers
 
 
 @contextlib.contextmanager
 def clickhouse(folder: pathlib.Path) -> Iterator[Side]:
     """One table serves both layouts. It is ordered by tenant and time, and has a Bloom index on the order's number."""
+    from chdb import session
+
     with session.Session(str(folder / "chdb")) as connection:
         connection.query(f"""CREATE TABLE IF NOT EXISTS orders (tenant Int32, placed DateTime64(6, 'UTC'), number String, item LowCardinality(String),
             cents Int64, INDEX numbers number TYPE bloom_filter(0.001) GRANULARITY 1) ENGINE = MergeTree ORDER BY (tenant, placed)
@@ -122,11 +122,15 @@ def clickhouse(folder: pathlib.Path) -> Iterator[Side]:
 
 def settle(side: Side) -> None:
     """Waits until a side has finished its work in the background."""
-    while True:
-        began = side.cpu_seconds()
-        time.sleep(0.5)
-        if side.cpu_seconds() - began < 0.05:
-            return
+    while idle_cores(side, 0.5) >= 0.2:
+        pass
+
+
+def idle_cores(side: Side, seconds: float) -> float:
+    """Returns the CPU seconds a second that a side uses while it gets no statements."""
+    began = side.cpu_seconds()
+    time.sleep(seconds)
+    return (side.cpu_seconds() - began) / seconds
 
 
 def warm(side: Side, tables: Iterable[str]) -> None:
@@ -150,6 +154,34 @@ def measure(sides: dict[str, Side], asked: list[Request]) -> dict[str, float]:
         if any(own != theirs for own, theirs in zip(answers[one], answers[other], strict=False)):
             raise SystemExit(f"the rows of {one} and {other} differ: {asked[0][0]}")
     return costs
+
+
+def compare_clusters(command: list[str], folder: pathlib.Path, options: argparse.Namespace) -> None:
+    """Prints the CPU time of a statement, summed over all nodes and less their idle time, and the requests between the nodes."""
+    with contextlib.ExitStack() as stack:
+        clusters = [stack.enter_context(serving(command, folder, count)) for count in options.nodes]
+        for side, _ in clusters:
+            warm(side, ["by_time"])
+        idle = [idle_cores(side, 3) for side, _ in clusters]
+        print("| statement |", *(f"{count} node{'s' * (count > 1)} |" for count in options.nodes), "\n|---|" + "--:|" * len(clusters))
+        for name, sql in CLUSTER_STATEMENTS.items():
+            if options.only not in name:
+                continue
+            asked = list(itertools.islice(requests(sql, "by_time", options.rows), options.warm_up + options.statements))
+            cells, answers = [], []
+            for (side, servers), cores in zip(clusters, idle, strict=True):
+                for request in asked[: options.warm_up]:
+                    side.run(*request)
+                settle(side)
+                between = -sum(server.metric(NODE_REQUESTS) for server in servers)
+                began, cpu = time.perf_counter(), side.cpu_seconds()
+                answers.append([side.run(*request) for request in asked[options.warm_up :]])
+                cpu = side.cpu_seconds() - cpu - cores * (time.perf_counter() - began)
+                between += sum(server.metric(NODE_REQUESTS) for server in servers)
+                cells.append(f"{cpu * 1e3 / options.statements:.1f}" + f" ({between / options.statements:.1f})" * (len(servers) > 1))
+            if any(answer != answers[0] for answer in answers):
+                raise SystemExit(f"the rows differ between the clusters: {sql}")
+            print(f"| {name} |", *(f"{cell} |" for cell in cells), flush=True)
 
 
 async def at_rate(url: str, asked: list[Request], rate: float) -> tuple[float, float]:
@@ -179,6 +211,8 @@ def main() -> None:
     parser.add_argument("--folder", type=pathlib.Path, help="keeps the data for later runs")
     parser.add_argument("--capacity", default="12GiB")
     parser.add_argument("--only", default="", help="a part of the names of the statements to run")
+    parser.add_argument("--nodes", type=int, nargs="+", help="compares clusters of these sizes, of the first build, instead of the peers")
+    parser.add_argument("--server-flag", action="append", default=[], help="one more flag for each server, as --server-flag=--sql-one-node=1MiB")
     for name, default in {"rows": 12_000_000, "warm-up": 200, "statements": 200, "rate": 200}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
     options = parser.parse_args()
@@ -191,7 +225,11 @@ def main() -> None:
         duck.execute("SET enable_progress_bar = false")
         generate(duck, folder, options.rows)
         programs = dict(program.split("=", 1) for program in options.programs)
-        servers = {name: stack.enter_context(serving(path, folder, options.capacity)) for name, path in programs.items()}
+        commands = {name: [path, "--capacity", options.capacity, *options.server_flag] for name, path in programs.items()}
+        if options.nodes:
+            compare_clusters(next(iter(commands.values())), folder, options)
+            return
+        servers = {name: stack.enter_context(serving(command, folder)) for name, command in commands.items()}
         peers = {
             "DuckDB": Side(lambda sql, values: duck.execute(sql, values).fetchall(), time.process_time, PEER_SECONDS),
             "chdb": stack.enter_context(clickhouse(folder)),
@@ -211,13 +249,12 @@ def main() -> None:
             print(f"| {table.replace('_', ' ')} | {name} |", *(f"{cost:.1f} |" for cost in costs.values()), f"{ratios[-1]:.2f} |", flush=True)
         print(f"\nThe geometric mean is {statistics.geometric_mean(ratios):.2f}.")
 
-        addresses = servers[first][1]
-        with urllib.request.urlopen(f"{addresses['admin']}/metrics") as response:
-            resident = dict(re.findall(r"flightcache_(\w+)_resident_bytes (\d+)", response.read().decode()))
+        [server] = servers[first][1]
+        resident = dict(re.findall(r"flightcache_(\w+)_resident_bytes (\d+)", server.metrics()))
         print(f"Indexes take {int(resident.get('index', 0)) / 1e6:.0f} MB of the {int(resident['cache']) / 1e6:.0f} MB that are cached.")
         for rate in (float("inf"), options.rate):
             mixed = [next(stream) for _ in range(options.statements) for stream in streams.values()]
-            achieved, slowest = asyncio.run(at_rate(addresses["postgres"], mixed, rate))
+            achieved, slowest = asyncio.run(at_rate(server.addresses["postgres"], mixed, rate))
             outcome = f"at a fixed rate, with a 99th percentile of {slowest:.0f} ms" if rate == options.rate else "at most"
             print(f"{CONNECTIONS} connections: {achieved:.0f} statements a second {outcome}.")
 

@@ -65,6 +65,9 @@ pub struct Options {
     /// Rounds of all panels in which no statement repeats anything, for the cost of reuse; 0 leaves that phase out.
     #[arg(long, default_value_t = 3)]
     pub unrepeated_rounds: u16,
+    /// Numbers of nodes. Each side that is a server runs once for each number, and its nodes get the statements in turn.
+    #[arg(long, value_delimiter = ',', default_value = "1", value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub nodes: Vec<u16>,
     /// Capacity of each server's cache.
     #[arg(long, default_value = "4GiB")]
     pub capacity: ByteSize,

@@ -1,14 +1,15 @@
 //! Runs an external server program, such as a release build or an older version, in a child process. The program reads its
 //! data through an S3 endpoint in this process.
 
+use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
-use flightcache::Client;
+use flightcache::{Client, SlotMap};
 use object_store::ObjectStore;
 
 use crate::place::{Reuse, SOURCE};
@@ -16,6 +17,9 @@ use crate::process::Process;
 use crate::s3_endpoint::S3Endpoint;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Maximum time that a cluster may take to form.
+const FORMING: Duration = Duration::from_mins(1);
 
 /// Which programs are measured.
 #[derive(Args, Clone, Debug, Default)]
@@ -105,6 +109,36 @@ impl ServerProgram {
         let client = Client::connect(&location).await?;
         let version = format!("{} ({})", self.version()?, self.path.display());
         Ok(RunningProgram { client, location, version, process, _endpoint: endpoint })
+    }
+
+    /// Starts `count` programs as [`Self::start`] does, and waits until they have formed a cluster.
+    pub(crate) async fn start_cluster(
+        &self,
+        store: Arc<dyn ObjectStore>,
+        reuse: Reuse,
+        flags: &[String],
+        count: usize,
+    ) -> Result<Vec<RunningProgram>> {
+        let seed = UdpSocket::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        let mut programs = Vec::new();
+        for node in 0..count {
+            let gossip = if node == 0 { &seed } else { "127.0.0.1:0" };
+            let joining = ["--cluster=bench".to_owned(), format!("--gossip={gossip}"), format!("--seed={seed}")];
+            let flags = [flags, if count > 1 { &joining } else { &[] }].concat();
+            programs.push(self.start(Arc::clone(&store), reuse, &flags).await?);
+        }
+        let started = Instant::now();
+        for program in programs.iter().filter(|_| count > 1) {
+            // A client keeps the map that it got first, so each look needs a new client.
+            let owners = |map: &SlotMap| map.slots_owned().iter().filter(|owned| owned.preferred > 0).count();
+            while owners(&*Client::connect(&program.location).await?.slot_map().await?) < count {
+                if started.elapsed() > FORMING {
+                    return Err(self.error(&format!("{count} nodes did not form a cluster")).into());
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Ok(programs)
     }
 
     /// Returns a command that starts the server on free loopback ports. The caller must add a source.

@@ -26,7 +26,8 @@ pub(super) fn of_refreshes(dashboard: &Dashboard, sides: &[Side]) -> Vec<String>
         ))
     };
     let cost = |on: &Side| {
-        let off = sides.iter().find(|side| side.kind == SideKind::ReuseOff && side.program == on.program)?;
+        let off =
+            sides.iter().find(|side| side.kind == SideKind::ReuseOff && side.program == on.program && side.nodes == on.nodes)?;
         let with = figures(phase(NOTHING_REPEATS)?, on)?;
         let without = figures(phase(NOTHING_REPEATS)?, off)?;
         Some(format!(

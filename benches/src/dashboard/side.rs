@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -53,13 +54,16 @@ pub(super) struct Side {
     pub(super) kind: SideKind,
     /// The label of the external server program that this side runs, if any.
     pub(super) program: Option<String>,
+    pub(super) nodes: usize,
     engine: Engine,
     timeout: Duration,
+    /// Number of statements so far. It decides which node gets the next one.
+    statements: AtomicUsize,
 }
 
 enum Engine {
-    Server(Box<LocalServer>, Client),
-    Program(RunningProgram),
+    Server(Vec<(LocalServer, Client)>),
+    Program(Vec<RunningProgram>),
     Peer(Peer),
     Plain(SessionContext),
 }
@@ -71,22 +75,32 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
     let mut sides = Vec::new();
     let mut left_out = Vec::new();
     for &kind in &options.sides {
-        let side =
-            |name: &str, engine| Side { name: name.to_owned(), kind, program: None, engine, timeout: options.peers.timeout };
+        let side = |name: &str, engine| Side {
+            name: name.to_owned(),
+            kind,
+            program: None,
+            nodes: 1,
+            engine,
+            timeout: options.peers.timeout,
+            statements: AtomicUsize::new(0),
+        };
         match kind {
             SideKind::ReuseOn | SideKind::ReuseOff | SideKind::WarmRule => {
                 let reuse = if kind == SideKind::ReuseOff { Reuse::Off } else { Reuse::On };
                 let name = if kind == SideKind::WarmRule { "warm rule".to_owned() } else { format!("reuse {}", reuse.as_str()) };
-                if options.programs.server_program.is_empty() {
-                    sides.push(side(&name, in_this_process(options, reuse, store()).await?));
-                }
-                for program in &options.programs.server_program {
-                    let name = format!("{}, {name}", program.label);
-                    if reuse == Reuse::On && !program.can_reuse()? {
-                        left_out.push(format!("{name} is left out, since that program has no --reuse."));
-                    } else {
-                        let engine = in_own_process(options, program, reuse, store()).await?;
-                        sides.push(Side { program: Some(program.label.clone()), ..side(&name, engine) });
+                for nodes in options.nodes.iter().copied().map(usize::from) {
+                    let name = if nodes > 1 { format!("{name}, {nodes} nodes") } else { name.clone() };
+                    if options.programs.server_program.is_empty() {
+                        sides.push(Side { nodes, ..side(&name, in_this_process(options, reuse, store(), nodes).await?) });
+                    }
+                    for program in &options.programs.server_program {
+                        let name = format!("{}, {name}", program.label);
+                        if reuse == Reuse::On && !program.can_reuse()? {
+                            left_out.push(format!("{name} is left out, since that program has no --reuse."));
+                        } else {
+                            let engine = in_own_process(options, program, reuse, store(), nodes).await?;
+                            sides.push(Side { program: Some(program.label.clone()), nodes, ..side(&name, engine) });
+                        }
                     }
                 }
             }
@@ -116,24 +130,37 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
     Ok((sides, left_out))
 }
 
-async fn in_this_process(options: &Options, reuse: Reuse, store: Arc<dyn ObjectStore>) -> Result<Engine> {
+async fn in_this_process(options: &Options, reuse: Reuse, store: Arc<dyn ObjectStore>, nodes: usize) -> Result<Engine> {
     let settings = Settings { capacity: options.capacity, freshness: options.freshness, ..reuse.settings() };
-    let server = place::serve_all(&store, &settings, 1).await?.pop().ok_or("no server was started")?;
-    let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;
-    Ok(Engine::Server(Box::new(server), client))
+    let mut servers = Vec::new();
+    for server in place::serve_all(&store, &settings, nodes).await? {
+        let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;
+        servers.push((server, client));
+    }
+    Ok(Engine::Server(servers))
 }
 
-async fn in_own_process(options: &Options, program: &ServerProgram, reuse: Reuse, store: Arc<dyn ObjectStore>) -> Result<Engine> {
+async fn in_own_process(
+    options: &Options,
+    program: &ServerProgram,
+    reuse: Reuse,
+    store: Arc<dyn ObjectStore>,
+    nodes: usize,
+) -> Result<Engine> {
     let flags = vec![format!("--capacity={}B", options.capacity.as_u64()), format!("--freshness={}", options.freshness)];
     let flags = options.programs.flags_of(&program.label, flags);
-    Ok(Engine::Program(program.start(store, reuse, &flags).await?))
+    Ok(Engine::Program(program.start_cluster(store, reuse, &flags, nodes).await?))
 }
 
 impl Side {
     fn client(&self) -> Option<&Client> {
+        self.client_of(0)
+    }
+
+    fn client_of(&self, node: usize) -> Option<&Client> {
         match &self.engine {
-            Engine::Server(_, client) => Some(client),
-            Engine::Program(program) => Some(&program.client),
+            Engine::Server(servers) => Some(&servers[node].1),
+            Engine::Program(programs) => Some(&programs[node].client),
             Engine::Peer(_) | Engine::Plain(_) => None,
         }
     }
@@ -149,16 +176,16 @@ impl Side {
     /// Returns the version of the side's engine, or `None` if the engine runs in this process.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.engine {
-            Engine::Program(program) => Some(&program.version),
+            Engine::Program(programs) => Some(&programs[0].version),
             Engine::Peer(peer) => Some(&peer.version),
             Engine::Server(..) | Engine::Plain(_) => None,
         }
     }
 
-    /// Returns the CPU time used so far by the process that runs this side's engine.
+    /// Returns the CPU time used so far by the processes that run this side's engine.
     pub(super) fn cpu(&self) -> Duration {
         match &self.engine {
-            Engine::Program(program) => program.cpu(),
+            Engine::Program(programs) => programs.iter().map(RunningProgram::cpu).sum(),
             Engine::Peer(peer) => peer.cpu(),
             Engine::Server(..) | Engine::Plain(_) => cpu_time(),
         }
@@ -240,7 +267,7 @@ impl Side {
         let mut results = Vec::with_capacity(statements.len());
         for sql in statements {
             let running = async {
-                match (&self.engine, self.client()) {
+                match (&self.engine, self.client_of(self.statements.fetch_add(1, Ordering::Relaxed) % self.nodes)) {
                     (Engine::Plain(context), _) => QueryResult::of_context(context, sql).await,
                     (_, client) => QueryResult::of_server(client.ok_or("there is no server")?, sql).await,
                 }
@@ -254,9 +281,11 @@ impl Side {
     }
 
     pub(super) async fn stop(self) {
-        if let Engine::Server(server, client) = self.engine {
-            drop(client);
-            server.shutdown().await;
+        if let Engine::Server(servers) = self.engine {
+            for (server, client) in servers {
+                drop(client);
+                server.shutdown().await;
+            }
         }
     }
 }
