@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flightcache/v1/aggregation.proto",
         "flightcache/v1/exchange.proto",
         "flightcache/v1/chunks.proto",
+        "flightcache/v1/relay.proto",
     ];
     prost_build::Config::new().compile_fds(protox::compile(own, ["proto"])?)?;
     let all = protox::compile(own.iter().chain(&["flight.proto"]), ["proto"])?;

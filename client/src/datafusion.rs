@@ -6,19 +6,22 @@ use std::sync::{Arc, PoisonError};
 
 use arrow::array::RecordBatch;
 pub use datafusion::*;
+use flightcache_datafusion::predicate::TypedPredicate;
 pub use flightcache_datafusion::rules::{AggregatePushdown, Reroute, with_rules, without_aggregate_dynamic_filters};
+use flightcache_datafusion::top::Top;
 pub use flightcache_datafusion::{Cache, CachedSource, CachedTable, SharedScanStats, answer_schema, to_datafusion};
 use flightcache_proto::action::{
     self, Bounds, BoundsRequest, SourcesInfo, SourcesRequest, TableInfo, TablePart, TableRequest, UrlRequest,
 };
+use flightcache_proto::relay::ShareOptions;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Part, Result, Share, Slot, SlotMap, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use crate::client::Client;
 use crate::receive::{Payload, Transfer};
-use crate::share;
+use crate::share::{self, ShareRequest};
 
 impl Client {
     /// An object, a prefix, a glob or a table's name as a table for `DataFusion`'s `register_table`.
@@ -106,19 +109,47 @@ impl Cache for Client {
     }
 
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {
-        read(self.clone(), share, figures).boxed()
+        read(self.clone(), share, None, figures).boxed()
+    }
+
+    fn finds_top_rows(&self) -> bool {
+        true
+    }
+
+    fn read_typed(
+        &self,
+        share: Share,
+        typed: Option<TypedPredicate>,
+        top: Option<Arc<Top>>,
+        figures: SharedScanStats,
+    ) -> BoxStream<'static, datafusion::common::Result<RecordBatch>> {
+        let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);
+        read(self.clone(), Share { scan, ..share }, top, figures).map_err(to_datafusion).boxed()
     }
 }
 
-/// Reads a share from its owners: rows in its order, states in any.
-fn read(client: Client, share: Share, figures: SharedScanStats) -> impl futures::Stream<Item = Result<RecordBatch>> + Send {
+/// Reads a share from its owners. Rows come in the share's order, and states in any order.
+///
+/// A request for `top` rows goes to the owner of the first row group. That server asks each other owner at most once, and passes
+/// on its bound.
+fn read(
+    client: Client,
+    share: Share,
+    top: Option<Arc<Top>>,
+    figures: SharedScanStats,
+) -> impl futures::Stream<Item = Result<RecordBatch>> + Send {
     async_stream::try_stream! {
-        let (is_of_rows, has_limit) = (share.scan.aggregation.is_none(), share.scan.limit.is_some());
-        let ask = |(share, slot): (Share, Slot)| {
-            let ticket = Ticket::Share(share).encode().into();
-            share::ShareRequest { ticket, slot: Some(slot), is_of_rows }
+        let is_of_rows = share.scan.aggregation.is_none();
+        let has_limit = share.scan.limit.is_some();
+        let shares = if let Some(top) = top {
+            let first = share.objects.iter().find_map(|object| Some((&object.url, *object.row_groups.as_ref()?.first()?)));
+            let slot = first.map(|(url, row_group)| Slot::of(url, Part::RowGroup(row_group)));
+            let ticket = ShareOptions::new(Some(top.to_request()), None).encode_with(&Ticket::Share(share));
+            vec![ShareRequest::new(ticket, slot, true)]
+        } else {
+            let request = |(share, slot)| ShareRequest::new(Ticket::Share(share).encode(), Some(slot), is_of_rows);
+            by_owner(share, &*client.routes.map().await?)?.into_iter().map(request).collect()
         };
-        let shares: Vec<_> = by_owner(share, &*client.routes.map().await?)?.into_iter().map(ask).collect();
         let of_shares = share::StatsByShare::default();
         let mut payloads = std::pin::pin!(share::in_order(client, shares, Transfer::Chunks, Arc::clone(&of_shares), has_limit));
         let told = || of_shares.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().sum();

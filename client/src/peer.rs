@@ -6,6 +6,7 @@ use arrow_flight::Action;
 use bytes::{Bytes, BytesMut};
 use flightcache_proto::action::{self, FooterAnswerHead, FooterRequest, StoreReads};
 use flightcache_proto::cause::CausedError;
+use flightcache_proto::relay::Note;
 use flightcache_proto::{Error, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket};
 use futures::{Stream, TryStreamExt as _};
 
@@ -135,19 +136,34 @@ impl OwnerReader {
         slot: Slot,
         span: Option<SpanContext>,
     ) -> impl Stream<Item = Result<Frame>> + Send + use<> {
-        self.read_caused(ticket, slot, span).err_into()
+        let is_of_rows = ticket.request().aggregation.is_none();
+        let request = OwnerRequest { ticket: ticket.encode(), slot, is_of_rows, needs_preferred_owner: false };
+        self.read_with_notes(request, span).map_ok(|(frame, _)| frame).err_into()
     }
 
-    /// Like [`OwnerReader::read`], with the cause of an error.
+    /// Like [`OwnerReader::read`], but also returns the owner's notes and the cause of an error.
     #[doc(hidden)]
-    pub fn read_caused(
+    pub fn read_with_notes(
         &self,
-        ticket: &Ticket,
-        slot: Slot,
+        request: OwnerRequest,
         span: Option<SpanContext>,
-    ) -> impl Stream<Item = Result<Frame, CausedError>> + Send + use<> {
-        let is_of_rows = ticket.request().aggregation.is_none();
-        let share = ShareRequest { ticket: ticket.encode().into(), slot: Some(slot), is_of_rows };
+    ) -> impl Stream<Item = Result<(Frame, Option<Note>), CausedError>> + Send + use<> {
+        let OwnerRequest { ticket, slot, is_of_rows, needs_preferred_owner } = request;
+        let share = ShareRequest { needs_preferred_owner, ..ShareRequest::new(ticket, Some(slot), is_of_rows) };
         share::read(Client { context: CallContext { span, ..self.0.context.clone() }, ..self.0.clone() }, share, Transfer::Chunks)
     }
+}
+
+/// A server's request for row groups that another server owns.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct OwnerRequest {
+    /// The encoded ticket.
+    pub ticket: Vec<u8>,
+    /// The slot of the first row group.
+    pub slot: Slot,
+    /// Whether every owner returns the same rows in the same order, so that a broken response can be resumed.
+    pub is_of_rows: bool,
+    /// Whether the slot's other owners lack some of the row groups. The request is then neither balanced nor hedged.
+    pub needs_preferred_owner: bool,
 }

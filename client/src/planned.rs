@@ -84,7 +84,7 @@ pub(crate) fn shares(client: &Client, info: &FlightInfo, is_of_rows: bool) -> Re
         if let Some(route) = route {
             client.routes.expect_epoch(route.epoch);
         }
-        Ok(ShareRequest { ticket: ticket.ticket, slot: route.map(|route| route.slot), is_of_rows })
+        Ok(ShareRequest::new(ticket.ticket, route.map(|route| route.slot), is_of_rows))
     };
     info.endpoint.iter().enumerate().map(share).collect()
 }

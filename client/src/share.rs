@@ -11,6 +11,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use flightcache_proto::cause::{Cause, CausedError};
+use flightcache_proto::relay::Note;
 use flightcache_proto::route::NO_EPOCH;
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Slot};
 use futures::{FutureExt as _, Stream, StreamExt as _};
@@ -44,6 +45,15 @@ pub(crate) struct ShareRequest {
     pub(crate) slot: Option<Slot>,
     /// It is answered with rows, whose order is known.
     pub(crate) is_of_rows: bool,
+    /// Whether the slot's preferred owner is chosen even if another owner is less busy.
+    pub(crate) needs_preferred_owner: bool,
+}
+
+impl ShareRequest {
+    /// Creates a request that any owner of `slot` may serve.
+    pub(crate) fn new(ticket: impl Into<Bytes>, slot: Option<Slot>, is_of_rows: bool) -> Self {
+        Self { ticket: ticket.into(), slot, is_of_rows, needs_preferred_owner: false }
+    }
 }
 
 /// The figures of several shares.
@@ -52,8 +62,8 @@ pub(crate) type StatsByShare = Arc<Mutex<Vec<ScanStats>>>;
 /// An answer of which something came.
 struct StartedAnswer {
     answer: AnswerStream,
-    /// Up to its first batch, in reverse.
-    frames: Vec<Frame>,
+    /// The frames up to the first batch or note, in reverse order.
+    frames: Vec<(Frame, Option<Note>)>,
     has_ended: bool,
 }
 
@@ -128,7 +138,7 @@ async fn send_all(
 ) {
     let mut frames = std::pin::pin!(read(client, share, transfer));
     while let Some(frame) = frames.next().await {
-        let frame = frame.map_err(Error::from).map(|frame| {
+        let frame = frame.map_err(Error::from).map(|(frame, _)| {
             if let Some(so_far) = frame.stats
                 && let Some(of_share) = figures.lock().unwrap_or_else(PoisonError::into_inner).get_mut(index)
             {
@@ -156,12 +166,12 @@ impl From<Error> for FailedAttempt {
     }
 }
 
-/// The frames of a share.
+/// Returns the frames of a share, each with the owner's note if it has one. A response that is resumed repeats its notes.
 pub(crate) fn read(
     client: Client,
     share: ShareRequest,
     transfer: Transfer,
-) -> impl Stream<Item = Result<Frame, CausedError>> + Send {
+) -> impl Stream<Item = Result<(Frame, Option<Note>), CausedError>> + Send {
     async_stream::try_stream! {
         let mut delivered = DeliveredRows::default();
         let (mut attempt, mut moves) = (1, 0);
@@ -197,8 +207,8 @@ pub(crate) fn read(
                         Ok(None) => return,
                         Err(error) => break FailedAttempt { error: begun.answer.caused(error), at: Some(at) },
                     };
-                    let Frame { mut payload, stats } = frame;
-                    if !matches!(payload, Payload::Schema(_)) {
+                    let (Frame { mut payload, stats }, note) = frame;
+                    if !matches!(payload, Payload::Schema(_)) && note.is_none() {
                         deadline = OutageDeadline::start();
                     }
                     versions = stats.map_or(versions, |stats| stats.versions);
@@ -218,7 +228,7 @@ pub(crate) fn read(
                             (attempt, moves, since) = (1, 0, Instant::now());
                         }
                     }
-                    yield Frame { payload, stats };
+                    yield (Frame { payload, stats }, note);
                 },
             };
             let FailedAttempt { error, at } = failed;
@@ -274,7 +284,11 @@ async fn open(
     if let Some(avoid) = avoid.filter(|_| candidates.len() > 1) {
         candidates.retain(|candidate| !candidate.is(avoid));
     }
-    candidates.sort_by_cached_key(|candidate| (client.routes.is_set_aside(candidate), candidate.load()));
+    let load = |candidate: &Connection| if share.needs_preferred_owner { 0 } else { candidate.load() };
+    candidates.sort_by_cached_key(|candidate| (client.routes.is_set_aside(candidate), load(candidate)));
+    if share.needs_preferred_owner {
+        candidates.truncate(1);
+    }
     // Whoever is asked for a slot's share is to read it, and not to ask the owners in turn.
     let epoch = epoch.or(share.slot.map(|_| NO_EPOCH));
     let begin = |connection: &Connection| {
@@ -305,22 +319,22 @@ impl StartedAnswer {
         let mut answer = receive::get(connection, context, ticket, epoch, transfer).await?;
         let (mut frames, mut has_ended) = (Vec::new(), false);
         loop {
-            match answer.next().await.map_err(|error| answer.caused(error))? {
+            match answer.next_with_note().await.map_err(|error| answer.caused(error))? {
                 Some(frame) => frames.push(frame),
                 None => has_ended = true,
             }
-            if has_ended || matches!(frames.last(), Some(Frame { payload: Payload::Batch(_), .. })) {
+            if has_ended || matches!(frames.last(), Some((Frame { payload: Payload::Batch(_), .. }, _) | (_, Some(_)))) {
                 frames.reverse();
                 return Ok(Self { answer, frames, has_ended });
             }
         }
     }
 
-    async fn next(&mut self) -> Result<Option<Frame>> {
+    async fn next(&mut self) -> Result<Option<(Frame, Option<Note>)>> {
         match self.frames.pop() {
             Some(frame) => Ok(Some(frame)),
             None if self.has_ended => Ok(None),
-            None => self.answer.next().await,
+            None => self.answer.next_with_note().await,
         }
     }
 }

@@ -29,6 +29,8 @@ pub mod listing;
 pub mod node;
 pub mod object;
 pub mod predicate;
+#[doc(hidden)]
+pub mod relay;
 mod rendezvous;
 pub mod route;
 #[doc(hidden)]

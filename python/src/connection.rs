@@ -8,8 +8,10 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache::action::{Bounds, SourcesInfo, TableInfo, TablePart};
-use flightcache::datafusion::{Cache, CachedTable, SharedScanStats};
+use flightcache::datafusion::{Cache, CachedTable, SharedScanStats, to_datafusion};
 use flightcache::{Client, ConnectOptions, Error, Result};
+use flightcache_datafusion::predicate::TypedPredicate;
+use flightcache_datafusion::top::Top;
 use flightcache_proto::Share;
 use futures::future::{BoxFuture, err};
 use futures::stream::BoxStream;
@@ -206,5 +208,22 @@ impl Cache for Connection {
 
     fn read(&self, share: Share, stats: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {
         self.client().map_or_else(|error| err(error).into_stream().boxed(), |client| client.read(share, stats))
+    }
+
+    fn finds_top_rows(&self) -> bool {
+        true
+    }
+
+    fn read_typed(
+        &self,
+        share: Share,
+        typed: Option<TypedPredicate>,
+        top: Option<Arc<Top>>,
+        stats: SharedScanStats,
+    ) -> BoxStream<'static, datafusion::common::Result<RecordBatch>> {
+        match self.client() {
+            Ok(client) => client.read_typed(share, typed, top, stats),
+            Err(error) => err(to_datafusion(error)).into_stream().boxed(),
+        }
     }
 }

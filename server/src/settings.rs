@@ -207,8 +207,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SQL_MEMORY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub sql_memory: ByteSize,
-    /// In a cluster, a statement runs on all nodes if it reads a table larger than this, measured as Arrow. Otherwise it runs on
-    /// one.
+    /// In a cluster, a statement runs on all nodes if one of its scans is expected to return more than this, measured as Arrow,
+    /// after filters and partial aggregates. Otherwise it runs on one node. With 1 byte, every statement runs on all nodes.
     #[arg(long, env = "FLIGHTCACHE_SQL_ONE_NODE", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub sql_one_node: ByteSize,

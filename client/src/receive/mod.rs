@@ -24,6 +24,7 @@ use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::action::{NodeScanStats, StoreReads};
 use flightcache_proto::cause::{CAUSE_METADATA, Cause, CausedError};
 use flightcache_proto::chunks::ChunkSetPart;
+use flightcache_proto::relay::{NOTE_HEADER, Note};
 use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, PEER_HEADER, PeerRequestKind};
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats};
@@ -75,6 +76,8 @@ pub struct AnswerStream {
     ahead: Option<Result<StreamEvent>>,
     /// Figures that came with chunks.
     stats: Option<ScanStats>,
+    /// The note that came with the last frame. The released type [`Frame`] has no field for it.
+    note: Option<Note>,
 }
 
 /// The messages of an answer.
@@ -244,6 +247,7 @@ where
         chunks: ChunkSetQueue::default(),
         ahead: None,
         stats: None,
+        note: None,
     })
 }
 
@@ -306,6 +310,11 @@ impl AnswerStream {
             (self.chunks, self.ahead) = (ChunkSetQueue::default(), None);
         }
         next
+    }
+
+    /// Like [`AnswerStream::next`], but also returns the owner's note if the frame has one.
+    pub(crate) async fn next_with_note(&mut self) -> Result<Option<(Frame, Option<Note>)>> {
+        Ok(self.next().await?.map(|frame| (frame, self.note.take())))
     }
 
     /// Adds the cause that the server stated to the error with which this response ended.
@@ -372,6 +381,10 @@ impl AnswerStream {
 
     fn frame(&mut self, received: StreamEvent) -> Result<Option<Frame>> {
         match received {
+            StreamEvent::Message(message) if message.header.starts_with(NOTE_HEADER) => {
+                self.note = Some(Note::parse(&message.body)?);
+                Ok(Some(Frame { payload: Payload::Nothing, stats: serde_json::from_slice(&message.app_metadata).ok() }))
+            }
             StreamEvent::Message(message) => {
                 let payload = self.decoder.decode(&message)?;
                 if let Payload::Batch(rows) = &payload {

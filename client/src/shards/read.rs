@@ -113,7 +113,7 @@ fn rows(client: Client, shard: Shard, template: Share) -> impl Stream<Item = Res
         let slot = Some(Slot::of(&url, Part::RowGroup(run.row_group)));
         let objects = vec![ObjectShare { url, version, row_groups: Some(vec![run.row_group]) }];
         shares(Share { objects, ..template.clone() }, run)
-            .map(move |share| (at, ShareRequest { ticket: Ticket::Share(share).encode().into(), slot, is_of_rows: true }))
+            .map(move |share| (at, ShareRequest::new(Ticket::Share(share).encode(), slot, true)))
     });
     async_stream::try_stream! {
         let mut payloads = pin!(share::read_ahead(client, Box::new(requests) as Requests, Transfer::Chunks, Arc::default(), ahead as usize));

@@ -7,6 +7,8 @@
 //!    That takes 18 bits for each distinct value, and mistakes at most one absent value in 2,000 for a present one.
 //! 2. Where values repeat, each fingerprint also lists the blocks of 64 rows that have it. That takes about a byte for each row.
 
+mod bytes;
+
 use arrow::array::{Array, ArrayRef, AsArray as _};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;

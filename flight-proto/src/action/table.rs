@@ -71,6 +71,10 @@ pub struct TableInfo {
     /// aggregations.
     #[serde(default)]
     pub aggregation_version: u32,
+    /// The newest version of a ticket's options that the server supports, or zero if it supports none. With these options, a
+    /// scan below `ORDER BY … LIMIT` returns only the first rows.
+    #[serde(default)]
+    pub options_version: u32,
     /// The columns, as an Arrow IPC message's metadata.
     #[serde(with = "crate::base64_bytes")]
     pub schema: Vec<u8>,

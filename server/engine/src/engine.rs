@@ -33,6 +33,7 @@ use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::Recorder;
 use flightcache_base::telemetry::slow_requests::SlowRequests;
 use flightcache_cluster::{Cluster, DrainedNode};
+use flightcache_datafusion::output_size::ScanHistory;
 use flightcache_object::{ChangeLog, FetchLimits, SourceRegistry};
 use flightcache_proto::action::{self, DrainRequest, FooterRequest, WarmProgress};
 use flightcache_proto::{Error, ErrorKind, Node, ObjectId, PeerRequestKind, Result, ScanRequest, SlotMap, Ticket};
@@ -124,6 +125,7 @@ pub struct Engine {
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
     ledger: Arc<Ledger>,
+    scan_history: Arc<ScanHistory>,
     started_at: std::time::Instant,
     /// Its lock is taken before that of the sizing models, so that both start over together.
     sizing_history: std::sync::Mutex<sizing::SizingHistory>,
@@ -174,6 +176,7 @@ impl Engine {
             metrics,
             slow_requests,
             ledger,
+            scan_history: Arc::default(),
             started_at,
             sizing_history: std::sync::Mutex::default(),
         };
@@ -229,6 +232,12 @@ impl Engine {
     /// What each user has used of this node.
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
+    }
+
+    /// Returns the output sizes of recent SQL scans, by which a cluster decides whether to distribute a statement.
+    #[doc(hidden)]
+    pub fn scan_history(&self) -> &Arc<ScanHistory> {
+        &self.scan_history
     }
 
     /// Permits for work that keeps a core busy.

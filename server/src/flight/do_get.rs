@@ -4,11 +4,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use arrow::buffer::Buffer;
 use arrow_flight::Ticket as FlightTicket;
 use bytes::{Buf as _, Bytes};
+use flightcache_engine::scan::ResponsePart;
 use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::chunks::MAX_SET_BYTES;
+use flightcache_proto::relay::{NOTE_HEADER, Note, ShareOptions};
 use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, NO_EPOCH, PEER_HEADER};
 use flightcache_proto::{Error, ErrorKind, PeerRequestKind, Result, ScanRequest, Ticket};
 use futures::stream::BoxStream;
@@ -60,6 +63,7 @@ pub(super) async fn respond(
         if sql::is_flight_sql(&ticket) {
             return Ok(sql::open(sql, &ticket, caller, &meter).await?.err_into().boxed());
         }
+        let options = ShareOptions::of_ticket(&ticket);
         let ticket = Ticket::parse(&ticket)?;
         bytes.grow(parsed_bytes(ticket.request()))?;
         describe("scan", ticket.request(), caller, &meter);
@@ -77,7 +81,7 @@ pub(super) async fn respond(
             Some(_) => Err(Error::new(ErrorKind::Unsupported, "chunks travel in another version here")),
             None => {
                 let read_at = if epoch.is_some() { ReadAt::Here } else { ReadAt::Owners };
-                open(engine, &ticket, max_set_bytes, read_at, caller, &meter).await
+                open(engine, (&ticket, options?), max_set_bytes, read_at, caller, &meter).await
             }
         }
     };
@@ -178,7 +182,7 @@ async fn open_for_peer(
         {
             lease.put(sets);
             let is_abandoned = Arc::clone(&set.is_abandoned);
-            yield AnswerPart::Chunks(set);
+            yield ResponsePart::Answer(AnswerPart::Chunks(set));
             if is_abandoned.load(Ordering::Relaxed) {
                 break;
             }
@@ -190,7 +194,7 @@ async fn open_for_peer(
 /// Plans a ticket's scan and opens its stream. The meter goes on counting while the stream is read.
 async fn open(
     engine: &Arc<Engine>,
-    ticket: &Ticket,
+    (ticket, options): (&Ticket, Option<ShareOptions>),
     max_set_bytes: u64,
     read_at: ReadAt,
     caller: &Caller,
@@ -199,7 +203,8 @@ async fn open(
     let started_at = Instant::now();
     let plan = engine.plan_to_read(Purpose::Read, ticket, caller, meter).await?;
     // Column chunks are not compressed even if the request asks for it, as they are small already.
-    let parts = engine.scanner().answer_caused(Arc::clone(&plan), Arc::clone(meter), max_set_bytes, read_at);
+    let parts =
+        engine.scanner().respond(Arc::clone(&plan), (ticket, options), caller, Arc::clone(meter), max_set_bytes, read_at)?;
     answer(engine, &plan, caller, meter, started_at, parts)
 }
 
@@ -210,6 +215,11 @@ enum OutgoingPart {
 }
 
 impl OutgoingPart {
+    fn of_note(note: Note) -> Self {
+        let frame = Frame::new(Buffer::from(NOTE_HEADER), std::iter::once(Buffer::from(note.into_bytes())).collect());
+        Self::Batch(vec![frame].into_iter(), None)
+    }
+
     fn next(&mut self) -> Option<(Frame, Option<MemoryGuard>)> {
         match self {
             Self::Batch(frames, held) => frames.next().map(|frame| (frame, held.clone())),
@@ -218,7 +228,7 @@ impl OutgoingPart {
     }
 }
 
-fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
+fn answer<P: Stream<Item = Result<ResponsePart, CausedError>> + Send + 'static>(
     engine: &Arc<Engine>,
     plan: &ScanPlan,
     caller: &Caller,
@@ -245,8 +255,9 @@ fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
         loop {
             let next = async {
                 let Batch { rows, held } = match parts.next().await? {
-                    Ok(AnswerPart::Batch(batch)) => batch,
-                    Ok(AnswerPart::Chunks(set)) => {
+                    Ok(ResponsePart::Answer(AnswerPart::Batch(batch))) => batch,
+                    Ok(ResponsePart::Note(note)) => return Some(Ok((0, OutgoingPart::of_note(note)))),
+                    Ok(ResponsePart::Answer(AnswerPart::Chunks(set))) => {
                         let rows = set.rows as u64;
                         return Some(ChunkSetFrames::new(set, &memory).map_err(CausedError::from).map(|frames| (rows, OutgoingPart::Set(frames))));
                     }
@@ -281,7 +292,7 @@ fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
                     return;
                 }
             };
-            if is_first {
+            if is_first && rows > 0 {
                 metrics.first_batch_seconds.observe(started_at.elapsed().as_secs_f64());
                 is_first = false;
             }

@@ -24,6 +24,7 @@ mod hostile;
 mod join_filters;
 mod large_rows;
 mod memory;
+mod node_requests;
 mod older_nodes;
 mod own_port;
 mod owners;

@@ -10,6 +10,7 @@ use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::flight_service_client::FlightServiceClient;
 use bytes::Bytes;
 use flightcache::{ErrorKind, SpanContext};
+use flightcache_proto::{Part, Slot};
 use flightcache_server::metrics::Metrics;
 use flightcache_server::object::SourceRegistry;
 use flightcache_server::spans::otlp::{CLIENT, ExportRequest, INTERNAL, KeyValue, SERVER, Span, Value};
@@ -138,7 +139,7 @@ async fn a_scan_over_two_servers_is_one_trace() {
     let node = |seeds: &[&Server]| Settings { otlp: Some(collector.url.clone()), ..node("spans", seeds) };
     let asked = start(&node(&[]), &store).await;
     let other = start(&node(&[&asked]), &store).await;
-    converged(&[&asked, &other]).await;
+    let map = converged(&[&asked, &other]).await;
     let scan = format!(r#"{{"url": "{URL}", "filter": "c0 % 2 = 0"}}"#);
     let rows: usize = get(&asked, &scan).await.iter().map(RecordBatch::num_rows).sum();
     assert_eq!(rows as i64, ROWS / 2);
@@ -163,7 +164,12 @@ async fn a_scan_over_two_servers_is_one_trace() {
     let passed_on = asked.engine().metrics().owner_answers.get() as usize;
     let parts = || below(&whole.span_id, &other).into_iter().filter(|span| span.name == "DoGet").collect::<Vec<_>>();
     until("its answers have ended", || passed_on > 0 && parts().len() == passed_on).await;
-    assert!(parts().iter().all(|part| part.kind == SERVER && number(part, "flightcache.rows") == 5_000));
+    let owns = |&group: &u32| map.owner(Slot::of(URL, Part::RowGroup(group))).id == other.cluster().node_id();
+    assert_eq!(
+        parts().iter().map(|part| number(part, "flightcache.rows")).sum::<i64>(),
+        (0..20).filter(owns).count() as i64 * 5_000
+    );
+    assert!(parts().iter().all(|part| part.kind == SERVER));
 
     // Each server tells of what it did for the sake of that.
     for (requests, server) in [(vec![whole.clone()], &asked), (parts(), &other)] {

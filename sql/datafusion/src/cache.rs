@@ -13,6 +13,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::error::to_datafusion;
+use crate::output_size::ScanHistory;
 use crate::predicate::TypedPredicate;
 use crate::snapshot::TableSnapshot;
 use crate::top::Top;
@@ -57,6 +58,18 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     /// Whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its bytes.
     fn is_in_process(&self) -> bool {
         false
+    }
+
+    /// Returns whether [`Cache::read_typed`] takes shares of many objects, and passes its `top` on to the server.
+    #[doc(hidden)]
+    fn finds_top_rows(&self) -> bool {
+        false
+    }
+
+    /// Returns the history in which scans record the size of their output. Only a server in a cluster keeps one.
+    #[doc(hidden)]
+    fn scan_history(&self) -> Option<&Arc<ScanHistory>> {
+        None
     }
 
     /// What may be read. Nothing, unless it says.

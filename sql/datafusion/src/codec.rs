@@ -20,6 +20,7 @@ use prost::Message;
 
 use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
+use crate::object_runs::unpacked;
 use crate::opener::{RowGroups, row_groups_of};
 use crate::order::ReadOrder;
 use crate::schema;
@@ -116,7 +117,7 @@ pub fn write(
         let object = serde_json::to_vec(&**object).map_err(|e| internal_datafusion_err!("{}: {e}", object.url))?;
         Ok(FileMessage { object, row_groups })
     };
-    let files = config.file_groups.iter().flat_map(FileGroup::iter).map(file).collect::<Result<_>>()?;
+    let files = config.file_groups.iter().flat_map(unpacked).map(file).collect::<Result<_>>()?;
     // Only filters that change while they are used are compared with statistics from here on. Those of all columns would be most of the message.
     let mut compared: Vec<usize> =
         source.dynamic.iter().flat_map(collect_columns).filter_map(|column| table.schema.index_of(column.name()).ok()).collect();
@@ -131,7 +132,7 @@ pub fn write(
         });
         PartitionedFile { statistics, ..file.clone() }
     };
-    let groups = config.file_groups.iter().map(|files| FileGroup::new(files.iter().map(told).collect())).collect();
+    let groups = config.file_groups.iter().map(|files| FileGroup::new(unpacked(files).map(told).collect())).collect();
     let mut config = config.clone();
     config.file_groups = groups;
     let order = source.order.as_ref().map(|order| match order {

@@ -32,6 +32,8 @@ pub mod monotone;
 pub mod object_runs;
 mod opener;
 mod order;
+#[doc(hidden)]
+pub mod output_size;
 pub mod predicate;
 mod prune;
 pub mod rules;

@@ -1,7 +1,7 @@
-//! One request for many small objects.
+//! Packs the files of a scan into runs, each of which is read with one request to the cache.
 //!
-//! A scan asks for each object by itself. Where an object's result is small or cached, that request costs more than the result. So a cache
-//! that takes shares of many objects gets runs of them.
+//! A scan normally requests each object separately. If an object's result is small or cached, that request costs more than the
+//! result. In a cluster, each request also costs a request to every other owner. So there, a whole scan becomes one run if it can.
 
 use std::sync::Arc;
 
@@ -11,51 +11,91 @@ use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _, Partitioning};
 use flightcache_proto::action::TableObject;
 
-use crate::opener::{ObjectRun, row_groups_of};
+use crate::opener::ObjectRun;
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
 use crate::table::FILE_FUNCTIONS;
 use crate::top::with_top_scan;
 
-/// A scan of fewer files stays as it is, so that idle partitions can take over single files.
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// On one node, a scan of fewer files stays as it is, so that idle partitions can take over single files.
 const MIN_FILES: usize = 8;
-/// A run has at most so many objects, whose footers its plan holds.
+/// Maximum number of objects in a run on one node. The plan of a run holds the footers of all its objects.
 const MAX_RUN_OBJECTS: usize = 64;
-/// Among several partitions, a run ends once its objects have so many bytes. An idle one can take over only whole runs.
+/// A run for other nodes may have more objects, as long as their footers describe at most this many column chunks, …
+const MAX_RUN_CHUNKS: u64 = 128 << 10;
+/// … and it has at most this many objects, which keeps its ticket small.
+const MAX_REMOTE_RUN_OBJECTS: u64 = 4 << 10;
+/// Size at which a run ends if a scan on one node has several partitions, in bytes. An idle partition can take over only whole
+/// runs.
 const MAX_RUN_BYTES: u64 = 128 << 20;
 
 /// Packs the files of a plan's scans into runs, and has scans below a sort with a limit read only the [top rows](crate::top).
-/// Apply it last: the plan can be run, but neither optimised nor sent to another node.
-pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+/// Apply it last: the plan can be run, but no longer be optimised.
+pub fn pack(plan: Plan) -> Result<Plan> {
     plan.transform_down(|plan| {
-        if let Some(plan) = with_top_scan(&plan) {
-            return Ok(Transformed::new(plan, true, TreeNodeRecursion::Jump));
-        }
-        let packed = plan.downcast_ref::<DataSourceExec>().zip(cached_scan(&*plan)).and_then(|(exec, (config, source))| {
-            if !may_pack(config, source) {
-                return None;
-            }
-            let mut config = config.clone();
-            let max_bytes = if config.file_groups.len() > 1 { MAX_RUN_BYTES } else { u64::MAX };
-            config.file_groups = config.file_groups.iter().map(|files| runs(files, max_bytes)).collect::<Option<_>>()?;
-            Some(exec.clone().with_data_source(Arc::new(config)))
-        });
-        Ok(packed.map_or(Transformed::no(plan), |packed| Transformed::yes(Arc::new(packed) as _)))
+        let packed = if let Some(top) = with_top_scan(&plan) {
+            Some(top)
+        } else if plan.is::<CoalescePartitionsExec>()
+            && let Some(scan) = in_one_partition(plan.children()[0])
+        {
+            Some(replace_children_if_necessary(Arc::clone(&plan), vec![scan])?)
+        } else if let Some(scan) = in_one_partition(&plan) {
+            let partitions = Partitioning::RoundRobinBatch(plan.output_partitioning().partition_count());
+            Some(Arc::new(RepartitionExec::try_new(scan, partitions)?) as Plan)
+        } else {
+            in_each_partition(&plan)
+        };
+        Ok(packed.map_or(Transformed::no(plan), |packed| Transformed::new(packed, true, TreeNodeRecursion::Jump)))
     })
     .data()
 }
 
-/// False for scans that decide object by object what to read, or that tell each row's file or its index there.
+/// Packs the files of all partitions of a cluster's scan together. Returns `None` if the scan has only one partition, or if the
+/// operators above it may rely on its partitions.
+fn in_one_partition(plan: &Plan) -> Option<Plan> {
+    let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
+    let has_structure = plan.output_ordering().is_some() || config.output_partitioning.is_some();
+    if source.cache.is_in_process() || has_structure || config.file_groups.len() < 2 {
+        return None;
+    }
+    let mut config = config.clone();
+    let files = FileGroup::new(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect());
+    config.file_groups = vec![runs(&files, source, u64::MAX)];
+    config.output_ordering.clear();
+    Some(DataSourceExec::from_data_source(config))
+}
+
+/// Packs the files of each partition of a scan separately.
+fn in_each_partition(plan: &Plan) -> Option<Plan> {
+    let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
+    let mut config = config.clone();
+    let max_bytes = if config.file_groups.len() > 1 && source.cache.is_in_process() { MAX_RUN_BYTES } else { u64::MAX };
+    config.file_groups = config.file_groups.iter().map(|files| runs(files, source, max_bytes)).collect();
+    Some(Arc::new(plan.downcast_ref::<DataSourceExec>()?.clone().with_data_source(Arc::new(config))))
+}
+
+/// Returns false for scans that gain more from deciding object by object what to read, and for scans that return each row's file
+/// or its index there.
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
-    config.file_groups.iter().map(FileGroup::len).sum::<usize>() >= MIN_FILES
-        && config.limit.is_none()
-        && source.routed.is_none()
-        && source.dynamic.is_empty()
-        && (source.join_filters.is_empty() || source.aggregate.is_some())
-        && !names_files(source)
+    let files = config.file_groups.iter().map(FileGroup::len).sum::<usize>();
+    let is_worthwhile = if source.cache.is_in_process() {
+        files >= MIN_FILES
+            && config.limit.is_none()
+            && source.dynamic.is_empty()
+            && (source.join_filters.is_empty() || source.aggregate.is_some())
+    } else {
+        // A scan that follows the order of a sort skips most row groups, as the sort's filter tightens between its requests.
+        source.order.is_none() || source.dynamic.is_empty()
+    };
+    is_worthwhile && source.routed.is_none() && !names_files(source)
 }
 
 pub(crate) fn names_files(source: &CachedSource) -> bool {
@@ -67,39 +107,58 @@ pub(crate) fn calls_file_function(expr: &Arc<dyn PhysicalExpr>) -> bool {
     expr.exists(|part| Ok(part.downcast_ref().is_some_and(is_file_function))).unwrap_or(true)
 }
 
-/// The files of one partition as runs of about equal length. Each run is named after its first file.
-pub(crate) fn runs(files: &FileGroup, max_bytes: u64) -> Option<FileGroup> {
-    let run_objects = files.len().div_ceil(files.len().div_ceil(MAX_RUN_OBJECTS).max(1));
+/// Packs the files of one partition into runs. A run ends once its files have `max_bytes`.
+pub(crate) fn runs(files: &FileGroup, source: &CachedSource, max_bytes: u64) -> FileGroup {
+    let max_objects = if source.cache.is_in_process() { MAX_RUN_OBJECTS } else { max_remote_objects(files) };
+    runs_of_equal_length(files, max_objects, max_bytes)
+}
+
+fn max_remote_objects(files: &FileGroup) -> usize {
+    let objects = files.iter().filter_map(|file| file.extension::<Arc<TableObject>>());
+    let chunks: u64 = objects.map(|object| object.row_groups.len() as u64 * object.columns).sum();
+    let mean_chunks = chunks / (files.len() as u64).max(1);
+    (MAX_RUN_CHUNKS / mean_chunks.max(1)).clamp(MAX_RUN_OBJECTS as u64, MAX_REMOTE_RUN_OBJECTS) as usize
+}
+
+/// Cuts files into runs of about equal length. Each run is named after its first file.
+fn runs_of_equal_length(files: &FileGroup, max_objects: usize, max_bytes: u64) -> FileGroup {
+    let run_objects = files.len().div_ceil(files.len().div_ceil(max_objects).max(1));
     let mut runs: Vec<PartitionedFile> = Vec::new();
     let mut left = files.iter().peekable();
     while let Some(&first) = left.peek() {
-        let mut objects = Vec::new();
+        let mut files = Vec::new();
         let mut bytes = 0_u64;
-        while let Some(file) = left.next_if(|_| objects.len() < run_objects && bytes < max_bytes) {
-            let object = file.extension::<Arc<TableObject>>()?;
+        while let Some(file) = left.next_if(|_| files.len() < run_objects && bytes < max_bytes) {
             bytes = bytes.saturating_add(file.effective_size());
-            objects.push((Arc::clone(object), row_groups_of(file, object)));
+            files.push(file.clone());
         }
         let run = PartitionedFile { range: None, statistics: None, ..first.clone() };
-        runs.push(run.with_extension(ObjectRun(objects.into())));
+        runs.push(run.with_extension(ObjectRun(files.into())));
     }
-    Some(FileGroup::new(runs))
+    FileGroup::new(runs)
+}
+
+/// Returns the files of a partition, with each run replaced by its files.
+pub(crate) fn unpacked(files: &FileGroup) -> impl Iterator<Item = &PartitionedFile> {
+    files.iter().flat_map(ObjectRun::files_of)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn run_lengths(files: usize, bytes: u64) -> Vec<usize> {
+    fn files(count: usize, bytes: u64, columns: u64) -> FileGroup {
         let file = |at: usize| {
-            let object = TableObject { url: at.to_string(), bytes, row_groups: vec![(1, 1)], ..TableObject::default() };
+            let object = TableObject { url: at.to_string(), bytes, row_groups: vec![(1, 1)], columns, ..TableObject::default() };
             PartitionedFile::new(at.to_string(), bytes).with_extension(Arc::new(object))
         };
-        let packed = runs(&FileGroup::new((0..files).map(file).collect()), MAX_RUN_BYTES).unwrap();
-        let packed: Vec<_> = packed.iter().map(|file| Arc::clone(&file.extension::<ObjectRun>().unwrap().0)).collect();
-        let urls = packed.iter().flat_map(|run| run.iter().map(|(object, _)| object.url.clone()));
-        assert!(urls.eq((0..files).map(|at| at.to_string())));
-        packed.iter().map(|run| run.len()).collect()
+        FileGroup::new((0..count).map(file).collect())
+    }
+
+    fn run_lengths(count: usize, bytes: u64) -> Vec<usize> {
+        let packed = runs_of_equal_length(&files(count, bytes, 1), MAX_RUN_OBJECTS, MAX_RUN_BYTES);
+        assert!(unpacked(&packed).map(|file| file.path().to_string()).eq((0..count).map(|at| at.to_string())));
+        packed.iter().map(|run| ObjectRun::files_of(run).len()).collect()
     }
 
     #[test]
@@ -108,5 +167,10 @@ mod tests {
         assert_eq!(run_lengths(64, 1), [64]);
         assert_eq!(run_lengths(75, 1), [38, 37]);
         assert_eq!(run_lengths(5, MAX_RUN_BYTES / 2), [2, 2, 1]);
+    }
+
+    #[test]
+    fn a_run_for_other_nodes_is_bounded_by_its_footers() {
+        assert_eq!([1, 128, 10_000].map(|columns| max_remote_objects(&files(3, 1, columns))), [4_096, 1_024, 64]);
     }
 }

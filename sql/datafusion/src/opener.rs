@@ -15,6 +15,7 @@ use datafusion::physical_expr::expressions::DynamicFilterTracking;
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use datafusion::physical_expr_common::physical_expr::snapshot_generation;
 use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder, Time};
+use flightcache_piece::copied_bytes;
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{Error, ObjectShare, ScanRequest, ScanStats, Share, aggregation};
 use futures::stream::BoxStream;
@@ -25,6 +26,7 @@ use crate::cache::{Cache, SharedScanStats};
 use crate::error::to_datafusion;
 use crate::join_keys::{ScanFilter, conditions_for};
 use crate::order::ReadOrder;
+use crate::output_size::ScanHistory;
 use crate::predicate::{HintOptions, TypedPredicate};
 use crate::snapshot::TableSnapshot;
 use crate::statistics::FileStatistics;
@@ -52,6 +54,8 @@ pub(crate) struct Opener {
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) join_filters: Vec<ScanFilter>,
     pub(crate) limit: Option<u64>,
+    /// The history in which requests record the size of their output, and the scan's shape.
+    pub(crate) history: Option<(Arc<ScanHistory>, u64)>,
     pub(crate) metrics: ExecutionPlanMetricsSet,
     pub(crate) partition: usize,
 }
@@ -166,6 +170,8 @@ impl Opener {
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
         let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
+        let mut history = self.history.clone();
+        let mut bytes_returned = 0;
         let batches = cache.read_typed(share, predicate, self.top.clone(), stats);
         let batches = batches.map(Some).chain(futures::stream::once(async { None }));
         let batches = batches.filter_map(move |batch| {
@@ -173,8 +179,17 @@ impl Opener {
             let Some(batch) = batch else {
                 // All came that will: the rest was left out.
                 metrics.scan.rows_pruned.add(rows_left_out.take().unwrap_or_default() as usize);
+                if let Some((history, shape)) = &history {
+                    history.record(*shape, rows, bytes_returned);
+                }
                 return std::future::ready(None);
             };
+            match &batch {
+                Ok(batch) if history.is_some() => {
+                    bytes_returned += batch.columns().iter().map(|column| copied_bytes(column)).sum::<usize>();
+                }
+                _ => history = None,
+            }
             let batch = batch.and_then(|batch| shaped(&batch, &schema, &url));
             rows_left_out = match &batch {
                 Ok(batch) => rows_left_out.map(|left| left.saturating_sub(batch.num_rows() as u64)),

@@ -39,6 +39,8 @@ pub struct TableSnapshot {
     pub(crate) predicate_version: u32,
     /// Of the aggregations that it reads.
     pub(crate) aggregation_version: u32,
+    /// The version of ticket options that the server reads, or zero if it reads none.
+    pub(crate) options_version: u32,
     /// For shares: the schema as an IPC message, where objects do not determine it.
     pub(crate) ipc_schema: Option<Vec<u8>>,
     pub(crate) objects: Arc<Objects>,
@@ -136,6 +138,7 @@ impl TableSnapshot {
             is_read: Arc::default(),
             predicate_version: info.predicate_version,
             aggregation_version: info.aggregation_version,
+            options_version: info.options_version,
             schema: Arc::new(Schema::new(schema.fields)),
             ipc_schema: info.spans_objects.then_some(info.schema),
             objects: Objects::new(Vec::new()),
@@ -246,6 +249,7 @@ impl TableSnapshot {
             is_read: Arc::default(),
             predicate_version: server.predicate_version,
             aggregation_version: server.aggregation_version,
+            options_version: 0,
             ipc_schema: None,
             objects: Objects::new(Vec::new()),
             columns: BTreeMap::new(),

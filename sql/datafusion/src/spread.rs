@@ -10,6 +10,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use flightcache_proto::ScanRequest;
 use flightcache_proto::action::TableObject;
 
+use crate::object_runs::unpacked;
 use crate::opener::{RowGroups, row_groups_of};
 use crate::source::CachedSource;
 
@@ -40,7 +41,7 @@ pub fn size(plan: &dyn ExecutionPlan) -> Option<ScanSize> {
 
 /// The objects that a plan reads, each with its row groups, if it is a scan of a cache. An object may come several times.
 pub fn objects(plan: &dyn ExecutionPlan) -> Option<impl Iterator<Item = (&TableObject, Vec<u32>)>> {
-    let files = cached_scan(plan)?.0.file_groups.iter().flat_map(FileGroup::iter);
+    let files = cached_scan(plan)?.0.file_groups.iter().flat_map(unpacked);
     Some(files.filter_map(|file| file.extension::<Arc<TableObject>>().map(|object| (&**object, row_groups_of(file, object)))))
 }
 
@@ -62,7 +63,7 @@ pub fn parts(plan: &dyn ExecutionPlan, count: usize, part: impl Fn(&str, u32) ->
         };
         let mut of_part = config.clone();
         of_part.file_groups =
-            config.file_groups.iter().map(|files| FileGroup::new(files.iter().filter_map(file).collect())).collect();
+            config.file_groups.iter().map(|files| FileGroup::new(unpacked(files).filter_map(file).collect())).collect();
         DataSourceExec::from_data_source(of_part) as Arc<dyn ExecutionPlan>
     };
     Ok((0..count).map(of_part).collect())
@@ -79,7 +80,7 @@ pub fn requests_with_objects(plan: &dyn ExecutionPlan) -> Vec<(ScanRequest, bool
     let Some((config, source)) = cached_scan(plan) else {
         return plan.children().into_iter().flat_map(|child| requests_with_objects(&**child)).collect();
     };
-    let files = config.file_groups.iter().flat_map(FileGroup::iter);
+    let files = config.file_groups.iter().flat_map(unpacked);
     let objects = files.filter_map(|file| file.extension::<Arc<TableObject>>().cloned()).collect();
     source.request(config.limit).map(|(request, may_skip)| (request, may_skip, objects)).into_iter().collect()
 }

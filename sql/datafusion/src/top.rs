@@ -5,16 +5,21 @@ use std::sync::Arc;
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
+use flightcache_proto::relay::{SortKey, TopRequest};
 
 use crate::markers::{Marker, unhidden};
 use crate::object_runs::{names_files, runs};
@@ -32,6 +37,48 @@ pub struct Top {
     /// Each key is a column that the scan returns.
     pub keys: Vec<(String, SortOptions)>,
     pub rows: usize,
+}
+
+impl Top {
+    /// Converts the order and its limit to their form on the wire.
+    pub fn to_request(&self) -> TopRequest {
+        let key = |(column, options): &(String, SortOptions)| SortKey {
+            column: column.clone(),
+            descending: options.descending,
+            nulls_first: options.nulls_first,
+        };
+        TopRequest { keys: self.keys.iter().map(key).collect(), rows: self.rows as u32 }
+    }
+
+    /// Reads the form on the wire. The result is not validated.
+    pub fn from_request(request: TopRequest) -> Self {
+        let key = |key: SortKey| (key.column, SortOptions { descending: key.descending, nulls_first: key.nulls_first });
+        Self { keys: request.keys.into_iter().map(key).collect(), rows: request.rows as usize }
+    }
+
+    /// Returns whether the cache can find the top rows by a column of this type.
+    pub fn supports_key(data_type: &DataType) -> bool {
+        !matches!(data_type, DataType::Float16 | DataType::Interval(_))
+            && (data_type.is_primitive() || data_type.is_string() || data_type.is_binary() || *data_type == DataType::Boolean)
+    }
+}
+
+/// The optimizer rule that has a client's scans read only the top rows. It belongs after all rules that change scans.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScanTopRows;
+
+impl PhysicalOptimizerRule for ScanTopRows {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        plan.transform_down(|plan| Ok(with_top_scan(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "flightcache_scan_top_rows"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
 }
 
 impl fmt::Display for Top {
@@ -61,15 +108,11 @@ impl Key {
     }
 
     fn supports(self, data_type: &DataType) -> bool {
-        match data_type {
-            DataType::Float32 | DataType::Float64 => self.is_canonical,
-            DataType::Float16 | DataType::Interval(_) => false,
-            _ => data_type.is_primitive() || data_type.is_string() || data_type.is_binary() || *data_type == DataType::Boolean,
-        }
+        Top::supports_key(data_type) && (self.is_canonical || !data_type.is_floating())
     }
 }
 
-/// The plan with a scan of the top rows, if it is a sort with a limit by columns of a scan in this process.
+/// Returns the plan with a scan of the top rows, if the plan is a sort with a limit by columns of a scan whose server finds those.
 pub(crate) fn with_top_scan(plan: &Plan) -> Option<Plan> {
     let sort = plan.downcast_ref::<SortExec>()?;
     let rows = sort.fetch().filter(|rows| (1..=MAX_TOP_ROWS).contains(rows))?;
@@ -93,7 +136,8 @@ fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     }
     let (config, source) = cached_scan(&**plan)?;
     let is_plain = source.routed.is_none() && source.aggregate.is_none() && source.join_filters.is_empty();
-    if !is_plain || !source.cache.is_in_process() || config.output_partitioning.is_some() || names_files(source) {
+    let is_supported = source.cache.is_in_process() || source.cache.finds_top_rows() && source.table.options_version > 0;
+    if !is_plain || !is_supported || source.top.is_some() || config.output_partitioning.is_some() || names_files(source) {
         return None;
     }
     let table = &source.table.schema;
@@ -107,7 +151,7 @@ fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     let files = order.files(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect(), table);
     let mut config = FileScanConfig::clone(config);
     // Each run has top rows of its own. The sort's filter prunes the row groups of later runs.
-    config.file_groups = vec![runs(&FileGroup::new(files), u64::MAX)?];
+    config.file_groups = vec![runs(&FileGroup::new(files), source, u64::MAX)];
     config.output_ordering.clear();
     config.file_source = Arc::new(source.of_top(top));
     Some(DataSourceExec::from_data_source(config))

@@ -200,6 +200,8 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         rules::FullSorts => matches!(profile, Profile::Server { spills: true, .. }),
         // A cluster applies this rule later, and only to plans that it does not split into stages.
         tables::join_filters::JoinFilters => !matches!(profile, Profile::Server { is_cluster: true, .. }),
+        // The server applies this rule later, when it packs a scan's files into runs.
+        tables::top::ScanTopRows => profile == Profile::Python,
         operators::KeepTopRows => is_server,
         operators::InsertCompactBatches => is_server,
         rules::CoalesceNestedLoopInput => is_server,

@@ -83,31 +83,34 @@ impl Drop for AnswerReport {
         metrics.requests.with_label_values(&[method, status]).inc();
         match &self.question {
             Question::Scan { url, filter, columns } => {
-                tracing::info!(target: LOG_TARGET,
-                    url = excerpt(url),
-                    columns = *columns,
-                    filter = filter.as_deref().map_or("", excerpt),
-                    status,
-                    rows = stats.rows,
-                    bytes = stats.bytes,
-                    chunks_hit = stats.chunks_hit,
-                    chunks_missed = stats.chunks_missed,
-                    row_groups = stats.row_groups,
-                    row_groups_as_chunks = stats.row_groups_as_chunks,
-                    row_groups_pruned = stats.row_groups_pruned,
-                    masks_reused = stats.masks_reused,
-                    states_reused = stats.states_reused,
-                    store_requests = stats.store_requests,
-                    store_bytes = stats.store_bytes,
-                    fetch_us = stats.fetch_us,
-                    decode_us = stats.decode_us,
-                    filter_us = stats.filter_us,
-                    aggregate_us = stats.aggregate_us,
-                    encode_us = stats.encode_us,
-                    stale = stats.stale.then_some(true),
-                    elapsed_us = elapsed.as_micros() as u64,
-                    "do_get"
-                );
+                // The node that a user talks to logs the request, so another node logs only the failure of its part.
+                if !self.meter.is_forwarded() || self.outcome.is_some_and(|kind| kind != ErrorKind::Cancelled) {
+                    tracing::info!(target: LOG_TARGET,
+                        url = excerpt(url),
+                        columns = *columns,
+                        filter = filter.as_deref().map_or("", excerpt),
+                        status,
+                        rows = stats.rows,
+                        bytes = stats.bytes,
+                        chunks_hit = stats.chunks_hit,
+                        chunks_missed = stats.chunks_missed,
+                        row_groups = stats.row_groups,
+                        row_groups_as_chunks = stats.row_groups_as_chunks,
+                        row_groups_pruned = stats.row_groups_pruned,
+                        masks_reused = stats.masks_reused,
+                        states_reused = stats.states_reused,
+                        store_requests = stats.store_requests,
+                        store_bytes = stats.store_bytes,
+                        fetch_us = stats.fetch_us,
+                        decode_us = stats.decode_us,
+                        filter_us = stats.filter_us,
+                        aggregate_us = stats.aggregate_us,
+                        encode_us = stats.encode_us,
+                        stale = stats.stale.then_some(true),
+                        elapsed_us = elapsed.as_micros() as u64,
+                        "do_get"
+                    );
+                }
                 let filter = filter.as_ref().map_or(String::new(), |filter| format!(" where {}", excerpt(filter)));
                 let text = format!("{}{filter}", excerpt(url));
                 self.slow_requests.add(&text, &self.caller, status, elapsed, self.meter.snapshot());

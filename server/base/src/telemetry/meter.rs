@@ -253,6 +253,11 @@ impl ScanMeter {
         self.whole.as_deref().map_or_else(|| self.bill.get(), Self::bill)
     }
 
+    /// Returns whether the request came from another node, which sent it on behalf of its own user.
+    pub(super) fn is_forwarded(&self) -> bool {
+        self.bill().is_some_and(|bill| bill.is_forwarded)
+    }
+
     /// Returns the header value that tells another node which user to charge for a forwarded request.
     pub fn user_header(&self) -> Option<String> {
         exempt(|| Some(self.own_or_inherited_bill()?.header(&self.charges().tables, self.is_concealed())))

@@ -62,7 +62,7 @@ metrics! {
         store_requests: "flightcache_store_requests_total", "Reads sent to object stores, retries not counted";
         store_http_requests: "flightcache_store_http_requests_total", "HTTP requests sent to object stores, retries and listings counted";
         store_bytes: "flightcache_store_bytes_total", "Bytes read from object stores";
-        owner_answers: "flightcache_owner_answers_total", "Row groups, aggregates and single rows that other owners read for users of this server";
+        owner_answers: "flightcache_owner_answers_total", "Responses in which other owners read rows, states or top rows for users of this server";
         stage_tasks: "flightcache_stage_tasks_total", "Parts of SQL statements that this node ran, for itself and for others";
         stage_reads: "flightcache_stage_reads_total", "Calls by which other nodes asked for the rows of this node's parts of SQL statements";
         statement_retries: "flightcache_statement_retries_total", "Runs of SQL statements that ran out of memory, and were repeated with operators that spill";

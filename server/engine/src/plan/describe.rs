@@ -181,6 +181,7 @@ impl Catalog {
         TableInfo {
             predicate_version: self.predicate_version(),
             aggregation_version: self.aggregation_version(),
+            options_version: self.options_version(),
             spans_objects: true,
             ..TableInfo::default()
         }

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -23,9 +23,14 @@ const SHELTER_DIVISOR: u64 = 32;
 const RESULT_DIVISOR: u64 = 16;
 /// … and at most so many bytes.
 const MAX_RESULT_BYTES: u64 = 4 << 20;
+/// Maximum total size of the copies in one response of another node, in bytes.
+const MAX_COPY_BYTES: u64 = 4 * MAX_RESULT_BYTES;
 /// What an entry takes beside its value: its key, list links and headers, roughly.
 const ENTRY_OVERHEAD_BYTES: u64 = 512;
 const PARTITIONS: usize = 8;
+/// While the copies are at their limit, only one request in this many may fetch more. Copies that do not fit then cost little,
+/// and unused copies are still replaced.
+const REQUESTS_PER_REPLACEMENT: u64 = 64;
 
 /// What a look-up came to.
 pub enum Reuse<T, P> {
@@ -91,9 +96,13 @@ pub(crate) struct ResultCounters {
 /// Masks, states and whole answers. See the module's documentation for its rules.
 pub struct ResultCache {
     entries: Arc<Cache<ResultKey, Stored, Infallible>>,
+    /// Copies of results that other nodes own. They have their own eviction order, so they never evict this node's results.
+    copies: Arc<Cache<ResultKey, Stored, Infallible>>,
     is_on: bool,
-    /// Held from making room in the share until the result is inserted.
-    admission: Mutex<()>,
+    /// The number of invalidations so far. The lock is held from making room in the share until a result is inserted.
+    admission: Mutex<u64>,
+    /// Number of requests that wanted copies while those were at their limit.
+    crowded_requests: AtomicU64,
     sightings: Sightings,
     counters: [ResultCounters; ResultKind::ALL.len()],
 }
@@ -105,8 +114,16 @@ impl ResultCache {
             published: metrics.results_published.with_label_values(&[kind.as_str()]),
             bypassed: metrics.results_bypassed.with_label_values(&[kind.as_str()]),
         });
-        let entries = Cache::sheltered(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS), SHELTER_DIVISOR);
-        Arc::new(Self { entries, is_on, admission: Mutex::default(), sightings: Sightings::new(), counters })
+        let cache = || Cache::sheltered(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS), SHELTER_DIVISOR);
+        Arc::new(Self {
+            entries: cache(),
+            copies: cache(),
+            is_on,
+            admission: Mutex::default(),
+            crowded_requests: AtomicU64::new(0),
+            sightings: Sightings::new(),
+            counters,
+        })
     }
 
     pub fn is_on(&self) -> bool {
@@ -119,7 +136,7 @@ impl ResultCache {
     }
 
     pub(crate) fn resident_bytes(&self) -> u64 {
-        self.entries.resident_bytes()
+        self.entries.resident_bytes() + self.copies.resident_bytes()
     }
 
     /// Heavier results are bypassed.
@@ -156,6 +173,7 @@ impl ResultCache {
     /// Whether a result is resident. Counts as no use.
     pub fn contains(&self, key: &ResultKey) -> bool {
         self.entries.peek(key).is_some_and(|entry| matches!(**entry, Stored::Result { .. }))
+            || self.nonempty_copies().is_some_and(|copies| copies.peek(key).is_some())
     }
 
     /// The bytes of an entry, if it is resident. Counts as no use.
@@ -165,7 +183,44 @@ impl ResultCache {
 
     /// Uses a result, if it is resident.
     pub fn get<T: Any + Send + Sync>(&self, key: &ResultKey, request: u64) -> Option<Kept<T>> {
-        Kept::of(self.entries.get(key, request)?)
+        let own = self.entries.get(key, request).and_then(Kept::of);
+        own.or_else(|| Kept::of(self.nonempty_copies()?.get(key, request)?))
+    }
+
+    fn nonempty_copies(&self) -> Option<&Cache<ResultKey, Stored, Infallible>> {
+        (self.copies.resident_bytes() > 0).then_some(&self.copies)
+    }
+
+    /// Returns the bytes that copies may take if this node's own results grow by `more_bytes`. That is the rest of the share, but
+    /// at least half of it.
+    fn copy_limit_bytes(&self, more_bytes: u64) -> u64 {
+        let share_bytes = self.capacity_bytes();
+        share_bytes.saturating_sub(self.entries.resident_bytes() + more_bytes).max(share_bytes / 2)
+    }
+
+    /// Returns a permit to fetch copies with one request to another node, or `None` if there is no room for them now.
+    pub(crate) fn copy_permit(&self) -> Option<CopyPermit> {
+        let room_bytes = self.copy_limit_bytes(0).saturating_sub(self.copies.resident_bytes());
+        let is_turn = || self.crowded_requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(REQUESTS_PER_REPLACEMENT);
+        (room_bytes >= self.max_result_bytes() || is_turn()).then(|| CopyPermit {
+            max_bytes: room_bytes.clamp(self.max_result_bytes(), MAX_COPY_BYTES),
+            invalidations: *self.admission.lock().unwrap_or_else(PoisonError::into_inner),
+        })
+    }
+
+    /// Caches a copy of another node's result. Does nothing if any results were invalidated since `permit` was issued, because
+    /// the copy may be one of them.
+    pub(crate) fn keep_copy<T: Any + Send + Sync>(&self, permit: CopyPermit, key: &ResultKey, value: T, value_bytes: u64) {
+        let invalidations = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        if *invalidations == permit.invalidations && value_bytes <= self.max_result_bytes() {
+            let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
+            // The copy's inputs are at its owner, so there are none to settle here at its first reuse.
+            let stored = Stored::Result { value: Arc::new(value), was_reused: AtomicBool::new(true), _urls: None };
+            let limit_bytes = self.copy_limit_bytes(0);
+            self.copies.make_room_in_share(limit_bytes, weight_bytes);
+            self.copies.put(key, u64::MAX, stored, weight_bytes);
+            self.make_room(0);
+        }
     }
 
     /// Finds a result, waits for the request that computes it, or has the caller compute it. Hold no chunks and no permits meanwhile.
@@ -224,26 +279,43 @@ impl ResultCache {
 
     /// Removes the results of matching objects. Those that are being computed reach their waiters, and are not inserted.
     pub(crate) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool, matches_url: impl Fn(&str) -> bool) {
-        self.entries.remove_if(|key| key.depends_on(&matches, &matches_url));
+        *self.admission.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        for cache in [&self.entries, &self.copies] {
+            cache.remove_if(|key| key.depends_on(&matches, &matches_url));
+        }
     }
 
     /// Evicts what exceeds the share, after the capacity has changed.
     pub(crate) fn shrink_to_share(&self) {
         let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
-        self.entries.make_room_in_share(self.capacity_bytes(), 0);
+        self.make_room(0);
+    }
+
+    /// Evicts results until one of `bytes` fits the share. The caller holds the lock of admission.
+    fn make_room(&self, bytes: u64) {
+        self.copies.make_room_in_share(self.copy_limit_bytes(bytes), 0);
+        self.entries.make_room_in_share(self.capacity_bytes().saturating_sub(self.copies.resident_bytes()), bytes);
     }
 
     /// Hands an entry to the waiters, and inserts it if the share can hold it.
     fn admit(&self, permit: ResultPermit, stored: Stored, value_bytes: u64) {
         let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
         let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
-        let share_bytes = self.capacity_bytes();
-        if weight_bytes > share_bytes {
+        if weight_bytes > self.capacity_bytes() {
             return permit.answer_with(self.entries.detached(stored, weight_bytes));
         }
-        self.entries.make_room_in_share(share_bytes, weight_bytes);
+        self.make_room(weight_bytes);
         permit.complete(stored, weight_bytes, None);
     }
+}
+
+/// The right to fetch copies of another node's results with one request.
+#[derive(Clone, Copy)]
+pub(crate) struct CopyPermit {
+    /// Maximum total size of the copies, in bytes.
+    pub(crate) max_bytes: u64,
+    /// The number of invalidations before the request.
+    invalidations: u64,
 }
 
 type ResultPermit = Permit<ResultKey, Stored, Infallible>;

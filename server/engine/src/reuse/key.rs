@@ -134,7 +134,12 @@ impl ResultKey {
         Some(Self::of_digest(self.kind, self.row_group()?.0, row_group, self.digest))
     }
 
-    fn of_digest(kind: ResultKind, object: &Arc<ObjectId>, row_group: u32, digest: Digest) -> Self {
+    /// Returns the digest of the computation, which is equal on all nodes of one program version.
+    pub(crate) fn digest(&self) -> &Digest {
+        &self.digest
+    }
+
+    pub(crate) fn of_digest(kind: ResultKind, object: &Arc<ObjectId>, row_group: u32, digest: Digest) -> Self {
         let place = xxh3_64_with_seed(object.url.as_bytes(), object.footer.wrapping_add(u64::from(row_group)));
         let hash = xxh3_64_with_seed(&digest, place.wrapping_add(kind as u64));
         Self { kind, origin: Origin::RowGroup(Arc::clone(object), row_group), digest, hash }

@@ -9,6 +9,7 @@
 //! - **Keys** (`key.rs`) hold a SHA-256 digest of everything that determines a result. Users share the cache, so a weaker hash would let one
 //!   of them choose another's results. Rights are checked while planning, before any look-up.
 //! - **Memory** (`cache.rs`). Results are entries of the one budget, and never take more than an eighth of the capacity.
+//! - **Copies** of other nodes' results count against the same eighth. They may take what this node's results leave, or half.
 //! - **Single flight.** The first request for a key computes in its own task, and later ones wait. If it drops its [`Publisher`], because of an
 //!   error, a cancellation or a panic, one of the waiters takes over. Waits cannot cycle: answers wait for states, states for
 //!   masks, masks for values, and values for chunks.
@@ -24,7 +25,7 @@ mod sightings;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::cache::ResultCache;
+pub(crate) use self::cache::{CopyPermit, ResultCache};
 pub use self::cache::{Kept, Publisher, Reuse};
 pub use self::compact::compacted;
 pub(crate) use self::key::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};

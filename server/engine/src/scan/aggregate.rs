@@ -1,6 +1,6 @@
 //! Partial aggregates over the rows of a scan. Their states are the response, and the client merges them.
 //!
-//! 1. Each owner aggregates its own units.
+//! 1. Each owner aggregates its own units, except those whose states this node has copied (`copies.rs`).
 //! 2. A unit's states come from the cache of results, or a task computes them (`unit.rs`). Several tasks run ahead of the reader.
 //! 3. Few states are merged with those of other units, and sent at the end. Many states, and states that take more memory than they may
 //!    (`memory.rs`), are sent at once. So a group may have several.
@@ -22,7 +22,6 @@ use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_base::telemetry::meter::{ScanMeter, add_time};
 use flightcache_datafusion::error::sources;
 use flightcache_guard::scheduled;
-use flightcache_piece::held_bytes;
 use flightcache_proto::Error;
 use flightcache_proto::cause::{CausedError, Result};
 use futures::stream::SelectAll;
@@ -50,14 +49,22 @@ impl Scanner {
         meter: &Arc<ScanMeter>,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
-        let (here, elsewhere) = by_owner(plan.units(), |unit| self.owner_of(&plan.objects[unit.object], unit.row_group, read_at));
+        let reader = UnitReader::new(Arc::clone(self), Arc::clone(plan), Arc::clone(meter));
+        let owner_of = |unit: &Unit| self.owner_of(&plan.objects[unit.object], unit.row_group, read_at);
+        let (here, elsewhere) = by_owner(reader.possible_units(), owner_of);
+        let has_other_owners = !elsewhere.is_empty();
+        let mut copied = VecDeque::new();
+        let mut finer = None;
         let mut states = SelectAll::new();
-        for ((_, slot), units) in &elsewhere {
+        for (owner, mut units) in elsewhere {
+            units.retain(|&unit| {
+                let found = reader.cached_states(unit).or_else(|| reader.derived_states(unit, &mut finer));
+                found.map(|found| copied.extend(found.into_iter().map(|rows| self.charged(rows)))).is_none()
+            });
             for units in units.chunks(MAX_SHARE_OBJECTS) {
-                let opening = OwnerRead::open(Arc::clone(self), plan.of_units(units), *slot, None, Arc::clone(meter));
+                let mut read = OwnerRead::new(self, plan.of_units(units), owner.clone(), meter);
                 let of_owner = async_stream::try_stream! {
-                    let mut read = opening.await?;
-                    while let Some(batch) = read.next().await? {
+                    while let Some(batch) = read.next_of(0).await? {
                         yield batch;
                     }
                 };
@@ -65,23 +72,29 @@ impl Scanner {
             }
         }
         // An aggregate over no rows has states too.
-        if elsewhere.is_empty() || !here.is_empty() {
-            let plan = if elsewhere.is_empty() { Arc::clone(plan) } else { Arc::new(plan.of_units(&here)) };
-            states.push(self.states_here(plan, Arc::clone(aggregate), Arc::clone(meter)).boxed());
+        if states.is_empty() || !here.is_empty() || !copied.is_empty() {
+            let (reader, units) = if has_other_owners {
+                let own = Arc::new(plan.of_units(&here));
+                let units = own.units().collect();
+                (reader.over(own), units)
+            } else {
+                (reader, here)
+            };
+            states.push(Self::states_here(reader, Arc::clone(aggregate), units, copied).boxed());
         }
         states
     }
 
-    /// The states of a scan's aggregate over its rows, all of which are read here. Dropping the stream stops the work.
+    /// Returns the states of `units`, which are read here, merged with the `copied` states of other units. Dropping the stream
+    /// stops the work.
     fn states_here(
-        self: &Arc<Self>,
-        plan: Arc<ScanPlan>,
+        reader: UnitReader,
         aggregate: Arc<Aggregate>,
-        meter: Arc<ScanMeter>,
+        units: Vec<Unit>,
+        copied: VecDeque<Batch>,
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
-        let scanner = Arc::clone(self);
         async_stream::try_stream! {
-            let mut driver = Driver::new(UnitReader::new(scanner, plan, meter), aggregate);
+            let mut driver = Driver::new(reader, aggregate, units, copied);
             while let Some(Batch { rows, held }) = driver.next().await? {
                 for first in (0..rows.num_rows()).step_by(BATCH_ROWS) {
                     yield Batch { rows: rows.slice(first, BATCH_ROWS.min(rows.num_rows() - first)), held: held.clone() };
@@ -95,6 +108,8 @@ impl Scanner {
 struct Driver {
     run: Arc<Run>,
     queue: VecDeque<Unit>,
+    /// Copies of other owners' states that are not merged yet.
+    copied: VecDeque<Batch>,
     running: VecDeque<(Unit, EagerTask<Result<Progress>>)>,
     max_ahead: usize,
     current_run: CurrentRun,
@@ -107,11 +122,12 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
+    fn new(reader: UnitReader, aggregate: Arc<Aggregate>, units: Vec<Unit>, copied: VecDeque<Batch>) -> Self {
         let merger = Merger::new(Arc::clone(&aggregate.plan));
         let run = Arc::new(Run::new(reader, aggregate));
         Self {
-            queue: run.reader.cached_first(),
+            queue: run.reader.cached_first(units),
+            copied,
             running: VecDeque::new(),
             max_ahead: run.reader.max_ahead(),
             current_run: None,
@@ -136,6 +152,9 @@ impl Driver {
                 tokio::task::coop::consume_budget().await;
             } else if let Some(batch) = self.ready.pop_front() {
                 return Ok(Some(batch));
+            } else if let Some(copy) = self.copied.pop_front() {
+                self.merge(copy.rows)?;
+                tokio::task::coop::consume_budget().await;
             } else if let Some((unit, task)) = self.running.pop_front() {
                 let progress = task.await.unwrap_or_else(|panic| Err(task_panicked(self.run.url(), "aggregating", panic).into()));
                 self.take(unit, progress.map_err(|error| self.run.reader.failed(unit, error))?)?;
@@ -208,9 +227,8 @@ impl Driver {
     }
 
     fn send(&mut self, rows: RecordBatch) {
-        let held = self.run.reader.scanner.store.memory().charge(held_bytes(rows.columns()) as u64);
         self.has_states = true;
-        self.ready.push_back(Batch { rows, held: Some(Arc::new(held)) });
+        self.ready.push_back(self.run.reader.scanner.charged(rows));
     }
 
     fn timed<T>(&mut self, work: impl FnOnce(&mut Merger) -> Result<T, DataFusionError>) -> Result<T> {

@@ -12,12 +12,12 @@ use flightcache_proto::cause::Result;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 
-use super::{AnswerPart, Delivery, ReadAt, Scanner};
+use super::{AnswerPart, Delivery, ReadAt, ScanEvent, Scanner};
 use crate::plan::{ObjectPlan, ScanPlan, versions};
 use crate::restart;
 
 /// The parts of an answer, each with the index of its object. That is 0 where rows do not come object by object.
-pub(super) type Parts = BoxStream<'static, (usize, Result<AnswerPart>)>;
+type Parts = BoxStream<'static, (usize, Result<ScanEvent>)>;
 
 struct Execution {
     scanner: Arc<Scanner>,
@@ -45,19 +45,8 @@ impl Scanner {
         max_set_bytes: u64,
         read_at: ReadAt,
     ) -> impl Stream<Item = flightcache_proto::Result<AnswerPart>> + Send + use<> {
-        self.answer_caused(plan, meter, max_set_bytes, read_at).err_into()
-    }
-
-    /// Like [`Scanner::answer`], with the cause of an error.
-    #[doc(hidden)]
-    pub fn answer_caused(
-        self: &Arc<Self>,
-        plan: Arc<ScanPlan>,
-        meter: Arc<ScanMeter>,
-        max_set_bytes: u64,
-        read_at: ReadAt,
-    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
-        self.deliver(plan, meter, Delivery { max_set_bytes, takes_slices: true }, read_at)
+        let delivery = Delivery { max_set_bytes, takes_slices: true, ..Delivery::default() };
+        self.deliver(plan, meter, delivery, read_at).map(|event| event?.into_part()).err_into()
     }
 
     pub(super) fn deliver(
@@ -66,7 +55,7 @@ impl Scanner {
         meter: Arc<ScanMeter>,
         delivery: Delivery,
         read_at: ReadAt,
-    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
+    ) -> impl Stream<Item = Result<ScanEvent>> + Send + use<> {
         plan.note_table(&meter);
         let parts = Ok(self.parts(&plan, &meter, delivery, read_at));
         let left = plan.request.limit;
@@ -84,8 +73,10 @@ impl Scanner {
         async_stream::try_stream! {
             while let Some(part) = restart::on_change(&mut run, |run| scheduled(run.meter.payer(), run.next()).boxed(), Execution::may_restart).await? {
                 let (rows, is_abandoned) = match &part {
-                    AnswerPart::Batch(batch) => (batch.rows.num_rows() as u64, None),
-                    AnswerPart::Chunks(set) => (set.rows as u64, Some(Arc::clone(&set.is_abandoned))),
+                    _ if run.delivery.is_inner => (0, None),
+                    ScanEvent::Part(AnswerPart::Batch(batch)) => (batch.rows.num_rows() as u64, None),
+                    ScanEvent::Part(AnswerPart::Chunks(set)) => (set.rows as u64, Some(Arc::clone(&set.is_abandoned))),
+                    ScanEvent::Unit(_) => (0, None),
                 };
                 run.meter.rows.fetch_add(rows, Ordering::Relaxed);
                 run.left = run.left.map(|left| left.saturating_sub(rows));
@@ -99,16 +90,10 @@ impl Scanner {
     }
 
     /// One run of a plan. It ends with its first error.
-    pub(super) fn parts(
-        self: &Arc<Self>,
-        plan: &Arc<ScanPlan>,
-        meter: &Arc<ScanMeter>,
-        delivery: Delivery,
-        read_at: ReadAt,
-    ) -> Parts {
+    fn parts(self: &Arc<Self>, plan: &Arc<ScanPlan>, meter: &Arc<ScanMeter>, delivery: Delivery, read_at: ReadAt) -> Parts {
         let plan = Arc::clone(plan);
         let meter = Arc::clone(meter);
-        let unordered = |batch: Result<_>| (0, batch.map(AnswerPart::Batch));
+        let unordered = |batch: Result<_>| (0, batch.map(AnswerPart::Batch).map(ScanEvent::Part));
         match plan.aggregate.clone() {
             Some(aggregate) => self.states(&plan, &aggregate, &meter, read_at).map(unordered).boxed(),
             None if plan.request.rows.is_some() => self.rows(plan, meter, read_at).err_into().map(unordered).boxed(),
@@ -118,7 +103,7 @@ impl Scanner {
 }
 
 impl Execution {
-    async fn next(&mut self) -> Result<Option<AnswerPart>> {
+    async fn next(&mut self) -> Result<Option<ScanEvent>> {
         if let Err(failed) = self.parts {
             self.replan(failed).await?;
         }

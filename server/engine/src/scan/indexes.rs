@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_piece::{Chunk, ChunkIndex, ColumnReader, Selection, SoughtValues, is_integer_like};
 use flightcache_proto::Populate;
 use flightcache_table::ColumnSource;
@@ -85,12 +86,22 @@ fn saved_work(data_type: &DataType, rows: usize, tested: usize, matched: usize) 
     if is_worthwhile { cost } else { 0 }
 }
 
-struct KeptIndex {
-    index: ChunkIndex,
+pub(super) struct KeptIndex {
+    pub(super) index: ChunkIndex,
     /// Searching the chunk would take these reads from the store.
-    demand: Demand,
+    pub(super) demand: Demand,
     /// It counts the bytes of all indexes.
     gauge: IntGauge,
+}
+
+impl KeptIndex {
+    /// Returns the cache's entry for an index, and its size in bytes.
+    pub(super) fn new(index: ChunkIndex, demand: Demand, metrics: &Metrics) -> (Self, u64) {
+        let weight_bytes = index.weight_bytes() as u64 + demand.weight_bytes();
+        let gauge = metrics.index_bytes.clone();
+        gauge.add(index.weight_bytes() as i64);
+        (Self { index, demand, gauge }, weight_bytes)
+    }
 }
 
 impl Drop for KeptIndex {
@@ -117,6 +128,16 @@ impl ObjectLookups<'_> {
             let kept = self.scanner.results.get::<KeptIndex>(&key.in_row_group(row_group)?, request)?;
             kept.index.rules_out(sought).then_some(kept)
         })
+    }
+
+    /// Returns the keys of the indexes that could rule out a row group.
+    pub(super) fn keys(&self, row_group: u32) -> impl Iterator<Item = ResultKey> {
+        self.keys.iter().filter_map(move |(key, _)| key.in_row_group(row_group))
+    }
+
+    /// Returns whether `index`, which is cached under `key`, shows that no row of its row group matches.
+    pub(super) fn is_ruled_out_by(&self, key: &ResultKey, index: &ChunkIndex) -> bool {
+        self.keys.iter().any(|(own, sought)| own.digest() == key.digest() && index.rules_out(sought))
     }
 
     /// Whether a scan would read no chunk of a row group.
@@ -158,8 +179,17 @@ impl UnitReader {
 
 impl Scanner {
     pub(crate) fn lookups_in<'a>(&'a self, plan: &'a ScanPlan, object: &ObjectPlan) -> ObjectLookups<'a> {
+        if self.has_indexes() {
+            self.possible_lookups_in(plan, object)
+        } else {
+            ObjectLookups { scanner: self, keys: Vec::new() }
+        }
+    }
+
+    /// Returns the look-ups of a plan in one of its objects, even if this node has no index.
+    pub(super) fn possible_lookups_in<'a>(&'a self, plan: &'a ScanPlan, object: &ObjectPlan) -> ObjectLookups<'a> {
         let unit = object.row_groups.first().map(|row_group| PlannedUnit { plan, object, row_group });
-        let all = plan.predicate.iter().filter(|_| self.has_indexes()).flat_map(|predicate| lookups(predicate.conjuncts()));
+        let all = plan.predicate.iter().flat_map(|predicate| lookups(predicate.conjuncts()));
         ObjectLookups {
             scanner: self,
             keys: all.filter_map(|(conjunct, sought)| Some((unit?.index_key(conjunct.columns()[0])?, sought))).collect(),
@@ -220,10 +250,8 @@ impl Scanner {
             let Ok(Some(index)) = store.compute(Arc::<ScanMeter>::default().payer(), work).await else {
                 return publisher.bypass();
             };
-            let weight_bytes = index.weight_bytes() as u64 + demand.weight_bytes();
-            let gauge = store.metrics().index_bytes.clone();
-            gauge.add(index.weight_bytes() as i64);
-            publisher.publish(KeptIndex { index, demand, gauge }, weight_bytes);
+            let (kept, weight_bytes) = KeptIndex::new(index, demand, store.metrics());
+            publisher.publish(kept, weight_bytes);
         });
         Some(())
     }

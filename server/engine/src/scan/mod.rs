@@ -6,13 +6,15 @@
 //!                                                           +--aggregate.rs--> states of a partial aggregate over stream.rs
 //!                                                           +--top/--> the first rows of an order
 //!  each unit --owners.rs--> read at its owner, or here: selection.rs finds the rows (filter.rs), then row_group.rs reads the answer's columns
+//!  another node's request --relay.rs--> the same, with notes of progress, and copies of small results (copies.rs)
 //!  masks (selection.rs), states (reused_states.rs) and values (values.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
 //!  families/ derives states from those of similar statements, and indexes.rs spares look-ups most row groups and rows
 //! ```
 //!
-//! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `row_group`, `selection`, `filter`, then `rows`, `aggregate` and `reused_states`.
+//! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `relay`, `row_group`, `selection`, `filter`, then `rows`, `aggregate` and `reused_states`.
 
 mod aggregate;
+mod copies;
 mod execution;
 mod families;
 mod filter;
@@ -20,6 +22,7 @@ mod idle;
 mod indexes;
 mod owners;
 mod piece_slices;
+mod relay;
 mod reuse_keys;
 mod reused_states;
 mod row_group;
@@ -47,9 +50,11 @@ pub(crate) use self::families::Family;
 use self::families::Layouts;
 use self::idle::IdleWork;
 use self::indexes::IndexBuilds;
+#[doc(hidden)]
+pub use self::relay::ResponsePart;
 pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
-use crate::plan::{Catalog, ScanPlan};
+use crate::plan::{Catalog, ScanPlan, Unit};
 use crate::reuse::ResultCache;
 use crate::store::{ChunkSet, Store};
 
@@ -76,6 +81,17 @@ struct Delivery {
     max_set_bytes: u64,
     /// Slices of cached arrays. They suit a reader that sends each batch and drops it, and not one that keeps batches.
     takes_slices: bool,
+    /// Whether a [`ScanEvent::Unit`] precedes the rows of each unit.
+    reports_units: bool,
+    /// Whether the reader is another scan of the same request, which counts the rows itself.
+    is_inner: bool,
+}
+
+/// An item of a running scan.
+enum ScanEvent {
+    Part(AnswerPart),
+    /// All earlier units are finished, and the next rows belong to this unit.
+    Unit(Unit),
 }
 
 /// Where row groups are read.
@@ -128,6 +144,12 @@ impl Scanner {
         })
     }
 
+    /// Charges the memory of `rows` for as long as the returned batch holds them.
+    fn charged(&self, rows: RecordBatch) -> Batch {
+        let held = self.store.memory().charge(flightcache_piece::held_bytes(rows.columns()) as u64);
+        Batch { rows, held: Some(Arc::new(held)) }
+    }
+
     /// What writes the access trace, if anything does.
     pub fn recorder(&self) -> Option<&Arc<Recorder>> {
         self.recorder.as_ref()
@@ -157,7 +179,16 @@ impl Scanner {
         meter: Arc<ScanMeter>,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<Batch, CausedError>> + Send + use<> {
-        self.deliver(plan, meter, Delivery::default(), read_at).map(|part| part?.into_batch())
+        self.deliver(plan, meter, Delivery::default(), read_at).map(|event| event?.into_part()?.into_batch())
+    }
+}
+
+impl ScanEvent {
+    fn into_part(self) -> Result<AnswerPart, CausedError> {
+        match self {
+            Self::Part(part) => Ok(part),
+            Self::Unit(_) => Err(Error::internal("a scan reported its units without being asked to").into()),
+        }
     }
 }
 

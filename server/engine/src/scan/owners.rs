@@ -1,54 +1,100 @@
-//! Where a unit is read: here, or at its owner. Row groups, single rows and aggregates are all asked of owners in one way.
+//! Decides whether a unit is read here or at its owner, and reads the responses of owners.
+//!
+//! A scan sends each other owner one request for all of that owner's units. The owner returns their rows in order, and a note
+//! before each unit (`relay.rs`), so that the scan can interleave the responses in the order of its plan.
+//!
+//! Tests: `server/tests/it/owners.rs`, `server/tests/it/node_requests.rs`.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use flightcache::peer::OwnerRequest;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_piece::held_bytes;
 use flightcache_proto::cause::{CausedError, Result};
-use flightcache_proto::{ErrorKind, Part, Slot};
-use flightcache_tiers::memory::Lease;
+use flightcache_proto::relay::{FirstRows, Note, RelayOptions, ShareOptions};
+use flightcache_proto::{Error, ErrorKind, Part, Slot};
+use flightcache_tiers::memory::{Charge, Lease};
 use futures::StreamExt as _;
-use tokio::sync::OwnedSemaphorePermit;
+use futures::stream::BoxStream;
 
-use super::execution::Parts;
-use super::{Batch, Delivery, ReadAt, Scanner};
-use crate::plan::{ObjectPlan, ScanPlan};
-use crate::store::peers::OwnerAnswer;
+use super::copies::WantedCopies;
+use super::{Batch, Delivery, ReadAt, ResponsePart, Scanner};
+use crate::plan::{ObjectPlan, ScanPlan, Unit};
+use crate::store::peers::{OwnerAnswer, Received, UNREAD_BYTES};
 
-/// Another server that owns a unit, and the unit's slot.
-pub(super) type Owner = (String, Slot);
+/// The bytes of a response that wait in the network are charged up to the memory's limit divided by this.
+const UNREAD_DIVISOR: u64 = 64;
+
+/// Another server that owns some units.
+#[derive(Clone)]
+pub(super) struct Owner {
+    node: String,
+    /// The slot of the first unit.
+    slot: Slot,
+}
 
 /// A part of a scan that its owner reads. If no owner can, it is read here.
 ///
-/// Between two batches of rows, the owner's answer is a lease. If the reader pauses and others need the memory, the answer is dropped. Then the
-/// part is asked for again, and the rows that the reader has are skipped. States of aggregates come in no order, so they cannot be resumed.
+/// Between two calls, a response of rows is held in a lease. If the reader pauses and others need the memory, the response is
+/// dropped. The unfinished units are then requested again, and the rows that the reader has are skipped. States and top rows
+/// depend on what the owner has cached, so they cannot be resumed.
 pub(super) struct OwnerRead {
     scanner: Arc<Scanner>,
     part: Arc<ScanPlan>,
-    slot: Slot,
+    /// The units of `part`. Their indexes are called positions.
+    units: Vec<Unit>,
+    owner: Owner,
     meter: Arc<ScanMeter>,
-    lease: Lease<Box<OwnerAnswer>>,
-    /// What is being read, unless it is in the lease.
-    source: Option<Source>,
+    options: ShareOptions,
+    /// The positions of the last request.
+    requested: Range<usize>,
+    /// Whether each request names only one unit, so that an error surfaces only when its unit is reached.
+    requests_singly: bool,
+    /// The position whose rows come next. It stays 0 if the response does not report its progress.
+    position: usize,
+    /// Number of rows of `position` that the reader has.
     delivered_rows: usize,
     rows_to_skip: usize,
+    /// Whether a note has shown that the owner understood the options of the last request.
+    is_acknowledged: bool,
+    /// The owner's description of its top rows.
+    pub(super) top_rows: Vec<FirstRows>,
+    lease: Lease<Source>,
+    /// The source of rows, unless it is in the lease.
+    source: Option<Source>,
 }
 
-enum Source {
-    Owner(Box<OwnerAnswer>),
-    Here(Parts),
+/// A stream of rows, and a batch that was taken from it ahead of the reader.
+struct Source {
+    stream: SourceStream,
+    prefetched: Option<Batch>,
+}
+
+enum SourceStream {
+    Owner { response: Box<OwnerAnswer>, copies: Option<WantedCopies>, _unread: Charge },
+    Here(BoxStream<'static, Result<ResponsePart>>),
+}
+
+enum Message {
+    Rows(Batch),
+    Note(Note),
 }
 
 impl Scanner {
-    /// The owner at which a row group is read; `None` if it is read here. What has no version is: another server could not tell whether it is
-    /// the same.
+    /// Returns the owner at which a row group is read, or `None` if it is read here. An object without a version is always read
+    /// here, because another server could not tell whether it sees the same object.
     pub(super) fn owner_of(&self, object: &ObjectPlan, row_group: u32, read_at: ReadAt) -> Option<Owner> {
         object.footer.version().filter(|_| read_at == ReadAt::Owners)?;
         let cluster = self.store.peers().cluster();
         let map = Some(self.store.peers().serving_map()).filter(|map| map.nodes().len() > 1)?;
         let slot = Slot::of(object.footer.object.url(), Part::RowGroup(row_group));
         let is_own = map.owners(slot).any(|owner| owner.id == cluster.node_id());
-        (!is_own).then(|| (map.owner(slot).id.clone(), slot))
+        (!is_own).then(|| Owner { node: map.owner(slot).id.clone(), slot })
+    }
+
+    /// Returns whether requests to owners may have options. Nodes of another version may skip or misread them.
+    pub(super) fn may_relay(&self) -> bool {
+        !self.store.peers().cluster().has_other_versions()
     }
 }
 
@@ -62,7 +108,7 @@ pub(super) fn by_owner<T>(
     for item in items {
         match owner_of(&item) {
             None => here.push(item),
-            Some(owner) => match elsewhere.iter_mut().find(|((node, _), _)| *node == owner.0) {
+            Some(owner) => match elsewhere.iter_mut().find(|(other, _)| other.node == owner.node) {
                 Some((_, items)) => items.push(item),
                 None => elsewhere.push((owner, vec![item])),
             },
@@ -72,79 +118,212 @@ pub(super) fn by_owner<T>(
 }
 
 impl OwnerRead {
-    /// Asks an owner of the slot, and waits for its first rows. `ahead` is held while they are prefetched.
-    pub(super) async fn open(
-        scanner: Arc<Scanner>,
-        part: ScanPlan,
-        slot: Slot,
-        ahead: Option<OwnedSemaphorePermit>,
-        meter: Arc<ScanMeter>,
-    ) -> Result<Self> {
-        let lease = scanner.store.memory().lease();
-        let mut read =
-            Self { scanner, part: Arc::new(part), slot, meter, lease, source: None, delivered_rows: 0, rows_to_skip: 0 };
-        let source = read.ask(ahead).await?;
-        read.put(source);
-        Ok(read)
+    /// Prepares to read `part` as one sequence of rows, all of which count as position 0. Nothing is sent yet.
+    pub(super) fn new(scanner: &Arc<Scanner>, part: ScanPlan, owner: Owner, meter: &Arc<ScanMeter>) -> Self {
+        Self {
+            scanner: Arc::clone(scanner),
+            units: part.units().collect(),
+            part: Arc::new(part),
+            owner,
+            meter: Arc::clone(meter),
+            options: ShareOptions::new(None, None),
+            requested: 0..0,
+            requests_singly: false,
+            position: 0,
+            delivered_rows: 0,
+            rows_to_skip: 0,
+            is_acknowledged: false,
+            top_rows: Vec::new(),
+            lease: scanner.store.memory().lease(),
+            source: None,
+        }
     }
 
-    async fn ask(&mut self, ahead: Option<OwnedSemaphorePermit>) -> Result<Source> {
+    /// Has the rows of each unit delivered under that unit's position.
+    pub(super) fn unit_by_unit(self) -> Self {
+        let relay = (self.units.len() > 1).then(|| RelayOptions { reports_progress: true, ..RelayOptions::default() });
+        self.with_options(ShareOptions::new(None, relay))
+    }
+
+    pub(super) fn with_options(self, options: ShareOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Returns the next rows of the unit at `position`, or `None` if that unit is finished. Positions must not decrease.
+    pub(super) async fn next_of(&mut self, position: usize) -> Result<Option<Batch>> {
+        let batch = self.receive(position).await?;
+        self.delivered_rows += batch.as_ref().map_or(0, |batch| batch.rows.num_rows());
+        Ok(batch)
+    }
+
+    /// Receives the first rows of the unit at `position` ahead of the reader.
+    pub(super) async fn prefetch(mut self: Box<Self>, position: usize) -> Result<Box<Self>> {
+        // If the lease was revoked meanwhile, the batch is dropped with it, and its rows are requested again.
+        if let Some(batch) = self.receive(position).await?
+            && let Some(source) = self.take_source()
+        {
+            self.put(Source { prefetched: Some(batch), ..source });
+        }
+        Ok(self)
+    }
+
+    async fn receive(&mut self, position: usize) -> Result<Option<Batch>> {
+        while self.position <= position {
+            let mut source = match self.take_source() {
+                Some(source) => source,
+                None => self.request().or_else(|error| self.fall_back(error))?,
+            };
+            let batch = match self.next_message(&mut source).await {
+                Ok(Some(Message::Rows(batch))) => self.without_delivered(batch),
+                Ok(Some(Message::Note(note))) => {
+                    self.take_note(note, &source);
+                    None
+                }
+                Ok(None) => {
+                    self.advance_to(self.requested.end.max(1));
+                    continue;
+                }
+                Err(error) if matches!(source.stream, SourceStream::Here(_)) => return Err(error),
+                Err(error) if self.is_of_later_unit(&error) => {
+                    self.requests_singly = true;
+                    continue;
+                }
+                Err(error) => {
+                    source = self.fall_back(error)?;
+                    None
+                }
+            };
+            self.put(source);
+            if batch.is_some() {
+                return Ok(batch);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn next_message(&mut self, source: &mut Source) -> Result<Option<Message>> {
+        if let Some(batch) = source.prefetched.take() {
+            return Ok(Some(Message::Rows(batch)));
+        }
+        Ok(match &mut source.stream {
+            SourceStream::Here(parts) => match parts.next().await.transpose()? {
+                Some(ResponsePart::Answer(part)) => Some(Message::Rows(part.into_batch()?)),
+                Some(ResponsePart::Note(note)) => Some(Message::Note(note)),
+                None => None,
+            },
+            SourceStream::Owner { response, .. } => match response.next().await? {
+                Some(Received::Rows(_)) if !self.is_acknowledged => {
+                    return Err(Error::new(ErrorKind::Unavailable, "the owner has ignored the options of its ticket").into());
+                }
+                Some(Received::Rows(rows)) => Some(Message::Rows(self.scanner.charged(rows))),
+                Some(Received::Note(note)) => Some(Message::Note(note)),
+                None => None,
+            },
+        })
+    }
+
+    /// Removes the rows that an earlier request has delivered. Returns `None` if no row is left.
+    fn without_delivered(&mut self, Batch { rows, held }: Batch) -> Option<Batch> {
+        let skipped = self.rows_to_skip.min(rows.num_rows());
+        self.rows_to_skip -= skipped;
+        (skipped < rows.num_rows()).then(|| Batch { rows: rows.slice(skipped, rows.num_rows() - skipped), held })
+    }
+
+    fn take_note(&mut self, note: Note, source: &Source) {
+        self.is_acknowledged = true;
+        match (note, &source.stream) {
+            (Note::Progress(position), _) => self.advance_to(self.requested.start + position as usize),
+            (Note::TopRows(top), _) => self.top_rows = top.row_groups,
+            (Note::Copy(copy), SourceStream::Owner { copies: Some(copies), .. }) => _ = copies.keep(&self.scanner, copy),
+            (Note::Copy(_), _) => {}
+        }
+    }
+
+    /// Moves on to a later position. A response that was resumed repeats earlier positions, which are ignored.
+    fn advance_to(&mut self, position: usize) {
+        if position > self.position {
+            self.position = position;
+            self.delivered_rows = 0;
+            self.rows_to_skip = 0;
+        }
+    }
+
+    fn reports_progress(&self) -> bool {
+        self.options.relay.as_ref().is_some_and(|relay| relay.reports_progress)
+    }
+
+    fn is_resumable(&self) -> bool {
+        self.part.aggregate.is_none() && self.options.top.is_none()
+    }
+
+    /// Returns whether an error may be about a later unit. An owner checks the versions of all objects before it sends any row.
+    fn is_of_later_unit(&self, error: &CausedError) -> bool {
+        matches!(error.kind, ErrorKind::Changed | ErrorKind::NotFound) && !self.is_acknowledged && self.reports_progress()
+    }
+
+    /// Returns the plan of the next request, which begins with the first unfinished unit.
+    fn next_part(&mut self) -> Arc<ScanPlan> {
+        self.requested = self.position..if self.requests_singly { self.position + 1 } else { self.units.len() };
         self.rows_to_skip = self.delivered_rows;
-        let ticket = self.part.relayed_ticket();
-        let answer =
-            self.scanner.store.peers().ask_owner(&ticket, self.slot, self.part.answer_schema(), ahead, &self.meter).await;
-        answer.map(Box::new).map(Source::Owner).or_else(|error| self.fall_back(error))
+        if self.requested.len() == self.units.len() {
+            return Arc::clone(&self.part);
+        }
+        Arc::new(self.part.of_units(&self.units[self.requested.clone()]))
     }
 
-    /// Goes on here if no owner answered, or none knows the source.
+    fn request(&mut self) -> Result<Source> {
+        let part = self.next_part();
+        let mut options = if self.requests_singly { ShareOptions::new(None, None) } else { self.options.clone() };
+        self.is_acknowledged = options.relay.is_none();
+        let copies = WantedCopies::of(&self.scanner, &part);
+        if let Some(copies) = &copies {
+            copies.add_to(options.relay.get_or_insert_default());
+        }
+        let ticket = part.relayed_ticket();
+        let map = self.scanner.store.peers().serving_map();
+        let slots =
+            part.units().map(|unit| Slot::of(part.objects[unit.object].footer.object.url(), Part::RowGroup(unit.row_group)));
+        let mut slots = slots.peekable();
+        let slot = slots.peek().copied().unwrap_or(self.owner.slot);
+        let request = OwnerRequest {
+            ticket: if options.relay.is_some() { options.encode_with(&ticket) } else { ticket.encode() },
+            slot,
+            is_of_rows: self.is_resumable(),
+            needs_preferred_owner: slots.any(|other| map.owner_indexes(other) != map.owner_indexes(slot)),
+        };
+        let response = Box::new(self.scanner.store.peers().ask_owner(request, part.answer_schema(), &self.meter)?);
+        let memory = self.scanner.store.memory();
+        let unread_bytes = part.estimated_bytes().min(UNREAD_BYTES.into()).min(memory.limit_bytes() / UNREAD_DIVISOR);
+        Ok(Source { stream: SourceStream::Owner { response, copies, _unread: memory.charge(unread_bytes) }, prefetched: None })
+    }
+
+    /// Goes on here if no owner has responded, or none knows the source. Returns any other error.
     fn fall_back(&mut self, error: CausedError) -> Result<Source> {
-        let may_resume = self.delivered_rows == 0 || self.part.aggregate.is_none();
+        let may_resume = self.delivered_rows == 0 || self.is_resumable();
         if !may_resume || !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Denied) {
             if error.kind == ErrorKind::Changed {
-                self.scanner.catalog.invalidate_objects(self.part.objects.iter().map(|object| object.footer.object.url()));
+                let failed = self.units[self.requested.clone()].iter().map(|unit| &self.part.objects[unit.object]);
+                self.scanner.catalog.invalidate_objects(failed.map(|object| object.footer.object.url()));
             }
             return Err(error);
         }
         flightcache_base::log!(debug, url = self.part.request.url, cause = %error, "read here instead of at its owner");
-        self.rows_to_skip = self.delivered_rows;
-        Ok(Source::Here(self.scanner.parts(&self.part, &self.meter, Delivery::default(), ReadAt::Here)))
+        let part = self.next_part();
+        let positions = (0..).zip(part.units()).collect();
+        let delivery = Delivery { is_inner: true, ..Delivery::default() };
+        let parts = self.scanner.relayed(part, self.options.clone(), positions, Arc::clone(&self.meter), delivery);
+        Ok(Source { stream: SourceStream::Here(parts), prefetched: None })
+    }
+
+    fn take_source(&mut self) -> Option<Source> {
+        self.source.take().or_else(|| self.lease.take())
     }
 
     fn put(&mut self, source: Source) {
-        match source {
-            Source::Owner(answer) if self.part.aggregate.is_none() => self.lease.put(answer),
-            source => self.source = Some(source),
-        }
-    }
-
-    /// The next rows; `None` after the last.
-    pub(super) async fn next(&mut self) -> Result<Option<Batch>> {
-        let mut source = match self.source.take().or_else(|| self.lease.take().map(Source::Owner)) {
-            Some(source) => source,
-            None => self.ask(None).await?,
-        };
-        loop {
-            let batch = match &mut source {
-                Source::Here(parts) => parts.next().await.map(|(_, part)| part?.into_batch()).transpose()?,
-                Source::Owner(answer) => match answer.next().await {
-                    Ok(rows) => rows.map(|rows| {
-                        let held = self.scanner.store.memory().charge(held_bytes(rows.columns()) as u64);
-                        Batch { rows, held: Some(Arc::new(held)) }
-                    }),
-                    Err(error) => {
-                        source = self.fall_back(error)?;
-                        continue;
-                    }
-                },
-            };
-            let Some(Batch { rows, held }) = batch else { return Ok(None) };
-            let skipped = self.rows_to_skip.min(rows.num_rows());
-            self.rows_to_skip -= skipped;
-            if skipped < rows.num_rows() {
-                self.delivered_rows += rows.num_rows() - skipped;
-                self.put(source);
-                return Ok(Some(Batch { rows: rows.slice(skipped, rows.num_rows() - skipped), held }));
-            }
+        if matches!(source.stream, SourceStream::Owner { .. }) && self.is_resumable() {
+            self.lease.put(source);
+        } else {
+            self.source = Some(source);
         }
     }
 }

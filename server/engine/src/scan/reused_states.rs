@@ -50,15 +50,17 @@ pub(super) struct KeptStates {
 }
 
 impl KeptStates {
-    /// Publishes states that share no buffer with anything else. Each comes with its bytes.
-    pub(super) fn publish(
-        publisher: Publisher,
-        (states, weights): (States, Vec<u64>),
-        demand: Demand,
-        chunks: Vec<(usize, Range<u64>)>,
-    ) {
+    /// Returns the cache's entry for states that share no buffer with anything else, and its size in bytes. Each batch comes with
+    /// its own size.
+    pub(super) fn new((states, weights): (States, Vec<u64>), demand: Demand, chunks: Vec<(usize, Range<u64>)>) -> (Self, u64) {
         let weight_bytes = weights.iter().sum::<u64>() + demand.weight_bytes() + size_of_val(&*chunks) as u64;
-        publisher.publish(Self { states, demand, chunks }, weight_bytes);
+        (Self { states, demand, chunks }, weight_bytes)
+    }
+
+    /// Publishes the entry of [`KeptStates::new`].
+    pub(super) fn publish(publisher: Publisher, states: (States, Vec<u64>), demand: Demand, chunks: Vec<(usize, Range<u64>)>) {
+        let (kept, weight_bytes) = Self::new(states, demand, chunks);
+        publisher.publish(kept, weight_bytes);
     }
 }
 

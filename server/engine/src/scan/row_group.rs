@@ -23,7 +23,6 @@ use flightcache_table::{ColumnSource, MappingRules};
 use flightcache_tiers::memory::Lease;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::owners::OwnerRead;
 use super::piece_slices::{aligned_batch_rows, piece_slices};
 use super::selection::Selected;
 use super::values::Loaded;
@@ -66,8 +65,6 @@ pub(super) enum OpenRowGroup {
     NoMatch,
     /// Rows, some at a time.
     Rows(Box<RowGroupRows>),
-    /// Rows that another owner sends.
-    Elsewhere(Box<OwnerRead>),
     /// All rows, as column chunks in the form in which they are cached.
     Chunks(Box<RowGroupSets>),
 }
@@ -158,7 +155,7 @@ impl Scanner {
         mut rest: Selected,
         delivery: Delivery,
     ) -> Result<OpenRowGroup, CausedError> {
-        let Delivery { max_set_bytes, takes_slices } = delivery;
+        let Delivery { max_set_bytes, takes_slices, .. } = delivery;
         let rows = group.rows();
         let sources = &plan.objects[object].columns;
         if rest.rows.is_empty() {

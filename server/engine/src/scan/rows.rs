@@ -356,17 +356,16 @@ impl Scanner {
         let mut others = Vec::new();
         let units = plan.units().take(if elsewhere.is_empty() { 0 } else { usize::MAX });
         let units: HashMap<_, _> = units.map(|unit| ((unit.object, unit.row_group), unit)).collect();
-        for ((_, slot), located) in &elsewhere {
+        for (owner, located) in &elsewhere {
             // An owner is asked for one object at a time, as nodes of earlier releases number no more.
             for located in located.chunk_by(|a, b| a.object == b.object) {
                 let units: Vec<_> =
                     located.iter().filter_map(|rows| units.get(&(rows.object, rows.row_group))).copied().collect();
                 let numbers = located.iter().flat_map(|rows| rows.numbers).map(|row| row - located[0].first_row).collect();
-                let opening = OwnerRead::open(Arc::clone(self), plan.of_rows(&units, numbers)?, *slot, None, Arc::clone(meter));
-                others.push(async {
-                    let mut read = opening.await?;
+                let mut read = OwnerRead::new(self, plan.of_rows(&units, numbers)?, owner.clone(), meter);
+                others.push(async move {
                     let mut picked = Vec::new();
-                    while let Some(batch) = read.next().await? {
+                    while let Some(batch) = read.next_of(0).await? {
                         picked.push(counted(batch.rows)?);
                     }
                     Ok::<_, Error>(picked)

@@ -1,9 +1,10 @@
-//! The units of a scan, in the order of its plan.
+//! Returns the rows of a scan's units in the order of its plan.
 //!
 //! Units are opened ahead of the reader. With a limit, that begins with one at a time and doubles, as the first ones may be enough.
-//! The tasks of its units belong to the scan: dropping the scan aborts them.
+//! When the first unit of another owner is opened, that owner gets one request for all of its units (`owners.rs`).
+//! The tasks and requests belong to the scan: dropping the scan aborts them.
 //!
-//! Tests: `server/tests/it/memory.rs`, `server/tests/it/faults.rs`.
+//! Tests: `server/tests/it/memory.rs`, `server/tests/it/faults.rs`, `server/tests/it/node_requests.rs`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,108 +14,184 @@ use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::RowGroupRecord;
 use flightcache_guard::scheduled;
+use flightcache_proto::Error;
 use flightcache_proto::cause::Result;
-use futures::{FutureExt as _, Stream, TryFutureExt as _};
+use futures::Stream;
+use tokio::task::JoinError;
 
-use super::owners::OwnerRead;
+use super::owners::{Owner, OwnerRead, by_owner};
 use super::row_group::OpenRowGroup;
 use super::unit_reader::{CurrentRun, UnitReader};
-use super::{AnswerPart, Delivery, ReadAt, Scanner};
-use crate::plan::{ScanPlan, Unit, task_panicked};
+use super::{AnswerPart, Batch, Delivery, ReadAt, ScanEvent, Scanner};
+use crate::plan::{MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
 
-/// A unit that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
-struct UnitTask {
-    unit: Unit,
-    opening: EagerTask<Result<OpenRowGroup>>,
-    record: Option<Arc<RowGroupRecord>>,
+/// Maximum number of units in one request of a scan with a limit. The owner plans all of them before it sends a row.
+const MAX_LIMITED_UNITS: usize = 256;
+
+/// The place of a unit in a request to another owner.
+#[derive(Clone, Copy)]
+struct Remote {
+    /// An index into [`Driver::requests`].
+    request: usize,
+    position: usize,
 }
 
-/// What is left of a scan.
+/// One request to another owner.
+struct OwnerUnits {
+    owner: Owner,
+    units: Vec<Unit>,
+    /// The task that prefetches the next unit. It is `None` before the request is sent, and while the reader reads a unit.
+    response: Option<EagerTask<Result<Box<OwnerRead>>>>,
+}
+
+/// A unit that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
+enum Opening {
+    Here(EagerTask<Result<OpenRowGroup>>, Option<Arc<RowGroupRecord>>),
+    Elsewhere(Remote),
+}
+
+/// The unit that the reader reads.
+enum OpenUnit {
+    Here(OpenRowGroup),
+    Elsewhere(Box<OwnerRead>, Remote),
+}
+
+/// The unfinished part of a scan.
 struct Driver {
     reader: UnitReader,
-    queue: VecDeque<Unit>,
-    running: VecDeque<UnitTask>,
-    /// Units that may be running at the moment.
+    queue: VecDeque<(Unit, Option<Remote>)>,
+    running: VecDeque<(Unit, Opening)>,
+    requests: Vec<OwnerUnits>,
+    /// Number of units that may be running at the moment.
     ahead: usize,
     max_ahead: usize,
     current_run: CurrentRun,
     delivery: Delivery,
-    read_at: ReadAt,
 }
 
 impl Driver {
     fn new(reader: UnitReader, delivery: Delivery, read_at: ReadAt) -> Self {
-        let queue = reader.possible_units().into();
+        let UnitReader { scanner, plan, .. } = &reader;
+        let owner_of = |unit: &Unit| scanner.owner_of(&plan.objects[unit.object], unit.row_group, read_at);
+        let (here, elsewhere) = by_owner(reader.possible_units(), owner_of);
+        let mut queue: Vec<_> = here.into_iter().map(|unit| (unit, None)).collect();
+        let mut requests = Vec::new();
+        for (owner, units) in elsewhere {
+            let max_units = if plan.request.limit.is_some() { MAX_LIMITED_UNITS } else { MAX_SHARE_OBJECTS };
+            for units in units.chunks(if scanner.may_relay() { max_units } else { 1 }) {
+                let request = requests.len();
+                queue.extend(units.iter().enumerate().map(|(position, &unit)| (unit, Some(Remote { request, position }))));
+                requests.push(OwnerUnits { owner: owner.clone(), units: units.to_vec(), response: None });
+            }
+        }
+        queue.sort_by_key(|(unit, _)| *unit);
         let max_ahead = reader.max_ahead();
-        let ahead = if reader.plan.request.limit.is_some() { 1 } else { max_ahead };
-        Self { reader, queue, running: VecDeque::new(), ahead, max_ahead, current_run: None, delivery, read_at }
+        let ahead = if plan.request.limit.is_some() { 1 } else { max_ahead };
+        Self { reader, queue: queue.into(), running: VecDeque::new(), requests, ahead, max_ahead, current_run: None, delivery }
     }
 
     /// Opens units until there are as many as may be ahead.
     fn fill(&mut self) {
         while self.running.len() < self.ahead
-            && let Some(&unit) = self.queue.front()
+            && let Some((unit, remote)) = self.queue.pop_front()
         {
-            let UnitReader { scanner, plan, meter, .. } = &self.reader;
-            let is_next = self.running.is_empty();
-            let mut record = None;
-            let opening = if let Some((_, slot)) = scanner.owner_of(&plan.objects[unit.object], unit.row_group, self.read_at) {
-                let ahead = scanner.store.peers().ahead();
-                if ahead.is_none() && !is_next {
-                    return;
-                }
-                OwnerRead::open(Arc::clone(scanner), plan.of_units(&[unit]), slot, ahead, Arc::clone(meter))
-                    .map_ok(|read| OpenRowGroup::Elsewhere(Box::new(read)))
-                    .boxed()
-            } else if self.reader.skips(unit) {
-                self.queue.pop_front();
-                continue;
-            } else {
-                let begun = self.reader.begin(unit, &mut self.current_run);
-                record.clone_from(&begun.record);
-                let reader = self.reader.clone();
-                let delivery = self.delivery;
-                scheduled(meter.payer(), async move {
-                    let group = reader.open(unit, begun).await?;
-                    reader.scanner.open_row_group(reader.plan, unit.object, group, delivery).await
-                })
-                .boxed()
+            let opening = match remote {
+                Some(remote) => self.open_elsewhere(remote),
+                None if self.reader.skips(unit) => continue,
+                None => self.open_here(unit),
             };
-            // Only the unit that the reader needs next is opened in the current task, and those of few rows.
-            let begins_here = is_next || self.reader.planned(unit).has_few_candidates();
-            let opening = if begins_here { eager_task::begin(opening) } else { eager_task::spawn(opening) };
-            self.running.push_back(UnitTask { unit, opening, record });
-            self.queue.pop_front();
+            self.running.push_back((unit, opening));
+        }
+    }
+
+    fn open_here(&mut self, unit: Unit) -> Opening {
+        let begun = self.reader.begin(unit, &mut self.current_run);
+        let record = begun.record.clone();
+        let reader = self.reader.clone();
+        let delivery = self.delivery;
+        let opening = scheduled(self.reader.meter.payer(), async move {
+            let group = reader.open(unit, begun).await?;
+            reader.scanner.open_row_group(reader.plan, unit.object, group, delivery).await
+        });
+        // Only the unit that the reader needs next is opened in the current task, and those of few rows.
+        let begins_here = self.running.is_empty() || self.reader.planned(unit).has_few_candidates();
+        Opening::Here(if begins_here { eager_task::begin(opening) } else { eager_task::spawn(opening) }, record)
+    }
+
+    fn open_elsewhere(&mut self, remote: Remote) -> Opening {
+        if remote.position == 0 {
+            let UnitReader { scanner, plan, meter, .. } = &self.reader;
+            let OwnerUnits { owner, units, .. } = &self.requests[remote.request];
+            let read = OwnerRead::new(scanner, plan.of_units(units), owner.clone(), meter).unit_by_unit();
+            self.prefetch(Box::new(read), remote);
+        }
+        Opening::Elsewhere(remote)
+    }
+
+    /// Starts to receive a unit, if its request has such a position.
+    fn prefetch(&mut self, read: Box<OwnerRead>, Remote { request, position }: Remote) {
+        let request = &mut self.requests[request];
+        request.response = (position < request.units.len()).then(|| eager_task::begin(read.prefetch(position)));
+    }
+
+    /// Waits until a unit is open.
+    async fn opened(&mut self, opening: Opening) -> Result<OpenUnit> {
+        let url = &self.reader.plan.request.url;
+        let panicked = |panic: JoinError| task_panicked(url, "reading a row group", panic);
+        match opening {
+            Opening::Here(task, _) => task.await.map_err(panicked)?.map(OpenUnit::Here),
+            Opening::Elsewhere(remote) => {
+                let task = self.requests[remote.request].response.take();
+                let task = task.ok_or_else(|| Error::internal("a row group was not requested from its owner"))?;
+                task.await.map_err(panicked)?.map(|read| OpenUnit::Elsewhere(read, remote))
+            }
+        }
+    }
+}
+
+impl OpenUnit {
+    async fn next_batch(&mut self) -> Result<Option<Batch>> {
+        match self {
+            Self::Here(OpenRowGroup::Chunks(sets)) => sets.rest.next_batch().await,
+            Self::Here(OpenRowGroup::Rows(rows)) => rows.next_batch().await,
+            Self::Here(OpenRowGroup::NoMatch) => Ok(None),
+            Self::Elsewhere(read, remote) => read.next_of(remote.position).await,
         }
     }
 }
 
 impl Scanner {
-    /// The rows of a plan's units, each part with the index of its object. Ends with its first error.
+    /// Returns the rows of a plan's units, each part with the index of its object. The stream ends with its first error.
     pub(super) fn units(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
         meter: Arc<ScanMeter>,
         delivery: Delivery,
         read_at: ReadAt,
-    ) -> impl Stream<Item = (usize, Result<AnswerPart>)> + Send + use<> {
+    ) -> impl Stream<Item = (usize, Result<ScanEvent>)> + Send + use<> {
         let scanner = Arc::clone(self);
         async_stream::stream! {
             let mut left = plan.request.limit.unwrap_or(u64::MAX);
             let mut driver = Driver::new(UnitReader::new(Arc::clone(&scanner), Arc::clone(&plan), meter), delivery, read_at);
             while left > 0 {
                 driver.fill();
-                let Some(UnitTask { unit, opening, record }) = driver.running.pop_front() else { break };
-                let object = &plan.objects[unit.object];
-                let mut opened = opening.await.unwrap_or_else(|panic| Err(task_panicked(&plan.request.url, "reading a row group", panic).into()));
+                let Some((unit, opening)) = driver.running.pop_front() else { break };
+                if delivery.reports_units {
+                    yield (unit.object, Ok(ScanEvent::Unit(unit)));
+                }
+                let (is_here, record) = match &opening {
+                    Opening::Here(_, record) => (true, record.clone()),
+                    Opening::Elsewhere(_) => (false, None),
+                };
+                let mut opened = driver.opened(opening).await;
                 driver.ahead = (driver.ahead * 2).min(driver.max_ahead);
                 let count = |rows: usize| record.iter().for_each(|record| record.rows(rows as u64));
                 while left > 0 {
-                    if let Ok(OpenRowGroup::Chunks(sets)) = &mut opened && let Some(set) = sets.next() {
+                    if let Ok(OpenUnit::Here(OpenRowGroup::Chunks(sets))) = &mut opened && let Some(set) = sets.next() {
                         let rows = set.rows;
                         let is_abandoned = Arc::clone(&set.is_abandoned);
                         driver.fill();
-                        yield (unit.object, Ok(AnswerPart::Chunks(set)));
+                        yield (unit.object, Ok(ScanEvent::Part(AnswerPart::Chunks(set))));
                         if is_abandoned.load(Ordering::Relaxed) {
                             sets.abandon();
                         } else {
@@ -124,20 +201,17 @@ impl Scanner {
                         continue;
                     }
                     let batch = match &mut opened {
-                        Ok(OpenRowGroup::Chunks(sets)) => sets.rest.next_batch().await,
-                        Ok(OpenRowGroup::Rows(rows)) => rows.next_batch().await,
-                        Ok(OpenRowGroup::Elsewhere(read)) => read.next().await,
-                        Ok(OpenRowGroup::NoMatch) => Ok(None),
+                        Ok(opened) => opened.next_batch().await,
                         Err(error) => Err(error.clone()),
                     };
                     let mut batch = match batch {
                         Ok(Some(batch)) => batch,
                         Ok(None) => break,
                         Err(error) => {
-                            // An owner has invalidated what it found outdated.
-                            let is_here = scanner.owner_of(object, unit.row_group, read_at).is_none();
                             drop((driver, opened));
-                            yield (unit.object, Err(if is_here { scanner.catalog.invalidate_after(error, &object.footer) } else { error }));
+                            // An owner has invalidated what it found outdated.
+                            let footer = &plan.objects[unit.object].footer;
+                            yield (unit.object, Err(if is_here { scanner.catalog.invalidate_after(error, footer) } else { error }));
                             return;
                         }
                     };
@@ -150,7 +224,10 @@ impl Scanner {
                     if left > 0 {
                         driver.fill();
                     }
-                    yield (unit.object, Ok(AnswerPart::Batch(batch)));
+                    yield (unit.object, Ok(ScanEvent::Part(AnswerPart::Batch(batch))));
+                }
+                if let Ok(OpenUnit::Elsewhere(read, remote)) = opened && left > 0 {
+                    driver.prefetch(read, Remote { position: remote.position + 1, ..remote });
                 }
             }
         }

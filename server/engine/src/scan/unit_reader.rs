@@ -67,13 +67,13 @@ impl UnitReader {
         (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize
     }
 
-    /// The units for a reader to whom their order means nothing. Cached ones come first, before loading the others can evict them.
-    pub(super) fn cached_first(&self) -> VecDeque<Unit> {
+    /// Orders units for a reader that takes them in any order. Cached units come first, before loading the others can evict them.
+    pub(super) fn cached_first(&self, units: Vec<Unit>) -> VecDeque<Unit> {
         let Self { scanner, plan, .. } = self;
         let memory = scanner.store.memory();
         let bytes = plan.row_groups().map(|group| group.compressed_bytes).fold(memory.usage().resident, u64::saturating_add);
         if bytes <= memory.capacity_bytes() {
-            return self.possible_units().into();
+            return units.into();
         }
         let columns = plan.read_columns();
         let is_cached = |unit: &Unit| {
@@ -83,7 +83,7 @@ impl UnitReader {
                 .into_iter()
                 .all(|column| scanner.store.has_any_of(&object.footer, unit.row_group, column))
         };
-        let (mut cached, others): (VecDeque<Unit>, VecDeque<Unit>) = self.possible_units().into_iter().partition(is_cached);
+        let (mut cached, others): (VecDeque<Unit>, VecDeque<Unit>) = units.into_iter().partition(is_cached);
         cached.extend(others);
         cached
     }

@@ -18,6 +18,7 @@ use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::{RequestRecord, RowGroupRecord};
 use flightcache_object::reads_of;
 use flightcache_proto::action::StoreReads;
+use flightcache_proto::relay::{ByteRange, StoreDemand};
 
 use super::traced::TracedRead;
 use super::{RowGroupRef, Run, Store};
@@ -47,6 +48,17 @@ impl Demand {
             demand.reads = reads_of(&demand.ranges);
         }
         demand
+    }
+
+    /// Converts the demand for another node's copy of a result. The reads for the access trace stay here.
+    pub(crate) fn to_message(&self) -> StoreDemand {
+        let ranges = self.ranges.iter().map(|range| ByteRange { start: range.start, end: range.end, column: 0 }).collect();
+        StoreDemand { requests: self.reads.requests, bytes: self.reads.bytes, ranges, is_of_run: self.is_of_run }
+    }
+
+    pub(crate) fn from_message(StoreDemand { requests, bytes, ranges, is_of_run }: StoreDemand) -> Self {
+        let ranges = ranges.into_iter().map(|range| range.start..range.end).collect();
+        Self { reads: StoreReads { requests, bytes }, ranges, is_of_run, traced: Vec::new() }
     }
 
     fn covers(&self, range: &Range<u64>) -> bool {

@@ -7,6 +7,7 @@ use datafusion::common::DataFusionError;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::{RawStats, ScanMeter};
 use flightcache_datafusion::error::{from_datafusion, labelled};
+use flightcache_datafusion::output_size::ScanHistory;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_datafusion::statistics::{ColumnArrays, StatisticsSource};
 use flightcache_datafusion::top::Top;
@@ -345,6 +346,14 @@ impl Cache for LocalCache {
 
     fn is_in_process(&self) -> bool {
         self.engine.slot_map().nodes().len() <= 1
+    }
+
+    fn finds_top_rows(&self) -> bool {
+        true
+    }
+
+    fn scan_history(&self) -> Option<&Arc<ScanHistory>> {
+        (!self.is_in_process()).then(|| self.engine.scan_history())
     }
 
     fn bounds(&self, url: &str, column: &str) -> BoxFuture<'static, Result<Bounds>> {

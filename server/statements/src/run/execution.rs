@@ -42,7 +42,7 @@ use crate::stages::{ReadyPlan, analyze, with_our_algorithms};
 /// Rows that the reader is given at a time, and about their bytes. What waits for a paused reader cannot be taken back.
 const SLICE_ROWS: usize = 8_192;
 const SLICE_BYTES: usize = 16 << 20;
-/// The rows of a generic plan are held back until they take so many bytes.
+/// The rows of a plan whose versions are not confirmed are held back until they take this many bytes.
 const HELD_BYTES: usize = 256 << 10;
 
 type Batches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
@@ -98,8 +98,8 @@ impl Execution<'_> {
             }
         };
         let report = physical.report.take();
-        let unconfirmed = (physical.is_generic && emits_early(&physical.plan)).then(|| Arc::clone(&physical.plan));
-        let (_running, ReadyPlan { plan, context, is_analyzed, .. }) = self.ready(&planned, physical).await.map_err(failed)?;
+        let (_running, ready, unconfirmed) = self.ready(&planned, physical).await.map_err(failed)?;
+        let ReadyPlan { plan, context, is_analyzed, .. } = ready;
         let report = report.filter(|_| self.nodes.is_empty()).and_then(|report| Some((report, OnlyScan::of(&plan)?)));
         let schema = planned.schema();
         let batches =
@@ -124,7 +124,7 @@ impl Execution<'_> {
         collector: Option<AnswerCollector>,
     ) -> Result<RecordBatch> {
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let (_running, ReadyPlan { plan, context, nodes, .. }) = self.ready(planned, physical).await.map_err(failed)?;
+        let (_running, ReadyPlan { plan, context, nodes, .. }, _) = self.ready(planned, physical).await.map_err(failed)?;
         let batches = tokio::select! {
             batches = collect(plan, context) => batches,
             error = self.until_a_node_fails(&nodes) => return Err(error.into()),
@@ -142,12 +142,13 @@ impl Execution<'_> {
 
     /// Decides what is executed and where. It notes what the next attempt would depend on.
     ///
-    /// Operators have tasks of their own, so their joins end when the job is stopped, or the returned guard is dropped.
+    /// Operators have tasks of their own, so their joins end when the job is stopped, or the returned guard is dropped. The last
+    /// result is the plan whose versions still have to be confirmed if its answer turns out long.
     async fn ready(
         &mut self,
         planned: &PlannedStatement,
         physical: PhysicalPlan,
-    ) -> Result<(DropGuard, ReadyPlan), DataFusionError> {
+    ) -> Result<(DropGuard, ReadyPlan, Option<Arc<dyn ExecutionPlan>>), DataFusionError> {
         let ended = self.guard.token();
         let running = ended.clone().drop_guard();
         let PhysicalPlan { plan, state, explained, is_streamed, is_generic, .. } = physical;
@@ -155,9 +156,7 @@ impl Execution<'_> {
             Some(partition) => narrow(partition, planned, plan).map_err(to_datafusion)?,
             None => flightcache_pipeline::end_joins_with(&ended, plan)?,
         };
-        if is_streamed && !is_generic && emits_early(&plan) {
-            self.confirm(planned, &plan).await?;
-        }
+        let mut unconfirmed = (is_streamed && emits_early(&plan)).then(|| Arc::clone(&plan));
         let stages = self.runner.stages.as_ref().filter(|_| planned.partition.is_none() && !is_generic);
         let ready = match (stages, explained, plan.downcast_ref::<ExplainExec>()) {
             (None, ..) => ReadyPlan::here(plan, &state),
@@ -168,6 +167,11 @@ impl Execution<'_> {
             (Some(stages), ..) => stages.ready(plan, &state, &self.excluded_nodes(), planned.scope.tables.cache.meter()).await?,
         };
         let is_here = ready.nodes.is_empty();
+        // A generic plan has few rows. In a cluster, a confirmation costs a further request to each owner.
+        let may_defer = is_generic || is_here && stages.is_some() && self.runner.engine.slot_map().nodes().len() > 1;
+        if let Some(plan) = unconfirmed.take_if(|_| !may_defer) {
+            self.confirm(planned, &plan).await?;
+        }
         let mut plan = if is_here { object_runs::pack(ready.plan)? } else { ready.plan };
         // A statement that has run out of memory leaves all of it to the algorithms that spill.
         if self.attempt.spilling() == Spilling::AsEstimated {
@@ -175,7 +179,7 @@ impl Execution<'_> {
         }
         self.nodes.clone_from(&ready.nodes);
         self.channel.has_hash_join.store(plan.exists(|plan| Ok(plan.is::<HashJoinExec>()))?, Ordering::SeqCst);
-        Ok((running, ReadyPlan { plan, ..ready }))
+        Ok((running, ReadyPlan { plan, ..ready }, unconfirmed))
     }
 
     /// Confirms the versions of the objects that a plan reads.

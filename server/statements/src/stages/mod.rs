@@ -1,7 +1,8 @@
 //! Statements that run on all nodes of a cluster.
 //!
-//! A statement that reads much is cut into stages by `datafusion-distributed`, and every node runs a task of each. A task that scans reads the
-//! row groups that its node owns.
+//! Owners filter and aggregate their row groups for any statement. If much data is then left to join, sort or group, the statement
+//! is cut into stages by `datafusion-distributed`, and every node runs a task of each. A task that scans reads the row groups that
+//! its node owns.
 //!
 //! ```text
 //!  plan --mod.rs--> stages --placement.rs--> a task for each node --channels.rs, codec.rs--> jobs.rs, worker.rs there --> rows, to other tasks
@@ -50,7 +51,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::join_filters::JoinFilters;
-use flightcache_datafusion::spread;
+use flightcache_datafusion::{output_size, spread};
 use flightcache_engine::engine::Engine;
 use flightcache_macros::async_impl;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
@@ -98,7 +99,7 @@ pub(crate) struct Stages {
     _sweep: DropGuard,
     service: Routes,
     pub(crate) jobs: StatementJobs,
-    /// Statements that read less run on one node.
+    /// A statement runs on one node if each of its scans returns fewer bytes than this.
     min_bytes: u64,
     buffer_bytes: usize,
 }
@@ -156,7 +157,7 @@ impl Stages {
         }
     }
 
-    /// A plan as it runs: on all nodes but the lost ones, if it reads enough for that. What they read is counted by `meter`.
+    /// A plan as it runs: on all nodes but the lost ones, if its scans leave enough work for that. What they read is counted by `meter`.
     pub(crate) async fn ready(
         &self,
         plan: Arc<dyn ExecutionPlan>,
@@ -170,8 +171,8 @@ impl Stages {
             let ready = Box::pin(self.ready(Arc::clone(analyze.input()), state, lost, meter)).await?;
             return if ready.nodes.is_empty() { here(plan) } else { Ok(ReadyPlan { is_analyzed: true, ..ready }) };
         }
-        let is_spread = || self.reads_much(&*plan) && !needs_one_node(&*plan, &|part| self.reads_much(part));
-        let Some(placement) = Placement::new(&self.engine, lost).filter(|_| is_spread()) else { return here(plan) };
+        let is_spread = self.leaves_much_work(&plan) && !needs_one_node(&*plan, &|part| self.reads_much(part));
+        let Some(placement) = is_spread.then(|| Placement::new(&self.engine, lost)).flatten() else { return here(plan) };
         let of_all = self.state(state, Arc::clone(&plan), &placement, meter)?;
         let context = of_all.task_ctx();
         let untold = match MaybeEncoded::Decoded(Arc::clone(&plan)).encode(&context) {
@@ -208,6 +209,8 @@ impl Stages {
         let shown = if ready.nodes.is_empty() {
             let reason = if !self.reads_much(&*plan) {
                 format!("no scan reads as much as sql_one_node ({})", ByteSize(self.min_bytes))
+            } else if !self.leaves_much_work(&plan) {
+                format!("no scan is expected to return as much as sql_one_node ({})", ByteSize(self.min_bytes))
             } else if Placement::new(&self.engine, &BTreeSet::new()).is_none() {
                 "no other node has its version and its sources".to_owned()
             } else {
@@ -225,6 +228,12 @@ impl Stages {
         plans.retain(|plan| plan.plan_type != PlanType::FinalPhysicalPlan);
         plans.push(StringifiedPlan::new(PlanType::FinalPhysicalPlan, shown));
         Ok(Arc::new(ExplainExec::new(told.schema(), plans, told.verbose())))
+    }
+
+    /// Returns whether a scan is expected to return enough data to distribute the operators above it. A threshold of 0 or 1 byte
+    /// distributes every statement, however little its scans return.
+    fn leaves_much_work(&self, plan: &Arc<dyn ExecutionPlan>) -> bool {
+        if self.min_bytes <= 1 { self.reads_much(&**plan) } else { output_size::returns_much(plan, self.min_bytes) }
     }
 
     fn reads_much(&self, plan: &dyn ExecutionPlan) -> bool {

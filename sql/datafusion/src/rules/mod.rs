@@ -22,9 +22,11 @@ pub use reroute::Reroute;
 use crate::checked::GuardArithmetic;
 use crate::fields::{FieldsPlanner, MergeFields, NumberParameters};
 use crate::join_filters::JoinFilters;
+use crate::top::ScanTopRows;
 
 /// Adds the rules of this crate to a session, each in its place: [`Reroute`], if there is one, [`UnorderPercentiles`],
-/// [`EagerAggregation`], [`GuardArithmetic`], [`AggregatePushdown`] and [`JoinFilters`].
+/// [`EagerAggregation`], [`GuardArithmetic`], [`AggregatePushdown`] and [`JoinFilters`]. A last rule has a scan below
+/// `ORDER BY … LIMIT` read only the first rows.
 ///
 /// Also applies [`without_aggregate_dynamic_filters`] to the builder's configuration, so call it after `with_config`.
 /// It wraps the builder's query planner, so that scans read only the fields that are used. Call it after `with_query_planner`.
@@ -45,6 +47,7 @@ pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) ->
     }
     rules.push(Arc::new(AggregatePushdown));
     rules.push(Arc::new(JoinFilters));
+    rules.push(Arc::new(ScanTopRows));
     let planner = FieldsPlanner(builder.query_planner().take());
     builder.with_physical_optimizer_rules(rules).with_query_planner(Arc::new(planner))
 }

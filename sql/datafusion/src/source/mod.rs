@@ -69,10 +69,12 @@ pub struct CachedSource {
     pub(crate) join_filters: Vec<ScanFilter>,
     /// Asked for instead of rows.
     pub(crate) aggregate: Option<Arc<PushedAggregate>>,
+    /// An upper estimate of the number of groups of `aggregate`, if statistics give one.
+    pub(crate) most_states: Option<f64>,
     /// How to read row groups, if not as they are.
     pub(crate) order: Option<ReadOrder>,
     /// The only rows that the sort above needs.
-    top: Option<Arc<Top>>,
+    pub(crate) top: Option<Arc<Top>>,
     pub(crate) generic: Option<GenericScan>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -96,6 +98,7 @@ impl CachedSource {
             with_subqueries: Vec::new(),
             join_filters: Vec::new(),
             aggregate: None,
+            most_states: None,
             order: None,
             top: None,
             generic: None,
@@ -231,7 +234,9 @@ impl FileSource for CachedSource {
             let schema = Arc::new(with_fields.project(&projection.file_indices)?);
             (schema.fields().iter().map(|field| field.name().clone()).collect(), schema)
         };
+        let history = self.cache.scan_history().filter(|_| self.top.is_none());
         let opener = Opener {
+            history: history.map(|history| (Arc::clone(history), self.shape())),
             cache: Arc::clone(&self.cache),
             table: Arc::clone(&self.table),
             columns,
@@ -252,6 +257,11 @@ impl FileSource for CachedSource {
 
     fn table_schema(&self) -> &TableSchema {
         &self.table_schema
+    }
+
+    /// A scan of top rows has runs of objects in place of files, and a run cannot be split into ranges.
+    fn supports_repartitioning(&self) -> bool {
+        self.top.is_none()
     }
 
     /// The cache's batches are of a size of their own: cut by bytes.

@@ -147,6 +147,7 @@ impl RoutedOpener {
         filters: FileFilters,
     ) -> Batches {
         let opener = Opener {
+            history: None,
             cache: Arc::clone(&self.source.cache),
             table: Arc::clone(&resolved.table),
             columns,

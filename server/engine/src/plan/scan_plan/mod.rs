@@ -153,7 +153,7 @@ impl RowGroupPlan {
 }
 
 /// One row group of one object of a plan: what is placed at an owner, and scanned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Unit {
     /// An index into the plan's objects.
     pub object: usize,

@@ -6,7 +6,7 @@ use flightcache_proto::layout::{LayoutHeader, LayoutObject, LayoutRowGroup};
 use flightcache_proto::{ObjectShare, Part, ScanRequest, Share, Slot, SlotMap, Ticket, aggregation};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{ObjectPlan, RowGroupPlan, ScanPlan};
+use super::{ObjectPlan, RowGroupPlan, ScanPlan, Unit};
 
 /// Objects one share may name: tickets stay small.
 pub(crate) const MAX_SHARE_OBJECTS: usize = 4_096;
@@ -104,6 +104,19 @@ impl ScanPlan {
         let mut share = self.share_of(objects.collect());
         share.scan.compression = None;
         Ticket::Share(share)
+    }
+
+    /// Returns each unit with its position among the row groups of the ticket that the plan was made for. Positions have gaps
+    /// where row groups were pruned. Returns `None` unless the ticket names all of the plan's row groups.
+    pub(crate) fn positions_in(&self, ticket: &Ticket) -> Option<Vec<(u32, Unit)>> {
+        let Ticket::Share(share) = ticket else { return None };
+        let named = share.objects.iter().flat_map(|object| object.row_groups.iter().flatten().map(move |group| (object, *group)));
+        let mut named = (0..).zip(named);
+        let with_position = |unit: Unit| {
+            let url = self.objects[unit.object].footer.object.url();
+            named.find(|(_, (object, group))| *group == unit.row_group && object.url == url).map(|(position, _)| (position, unit))
+        };
+        self.units().map(with_position).collect()
     }
 
     /// A share of some objects. It names the table by its canonical URL, and carries the snapshot's schema and id.

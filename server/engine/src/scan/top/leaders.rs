@@ -47,20 +47,34 @@ pub(super) struct Leaders {
     /// The last row is on top.
     heap: BinaryHeap<Leader>,
     key_bytes: usize,
+    /// No row with greater keys gets a place, because another node already has enough rows that are not greater.
+    bound: Option<Box<[u8]>>,
 }
 
 impl Leaders {
     pub(super) fn new(places: usize) -> Self {
-        Self { places, heap: BinaryHeap::new(), key_bytes: 0 }
+        Self { places, heap: BinaryHeap::new(), key_bytes: 0, bound: None }
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn within(self, bound: Option<Box<[u8]>>) -> Self {
+        Self { bound, ..self }
+    }
+
+    /// Returns the greatest keys that may still get a place, or `None` if any row would get one.
+    pub(super) fn bound(&self) -> Option<&[u8]> {
+        self.heap.peek().filter(|_| self.is_full()).map(|last| &*last.0).or(self.bound.as_deref())
+    }
+
+    fn is_full(&self) -> bool {
         self.heap.len() == self.places
     }
 
     /// Whether a row would get a place.
     pub(super) fn admits(&self, keys: &[u8], unit: usize, row: usize) -> bool {
-        !self.is_full() || self.heap.peek().is_some_and(|last| (keys, unit, row) < (&last.0, last.1, last.2))
+        match self.heap.peek().filter(|_| self.is_full()) {
+            Some(last) => (keys, unit, row) < (&last.0, last.1, last.2),
+            None => self.bound.as_deref().is_none_or(|bound| keys <= bound),
+        }
     }
 
     /// Returns whether the row got a place.

@@ -5,11 +5,14 @@
 //!    columns and their keys (`first_rows.rs`), or test a few rows whose keys are known (`unfiltered.rs`).
 //! 3. The answer's columns are read for the winners only.
 //!
+//! In a cluster, the units of another owner are visited together, with one request (`owners.rs`).
+//!
 //! No task waits for the reader. Dropping the stream aborts the tasks, and a request that waited for one's result takes over.
 
 mod bounds;
 mod first_rows;
 mod leaders;
+mod owners;
 mod unfiltered;
 mod unit;
 
@@ -17,22 +20,25 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use arrow::compute::concat_batches;
-use flightcache_base::eager_task;
+use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::top::{MAX_TOP_ROWS, Top};
 use flightcache_guard::scheduled;
 use flightcache_piece::{Selection, held_bytes};
 use flightcache_proto::Error;
 use flightcache_proto::cause::Result;
-use futures::{Stream, StreamExt as _, stream};
+use flightcache_tiers::memory::Charge;
+use futures::{Stream, StreamExt as _, TryFutureExt as _, stream};
 use tokio::task::JoinError;
 
-use self::leaders::{Leaders, SortKey};
-use self::unit::FirstRows;
-use super::row_group::OpenRowGroup;
+use self::leaders::{Leader, Leaders, SortKey};
+use self::owners::OwnerRows;
+use self::unit::{FirstRows, LastKeys};
+use super::owners::{Owner, by_owner};
+use super::row_group::{OpenRowGroup, RowGroupRows};
 use super::selection::Selected;
-use super::unit_reader::UnitReader;
-use super::{Batch, Delivery, Scanner};
+use super::unit_reader::{CurrentRun, UnitReader};
+use super::{Batch, Delivery, ReadAt, Scanner};
 use crate::plan::{ScanPlan, Unit, task_panicked};
 use crate::reuse::{Digest, KeyWriter};
 use crate::store::{Demand, RowGroupRef};
@@ -45,16 +51,20 @@ const MAX_JOINED_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 struct TopScan {
     reader: UnitReader,
+    top: Arc<Top>,
+    read_at: ReadAt,
     keys: Arc<[SortKey]>,
     /// The keys' columns.
     columns: Vec<usize>,
     rows: usize,
+    /// The types and directions of the keys, as a part of results' keys.
+    order: KeyWriter,
     /// The sizes that serve this scan, ascending, each with the digest of the order. Empty if reuse is off.
     sizes: Vec<(usize, Digest)>,
 }
 
 impl Scanner {
-    /// The rows of a plan that are among its `top`. All of its units are read on this server.
+    /// Returns the rows of a plan that are among its `top`.
     #[doc(hidden)]
     pub fn top_rows(
         self: &Arc<Self>,
@@ -64,9 +74,220 @@ impl Scanner {
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
         let reader = UnitReader::new(Arc::clone(self), plan, meter);
         async_stream::try_stream! {
-            let scan = Arc::new(TopScan::new(reader, &top)?);
+            let scan = Arc::new(TopScan::new(reader, top, ReadAt::Owners)?);
+            let winners = scheduled(scan.reader.meter.payer(), scan.winners(None)).await?;
+            for await batch in scan.batches(winners) {
+                yield batch?;
+            }
+        }
+    }
+}
+
+/// The rows of one unit that have a place.
+struct Winners {
+    unit: Unit,
+    /// The rows in their sort order.
+    rows: Vec<Leader>,
+    values: Values,
+}
+
+/// The source of the answer's columns for the winners of a unit.
+enum Values {
+    /// The chunks of this node. The demand has the reads that were counted when the winners were found.
+    Here(Demand),
+    Owner(Arc<OwnerRows>),
+}
+
+/// The rows that have a place so far, and the units that they may belong to.
+struct Contest {
+    leaders: Leaders,
+    /// The units by their place in the plan, each with the number of its first rows that have competed.
+    entered: BTreeMap<usize, (Winners, usize)>,
+    /// Accounts for the memory of `leaders`.
+    held: Option<Charge>,
+}
+
+/// A unit whose rows may still get a place.
+#[derive(Clone)]
+struct Candidate {
+    /// No row that has yet to compete sorts before this one. Its keys are empty if nothing is known.
+    bound: Leader,
+    unit: Unit,
+    owner: Option<Owner>,
+}
+
+/// A step of the search. It has one unit of this node, or all candidates of another owner, of which the first has the best bound.
+struct Visit(Vec<Candidate>);
+
+/// The result of a visit.
+enum Found {
+    Here(FirstRows, Charge),
+    Owner(Vec<(usize, Unit, Arc<OwnerRows>)>),
+}
+
+/// The winners of a unit, ready to be read.
+enum OpenWinners {
+    Here(Box<RowGroupRows>),
+    Received(std::vec::IntoIter<Batch>),
+}
+
+impl Contest {
+    /// Lets the first rows of the unit at place `at` compete. Rows that have competed before are skipped.
+    fn enter(&mut self, scanner: &Scanner, at: usize, unit: Unit, rows: &[Leader], values: impl FnOnce() -> Values) {
+        let known = self.entered.get(&at).map_or(0, |(_, known)| *known);
+        if rows.iter().skip(known).take_while(|(keys, _, row)| self.leaders.add(keys, at, *row)).count() > 0 {
+            self.entered.insert(at, (Winners { unit, rows: Vec::new(), values: values() }, rows.len()));
+            self.held = Some(scanner.store.memory().charge(self.leaders.weight_bytes()));
+        }
+    }
+
+    fn admits(&self, Candidate { bound: (keys, at, row), .. }: &Candidate) -> bool {
+        self.leaders.admits(keys, *at, *row)
+    }
+
+    /// Returns the winners in the order of the plan.
+    fn finish(mut self) -> Vec<Winners> {
+        for leader in self.leaders.into_sorted() {
+            self.entered.entry(leader.1).and_modify(|(winners, _)| winners.rows.push(leader));
+        }
+        self.entered.into_values().map(|(winners, _)| winners).filter(|winners| !winners.rows.is_empty()).collect()
+    }
+}
+
+impl TopScan {
+    fn new(reader: UnitReader, top: Arc<Top>, read_at: ReadAt) -> Result<Self> {
+        let plan = &reader.plan;
+        let invalid = |cause: &str| Error::invalid(format!("{}: the top rows cannot be found: {cause}", plan.request.url));
+        if !(1..=MAX_TOP_ROWS).contains(&top.rows) || top.keys.is_empty() {
+            return Err(invalid(&format!("they need a sort key, and a limit between 1 and {MAX_TOP_ROWS}")).into());
+        }
+        if plan.aggregate.is_some() || plan.request.limit.is_some() || plan.request.rows.is_some() {
+            return Err(invalid("the scan has an aggregate, a limit or row numbers").into());
+        }
+        let mut order = KeyWriter::default();
+        let mut keys: Vec<SortKey> = Vec::new();
+        for (name, options) in &top.keys {
+            let column = plan.schema.index_of(name).ok().and_then(|at| plan.output.get(at)).copied();
+            let column = column.filter(|&column| Top::supports_key(plan.table.field(column).data_type()));
+            let column = column.ok_or_else(|| invalid(&format!("the scan returns no sortable column {name:?}")))?;
+            // A repeated key never breaks a tie.
+            if keys.iter().all(|key| key.column != column) {
+                let data_type = plan.table.field(column).data_type();
+                order.bytes(format!("{data_type} {options:?}").as_bytes());
+                keys.push(SortKey::new(column, data_type, *options).map_err(|error| first_rows::failed(&error))?);
+            }
+        }
+        let sizes = SIZES.into_iter().filter(|&size| size >= top.rows && reader.scanner.results.is_on()).map(|size| {
+            let mut sized = order.clone();
+            sized.number(size as u64);
+            (size, sized.digest())
+        });
+        Ok(Self {
+            columns: keys.iter().map(|key| key.column).collect(),
+            keys: keys.into(),
+            rows: top.rows,
+            sizes: sizes.collect(),
+            order,
+            top,
+            read_at,
+            reader,
+        })
+    }
+
+    /// Finds the top rows among those whose keys are not greater than `bound`.
+    async fn winners(self: &Arc<Self>, bound: Option<Box<[u8]>>) -> Result<Vec<Winners>> {
+        let UnitReader { scanner, plan, meter, .. } = &self.reader;
+        let mut contest = Contest { leaders: Leaders::new(self.rows).within(bound), entered: BTreeMap::new(), held: None };
+        let mut copies = self.copies();
+        let mut candidates = Vec::new();
+        let mut unknown = Vec::new();
+        let mut last_keys = LastKeys::default();
+        for (at, unit) in self.reader.possible_units().into_iter().enumerate() {
+            let owner = scanner.owner_of(&plan.objects[unit.object], unit.row_group, self.read_at);
+            if let Some(kept) = owner.is_none().then(|| self.cached(unit, &mut last_keys)).flatten() {
+                contest.enter(scanner, at, unit, &kept.0, || Values::Here(kept.1.clone()));
+            } else if let Some(copy) = owner.is_some().then(|| copies.find(at, unit)).flatten() {
+                contest.enter(scanner, at, unit, &copy.rows, || Values::Owner(Arc::clone(&copy)));
+                candidates.extend(copy.rest.clone().map(|(keys, _, row)| Candidate { bound: (keys, at, row), unit, owner }));
+            } else {
+                unknown.push(Candidate { bound: (Box::default(), at, 0), unit, owner });
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        let bounds = self.bounds(&unknown.iter().map(|candidate| candidate.unit).collect::<Vec<_>>()).await?;
+        for (mut candidate, bound) in unknown.into_iter().zip(bounds) {
+            let unfiltered = candidate.owner.is_some().then(|| copies.unfiltered_bound(candidate.unit)).flatten();
+            candidate.bound.0 = unfiltered.unwrap_or_default().max(bound.into());
+            candidates.push(candidate);
+        }
+        candidates.sort_unstable_by(|a, b| a.bound.cmp(&b.bound));
+        let (here, elsewhere) = by_owner(candidates, |candidate| candidate.owner.clone());
+        let here = here.into_iter().map(|candidate| Visit(vec![candidate]));
+        let mut visits: Vec<Visit> = here.chain(elsewhere.into_iter().map(|(_, candidates)| Visit(candidates))).collect();
+        visits.sort_by(|a, b| a.0[0].bound.cmp(&b.0[0].bound));
+
+        let mut running = VecDeque::new();
+        let mut current_run = None;
+        let max_ahead = self.reader.max_ahead();
+        for (visited, Visit(candidates)) in visits.iter().enumerate() {
+            // This also drops the errors of later units that were begun, so that timing does not decide whether the scan fails.
+            if !contest.admits(&candidates[0]) {
+                let unvisited = visits[visited + running.len()..].iter().flat_map(|visit| &visit.0);
+                scanner.catalog.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
+                break;
+            }
+            // The first units may be enough, so few are begun at first. A unit without a bound is needed in any case.
+            for visit in &visits[visited + running.len()..] {
+                let ahead = if visit.0[0].bound.0.is_empty() { max_ahead } else { max_ahead.min(visited + 1) };
+                if running.len() >= ahead || !contest.admits(&visit.0[0]) {
+                    break;
+                }
+                running.push_back(match &visit.0[0].owner {
+                    Some(owner) => eager_task::begin(copies.request(owner, visit, &contest).map_ok(Found::Owner)),
+                    None => self.search_here(&visit.0[0], &contest.leaders, ahead, &mut current_run),
+                });
+            }
+            let task = running.pop_front().ok_or_else(|| Error::internal("a unit that may win was not begun"))?;
+            let Candidate { bound: (_, at, _), unit, .. } = candidates[0];
+            match self.outcome(unit, task.await)? {
+                Found::Here((rows, demand), _held) => contest.enter(scanner, at, unit, &rows, || Values::Here(demand)),
+                Found::Owner(found) => {
+                    for (at, unit, rows) in found {
+                        contest.enter(scanner, at, unit, &rows.rows, || Values::Owner(Arc::clone(&rows)));
+                    }
+                }
+            }
+        }
+        copies.count_reuses();
+        Ok(contest.finish())
+    }
+
+    /// Starts the search of one of this node's units. `ahead` is the number of visits that may run at the moment.
+    fn search_here(
+        self: &Arc<Self>,
+        &Candidate { bound: (_, at, _), unit, .. }: &Candidate,
+        leaders: &Leaders,
+        ahead: usize,
+        current_run: &mut CurrentRun,
+    ) -> EagerTask<Result<Found>> {
+        let begun = self.reader.begin(unit, current_run);
+        let payer = self.reader.meter.payer();
+        let scan = Arc::clone(self);
+        let found = |(rows, held)| Found::Here(rows, held);
+        match self.contenders(unit, at, leaders) {
+            Some(rows) => eager_task::begin(scheduled(payer, scan.matching(unit, begun, rows)).map_ok(found)),
+            None if ahead == 1 || self.reader.planned(unit).has_few_candidates() => {
+                eager_task::begin(scheduled(payer, scan.compute(unit, begun)).map_ok(found))
+            }
+            None => eager_task::spawn(scheduled(payer, scan.compute(unit, begun)).map_ok(found)),
+        }
+    }
+
+    /// Returns the answer's columns for `winners`. The rows of each unit come in the order of their numbers.
+    fn batches(self: &Arc<Self>, winners: Vec<Winners>) -> impl Stream<Item = Result<Batch>> + Send + use<> {
+        let scan = Arc::clone(self);
+        async_stream::try_stream! {
             let payer = || scan.reader.meter.payer();
-            let winners = scheduled(payer(), scan.winners()).await?;
             let open = |winners: Winners| {
                 let unit = winners.unit;
                 let task = eager_task::begin(scheduled(payer(), Arc::clone(&scan).open(winners)));
@@ -76,7 +297,7 @@ impl Scanner {
             let mut batches = Vec::new();
             let mut bytes = 0;
             while let Some((unit, opened)) = opening.next().await {
-                let OpenRowGroup::Rows(mut rows) = scan.outcome(unit, opened)? else { continue };
+                let mut rows = scan.outcome(unit, opened)?;
                 while let Some(batch) = scan.outcome(unit, Ok(scheduled(payer(), rows.next_batch()).await))? {
                     bytes += held_bytes(batch.rows.columns());
                     batches.push(batch);
@@ -97,107 +318,21 @@ impl Scanner {
             }
         }
     }
-}
 
-/// The rows of one unit that have a place.
-struct Winners {
-    unit: Unit,
-    rows: Vec<usize>,
-    /// The reads that were counted when they were found.
-    demand: Demand,
-}
-
-impl TopScan {
-    fn new(reader: UnitReader, top: &Top) -> Result<Self> {
-        let plan = &reader.plan;
-        let mut order = KeyWriter::default();
-        let mut keys = Vec::new();
-        for (name, options) in &top.keys {
-            let column = plan.output[plan.schema.index_of(name).map_err(|error| first_rows::failed(&error))?];
-            let data_type = plan.table.field(column).data_type();
-            order.bytes(format!("{data_type} {options:?}").as_bytes());
-            keys.push(SortKey::new(column, data_type, *options).map_err(|error| first_rows::failed(&error))?);
-        }
-        let sizes = SIZES.into_iter().filter(|&size| size >= top.rows && reader.scanner.results.is_on()).map(|size| {
-            let mut sized = order.clone();
-            sized.number(size as u64);
-            (size, sized.digest())
-        });
-        Ok(Self {
-            columns: keys.iter().map(|key| key.column).collect(),
-            keys: keys.into(),
-            rows: top.rows,
-            sizes: sizes.collect(),
-            reader,
-        })
-    }
-
-    async fn winners(self: &Arc<Self>) -> Result<Vec<Winners>> {
-        let UnitReader { scanner, meter, .. } = &self.reader;
-        let mut leaders = Leaders::new(self.rows);
-        let mut entered = BTreeMap::new();
-        let mut _held = None;
-        let mut compete = |leaders: &mut Leaders, at: usize, unit: Unit, (rows, demand): &FirstRows| {
-            if rows.iter().take_while(|(keys, _, row)| leaders.add(keys, at, *row)).count() > 0 {
-                entered.insert(at, Winners { unit, rows: Vec::new(), demand: demand.clone() });
-                _held = Some(scanner.store.memory().charge(leaders.weight_bytes()));
-            }
-        };
-        let mut places = Vec::new();
-        let mut units = Vec::new();
-        let mut last_keys = None;
-        for (at, unit) in self.reader.possible_units().into_iter().enumerate() {
-            if let Some(kept) = self.cached(unit, &mut last_keys) {
-                compete(&mut leaders, at, unit, &kept);
-            } else {
-                places.push(at);
-                units.push(unit);
-            }
-            tokio::task::coop::consume_budget().await;
-        }
-        let mut queue: Vec<_> = self.bounds(&units).await?.into_iter().zip(places).zip(units).collect();
-        queue.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        let mut running = VecDeque::new();
-        let mut current_run = None;
-        let max_ahead = self.reader.max_ahead();
-        for (visited, ((bound, at), unit)) in queue.iter().enumerate() {
-            // This also drops the errors of later units that were begun, so that timing does not decide whether the scan fails.
-            if !leaders.admits(bound, *at, 0) {
-                scanner.catalog.count_pruned((queue.len() - visited - running.len()) as u64, meter);
-                break;
-            }
-            // The first units may be enough, so few are begun at first. A unit without a bound is needed in any case.
-            for ((bound, at), unit) in &queue[visited + running.len()..] {
-                let ahead = if bound.is_empty() { max_ahead } else { max_ahead.min(visited + 1) };
-                if running.len() >= ahead || !leaders.admits(bound, *at, 0) {
-                    break;
-                }
-                let begun = self.reader.begin(*unit, &mut current_run);
-                let scan = Arc::clone(self);
-                running.push_back(match self.contenders(*unit, *at, &leaders) {
-                    Some(rows) => eager_task::begin(scheduled(meter.payer(), scan.matching(*unit, begun, rows))),
-                    None if ahead == 1 || self.reader.planned(*unit).has_few_candidates() => {
-                        eager_task::begin(scheduled(meter.payer(), scan.compute(*unit, begun)))
-                    }
-                    None => eager_task::spawn(scheduled(meter.payer(), scan.compute(*unit, begun))),
-                });
-            }
-            let task = running.pop_front().ok_or_else(|| Error::internal("a unit that may win was not begun"))?;
-            compete(&mut leaders, *at, *unit, &self.outcome(*unit, task.await)?.0);
-        }
-        for (_, at, row) in leaders.into_sorted() {
-            entered.entry(at).and_modify(|winners| winners.rows.push(row));
-        }
-        Ok(entered.into_values().filter(|winners| !winners.rows.is_empty()).collect())
-    }
-
-    async fn open(self: Arc<Self>, Winners { unit, rows, demand }: Winners) -> Result<OpenRowGroup> {
+    async fn open(self: Arc<Self>, Winners { unit, rows, values }: Winners) -> Result<OpenWinners> {
         let UnitReader { scanner, plan, .. } = &self.reader;
+        let demand = match values {
+            Values::Here(demand) => demand,
+            Values::Owner(found) => return Ok(OpenWinners::Received(found.first(rows.len(), &plan.schema)?.into_iter())),
+        };
         let group = self.reader.open(unit, self.reader.begin_alone(unit)).await?;
         group.tally.continue_from(&demand);
         self.complete_chunks(unit, &group).await?;
-        let rows = Selected::only(Selection::of_rows(rows, group.rows()));
-        Arc::clone(scanner).open_selected(Arc::clone(plan), unit.object, group, rows, Delivery::default()).await
+        let rows = Selected::only(Selection::of_rows(rows.into_iter().map(|(.., row)| row), group.rows()));
+        Ok(match Arc::clone(scanner).open_selected(Arc::clone(plan), unit.object, group, rows, Delivery::default()).await? {
+            OpenRowGroup::Rows(rows) => OpenWinners::Here(rows),
+            OpenRowGroup::NoMatch | OpenRowGroup::Chunks(_) => OpenWinners::Received(Vec::new().into_iter()),
+        })
     }
 
     /// Winners tend to win again, and a page is decoded whole for one row. So if an earlier request has read pages of the
@@ -223,5 +358,14 @@ impl TopScan {
     fn outcome<T>(&self, unit: Unit, ended: Result<Result<T>, JoinError>) -> Result<T> {
         let ended = ended.map_err(|panic| task_panicked(&self.reader.plan.request.url, "finding the top rows", panic))?;
         ended.map_err(|error| self.reader.failed(unit, error))
+    }
+}
+
+impl OpenWinners {
+    async fn next_batch(&mut self) -> Result<Option<Batch>> {
+        match self {
+            Self::Here(rows) => rows.next_batch().await,
+            Self::Received(batches) => Ok(batches.next()),
+        }
     }
 }

@@ -36,7 +36,7 @@ impl TopScan {
         // The cache's state must not decide whether a filter meets the row that it fails on.
         let is_filtered_safely = !exact.is_empty() && exact.iter().all(|conjunct| !conjunct.shape().can_fail());
         let is_costly = planned.row_group.rows >= MIN_ROWS && !planned.has_few_candidates();
-        (is_filtered_safely && is_costly && leaders.is_full()).then_some(())?;
+        (is_filtered_safely && is_costly && leaders.bound().is_some()).then_some(())?;
         let (_, order) = self.sizes.last()?;
         // A filter that comes again gets a result of its own.
         planned.top_key(order, &self.columns).filter(|own| !results.sightings().note(own))?;

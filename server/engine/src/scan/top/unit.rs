@@ -18,6 +18,7 @@ use super::first_rows::KeyChunks;
 use super::leaders::{Leader, Leaders};
 use crate::plan::{Conjunct, Unit, panicked};
 use crate::reuse::{Kept, Publisher, ResultKey, ResultKind, Reuse};
+use crate::scan::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 use crate::store::{Demand, RowGroupRef};
 
@@ -28,21 +29,37 @@ const MAX_INLINE_ROWS: usize = 256 << 10;
 pub(super) type FirstRows = (Vec<Leader>, Demand);
 
 /// The keys of the last unit, with its object and its proven conjuncts. Without deletes, those determine the keys' digests.
-type LastKeys = Option<((usize, u64), Vec<ResultKey>)>;
+#[derive(Default)]
+pub(super) struct LastKeys(Option<((usize, u64), Vec<ResultKey>)>);
+
+impl LastKeys {
+    /// Returns the keys of a unit. It calls `make` only if their digests may differ from those of the last unit.
+    pub(super) fn of(
+        &mut self,
+        unit: Unit,
+        planned: PlannedUnit<'_>,
+        make: impl FnOnce() -> Vec<ResultKey>,
+    ) -> impl Iterator<Item = ResultKey> {
+        let alike = (unit.object, planned.row_group.proven);
+        self.0.take_if(|(of, _)| *of != alike || planned.object.deleted.is_some());
+        self.0.get_or_insert_with(|| (alike, make())).1.iter().filter_map(move |key| key.in_row_group(unit.row_group))
+    }
+}
 
 impl TopScan {
-    /// The cached first rows of a unit, which may be more than are wanted. Needs neither its footer nor a task.
+    /// Returns the cached first rows of a unit, which may be more than are wanted. Needs neither its footer nor a task.
     pub(super) fn cached(&self, unit: Unit, last: &mut LastKeys) -> Option<Kept<FirstRows>> {
-        let planned = self.reader.planned(unit);
-        let results = &self.reader.scanner.results;
-        let alike = (unit.object, planned.row_group.proven);
-        last.take_if(|(of, _)| *of != alike || planned.object.deleted.is_some());
-        let keys = self.sizes.iter().filter_map(|(_, order)| planned.top_key(order, &self.columns));
-        let (_, keys) = last.get_or_insert_with(|| (alike, keys.collect()));
-        let kept = keys.iter().find_map(|key| results.get(&key.in_row_group(unit.row_group)?, self.reader.request))?;
+        let kept = self.find(unit, last)?;
         self.count_reuse(unit, &kept);
         self.reader.count_unopened(unit, &kept.1);
         Some(kept)
+    }
+
+    /// Like [`TopScan::cached`], but counts no reuse.
+    pub(super) fn find(&self, unit: Unit, last: &mut LastKeys) -> Option<Kept<FirstRows>> {
+        let planned = self.reader.planned(unit);
+        let keys = || self.sizes.iter().filter_map(|(_, order)| planned.top_key(order, &self.columns)).collect();
+        last.of(unit, planned, keys).find_map(|key| self.reader.scanner.results.get(&key, self.reader.request))
     }
 
     fn count_reuse(&self, unit: Unit, kept: &Kept<FirstRows>) {

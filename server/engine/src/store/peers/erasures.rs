@@ -48,6 +48,11 @@ impl PeerPool {
         *self.erased.lock().unwrap_or_else(PoisonError::into_inner) = (Arc::new(urls), digest);
     }
 
+    /// Returns whether results of an object may be copied from any node.
+    pub(crate) fn may_copy(&self, url: &str) -> bool {
+        self.cluster.slot_map().nodes().iter().all(|node| self.check_erasures(&node.id, url).is_ok())
+    }
+
     /// Fails if an erasure covers the object, unless gossip says that the node has applied the same erasures as this one.
     pub(crate) fn check_erasures(&self, node: &str, url: &str) -> Result<()> {
         let (urls, digest) = self.erased.lock().unwrap_or_else(PoisonError::into_inner).clone();

@@ -1,38 +1,40 @@
-//! What other owners read for this server's users: whole row groups of a scan, aggregates over them, single rows. Nothing of it is kept here.
+//! Receives what other owners read for this server's users: the rows of row groups, aggregates over them, and single rows.
 //!
-//! The owners are asked as the client library asks them: another one where one fails, and on from where an answer broke off.
+//! Requests work as in the client library: if an owner fails, another one is asked, and a broken response is resumed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
-use flightcache::peer::OwnerReader;
+use flightcache::peer::{OwnerReader, OwnerRequest};
 use flightcache::receive::{Frame, HeldBytes, Payload, ReceiveMemory, SETS_AHEAD};
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_piece::held_bytes;
 use flightcache_proto::action::StoreReads;
 use flightcache_proto::cause::Result;
-use flightcache_proto::{Error, ErrorKind, ScanStats, Slot, Ticket};
-use flightcache_tiers::memory::{Charge, Memory};
+use flightcache_proto::relay::Note;
+use flightcache_proto::{Error, ErrorKind, ScanStats};
+use flightcache_tiers::memory::Memory;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::PeerPool;
 
-/// Bytes of an answer that may be on their way here while nobody reads them.
-pub(super) const UNREAD_BYTES: u32 = 2 << 20;
-/// Answers that are asked for ahead of their readers, by all scans together. The one that a reader needs next is asked for in any case.
-pub(super) const ANSWERS_AHEAD: usize = 32;
+/// Maximum number of bytes of a response that the network holds for this server while nobody reads them.
+pub(crate) const UNREAD_BYTES: u32 = 2 << 20;
+/// Number of concurrent responses among which the memory for chunk sets is divided.
+const CONCURRENT_RESPONSES: usize = 32;
 
-/// An answer of another server. Dropping it stops the work there.
+/// The response of another server. Dropping it stops the work there.
 pub(crate) struct OwnerAnswer {
-    frames: BoxStream<'static, Result<Frame>>,
+    frames: BoxStream<'static, Result<(Frame, Option<Note>)>>,
     schema: SchemaRef,
-    /// The first batch, which came already.
-    first: Option<(RecordBatch, Charge)>,
     counted: CountedStats,
-    _ahead: Option<OwnedSemaphorePermit>,
+}
+
+/// One message of an owner's response.
+pub(crate) enum Received {
+    Rows(RecordBatch),
+    Note(Note),
 }
 
 /// What another server tells of its answer. Added to the reader's figures when it is dropped.
@@ -51,32 +53,18 @@ impl Drop for CountedStats {
 }
 
 impl PeerPool {
-    /// Tries to acquire a permit to prefetch a remote row group.
-    pub(crate) fn ahead(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.answers_ahead).try_acquire_owned().ok()
-    }
-
-    /// Asks an owner of a slot, and waits for the first rows.
-    pub(crate) async fn ask_owner(
-        &self,
-        ticket: &Ticket,
-        slot: Slot,
-        schema: &SchemaRef,
-        ahead: Option<OwnedSemaphorePermit>,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<OwnerAnswer> {
+    /// Returns the response to a request for rows of `schema`. The request is sent when the response is first read.
+    pub(crate) fn ask_owner(&self, request: OwnerRequest, schema: &SchemaRef, meter: &Arc<ScanMeter>) -> Result<OwnerAnswer> {
         let counted = CountedStats { meter: Arc::clone(meter), told: ScanStats::default(), demand: Arc::default() };
         let reader =
             self.owner_reader()?.on_behalf_of(meter.user_header().as_deref()).reporting_demand(Arc::clone(&counted.demand));
-        let frames = reader.read_caused(ticket, slot, meter.span()).boxed();
-        let mut answer = OwnerAnswer { frames, schema: Arc::clone(schema), first: None, counted, _ahead: ahead };
-        let charged = |rows: RecordBatch| {
-            let bytes = held_bytes(rows.columns()) as u64;
-            (rows, self.memory.charge(bytes))
-        };
-        answer.first = answer.next().await?.map(charged);
-        self.metrics.owner_answers.inc();
-        Ok(answer)
+        let mut unanswered = Some(self.metrics.owner_answers.clone());
+        let frames = reader.read_with_notes(request, meter.span()).inspect(move |frame| {
+            if let Some(answers) = unanswered.take_if(|_| frame.is_ok()) {
+                answers.inc();
+            }
+        });
+        Ok(OwnerAnswer { frames: frames.boxed(), schema: Arc::clone(schema), counted })
     }
 
     fn owner_reader(&self) -> Result<OwnerReader> {
@@ -92,21 +80,21 @@ impl PeerPool {
         let last = map.clone();
         let map = move || cluster.upgrade().map_or_else(|| Arc::clone(&last), |cluster| cluster.slot_map());
         let options = self.connect.clone().unread_bytes(UNREAD_BYTES);
-        let memory = Arc::new(Received(Arc::clone(&self.memory)));
+        let memory = Arc::new(ReceivedMemory(Arc::clone(&self.memory)));
         Ok(reader.insert(OwnerReader::new(location, &options, memory, map)?).clone())
     }
 }
 
 /// Charges what is received from owners to the server's memory.
 #[derive(Debug)]
-struct Received(Arc<Memory>);
+struct ReceivedMemory(Arc<Memory>);
 
-impl ReceiveMemory for Received {
-    /// All answers that are asked for ahead take at most half of the memory, and less where loads and readers hold much of it.
+impl ReceiveMemory for ReceivedMemory {
+    /// The sets of all responses take at most half of the memory, and less if loads and readers hold much of it.
     fn max_set_bytes(&self) -> u64 {
         let usage = self.0.usage();
         let left = (self.0.limit_bytes() / 2).saturating_sub(usage.in_flight + usage.streaming);
-        left / (ANSWERS_AHEAD * SETS_AHEAD) as u64
+        left / (CONCURRENT_RESPONSES * SETS_AHEAD) as u64
     }
 
     fn hold(&self, bytes: u64) -> HeldBytes {
@@ -115,14 +103,14 @@ impl ReceiveMemory for Received {
 }
 
 impl OwnerAnswer {
-    /// The next rows; `None` after the last.
-    pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        if let Some((first, _)) = self.first.take() {
-            return Ok(Some(first));
-        }
+    /// Returns the next rows or note, or `None` at the end of the response.
+    pub(crate) async fn next(&mut self) -> Result<Option<Received>> {
         while let Some(frame) = self.frames.next().await {
-            let Frame { payload, stats } = frame?;
+            let (Frame { payload, stats }, note) = frame?;
             self.counted.told = stats.unwrap_or(self.counted.told);
+            if let Some(note) = note {
+                return Ok(Some(Received::Note(note)));
+            }
             if let Payload::Batch(batch) = payload
                 && batch.num_rows() > 0
             {
@@ -131,7 +119,7 @@ impl OwnerAnswer {
                 let other = |e| {
                     Error::new(ErrorKind::Changed, format!("an owner answers with another schema than was planned: {e}")).into()
                 };
-                return batch.map(Some).map_err(other);
+                return batch.map(|batch| Some(Received::Rows(batch))).map_err(other);
             }
         }
         Ok(None)

@@ -202,6 +202,8 @@ impl Pushdown<'_> {
 
     /// The scan that returns the states of `grouping`. That is over `inputs`, which have the schema `rows` and are over the table's columns.
     fn scan_of_states(&self, grouping: &Grouping, rows: &Schema, inputs: &[Expr], scan: &ScanRows<'_>) -> Option<Plan> {
+        let estimator = Estimator::new(scan, scan.config.file_groups.len());
+        let most_states = estimator.zip(grouping.inlined(inputs)).map(|(known, over_table)| known.most_groups(&over_table));
         // The scan reads a costly call as a column, so each becomes an input.
         let mut inputs = inputs.to_vec();
         let mut fields = rows.fields().to_vec();
@@ -226,6 +228,7 @@ impl Pushdown<'_> {
         let partial = grouping.inlined(&renumbered)?.partial(Arc::new(EmptyExec::new(narrow)))?;
         let inputs: Vec<_> = used.iter().map(|&input| Arc::clone(&inputs[input])).collect();
         let mut source = scan.source.aggregated(PushedAggregate::new(&inputs, &partial, &scan.source.table)?);
+        source.most_states = most_states;
         let is_dropped = |expr: &Expr| Ok(expr.expression_id().is_some_and(|id| self.dropped_filters.contains(&id)));
         source.dynamic.retain(|filter| !filter.exists(is_dropped).unwrap_or(false));
         // What is known of the files' rows does not hold for states.

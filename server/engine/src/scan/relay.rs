@@ -1,0 +1,100 @@
+//! Responds to a ticket that has options: a client's request for top rows, or the request of a node that relays rows to its user.
+//!
+//! The response to a node begins with the copies that it wants (`copies.rs`). Then come the rows, with a note before each unit, or
+//! the top rows, with one note before all of them. `owners.rs` is the other end.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::top::Top;
+use flightcache_proto::cause::Result;
+use flightcache_proto::relay::{Note, ShareOptions};
+use flightcache_proto::{Error, Ticket};
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+
+use super::{AnswerPart, Delivery, ReadAt, ScanEvent, Scanner};
+use crate::plan::{ScanPlan, Unit};
+
+/// A part of the response to a ticket.
+pub enum ResponsePart {
+    Answer(AnswerPart),
+    /// A message for the node that relays the response.
+    Note(Note),
+}
+
+type ResponseParts = BoxStream<'static, Result<ResponsePart>>;
+
+impl Scanner {
+    /// Like [`Scanner::answer`], for the plan of a ticket that may have options.
+    #[doc(hidden)]
+    pub fn respond(
+        self: &Arc<Self>,
+        plan: Arc<ScanPlan>,
+        (ticket, options): (&Ticket, Option<ShareOptions>),
+        caller: &Caller,
+        meter: Arc<ScanMeter>,
+        max_set_bytes: u64,
+        read_at: ReadAt,
+    ) -> Result<ResponseParts> {
+        let delivery = Delivery { max_set_bytes, takes_slices: true, ..Delivery::default() };
+        Ok(match options {
+            Some(options) if options.relay.is_some() => {
+                caller.check_server()?;
+                let positions = plan.positions_in(ticket);
+                let positions = positions.ok_or_else(|| Error::invalid("ticket: a relayed share must name its row groups"))?;
+                self.relayed(plan, options, positions, meter, delivery)
+            }
+            // The client has chosen this server for the first row group only, so the other row groups are read at their owners.
+            Some(ShareOptions { top: Some(top), .. }) => {
+                let rows = self.top_rows(plan, Arc::new(Top::from_request(top)), Arc::clone(&meter));
+                counted(rows.map_ok(|batch| ResponsePart::Answer(AnswerPart::Batch(batch))), meter, delivery)
+            }
+            _ => self.deliver(plan, meter, delivery, read_at).map(|event| event?.into_part().map(ResponsePart::Answer)).boxed(),
+        })
+    }
+
+    /// Reads all units of `plan` here, for a node that relays them. `positions` has each unit with its position in the ticket.
+    pub(super) fn relayed(
+        self: &Arc<Self>,
+        plan: Arc<ScanPlan>,
+        options: ShareOptions,
+        positions: Vec<(u32, Unit)>,
+        meter: Arc<ScanMeter>,
+        delivery: Delivery,
+    ) -> ResponseParts {
+        let relay = options.relay.unwrap_or_default();
+        let copies = self.copies(&plan, &relay, &positions, meter.number());
+        let copies = stream::iter(copies).map(|copy| Ok(ResponsePart::Note(Note::Copy(copy))));
+        if let Some(top) = options.top {
+            let rows = self.relayed_top_rows(plan, Top::from_request(top), relay, positions, Arc::clone(&meter));
+            return counted(copies.chain(rows), meter, delivery);
+        }
+        let positions: HashMap<Unit, u32> = positions.into_iter().map(|(position, unit)| (unit, position)).collect();
+        let events = self.deliver(plan, meter, Delivery { reports_units: relay.reports_progress, ..delivery }, ReadAt::Here);
+        let parts = events.map_ok(move |event| match event {
+            ScanEvent::Part(part) => ResponsePart::Answer(part),
+            ScanEvent::Unit(unit) => ResponsePart::Note(Note::Progress(positions.get(&unit).copied().unwrap_or_default())),
+        });
+        copies.chain(parts).boxed()
+    }
+}
+
+/// Counts the top rows of a response in `meter`, as [`Scanner::deliver`] counts other rows.
+fn counted(
+    parts: impl Stream<Item = Result<ResponsePart>> + Send + 'static,
+    meter: Arc<ScanMeter>,
+    delivery: Delivery,
+) -> ResponseParts {
+    let count = move |part: &ResponsePart| {
+        if let ResponsePart::Answer(AnswerPart::Batch(batch)) = part
+            && !delivery.is_inner
+        {
+            meter.rows.fetch_add(batch.rows.num_rows() as u64, Ordering::Relaxed);
+        }
+    };
+    parts.inspect_ok(count).boxed()
+}

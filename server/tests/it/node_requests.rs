@@ -1,0 +1,270 @@
+//! Counts the requests that small statements cause between the nodes of a cluster. Expected rows come from arithmetic.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch, StringArray};
+use arrow::datatypes::Int64Type;
+use arrow_flight::Ticket;
+use arrow_flight::decode::FlightRecordBatchStream;
+use bytesize::ByteSize;
+use datafusion::execution::SessionStateBuilder;
+use datafusion::prelude::SessionContext;
+use flightcache::Client;
+use flightcache_datafusion::rules::with_rules;
+use flightcache_proto::{Part, Slot};
+use flightcache_server::{Server, Settings};
+use futures::TryStreamExt as _;
+use parquet::arrow::ArrowWriter;
+use parquet::file::properties::WriterProperties;
+
+use crate::cluster::client;
+use crate::peers::ThreeServers;
+use crate::support::{flight, until, values};
+
+const ORDERS: &str = "s3://lake/orders/";
+const FILES: i64 = 4;
+const GROUP_ROWS: i64 = 2_000;
+const FILE_ROWS: i64 = 6 * GROUP_ROWS;
+const ROWS: i64 = FILES * FILE_ROWS;
+/// Number of statements after which a node must have all copies that it can use.
+const MAX_WARM_UP: i64 = 400;
+
+/// A permutation of the rows' numbers, so that no statistics rule a row group out.
+fn cents(id: i64) -> i64 {
+    id * 7_919 % ROWS
+}
+
+fn number(id: i64) -> String {
+    format!("order {}", cents(id))
+}
+
+/// Returns a file of orders. `factor` multiplies their cents.
+fn orders(file: i64, factor: i64) -> Vec<u8> {
+    let ids = || file * FILE_ROWS..(file + 1) * FILE_ROWS;
+    let rows = RecordBatch::try_from_iter([
+        ("id", Arc::new(ids().collect::<Int64Array>()) as ArrayRef),
+        ("number", Arc::new(StringArray::from_iter_values(ids().map(number)))),
+        ("shop", Arc::new(ids().map(|id| id % 5).collect::<Int64Array>())),
+        ("cents", Arc::new(ids().map(|id| cents(id) * factor).collect::<Int64Array>())),
+    ])
+    .unwrap();
+    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS as usize)).build();
+    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
+    writer.write(&rows).unwrap();
+    writer.into_inner().unwrap()
+}
+
+/// A statement, and the first column of its result.
+type Case = (String, Vec<i64>);
+
+fn look_up(turn: i64) -> Case {
+    let id = turn * 4_801 % ROWS;
+    (format!("SELECT id, cents FROM '{ORDERS}' WHERE number = '{}'", number(id)), vec![id])
+}
+
+/// The window's edge moves within the second row group.
+fn since(turn: i64) -> i64 {
+    GROUP_ROWS + 1 + turn
+}
+
+fn panel(turn: i64) -> Case {
+    let sums = (0..5).map(|shop| (since(turn)..ROWS).filter(|id| id % 5 == shop).map(cents).sum());
+    (format!("SELECT sum(cents) FROM '{ORDERS}' WHERE id >= {} GROUP BY shop ORDER BY shop", since(turn)), sums.collect())
+}
+
+fn top_rows(turn: i64) -> Case {
+    let mut ids: Vec<i64> = (since(turn)..ROWS).collect();
+    ids.sort_unstable_by_key(|&id| -cents(id));
+    ids.truncate(10);
+    (format!("SELECT id, number FROM '{ORDERS}' WHERE id >= {} ORDER BY cents DESC LIMIT 10", since(turn)), ids)
+}
+
+struct Cluster {
+    three: ThreeServers,
+    client: Client,
+    turn: i64,
+}
+
+impl Cluster {
+    async fn start(name: &str, change: impl Fn(Settings) -> Settings) -> Self {
+        let three = ThreeServers::start(name, change).await;
+        until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(3))).await;
+        for file in 0..FILES {
+            three.store.put(&format!("orders/{file}.parquet"), orders(file, 1)).await;
+        }
+        Self { client: client(&three.servers[0]).await, three, turn: 0 }
+    }
+
+    fn total(&self, figure: impl Fn(&Server) -> u64) -> u64 {
+        self.three.servers.iter().map(figure).sum()
+    }
+
+    fn owner_answers(&self) -> u64 {
+        self.total(|server| server.engine().metrics().owner_answers.get())
+    }
+
+    fn stage_tasks(&self) -> u64 {
+        self.total(|server| server.engine().metrics().stage_tasks.get())
+    }
+
+    /// Returns 1 if the row `id` belongs to another node than the one that gets the statements, and 0 otherwise.
+    fn is_elsewhere(&self, id: i64) -> u64 {
+        let server = &self.three.servers[0];
+        let slot = Slot::of(&format!("{ORDERS}{}.parquet", id / FILE_ROWS), Part::RowGroup((id % FILE_ROWS / GROUP_ROWS) as u32));
+        u64::from(server.engine().slot_map().owner(slot).id != server.cluster().node_id())
+    }
+
+    /// Runs a statement, checks its rows, and returns the number of requests to other owners.
+    async fn requests(&self, (sql, expected): Case) -> u64 {
+        let before = self.owner_answers();
+        assert_eq!(values(&self.client.sql(&sql).await.unwrap().collect().await.unwrap()), expected, "{sql}");
+        self.owner_answers() - before
+    }
+
+    /// Runs statements of one kind until ten in a row have asked only the owner of the row `needed`.
+    async fn until_copied(&mut self, kind: fn(i64) -> Case, needed: fn(&Case) -> i64) {
+        let last_turn = self.turn + MAX_WARM_UP;
+        let mut streak = 0;
+        while streak < 10 {
+            self.turn += 1;
+            let case = kind(self.turn);
+            assert!(self.turn < last_turn, "the node still asks more owners than it needs: {}", case.0);
+            let least = self.is_elsewhere(needed(&case));
+            let requests = self.requests(case).await;
+            assert!(requests <= 2, "{requests} requests");
+            streak = if requests <= least { streak + 1 } else { 0 };
+        }
+    }
+
+    async fn copy_everything(&mut self) {
+        self.until_copied(look_up, |(_, ids)| ids[0]).await;
+        self.until_copied(panel, |_| GROUP_ROWS).await;
+        self.until_copied(top_rows, |_| GROUP_ROWS).await;
+    }
+
+    async fn stop(self) {
+        drop(self.client);
+        self.three.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_asks_each_owner_once() {
+    let cluster = Cluster::start("one-request", |settings| Settings { reuse: false, ..settings }).await;
+    let few: Vec<i64> = (0..ROWS).filter(|&id| cents(id) % 1_000 == 3).collect();
+    let mut by_cents: Vec<i64> = (0..ROWS).collect();
+    by_cents.sort_unstable_by_key(|&id| cents(id));
+    for case in [
+        look_up(1),
+        panel(1),
+        top_rows(1),
+        (format!("SELECT id FROM '{ORDERS}' WHERE cents % 1000 = 3 ORDER BY id"), few.clone()),
+        (format!("SELECT count(*) FROM (SELECT id FROM '{ORDERS}' WHERE cents % 7 = 1 LIMIT 5000)"), vec![5_000]),
+        (format!("SELECT id FROM '{ORDERS}' ORDER BY cents LIMIT 3 OFFSET 20"), by_cents[20..23].to_vec()),
+        (format!("SELECT id FROM '{ORDERS}' ORDER BY cents * 2 LIMIT 3"), by_cents[..3].to_vec()),
+        (format!("SELECT count(*) FROM (SELECT DISTINCT number FROM '{ORDERS}')"), vec![ROWS]),
+    ] {
+        let sql = case.0.clone();
+        let requests = cluster.requests(case).await;
+        assert!((1..=2).contains(&requests), "{requests} requests: {sql}");
+    }
+
+    // A plain Flight client gets its rows in the table's order.
+    let before = cluster.owner_answers();
+    let ticket = format!(r#"{{"url": "{ORDERS}", "columns": ["id"], "filter": "cents % 1000 = 3"}}"#);
+    let frames = flight(&cluster.three.servers[0]).do_get(Ticket::new(ticket)).await.unwrap().into_inner();
+    let rows = FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into));
+    assert_eq!(values(&rows.try_collect::<Vec<_>>().await.unwrap()), few);
+    assert!(cluster.owner_answers() - before <= 2);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_spare_the_owners_that_have_no_new_rows() {
+    let mut cluster = Cluster::start("copies", |settings| settings).await;
+    cluster.copy_everything().await;
+    assert_eq!(cluster.three.sum(|stats| stats.chunks_pulled), 0, "chunks stay at their owners");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_eviction_drops_the_copies_and_an_overwritten_object_has_none() {
+    let mut cluster = Cluster::start("evicted-copies", |settings| settings).await;
+    cluster.copy_everything().await;
+    client(&cluster.three.servers[1]).await.evict(ORDERS).await.unwrap();
+    assert_eq!(cluster.total(|server| server.engine().stats().result_bytes), 0);
+
+    cluster.copy_everything().await;
+    for file in 0..FILES {
+        cluster.three.store.put(&format!("orders/{file}.parquet"), orders(file, -1)).await;
+    }
+    cluster.client.refresh(ORDERS).await.unwrap();
+    let (sql, sums) = panel(0);
+    cluster.requests((sql, sums.iter().map(|sum| -sum).collect())).await;
+    let mut smallest: Vec<i64> = (since(0)..ROWS).collect();
+    smallest.sort_unstable_by_key(|&id| cents(id));
+    cluster.requests((top_rows(0).0, smallest[..10].to_vec())).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_statements_on_a_large_table_run_on_one_node() {
+    // Each column is larger than this.
+    let mut cluster = Cluster::start("work-left", |settings| Settings { sql_one_node: ByteSize::kib(64), ..settings }).await;
+    // The first runs show how little these shapes return.
+    for kind in [look_up, panel, top_rows] {
+        for turn in 1_000..1_003 {
+            cluster.requests(kind(turn)).await;
+        }
+    }
+    let before = cluster.stage_tasks();
+    cluster.copy_everything().await;
+    assert_eq!(cluster.stage_tasks(), before);
+
+    for least in 0..3 {
+        let before = cluster.stage_tasks();
+        let pairs = format!("SELECT count(*) FROM '{ORDERS}' a JOIN '{ORDERS}' b ON a.id = b.cents WHERE a.id >= {least}");
+        cluster.requests((pairs, vec![ROWS - least])).await;
+        assert!(cluster.stage_tasks() > before, "a join of all rows runs in stages");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clients_datafusion_receives_only_top_rows() {
+    let cluster = Cluster::start("client-top", |settings| settings).await;
+    let context = SessionContext::new_with_state(with_rules(SessionStateBuilder::new().with_default_features(), None).build());
+    context.register_table("orders", cluster.client.table(ORDERS).await.unwrap()).unwrap();
+    let served_rows = |server: &Server| server.engine().metrics().served_rows.get();
+    let before = cluster.total(served_rows);
+    let (sql, expected) = top_rows(0);
+    let batches = context.sql(&sql.replace(&format!("'{ORDERS}'"), "orders")).await.unwrap().collect().await.unwrap();
+    assert_eq!(batches[0].column(0).as_primitive::<Int64Type>().values(), &expected[..]);
+    // Each other owner sends at most ten rows to the node that was asked, and that node sends ten.
+    assert!(cluster.total(served_rows) - before <= 30);
+    drop(context);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partitioned_write_sends_one_notice() {
+    let writable = |settings| Settings { writable: vec!["s3://lake/".to_owned()], ..settings };
+    let cluster = Cluster::start("one-notice", writable).await;
+    cluster.requests(panel(0)).await;
+    let actions = |server: &Server| server.engine().metrics().requests.with_label_values(&["do_action", "ok"]).get();
+    let before = cluster.total(actions);
+    let copy =
+        format!("COPY (SELECT id, id % 100 AS part FROM '{ORDERS}') TO 's3://lake/out/' STORED AS PARQUET PARTITIONED BY (part)");
+    cluster.client.sql(copy).await.unwrap().collect().await.unwrap();
+    // Each other node gets a notice and an offer, and reads its objects in one request. The rest is room for health probes.
+    let requests = cluster.total(actions) - before;
+    assert!(requests < 50, "{requests} requests for 100 objects");
+
+    let before = cluster.three.sum(|stats| stats.store_bytes);
+    let client = client(&cluster.three.servers[1]).await;
+    let sum = client.sql("SELECT sum(id) FROM 's3://lake/out/'").await.unwrap().collect().await.unwrap();
+    assert_eq!(values(&sum), [ROWS * (ROWS - 1) / 2]);
+    assert_eq!(cluster.three.sum(|stats| stats.store_bytes), before, "the owners have cached what was written");
+    drop(client);
+    cluster.stop().await;
+}
