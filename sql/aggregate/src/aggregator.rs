@@ -12,18 +12,18 @@ use crate::groups::Groups;
 use crate::path::Paths;
 use crate::plan::Plan;
 
-/// Aggregates the rows of one row group, or of several. After an error it must be dropped.
+/// Aggregates the rows of one or more row groups. After an error, the aggregator must be dropped.
 pub struct Aggregator {
     plan: Arc<Plan>,
     groups: Groups,
-    /// Created with the first rows, and dropped when their states are emitted.
+    /// The accumulators, which are created when the first rows arrive and dropped when their states are emitted.
     accumulators: Vec<Accumulator>,
     caches: Caches,
     paths: Paths,
 }
 
 impl Aggregator {
-    /// An aggregator that has seen no rows.
+    /// Creates an aggregator that has seen no rows.
     pub fn new(plan: Arc<Plan>) -> Self {
         Self {
             groups: Groups::new(plan.keys.clone(), Arc::clone(&plan.key_schema)),
@@ -57,29 +57,30 @@ impl Aggregator {
         Ok(())
     }
 
-    /// The rows of states that [`Aggregator::emit`] would give now.
+    /// Returns the number of groups, which is the number of rows that [`Aggregator::emit`] would return now.
     pub fn groups(&self) -> usize {
         self.groups.len()
     }
 
-    /// Whether later rows are unlikely to join the groups so far: the key ascends, or keys hardly repeat.
+    /// Returns whether later rows are unlikely to belong to the existing groups, because the key ascends or because keys rarely
+    /// repeat.
     pub fn are_groups_complete(&self) -> bool {
         self.groups.are_complete()
     }
 
-    /// Bytes of memory that the groups and their states take.
+    /// Returns the memory used by the groups and their states, in bytes.
     pub fn weight_bytes(&self) -> usize {
         self.groups.weight_bytes() + self.accumulators.iter().map(Accumulator::weight_bytes).sum::<usize>()
     }
 
-    /// Drops what is cached of the last row group's dictionaries, which may pin its chunks.
+    /// Drops the cached dictionaries of the last row group, which may keep its chunks in memory.
     pub fn release_chunks(&mut self) {
         self.caches = Caches::new(&self.plan.graph);
         self.groups.release_dictionaries();
         self.accumulators.iter_mut().for_each(Accumulator::release_dictionaries);
     }
 
-    /// Takes the states out. Without keys there is always one row.
+    /// Removes and returns the states of all groups. Without group keys, the batch always has exactly one row.
     pub fn emit(&mut self) -> Result<RecordBatch> {
         let rows = self.groups.len();
         if rows == 0 {
@@ -94,7 +95,7 @@ impl Aggregator {
         self.plan.batch(columns, rows)
     }
 
-    /// The algorithms used so far.
+    /// Returns the algorithms used so far.
     pub fn paths(&self) -> Paths {
         self.paths
     }

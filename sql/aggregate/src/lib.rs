@@ -7,8 +7,9 @@
 //!                                                     +--> arguments ----------------------+--accumulator/--> states --Merger--> fewer
 //! ```
 //!
-//! The states have `DataFusion`'s partial schema, and a group may have several. Each shortcut applies only where the values at hand prove it
-//! exact. Everything else is computed by `DataFusion`'s own expressions, group table and accumulators.
+//! The states have the schema of `DataFusion`'s partial aggregate, and one group may have several rows of states. A shortcut is
+//! used only if the actual values prove that its result is exact. Everything else is computed by `DataFusion`'s own expressions,
+//! group table and accumulators.
 //!
 //! Reading order: [`Plan`], `vector`, [`Cursor`], [`Aggregator`], then `expression`, `groups`, `accumulator` and [`Merger`].
 

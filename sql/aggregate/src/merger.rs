@@ -13,12 +13,12 @@ use crate::accumulator::Foreign;
 use crate::groups::is_worth_grouping;
 use crate::plan::Plan;
 
-/// Each merge has a fixed cost, so small batches are joined until they have so many rows, …
+/// Number of buffered rows that triggers a merge. Each merge has a fixed cost, so small batches are buffered and concatenated.
 const PENDING_ROWS: usize = 8 << 10;
-/// … or bytes.
+/// Number of buffered bytes that triggers a merge.
 const PENDING_BYTES: usize = 1 << 20;
 
-/// Partial states in, partial states out. After an error it must be dropped.
+/// Merges partial states that have equal keys into fewer partial states. After an error, the merger must be dropped.
 pub struct Merger {
     plan: Arc<Plan>,
     pending: Vec<RecordBatch>,
@@ -30,20 +30,20 @@ pub struct Merger {
 }
 
 struct Merged {
-    /// `None` without keys.
+    /// The table of group keys, or `None` if the plan has no keys.
     keys: Option<Box<dyn GroupValues>>,
-    /// Each with the number of its state columns.
+    /// The accumulator of each aggregate, and its number of state columns.
     accumulators: Vec<(Foreign, usize)>,
     weight_bytes: usize,
 }
 
 impl Merger {
-    /// A merger without states.
+    /// Creates an empty merger.
     pub fn new(plan: Arc<Plan>) -> Self {
         Self { plan, pending: Vec::new(), pending_rows: 0, pending_bytes: 0, merged: None, rows_in: 0, rows_out: 0 }
     }
 
-    /// Merges states at once, so that each group has one row.
+    /// Merges all `states` into one batch that has one row per group. Returns `None` if `states` is empty.
     pub fn merged(plan: &Arc<Plan>, states: &[RecordBatch]) -> Result<Option<RecordBatch>> {
         let mut merger = Self::new(Arc::clone(plan));
         merger.merged = if states.is_empty() { None } else { Some(Merged::new(plan)?) };
@@ -51,12 +51,12 @@ impl Merger {
         merger.emit()
     }
 
-    /// Merges the states of some groups into the one row of a plan without keys.
+    /// Merges the states of `groups` groups into a single row, for a plan that has no keys.
     pub fn without_keys(plan: &Plan, mut states: &[ArrayRef], groups: usize) -> Result<RecordBatch> {
         let mut columns = Vec::new();
         for aggregate in &plan.aggregates {
-            // Only the accumulator of groups reads a sparse sketch. After a dense one it writes a dense one, which the other
-            // reads.
+            // Only the grouped accumulator of `approx_distinct` can read a sparse sketch, and the ungrouped accumulator needs a
+            // dense sketch. Merging an empty dense sketch first makes the grouped accumulator emit a dense sketch.
             let is_sketch = aggregate.fun().name() == "approx_distinct";
             let mut merged = Foreign::new(aggregate, is_sketch)?;
             if is_sketch {
@@ -92,7 +92,7 @@ impl Merger {
             empty => empty.insert(Merged::new(&self.plan)?),
         };
         let mut batches = std::mem::take(&mut self.pending);
-        // Joining fails if the codes of a dictionary overflow.
+        // Concatenation fails if the keys of a dictionary overflow. The batches are then merged one by one.
         if batches.len() > 1
             && let Ok(joined) = concat_batches(self.plan.schema(), &batches)
         {
@@ -107,17 +107,17 @@ impl Merger {
         self.pending_rows + self.merged.as_ref().map_or(0, Merged::len)
     }
 
-    /// False once many states have shown that their keys hardly repeat.
+    /// Returns whether merging is still worthwhile, which is false once the keys of many states have rarely repeated.
     pub fn is_worthwhile(&self) -> bool {
         is_worth_grouping(self.rows_in, self.rows_out + self.groups())
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the memory used by the buffered and merged states, in bytes.
     pub fn weight_bytes(&self) -> usize {
         self.pending_bytes + self.merged.as_ref().map_or(0, |merged| merged.weight_bytes)
     }
 
-    /// Takes the states out; `None` if there are none.
+    /// Removes and returns the merged states, or returns `None` if there are none.
     pub fn emit(&mut self) -> Result<Option<RecordBatch>> {
         self.merge_pending()?;
         let rows = self.groups();

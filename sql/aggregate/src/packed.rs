@@ -1,5 +1,5 @@
-//! States whose strings repeat, with those strings in dictionaries. They take less than half the memory, and a filter tests each
-//! string once.
+//! Dictionary-encodes the string columns of states whose strings repeat. Such columns then take less than half the memory, and a
+//! filter tests each distinct string only once.
 
 use std::sync::Arc;
 
@@ -10,10 +10,11 @@ use datafusion::common::Result;
 use datafusion::logical_expr::EmitTo;
 use flightcache_operators::group_values;
 
-/// Fewer states gain less than their dictionaries cost.
+/// Minimum number of rows for dictionary encoding. With fewer rows, the dictionary costs more than it saves.
 const MIN_ROWS: usize = 256;
 
-/// The same states with dictionaries for strings. NULL is a value of such a dictionary, and no code is NULL.
+/// Returns `states` with its repetitive string columns dictionary-encoded. NULL is stored as a dictionary value, so no code is
+/// NULL.
 pub fn packed(states: &RecordBatch) -> Result<RecordBatch> {
     let pack = |column: &ArrayRef| {
         if !column.data_type().is_string() || column.len() < MIN_ROWS {
@@ -32,12 +33,12 @@ pub fn packed(states: &RecordBatch) -> Result<RecordBatch> {
     Ok(RecordBatch::try_from_iter(columns.into_iter().map(|column| ("", column)))?)
 }
 
-/// The dictionary that [`packed`] has made of a column of this type, if it has made one.
+/// Returns `column` as a dictionary if [`packed`] has encoded it. `data_type` is the column's original type.
 pub fn packing<'a>(column: &'a ArrayRef, data_type: &DataType) -> Option<&'a DictionaryArray<UInt16Type>> {
     column.as_dictionary_opt().filter(|_| data_type.is_string())
 }
 
-/// A column of states in its own type again.
+/// Converts a column of packed states back to its original `data_type`.
 pub fn unpacked(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     Ok(match packing(column, data_type) {
         Some(dictionary) => take(dictionary.values(), dictionary.keys(), None)?,

@@ -1,23 +1,23 @@
-//! A record of the algorithms that an aggregator has used. They do not show in its results, so tests ask for them.
+//! Records which algorithms an aggregator has used. The results do not reveal the algorithm, so tests check this record.
 
 /// One way to compute group ids, expressions or states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Path {
-    /// Group ids from the runs of an ascending key.
+    /// Group ids came from the runs of an ascending key.
     AscendingKey,
-    /// Group ids from a table that the keys' codes index.
+    /// Group ids came from a table indexed directly by the keys' codes.
     DirectTable,
-    /// Group ids from a hash table of the keys' packed codes.
+    /// Group ids came from a hash table of the keys' packed codes.
     PackedTable,
-    /// Group ids from `DataFusion`'s hash table, for each row.
+    /// Group ids came from looking up the keys of every row in a hash table.
     HashedKeys,
-    /// A group for each row, as keys hardly repeat.
+    /// Each row became its own group, because keys rarely repeat.
     Ungrouped,
     /// An expression was evaluated once for each distinct value.
     ByValue,
     /// A function of time was evaluated once for each bucket.
     ByTimeBucket,
-    /// Arithmetic ran on 64 bits.
+    /// Arithmetic was computed on 64-bit integers.
     NarrowArithmetic,
     /// `CASE` selected among codes or narrow integers.
     NarrowCase,
@@ -25,7 +25,7 @@ pub enum Path {
     ByRow,
     /// A sum, minimum or maximum was computed on narrow integers.
     NarrowAccumulator,
-    /// An accumulator saw each pair of group and value once.
+    /// An accumulator received each (group, value) pair only once.
     DistinctPairs,
     /// The groups of a single integer key were numbered without a hash table.
     UnhashedKey,
@@ -40,7 +40,7 @@ impl Paths {
         self.0 |= 1 << path as u16;
     }
 
-    /// Whether the path was taken.
+    /// Returns whether `path` was taken.
     pub fn contains(self, path: Path) -> bool {
         self.0 & (1 << path as u16) != 0
     }

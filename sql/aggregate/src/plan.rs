@@ -14,21 +14,22 @@ use flightcache_piece::compact;
 use crate::accumulator::{AccumulatorPlan, Output};
 use crate::expression::{Graph, NodeId};
 
-/// What to compute of each row group.
+/// The partial aggregate to compute for each row group.
 pub struct Plan {
     pub(crate) graph: Graph,
     pub(crate) keys: Vec<NodeId>,
     pub(crate) key_schema: SchemaRef,
-    /// Aggregates share them: `sum(x)` and `avg(x)` have one.
+    /// The distinct accumulators. Aggregates can share an accumulator, as `sum(x)` and `avg(x)` do.
     pub(crate) accumulators: Vec<AccumulatorPlan>,
-    /// For each aggregate, its accumulator and what it takes from it.
+    /// For each aggregate, the index of its accumulator and the state columns that the aggregate takes from it.
     pub(crate) outputs: Vec<(usize, Output)>,
     pub(crate) aggregates: Vec<Arc<AggregateFunctionExpr>>,
     schema: SchemaRef,
 }
 
 impl Plan {
-    /// Analyses a partial aggregate. Its columns are those of the first operator below it that is not a projection.
+    /// Analyses a partial aggregate. The plan's input columns are the output of the first operator below `exec` that is not a
+    /// projection.
     pub fn new(exec: &AggregateExec) -> Result<Self> {
         let is_ordered = exec.aggr_expr().iter().any(|aggregate| !aggregate.order_bys().is_empty());
         if *exec.mode() != AggregateMode::Partial || exec.group_expr().has_grouping_set() || is_ordered {
@@ -61,22 +62,22 @@ impl Plan {
         Ok(Self { graph, keys, key_schema, accumulators, outputs, aggregates: exec.aggr_expr().to_vec(), schema })
     }
 
-    /// The schema of the states: the keys, then the state columns of each aggregate.
+    /// Returns the schema of the states: the keys, then the state columns of each aggregate.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// Whether rows are grouped. If not, even no rows have one row of states.
+    /// Returns whether the aggregate has group keys. Without keys, even an empty input produces one row of states.
     pub fn has_keys(&self) -> bool {
         !self.keys.is_empty()
     }
 
-    /// Whether the same rows always give the same states.
+    /// Returns whether the same rows always produce the same states.
     pub fn is_immutable(&self) -> bool {
         self.graph.is_immutable()
     }
 
-    /// States in buffers that hold nothing else, so that they pin no chunk.
+    /// Builds a batch of states. The columns are compacted, so that they do not keep a chunk in memory.
     pub(crate) fn batch(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         Ok(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns.into_iter().map(compact).collect(), &options)?)

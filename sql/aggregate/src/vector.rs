@@ -9,7 +9,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result};
 use flightcache_piece::{Integers, Offsets, is_integer_like, vectorized};
 
-/// An unsigned integer of [`Offsets`].
+/// One of the unsigned integer types that [`Offsets`] can hold.
 pub(crate) trait Offset: Copy {
     fn wide(self) -> u64;
 
@@ -39,19 +39,20 @@ macro_rules! with_offsets {
 }
 pub(crate) use with_offsets;
 
-/// Values in their cheapest form. The number of rows and the type are the caller's to know.
+/// The values of one step, in their cheapest representation. The caller keeps track of the row count and the data type.
 #[derive(Clone, Debug)]
 pub(crate) enum Vector {
-    /// An array of one row, which stands for all rows.
+    /// A single-row array that holds the value of every row.
     Constant(ArrayRef),
     Dictionary(Dictionary),
     Integers(Arc<Integers>),
     Array(ArrayRef),
-    /// A struct in which some strings are dictionaries, unlike in its type; and each of its fields.
+    /// A struct array in which some string fields were read as dictionaries, unlike in the declared type, and a vector for each
+    /// field.
     Struct(ArrayRef, Arc<[Self]>),
 }
 
-/// Row `i` is `values[codes.offsets[i]]`. The codes have no NULLs, and their base means nothing.
+/// Dictionary-encoded values: row `i` is `values[codes.offsets[i]]`. The codes have no NULLs, and their base is ignored.
 ///
 /// Results are cached by the identity of `values`, and vectors with identical `codes` are evaluated together.
 #[derive(Clone, Debug)]
@@ -61,7 +62,7 @@ pub(crate) struct Dictionary {
 }
 
 impl Dictionary {
-    /// Takes codes that may be NULL. If any is, the last of `values` must be NULL.
+    /// Creates a dictionary from codes that may be NULL. If any code is NULL, the last element of `values` must be NULL.
     pub(crate) fn new(codes: Arc<Integers>, values: ArrayRef) -> Self {
         let Some(nulls) = nulls_of(&codes) else { return Self { codes, values } };
         let mut filled = indices(&codes.offsets);
@@ -76,7 +77,7 @@ impl Dictionary {
         Self { codes: Arc::new(codes), values }
     }
 
-    /// A bit for each row, from a bit for each value.
+    /// Expands `bits`, which has one bit per dictionary value, to one bit per row.
     fn spread(&self, bits: &BooleanBuffer) -> BooleanBuffer {
         let rows = self.codes.len();
         match bits.count_set_bits() {
@@ -120,7 +121,7 @@ impl Vector {
         })
     }
 
-    /// The values of some rows.
+    /// Returns the values at the indices `rows`, as an array.
     pub(crate) fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
         let picked = |integers: &Integers| {
             let offsets = match &integers.offsets {
@@ -143,7 +144,7 @@ impl Vector {
         }
     }
 
-    /// The values as narrow integers; `None` if their type is not integer-like, or one needs more than 64 bits.
+    /// Returns the values as narrow integers, or `None` if their type is not integer-like or a value needs more than 64 bits.
     pub(crate) fn to_integers(&self, rows: usize, data_type: &DataType) -> Option<Arc<Integers>> {
         match self {
             _ if !is_integer_like(data_type) => None,
@@ -158,7 +159,7 @@ impl Vector {
         }
     }
 
-    /// `None` if no row is NULL.
+    /// Returns the null buffer, or `None` if no row is NULL.
     pub(crate) fn nulls(&self, rows: usize) -> Option<NullBuffer> {
         match self {
             Self::Constant(value) => (value.logical_null_count() > 0).then(|| NullBuffer::new_null(rows)),
@@ -168,7 +169,7 @@ impl Vector {
         }
     }
 
-    /// The rows that are true. NULL is not, and neither is a value of another type than boolean.
+    /// Returns a bitmap of the rows that are true. NULL and non-boolean values count as false.
     pub(crate) fn is_true(&self, rows: usize) -> BooleanBuffer {
         let of_array = |array: &ArrayRef| match array.as_boolean_opt() {
             Some(array) => array.nulls().map_or_else(|| array.values().clone(), |nulls| array.values() & nulls.inner()),
@@ -183,12 +184,12 @@ impl Vector {
     }
 }
 
-/// `None` if no row is NULL.
+/// Returns the null buffer of `integers`, or `None` if no row is NULL.
 pub(crate) fn nulls_of(integers: &Integers) -> Option<&NullBuffer> {
     integers.nulls.as_ref().filter(|nulls| nulls.null_count() > 0)
 }
 
-/// An array of an integer-like type.
+/// Builds an array of the integer-like `data_type` from `i64` values.
 pub(crate) fn array_of(values: impl Iterator<Item = i64>, nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {
     let offsets = Offsets::U64(values.map(|value| value.wrapping_sub(i64::MIN) as u64).collect());
     Integers { base: i64::MIN, max: i64::MAX, offsets, nulls }.to_array(data_type).map_err(external)

@@ -1,4 +1,4 @@
-//! `DataFusion`'s own accumulators, driven with our group ids.
+//! Runs `DataFusion`'s own accumulators with the group ids that this crate assigns.
 
 use std::sync::Arc;
 
@@ -14,10 +14,12 @@ use super::targets::Targets;
 use crate::expression::{NodeId, Step};
 use crate::groups::Domain;
 
-/// Pairs of group and code that are tracked at most, for each row of a step: their bitmap is cleared whenever a dictionary changes.
+/// Maximum number of tracked (group, code) pairs per row of a step. The limit bounds the cost of clearing the bitmap of pairs,
+/// which happens whenever a dictionary changes.
 const MAX_PAIRS_A_ROW: u64 = 512;
 
-/// The kind that `DataFusion` itself would use: the states of the two may differ.
+/// A `DataFusion` accumulator, of the kind that `DataFusion` itself would choose. The kind matters because grouped and ungrouped
+/// accumulators may have different state formats.
 pub(crate) enum Foreign {
     Grouped(Box<dyn GroupsAccumulator>),
     Ungrouped(Box<dyn Accumulator>),
@@ -71,11 +73,12 @@ impl Foreign {
     }
 }
 
-/// The pairs of group and value that an accumulator has seen, for one whose state does not change when it sees a value again.
+/// The (group, value) pairs that an accumulator has already seen. Used for aggregates whose state does not change when a value
+/// repeats, such as `count(DISTINCT)`.
 #[derive(Default)]
 pub(super) struct SeenPairs {
     pub(super) domain: Domain,
-    /// Bit `group * cardinality + code`.
+    /// Bitmap of the pairs seen so far, indexed by `group * cardinality + code`.
     bits: Vec<u64>,
 }
 
@@ -84,7 +87,8 @@ impl SeenPairs {
         self.bits.capacity() * size_of::<u64>()
     }
 
-    /// Those of `rows` whose pair is new; `None` if the argument has no codes, or too many.
+    /// Returns the indices of the selected `rows` whose (group, value) pair is new, and marks these pairs as seen. Returns `None`
+    /// if the argument has no codes, or if there are too many possible pairs.
     pub(super) fn new_rows(
         &mut self,
         step: &mut Step<'_>,
@@ -104,7 +108,8 @@ impl SeenPairs {
         let mut pairs: Vec<u32> =
             targets.indices().iter().map(|&id| (id as u32).wrapping_mul(codes.cardinality as u32)).collect();
         codes.add_to(&mut pairs, 1);
-        // Whether a pair is new is hard to predict. So each row is written, and kept only if it is.
+        // A branch on whether a pair is new would be hard to predict. So every row index is written, and `len` advances only for
+        // a new pair.
         let mut new = vec![0_u32; step.rows];
         let mut len = 0;
         let bits = &mut self.bits[..];

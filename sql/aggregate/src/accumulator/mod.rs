@@ -1,7 +1,7 @@
 //! The states of one aggregate for all groups.
 //!
-//! `count`, and `sum`, `avg`, `min` and `max` of numbers, have loops of their own (`numbers.rs`, `targets.rs`). All other aggregates use
-//! `DataFusion`'s accumulators (`foreign.rs`).
+//! This module has specialized loops for `count`, and for `sum`, `avg`, `min` and `max` of numbers (`numbers.rs`, `targets.rs`).
+//! All other aggregates use `DataFusion`'s accumulators (`foreign.rs`).
 
 mod foreign;
 mod numbers;
@@ -53,17 +53,18 @@ enum Kind {
 
 struct Argument {
     node: NodeId,
-    /// Without keys, `DataFusion` evaluates an argument only for the rows of its `FILTER`. So does this call, if the node fails.
+    /// Fallback that evaluates the argument only for the rows that pass the aggregate's `FILTER`, as `DataFusion` does when there
+    /// are no group keys. Used if evaluating `node` for all rows fails.
     filtered: Option<Call>,
 }
 
-/// The state columns that an aggregate takes from its accumulator.
+/// Describes the state columns that an aggregate takes from its accumulator.
 pub(crate) struct Output {
-    /// Of the last one.
+    /// Data type of the last state column.
     data_type: DataType,
-    /// For `avg`: a count precedes the sum.
+    /// Whether a count column precedes the sum column, as it does for `avg`.
     has_count: bool,
-    /// A sum that has wrapped around is an error.
+    /// Whether a sum that has overflowed is reported as an error.
     is_checked: bool,
     is_grouped: bool,
 }
@@ -96,7 +97,8 @@ impl AccumulatorPlan {
             },
             _ => Kind::Foreign { ignores_repeats: false },
         };
-        // `avg` takes integers as floats. Their exact sum is cheaper, and is rounded once.
+        // `DataFusion` casts an integer argument of `avg` to a float. Summing the integers exactly is cheaper, and rounds only
+        // once.
         if kind == Kind::FloatSum
             && let Some(cast) = expressions[0].downcast_ref::<CastExpr>()
             && cast.expr().data_type(&scope.schema)?.is_integer()
@@ -136,7 +138,7 @@ fn is_summable(data_type: &DataType) -> bool {
 /// An argument's values in one step.
 enum Values {
     Node(NodeId),
-    /// For the rows of the filter only.
+    /// Values that were evaluated only for the rows that pass the filter.
     Filtered(ArrayRef),
 }
 
@@ -168,7 +170,7 @@ impl Values {
         Ok(Numbers::of_integers(integers))
     }
 
-    /// The rows of the filter in which the argument is not NULL.
+    /// Returns a mask of the rows that pass the filter and in which the argument is not NULL.
     fn mask(&self, step: &mut Step<'_>, plan: &AccumulatorPlan, filter: Option<BooleanBuffer>) -> Result<Mask> {
         let nulls = match self {
             Self::Node(node) => step.vector(*node)?.nulls(step.rows),
@@ -224,7 +226,8 @@ impl Accumulator {
                     let values = step.vector(node)?.take(&rows, step.graph.data_type(node))?;
                     let all_ids = targets.indices();
                     let ids: Vec<usize> = rows.values().iter().map(|&row| all_ids[row as usize]).collect();
-                    // Without a filter, an accumulator may assume that each group has a row.
+                    // An accumulator that gets no filter may assume that each group has a row, so a filtered aggregate still
+                    // passes an all-true filter.
                     return foreign.update(&[values], &ids, filter.map(|_| BooleanBuffer::new_set(ids.len())), groups);
                 }
                 let arrays = values.iter().map(|values| values.array(step)).collect::<Result<Vec<_>>>()?;

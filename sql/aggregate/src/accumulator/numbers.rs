@@ -1,7 +1,7 @@
 //! Sums, minima and maxima of integers and decimals, and sums of floats.
 //!
-//! Integer sums are kept in 128 bits and cut to the state's width at the end. That is the same as `DataFusion`'s wrapping additions.
-//! A checked sum has a state of 128 bits, and fails if even those have wrapped around.
+//! Integer sums are kept in 128 bits and truncated to the width of the state at the end, which gives the same result as
+//! `DataFusion`'s wrapping additions. A checked sum has a 128-bit state, and fails if that state overflows.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use flightcache_piece::{Integers, PIECE_ROWS};
 use super::targets::{Mask, Targets};
 use crate::vector::{Offset, array_of, with_offsets};
 
-/// The offsets of a step add up within 64 bits if none is larger.
+/// Largest offset for which the sum of all offsets in a step is guaranteed to fit in 64 bits.
 const MAX_NARROW_SPAN: u64 = u64::MAX / PIECE_ROWS as u64;
 
 /// The integer-like values of a step.
@@ -33,7 +33,7 @@ impl Numbers {
         }
     }
 
-    /// Of an array that has values beyond 64 signed bits.
+    /// Converts a `Decimal128` or `UInt64` array whose values may not fit in an `i64`.
     pub(super) fn of_wide_array(array: &ArrayRef) -> Result<Self> {
         let decimals = array.as_primitive_opt::<Decimal128Type>().map(|array| array.values().to_vec());
         let unsigned = || array.as_primitive_opt::<UInt64Type>().map(|array| array.values().iter().map(|&v| v.into()).collect());
@@ -46,10 +46,10 @@ impl Numbers {
 pub(super) struct Sums<T> {
     totals: Vec<T>,
     counts: Vec<u64>,
-    /// Further sums and counts of narrow integers. With many groups each row misses the caches, so these are small and side by
-    /// side.
+    /// Sum and count of each group that are not yet added to `totals` and `counts`. With many groups, each row causes a CPU cache
+    /// miss, so narrow integers are added to these small, adjacent pairs first.
     pending: Vec<(i64, u64)>,
-    /// Whether an addition of integers has left 128 bits.
+    /// Whether an integer sum has overflowed 128 bits.
     pub(super) has_wrapped: bool,
 }
 
@@ -63,12 +63,13 @@ impl<T: Copy + Default> Sums<T> {
         self.totals.capacity() * size_of::<T>() + (self.counts.capacity() + 2 * self.pending.capacity()) * size_of::<u64>()
     }
 
-    /// The groups without values.
+    /// Returns a null buffer in which the groups without values are NULL, or `None` if every group has a value.
     fn nulls(&self) -> Option<NullBuffer> {
         self.counts.contains(&0).then(|| self.counts.iter().map(|&count| count > 0).collect())
     }
 
-    /// The first state of `avg`. `DataFusion` has NULL for no values only if there are keys.
+    /// Returns the counts, which are the first state column of `avg`. As in `DataFusion`, a count of zero becomes NULL only if
+    /// the aggregate has group keys.
     pub(super) fn counts(&self, is_grouped: bool) -> ArrayRef {
         Arc::new(UInt64Array::new(self.counts.clone().into(), self.nulls().filter(|_| is_grouped)))
     }
@@ -141,7 +142,7 @@ impl Sums<i128> {
         self.has_wrapped |= has_wrapped;
     }
 
-    /// Completes the totals and counts of all groups.
+    /// Adds the pending sums and counts to the totals, so that the totals of all groups are complete.
     pub(super) fn finish(&mut self, groups: usize) {
         self.grow(groups);
         for (group, (sum, count)) in std::mem::take(&mut self.pending).into_iter().enumerate() {
@@ -175,7 +176,7 @@ impl Sums<f64> {
 /// The minimum or the maximum of each group.
 pub(super) struct Extremes {
     is_max: bool,
-    /// Minima are kept with their bits inverted, which reverses the order.
+    /// Greatest value of each group so far. For `min`, values are stored with their bits inverted, which reverses their order.
     greatest: Vec<Option<i128>>,
 }
 

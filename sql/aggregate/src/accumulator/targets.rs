@@ -1,7 +1,8 @@
-//! The loops that bring the rows of a step to their groups.
+//! The loops that accumulate the rows of a step into their groups.
 //!
-//! With few groups, rows are first reduced to partial results of 64 bits. Each group has several, which rows take in turns, so that an addition
-//! need not wait for the one before it. With many groups, each row updates its group's state.
+//! With few groups, rows are first reduced to 64-bit partial results. Each group has several partial results (lanes), which
+//! consecutive rows use in rotation, so that an addition need not wait for the previous addition. With many groups, each row
+//! updates its group's state directly.
 
 use arrow::buffer::BooleanBuffer;
 use flightcache_piece::vectorized;
@@ -9,36 +10,37 @@ use flightcache_piece::vectorized;
 use crate::expression::NodeId;
 use crate::groups::GroupIds;
 
-/// Partial results of each group, if there are few groups.
+/// Number of partial results per group when there are few groups.
 const LANES: usize = 4;
-/// Groups are few if a step has at least so many rows for each.
+/// Minimum number of rows per group in a step for lanes to be used.
 const MIN_ROWS_A_GROUP: usize = 32;
-/// Partial results if all rows are in one group: two vectors' worth.
+/// Number of partial results when all rows are in one group. They fill two SIMD registers.
 const VECTOR_LANES: usize = 8;
 
-/// The filter of a mask, and the argument whose NULLs it leaves out. Masks with equal origins are equal.
+/// Identifies a mask by the node of its filter and the node of the argument whose NULLs it excludes. Masks with equal origins are
+/// equal.
 type Origin = (Option<NodeId>, Option<NodeId>);
 
-/// The rows that count for an aggregate.
+/// The rows of a step that contribute to an aggregate.
 pub(super) struct Mask {
-    /// `None` for all rows.
+    /// Bitmap of the contributing rows, or `None` if all rows contribute.
     pub(super) rows: Option<BooleanBuffer>,
     pub(super) origin: Origin,
 }
 
 pub(crate) struct Targets {
     ids: Ids,
-    /// All groups, with those that have no row in this step.
+    /// Total number of groups, including the groups that have no row in this step.
     pub(super) groups: usize,
     rows: usize,
-    /// The rows of each lane, by the origin of the mask.
+    /// Cached number of rows in each lane, keyed by the origin of the mask.
     counts: Vec<(Origin, Vec<u32>)>,
     indices: Option<Vec<usize>>,
 }
 
 enum Ids {
     One(usize),
-    /// `group * LANES + row % LANES`.
+    /// The lane of each row, which is `group * LANES + row % LANES`.
     Lanes(Vec<u32>),
     Each(Vec<u32>),
 }
@@ -63,12 +65,13 @@ impl Targets {
         Self { ids, groups, rows, counts: Vec::new(), indices: None }
     }
 
-    /// Whether each partial result of [`Targets::reduce`] is that of exactly one row.
+    /// Returns whether there are too many groups for lanes, so that each partial result of [`Targets::reduce`] covers exactly one
+    /// row.
     pub(super) fn has_many_groups(&self) -> bool {
         matches!(self.ids, Ids::Each(_))
     }
 
-    /// The group of each row, as `DataFusion`'s accumulators take them.
+    /// Returns the group index of each row, in the form that `DataFusion`'s accumulators take.
     pub(super) fn indices(&mut self) -> &[usize] {
         self.indices.get_or_insert_with(|| match &self.ids {
             Ids::One(id) => vec![*id; self.rows],
@@ -77,7 +80,8 @@ impl Targets {
         })
     }
 
-    /// Reduces values with `add`, and gives the partial results to `fold` with their groups. A partial result may be of no rows.
+    /// Reduces the masked values with `add`, and calls `fold` with each group and partial result. A partial result may cover no
+    /// rows, in which case it equals `identity`.
     #[inline(always)]
     pub(super) fn reduce<T: Copy, A: Copy>(
         &self,
@@ -119,7 +123,7 @@ impl Targets {
         }
     }
 
-    /// Gives numbers of rows to `fold` with their groups.
+    /// Counts the masked rows, and calls `fold` with each group and partial count.
     #[inline(always)]
     pub(super) fn count(&mut self, mask: &Mask, mut fold: impl FnMut(usize, u32)) {
         match &self.ids {
@@ -135,12 +139,12 @@ impl Targets {
     }
 }
 
-/// The rows of a mask in each of `len` lanes. They are counted once for each origin.
+/// Returns the number of masked rows in each of `len` lanes. The counts are cached in `known` by the origin of the mask.
 fn lane_counts<'a>(known: &'a mut Vec<(Origin, Vec<u32>)>, lanes: &[u32], len: usize, mask: &Mask) -> &'a [u32] {
     if let Some(at) = known.iter().position(|(origin, _)| *origin == mask.origin) {
         return &known[at].1;
     }
-    // If a mask has most rows, the others are taken from all rows.
+    // If the mask selects most rows, it is cheaper to subtract the unselected rows from the counts of all rows.
     let (mut counts, rows, change) = match &mask.rows {
         Some(rows) if rows.count_set_bits() > rows.len() / 4 * 3 => {
             (lane_counts(known, lanes, len, &Mask { rows: None, origin: (None, None) }).to_vec(), Some(!rows), -1)

@@ -1,4 +1,4 @@
-//! Dictionaries of chunks: which strings of Parquet pages are read as dictionaries, and their values in the table's type.
+//! Decides which Parquet string columns are read as dictionaries, and converts dictionary values to the table's type.
 
 use std::sync::Arc;
 
@@ -13,14 +13,17 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
 use super::failed;
 use crate::vector::{Dictionary, Vector, nulls_of, with_null_appended};
 
-/// A dictionary with more values for each row of a step is not worth evaluating expressions on.
+/// Maximum number of dictionary values per row of a step. A larger dictionary is unpacked, because evaluating expressions on all
+/// of its values would cost too much.
 const MAX_VALUES_A_ROW: usize = 4;
-/// A dictionary of no more values is always kept.
+/// Number of values up to which a dictionary is kept, however few rows the step has.
 const FEW_VALUES: usize = 256;
-/// The length of a plain string takes so many bytes. Pages with fewer for each value are mostly codes.
+/// Size of the length prefix of a plain-encoded Parquet string, in bytes. Pages that average fewer bytes per value must be mostly
+/// dictionary-encoded.
 const LENGTH_BYTES: i64 = 4;
 
-/// The type to read Parquet pages as: a string, or a struct's fields that are strings, as a dictionary where the pages have one.
+/// Returns the Arrow type to read a Parquet chunk as. A string column, or a string field of a struct, is read as a dictionary if
+/// its pages are dictionary-encoded.
 pub(super) fn read_type(chunk: &ParquetChunk, data_type: &DataType, reads_fields: bool) -> DataType {
     let is_text = |data_type: &DataType| matches!(data_type, DataType::Utf8 | DataType::Utf8View);
     let dictionary = || DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
@@ -30,7 +33,7 @@ pub(super) fn read_type(chunk: &ParquetChunk, data_type: &DataType, reads_fields
     let metadata = (is_text(data_type) || reads_fields).then(|| ParquetMetaDataReader::decode_metadata(chunk.metadata()).ok());
     let metadata = metadata.flatten();
     let leaves = metadata.as_ref().and_then(|metadata| metadata.row_groups().first()).map_or(&[][..], |group| group.columns());
-    // The reader makes dictionaries of text only of leaves that are annotated as plain text, which JSON is not.
+    // The Parquet reader builds string dictionaries only for leaf columns annotated as UTF8, which excludes JSON.
     let has_codes = |leaf: &ColumnChunkMetaData| {
         leaf.column_descr().converted_type() == ConvertedType::UTF8
             && leaf.dictionary_page_offset().is_some()
@@ -49,19 +52,21 @@ pub(super) fn read_type(chunk: &ParquetChunk, data_type: &DataType, reads_fields
     }
 }
 
-/// The last dictionary of a column or a field, converted.
+/// Caches the most recent dictionary of a column or struct field, converted to the table's type.
 #[derive(Default)]
 pub(super) struct DictionaryCache(Option<Converted>);
 
 struct Converted {
     stored: ArrayRef,
-    /// `None` if some value cannot be converted. No selected row may have it.
+    /// The converted values, or `None` if a value cannot be converted. That is not yet an error, because the selected rows might
+    /// not use the value.
     values: Option<ArrayRef>,
     ends_with_null: bool,
 }
 
 impl DictionaryCache {
-    /// The rows of a dictionary, whose values are converted once for as long as they are the same.
+    /// Returns a vector of the rows with the given dictionary `codes`. The converted values are reused for as long as `stored` is
+    /// the same array.
     pub(super) fn vector(
         &mut self,
         codes: Integers,

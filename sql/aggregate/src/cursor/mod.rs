@@ -20,21 +20,22 @@ use self::dictionaries::{DictionaryCache, read_type};
 use crate::plan::Plan;
 use crate::vector::{Vector, external};
 
-/// Selected rows of a step at most: its vectors stay in the CPU's second-level cache.
+/// Maximum number of selected rows in a step, chosen so that the step's vectors stay in the CPU's L2 cache.
 const STEP_ROWS: usize = 16 << 10;
-/// Fewer rows are read if the columns and expressions of a step are estimated to take more than this.
+/// Maximum estimated size of the columns and expression results of a step, in bytes. A step reads fewer rows to stay within this
+/// size.
 const STEP_BYTES: u64 = 8 << 20;
-/// Bytes a row takes in the vector of one expression, about.
+/// Estimated size of one row in the result of one expression, in bytes.
 const NODE_BYTES: u64 = 16;
-/// Bit-packed values are unpacked in blocks of so many.
+/// Number of bit-packed values that are unpacked as one block.
 const BLOCK_ROWS: usize = 1024;
 
-/// Converts values of the file's type to the table's, each on its own.
+/// Converts values from the file's type to the table's type. Each value must be converted independently of the others.
 pub type Conversion = Box<dyn Fn(&ArrayRef) -> Result<ArrayRef, Error> + Send + Sync>;
 
 /// Where the values of one column of a [`Plan`] come from.
 pub enum Column<'a> {
-    /// An array of one row, whose value all rows have.
+    /// A single-row array that holds the value of every row.
     Constant(ArrayRef),
     /// A column of the file.
     Chunk(ChunkColumn<'a>),
@@ -42,26 +43,27 @@ pub enum Column<'a> {
 
 /// A column of the file in one row group.
 pub struct ChunkColumn<'a> {
-    /// Its rows.
+    /// The column chunk that holds the rows.
     pub chunk: &'a Chunk,
-    /// Its type in the file.
+    /// The column's type in the file.
     pub data_type: DataType,
-    /// `None` if the table has the same type.
+    /// The conversion to the table's type, or `None` if the file and the table have the same type.
     pub conversion: Option<Conversion>,
     /// Adds the column's name to an error.
     pub name_error: Box<dyn Fn(Error) -> Error + Send + Sync>,
 }
 
-/// The selected rows of a row group that were not aggregated yet.
+/// A cursor over the selected rows of a row group that have not been aggregated yet.
 pub struct Cursor {
-    /// `None` for a column that the plan does not use.
+    /// The source of each column, or `None` for a column that the plan does not use.
     columns: Vec<Option<Source>>,
     selection: Selection,
-    /// The next row of the row group.
+    /// Index of the next row to read in the row group.
     position: usize,
     rows_left: usize,
     step_rows: usize,
-    /// Parquet is decoded in batches of `step_rows`. Steps then follow those batches, and not the borders of pieces.
+    /// Whether any column is read from Parquet pages. Parquet is decoded in batches of `step_rows`, so steps then follow these
+    /// batches instead of piece boundaries.
     has_parquet: bool,
     decoding: Duration,
 }
@@ -77,13 +79,13 @@ struct ChunkReader {
     conversion: Option<Conversion>,
     name_error: Box<dyn Fn(Error) -> Error + Send + Sync>,
     dictionary: DictionaryCache,
-    /// For each field of a struct that is read with dictionaries. Otherwise empty.
+    /// One cache per field if the column is a struct that is read with dictionaries. Otherwise empty.
     fields: Vec<DictionaryCache>,
 }
 
 enum Rows {
     Parquet(ColumnReader),
-    /// With the reader of the piece that was read last, and that piece's index.
+    /// The pieces of the chunk, and the index and reader of the piece that was read last.
     Pieces(PieceList, Option<(usize, PieceReader)>),
 }
 
@@ -92,12 +94,12 @@ struct Window {
     range: Range<usize>,
     mask: Option<BooleanBuffer>,
     rows: usize,
-    /// The same rows, if some column is Parquet.
+    /// The same rows as a `Selection`. Set only if a column is read from Parquet pages.
     selection: Option<Selection>,
 }
 
 impl Cursor {
-    /// Opens the columns of a plan, in its order. CPU-bound if a chunk is Parquet.
+    /// Opens a cursor over `columns`, which must be in the order of the plan's columns. CPU-bound if a chunk holds Parquet pages.
     pub fn open(plan: &Plan, columns: Vec<Column<'_>>, selection: Selection) -> Result<Self> {
         let row_bytes = columns.iter().map(|column| match column {
             Column::Constant(value) => value.get_buffer_memory_size() as u64,
@@ -126,17 +128,17 @@ impl Cursor {
         Ok(Self { columns: sources, selection, position, rows_left, step_rows, has_parquet, decoding: Duration::ZERO })
     }
 
-    /// Selected rows that were not aggregated yet.
+    /// Returns the number of selected rows that have not been aggregated yet.
     pub fn rows_left(&self) -> usize {
         self.rows_left
     }
 
-    /// The time spent decoding since the last call.
+    /// Returns the time spent decoding since the last call.
     pub fn take_decoding_time(&mut self) -> Duration {
         std::mem::take(&mut self.decoding)
     }
 
-    /// The number of rows of the next step, and their columns. There must be rows left.
+    /// Reads the next step, and returns its row count and columns. The cursor must have rows left.
     pub(crate) fn next(&mut self) -> Result<(usize, Vec<Option<Vector>>)> {
         let started = Instant::now();
         let window = if self.has_parquet { self.next_batch() } else { self.next_in_piece()? };
@@ -202,7 +204,7 @@ impl ChunkReader {
         Ok(Self { rows, data_type, conversion, name_error, dictionary: DictionaryCache::default(), fields })
     }
 
-    /// The end of the piece that has a row.
+    /// Returns the end (exclusive) of the piece that contains `row`, or `None` if the chunk holds Parquet pages.
     fn piece_end(&self, row: usize) -> Option<usize> {
         let Rows::Pieces(pieces, _) = &self.rows else { return None };
         pieces.starts().get(pieces.starts().partition_point(|&start| start <= row)).copied()
@@ -228,7 +230,7 @@ impl ChunkReader {
         }
     }
 
-    /// A struct that was read with dictionaries, and its fields in their own types.
+    /// Splits a struct that was read with dictionaries into one vector per field, each with the field's declared type.
     fn split(&mut self, array: ArrayRef) -> Result<Vector, Error> {
         let (DataType::Struct(types), Some(read)) = (&self.data_type, array.as_struct_opt()) else {
             return Err(Error::internal("it is no struct"));
@@ -246,7 +248,8 @@ impl ChunkReader {
     }
 
     fn form(&mut self, window: &Window) -> Result<Form, Error> {
-        // Other arrays are narrowed later, if an expression or accumulator profits.
+        // Arrays other than dictionaries are converted to narrow integers later, and only if an expression or accumulator
+        // benefits.
         let of_array = |array: ArrayRef| {
             if matches!(array.data_type(), DataType::Dictionary(..)) { Form::of_array(array) } else { Form::Arrow(array) }
         };
@@ -278,7 +281,7 @@ fn as_type(array: ArrayRef, data_type: &DataType) -> Result<ArrayRef, Error> {
     if array.data_type() == data_type { Ok(array) } else { cast(&array, data_type).map_err(failed) }
 }
 
-// Errors are mapped by value.
+// `map_err` passes the error by value.
 #[allow(clippy::needless_pass_by_value)]
 fn failed(error: impl std::fmt::Display) -> Error {
     Error::internal(format!("rows of a dictionary: {error}"))

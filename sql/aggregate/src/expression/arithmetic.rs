@@ -1,7 +1,8 @@
-//! `+`, `-`, `*` and widening casts of integers and decimals, on 64 bits.
+//! Evaluates `+`, `-`, `*` and widening casts of integers and decimals with 64-bit arithmetic.
 //!
-//! The bounds of the operands give the bounds of the result. If those fit 64 bits and the result's type, no row can overflow, and the result is
-//! the one that Arrow computes on 128 bits with checks. Otherwise the expression computes it, and wraps or fails as its kind has it.
+//! The bounds of the operands determine the bounds of the result. If the result's bounds fit both 64 bits and the result's type,
+//! no row can overflow, and the result equals that of Arrow's checked 128-bit arithmetic. Otherwise the original expression is
+//! evaluated, and wraps or fails on overflow as it normally does.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -100,7 +101,7 @@ impl Rescale {
     pub(super) fn new(operand: NodeId, from: &DataType, to: &DataType) -> Option<Self> {
         let (factor, allowed) = match (from, to) {
             (DataType::Timestamp(from, from_zone), DataType::Timestamp(to, to_zone)) => {
-                // Giving a zone to a time without one shifts it.
+                // Casting a timestamp without a time zone to a type with a time zone shifts its value.
                 if from_zone.is_none() && to_zone.is_some() {
                     return None;
                 }
@@ -129,7 +130,7 @@ impl Rescale {
     }
 }
 
-/// Decimal digits of a second.
+/// Returns the number of fractional digits of a second that `unit` represents.
 pub(super) fn digits(unit: TimeUnit) -> i8 {
     match unit {
         TimeUnit::Second => 0,
@@ -139,12 +140,12 @@ pub(super) fn digits(unit: TimeUnit) -> i8 {
     }
 }
 
-/// The factor from one scale to a larger one.
+/// Returns the factor that converts scale `from` to scale `to`, or `None` if `to` is smaller or the factor overflows.
 pub(super) fn power_of_ten(from: i8, to: i8) -> Option<i64> {
     10_i64.checked_pow(u32::try_from(to.checked_sub(from)?).ok()?)
 }
 
-/// The values of an integer type, as far as they fit 64 signed bits.
+/// Returns the range of an integer type, clamped to the range of `i64`. Returns `None` for other types.
 fn integer_range(data_type: &DataType) -> Option<RangeInclusive<i64>> {
     let unused_bits = 64 - 8 * data_type.primitive_width().filter(|_| data_type.is_integer())? as u32;
     Some(if data_type.is_signed_integer() {
@@ -158,14 +159,14 @@ fn scaled_bounds(integers: &Integers, factor: i64) -> Option<(i64, i64)> {
     Some((integers.base.checked_mul(factor)?, integers.max.checked_mul(factor)?))
 }
 
-/// `offset * factor + addend` for each row, modulo 2^64.
+/// Returns `offset * factor + addend` for each row, modulo 2^64.
 fn affine(integers: &Integers, factor: i64, addend: u64) -> Vec<u64> {
     let mut results = vec![0_u64; integers.len()];
     with_offsets!(&integers.offsets, offsets => vectorized(
         #[inline(always)]
         || {
             let rows = results.iter_mut().zip(offsets);
-            // Vector units multiply 64 bits slowly.
+            // SIMD multiplication of 64-bit integers is slow, so the factors 1 and -1 avoid it.
             match factor {
                 1 => rows.for_each(|(result, offset)| *result = addend.wrapping_add(offset.wide())),
                 -1 => rows.for_each(|(result, offset)| *result = addend.wrapping_sub(offset.wide())),

@@ -14,10 +14,10 @@ use crate::path::Path;
 use crate::vector::{Dictionary, Offset as _, Vector, nulls_of, with_offsets};
 
 pub(super) struct Case {
-    /// Conditions and results.
+    /// The condition and the result of each `WHEN` branch.
     branches: Vec<(NodeId, NodeId)>,
     otherwise: Option<NodeId>,
-    /// The result without `ELSE`.
+    /// A single NULL, which is the result if no branch matches and there is no `ELSE`.
     null: ArrayRef,
 }
 
@@ -50,7 +50,7 @@ impl Case {
         Ok(vector)
     }
 
-    /// The rows of each branch, then those of `ELSE`.
+    /// Returns one bitmap per branch of the rows that take the branch, followed by a bitmap of the rows that take `ELSE`.
     fn taken(&self, step: &mut Step<'_>) -> Result<Vec<BooleanBuffer>> {
         let mut left = BooleanBuffer::new_set(step.rows);
         let mut taken = Vec::with_capacity(self.branches.len() + 1);
@@ -63,7 +63,7 @@ impl Case {
         Ok(taken)
     }
 
-    /// A dictionary whose codes are the numbers of the branches.
+    /// Evaluates a `CASE` whose results are all constants, as a dictionary whose codes are the branch indices.
     fn of_constants(&self, step: &mut Step<'_>, id: NodeId, mut constants: Vec<ArrayRef>) -> Result<Option<Vector>> {
         if self.otherwise.is_none() {
             constants.push(Arc::clone(&self.null));
@@ -90,7 +90,7 @@ impl Case {
         let mut valid = BooleanBuffer::new_unset(step.rows);
         for (result, rows) in results.iter().zip(self.taken(step)?) {
             let shift = result.base.abs_diff(base);
-            // `ELSE 0` mostly has nothing to write.
+            // `values` starts as zeros, so a branch that always equals `base` (typically `ELSE 0`) has nothing to write.
             if result.max > base {
                 with_offsets!(&result.offsets, offsets => rows.set_indices().for_each(|row| values[row] = offsets[row].wide() + shift));
             }

@@ -1,9 +1,11 @@
 //! Keys, arguments and filters as a graph in which equal subexpressions are one node.
 //!
-//! Each node can be evaluated by `DataFusion`, over arrays of its inputs. Most have a cheaper way as well, which `step.rs` tries first.
+//! `DataFusion` can evaluate any node from the arrays of its inputs. Most nodes also have a cheaper shortcut, which `step.rs`
+//! tries first.
 //!
-//! `CASE`, `AND` and `OR` evaluate their operands only for some rows, and the graph evaluates them for all. So a guard is put above them: if an
-//! operand fails, as `a / b` does in `CASE WHEN b > 0 THEN a / b END`, `DataFusion` evaluates the whole expression, and that result counts.
+//! `CASE`, `AND` and `OR` evaluate their operands only for some rows, but the graph evaluates operands for all rows. So a guard
+//! node is placed above these expressions. If an operand fails, as `a / b` can in `CASE WHEN b > 0 THEN a / b END`, the guard
+//! lets `DataFusion` evaluate the whole expression and uses that result.
 
 mod arithmetic;
 mod case;
@@ -34,14 +36,15 @@ pub use self::grain::{Bucketed, Grain};
 pub(crate) use self::step::{Caches, Step};
 use self::time::Buckets;
 
-/// A larger expression is one node. That bounds the depth of the recursion, and the vectors that a step keeps.
+/// Maximum number of subexpressions for which an expression is split into nodes. A larger expression becomes a single node, which
+/// bounds the recursion depth and the number of vectors that a step keeps.
 const MAX_EXPRESSION_NODES: usize = 200;
-/// In a graph of so many nodes, each further expression is one node.
+/// Number of graph nodes above which each further expression is added as a single node.
 const MAX_NODES: usize = 1000;
 
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// An index into the graph's nodes. The first ones are the columns.
+/// An index into the graph's nodes. The first nodes are the input columns.
 pub(crate) type NodeId = usize;
 
 pub(crate) struct Graph {
@@ -54,7 +57,7 @@ pub(crate) struct Graph {
 
 struct Node {
     field: FieldRef,
-    /// `None` for a column.
+    /// The expression that computes the node, or `None` for an input column.
     call: Option<Call>,
     shortcut: Shortcut,
 }
@@ -68,9 +71,9 @@ pub(crate) struct Call {
 
 enum Shortcut {
     None,
-    /// It must be evaluated for each row.
+    /// The expression is volatile, so it must be evaluated for each row.
     Volatile,
-    /// It has the value of this node, unless that fails.
+    /// The expression has the value of the given node. If that node fails, `DataFusion` evaluates the whole expression.
     Guard(NodeId),
     Arithmetic(Arithmetic),
     Rescale(Rescale),
@@ -110,7 +113,7 @@ impl Graph {
         self.is_read.get(column).is_some_and(|is_read| *is_read)
     }
 
-    /// Whether an expression takes a field of this column.
+    /// Returns whether any expression accesses a struct field of `column`.
     pub(crate) fn reads_fields(&self, column: usize) -> bool {
         let is_of_column = |node: &Node| node.call.as_ref().is_some_and(|call| call.inputs == [column]);
         self.nodes.iter().any(|node| matches!(node.shortcut, Shortcut::Field(_)) && is_of_column(node))
@@ -128,13 +131,13 @@ impl Graph {
         self.nodes[node].field.data_type()
     }
 
-    /// The operand of a node that is a cast.
+    /// Returns the operand of `node` if the node is a cast.
     pub(crate) fn cast_operand(&self, node: NodeId) -> Option<NodeId> {
         let call = self.nodes[node].call.as_ref()?;
         call.expr.downcast_ref::<CastExpr>().filter(|cast| cast.expr().is::<Column>()).and(call.inputs.first().copied())
     }
 
-    /// Adds an expression, unless it is there already.
+    /// Adds an expression and returns its node. An equal expression that is already in the graph is reused.
     pub(crate) fn add(&mut self, expr: &Expr, scope: &Scope) -> Result<NodeId> {
         let mut size = 0;
         let mut is_lazy = false;
@@ -182,7 +185,7 @@ impl Graph {
         Ok(self.insert(expr.return_field(&scope.schema)?, call, shortcut))
     }
 
-    /// An undivided expression, over the columns that it names.
+    /// Builds a call that evaluates `expr` as a whole from the columns it refers to, without splitting it into nodes.
     pub(crate) fn whole(&mut self, expr: &Expr, scope: &Scope) -> Result<Call> {
         let mut inputs = Vec::new();
         let renumbered = Arc::clone(expr).transform_up(|expr| match expr.downcast_ref::<Column>() {
@@ -255,7 +258,8 @@ impl Call {
     }
 }
 
-/// The column that stands for a node among the inputs of a call.
+/// Returns the column expression that refers to `node` among a call's `inputs`, and appends the node to `inputs` if it is
+/// missing.
 fn input(node: NodeId, inputs: &mut Vec<NodeId>) -> Expr {
     let at = inputs.iter().position(|&input| input == node).unwrap_or_else(|| {
         inputs.push(node);
@@ -264,7 +268,7 @@ fn input(node: NodeId, inputs: &mut Vec<NodeId>) -> Expr {
     Arc::new(Column::new(&at.to_string(), at))
 }
 
-/// The position of the field that an expression takes of its column, whose type is `input`.
+/// Returns the index of the struct field that `expr` accesses, if `expr` is a `get_field` call on a column of type `input`.
 fn field_position(expr: &Expr, input: &DataType) -> Option<usize> {
     let call = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == "get_field")?;
     let (DataType::Struct(fields), [column, name]) = (input, call.args()) else { return None };
@@ -286,10 +290,10 @@ fn logic_operator(expr: &Expr) -> Option<Operator> {
         .filter(|operator| matches!(operator, Operator::And | Operator::Or))
 }
 
-/// Whether the children of an expression may be evaluated first, for all rows.
+/// Returns whether the children of an expression may be evaluated first, and for all rows.
 fn is_divisible(expr: &Expr) -> bool {
     if let Some(case) = expr.downcast_ref::<CaseExpr>() {
-        // A function may be dear, and a branch may be for few rows.
+        // A function call may be expensive, and its branch may apply to only a few rows.
         let mut results = case.when_then_expr().iter().map(|(_, then)| then).chain(case.else_expr());
         let is_dear =
             |expr: &Expr| expr.is::<ScalarFunctionExpr>() && Operation::of_physical(expr).is_none() && has_columns(expr);

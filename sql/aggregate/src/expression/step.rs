@@ -1,10 +1,11 @@
 //! Evaluates the graph for the rows of one step. Each node is evaluated once, in the first of these ways that applies:
 //!
-//! 1. Arithmetic and casts on narrow integers, if their bounds rule out an overflow.
-//! 2. Once for each distinct value, if all inputs are constants or follow from the same codes. A narrow range of integers is a dictionary too.
-//!    A value that fails may be one that no selected row has, so a failure only leads to the next way.
-//! 3. `CASE`, `AND`, `OR` and functions of time, by kernels of their own.
-//! 4. By `DataFusion`, for each row.
+//! 1. Arithmetic and casts run on narrow integers, if the bounds of the integers rule out an overflow.
+//! 2. The node is evaluated once per distinct value, if all inputs are constants or share the same dictionary codes. Integers in
+//!    a narrow range also count as a dictionary. An error here only falls through to the next way, because the failing value
+//!    might not occur in any selected row.
+//! 3. `CASE`, `AND`, `OR` and time functions use specialized kernels.
+//! 4. `DataFusion` evaluates the node for each row.
 
 use std::sync::Arc;
 
@@ -22,21 +23,21 @@ use super::{Call, Graph, NodeId, Shortcut};
 use crate::path::{Path, Paths};
 use crate::vector::{Dictionary, Vector, array_of, nulls_of, repeat, with_null_appended};
 
-/// A range of integers is evaluated as a dictionary if a step has at least so many rows for each.
+/// Minimum number of rows in a step per integer of a range, for the range to be evaluated as a dictionary.
 const MIN_ROWS_A_VALUE: u64 = 4;
 
-/// What the steps of a row group share, by node.
+/// Per-node caches that the steps of a row group share.
 pub(crate) struct Caches(Vec<NodeCache>);
 
 #[derive(Default)]
 struct NodeCache {
-    /// The distinct values of the inputs, and the results for them; `None` if that failed.
+    /// The distinct values of the node's inputs, and the results for these values (`None` if the evaluation failed).
     by_value: Option<(Vec<ArrayRef>, Option<ArrayRef>)>,
-    /// All integers between two bounds, and whether a NULL follows them.
+    /// An array of all integers in a range, keyed by the range's bounds and by whether a NULL is appended.
     range: Option<((i64, i64, bool), ArrayRef)>,
     buckets: Option<BucketValues>,
     strings: Option<StringDictionary>,
-    /// The node below this guard has failed before.
+    /// Whether the node below this guard has failed in an earlier step.
     has_failed: bool,
 }
 
@@ -46,7 +47,7 @@ impl Caches {
     }
 }
 
-/// The forms of one node's values that were asked for so far.
+/// The representations of one node's values that have been computed so far in this step.
 #[derive(Clone, Default)]
 struct Forms {
     vector: Option<Vector>,
@@ -58,7 +59,7 @@ struct Forms {
 
 pub(crate) struct Step<'a> {
     pub(crate) graph: &'a Graph,
-    /// At least one.
+    /// Number of rows in the step, which is at least one.
     pub(crate) rows: usize,
     pub(crate) paths: &'a mut Paths,
     forms: Vec<Forms>,
@@ -94,7 +95,7 @@ impl<'a> Step<'a> {
         Ok(Arc::clone(self.forms[node].array.insert(array)))
     }
 
-    /// `None` if the values are not narrow integers.
+    /// Returns the node's values as narrow integers, or `None` if they cannot be represented that way.
     pub(crate) fn integers(&mut self, node: NodeId) -> Result<Option<Arc<Integers>>> {
         if self.forms[node].integers.is_none() {
             self.forms[node].integers = self.vector(node)?.to_integers(self.rows, self.graph.data_type(node));
@@ -110,7 +111,7 @@ impl<'a> Step<'a> {
         Ok(self.forms[node].is_true.insert(is_true).clone())
     }
 
-    /// Evaluates a call for some rows only. The others are NULL.
+    /// Evaluates a call only for the `selected` rows. The result is NULL in all other rows.
     pub(crate) fn evaluate_selected(&mut self, call: &Call, selected: BooleanBuffer) -> Result<ArrayRef> {
         let batch = call.batch(self.arrays(call)?, self.rows)?;
         call.expr.evaluate_selection(&batch, &BooleanArray::new(selected, None))?.into_array_of_size(self.rows)
@@ -134,7 +135,8 @@ impl<'a> Step<'a> {
         let narrow = match shortcut {
             Shortcut::Volatile => return Ok(None),
             Shortcut::Field(position) => match self.vector(call.inputs[0])? {
-                // A required field has some value where its struct is NULL.
+                // A non-nullable field holds an arbitrary value where its struct is NULL, so it can be used directly only if the
+                // struct has no NULLs.
                 Vector::Struct(array, fields)
                     if array.null_count() == 0 || array.as_struct().fields()[*position].is_nullable() =>
                 {
@@ -149,7 +151,7 @@ impl<'a> Step<'a> {
                 self.caches.0[id].has_failed = true;
                 None
             }
-            // Codes are worth keeping: they make cheap keys.
+            // Keep dictionary-encoded inputs encoded, because their codes are cheap to group by.
             Shortcut::Arithmetic(_) | Shortcut::Rescale(_) if self.has_only_coded_inputs(call)? => None,
             Shortcut::Arithmetic(arithmetic) => arithmetic.evaluate(self)?,
             Shortcut::Rescale(rescale) => rescale.evaluate(self)?,
@@ -222,7 +224,8 @@ impl<'a> Step<'a> {
         }))
     }
 
-    /// What a node makes of some arrays, which is computed again only when they are other arrays. `None` if that fails.
+    /// Returns `compute(inputs)`, or `None` if it fails. The outcome is cached for the node until `inputs` are different arrays,
+    /// compared by pointer.
     pub(super) fn cached(
         &mut self,
         id: NodeId,
@@ -238,7 +241,8 @@ impl<'a> Step<'a> {
         result.clone()
     }
 
-    /// The values of a node as a dictionary, if they are one, or are integers of a narrow range, or few strings.
+    /// Returns the node's values as a dictionary if they already are one, are integers in a narrow range, or are strings with few
+    /// distinct values.
     pub(crate) fn dictionary(&mut self, node: NodeId) -> Result<Option<Dictionary>> {
         if let Some(dictionary) = &self.forms[node].dictionary {
             return Ok(Some(dictionary.clone()));
@@ -252,7 +256,7 @@ impl<'a> Step<'a> {
                 self.forms[node].dictionary = strings.encode(&array)?;
                 return Ok(self.forms[node].dictionary.clone());
             }
-            // Calendar functions are dear enough to pay for a pass over the values.
+            // Calendar functions are expensive enough to justify an extra pass that finds the range of the dates.
             Vector::Array(_) if *data_type == DataType::Date32 => self.integers(node)?,
             _ => None,
         };
@@ -264,7 +268,7 @@ impl<'a> Step<'a> {
         let values = match &mut self.caches.0[node].range {
             Some((last, values)) if *last == bounds => Arc::clone(values),
             cache => {
-                // Loose bounds may lie outside the type.
+                // The bounds need not be tight, so they may lie outside the range of the type.
                 let Ok(values) = array_of(integers.base..=integers.max, None, data_type) else { return Ok(None) };
                 let values = if has_nulls { with_null_appended(&values)? } else { values };
                 Arc::clone(&cache.insert((bounds, values)).1)

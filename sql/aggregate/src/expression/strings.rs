@@ -1,4 +1,5 @@
-//! A dictionary for strings that are stored without one, such as the fields of a struct. It is given up once it has many values.
+//! Builds a dictionary for strings that are stored without one, such as the fields of a struct. The dictionary is abandoned once
+//! it has too many values.
 
 use std::sync::Arc;
 
@@ -11,13 +12,13 @@ use flightcache_piece::{Integers, Offsets};
 use crate::vector::Dictionary;
 
 const MAX_VALUES: usize = 1 << 10;
-/// Bytes of all values at most.
+/// Maximum total size of the dictionary's values, in bytes.
 const MAX_BYTES: usize = 256 << 10;
-/// A view holds a string of up to so many bytes itself, padded with zeros.
+/// Maximum length of a string that is inlined in its Arrow view, in bytes. Shorter strings are padded with zeros.
 const INLINE_BYTES: u32 = 12;
-/// The cache of short strings has 2 to the power of this entries.
+/// Base-2 logarithm of the number of entries in the cache of short strings.
 const CACHE_BITS: u32 = 10;
-/// No view of a short string is this.
+/// Marks an empty cache entry. No view of a short string has this value.
 const NO_VIEW: u128 = u128::MAX;
 
 pub(super) struct StringDictionary {
@@ -25,9 +26,9 @@ pub(super) struct StringDictionary {
     values: ArrayRef,
     codes: HashMap<Box<str>, u16>,
     bytes: usize,
-    /// Views of short strings, and their codes. A string that finds another in its entry replaces it.
+    /// Direct-mapped cache from the view of a short string to its code. On a collision, the new string replaces the old one.
     cache: Vec<(u128, u16)>,
-    /// Those that `values` lacks yet.
+    /// Strings that have a code but are not yet appended to `values`.
     new_values: Vec<String>,
 }
 
@@ -45,7 +46,8 @@ impl StringDictionary {
         self.codes.len() >= MAX_VALUES || self.bytes > MAX_BYTES
     }
 
-    /// `None` if there are too many values. The dictionary's values stay the same array until new ones appear.
+    /// Dictionary-encodes `array`, or returns `None` if there are too many distinct values. The dictionary's values remain the
+    /// same array until a new string appears.
     pub(super) fn encode(&mut self, array: &ArrayRef) -> Result<Option<Dictionary>> {
         if self.is_full() {
             return Ok(None);

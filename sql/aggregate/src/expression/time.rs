@@ -1,10 +1,11 @@
 //! `date_bin`, `date_trunc`, `date_part` and casts to dates, evaluated once for each bucket of time.
 //!
-//! 1. The function's arguments tell a width such that the function is constant within each bucket: an hour for `date_part('hour', t)` in UTC,
-//!    a quarter of an hour in other zones.
-//! 2. `DataFusion` evaluates the function at the first and the last instant of each bucket between the step's bounds. If the two differ
-//!    anywhere, as at the ends of the calendar or in a zone with an odd offset, the step is evaluated row by row.
-//! 3. A row's code is the number of its bucket.
+//! 1. The function's arguments determine a bucket width such that the function is constant within each bucket. For
+//!    `date_part('hour', t)`, the width is an hour in UTC, and a quarter of an hour in other time zones.
+//! 2. `DataFusion` evaluates the function at the first and the last instant of each bucket between the step's bounds. If the two
+//!    results differ for any bucket, as at the ends of the calendar or in a time zone with an unusual offset, the step is
+//!    evaluated row by row.
+//! 3. A row's dictionary code is the index of its bucket.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -24,31 +25,33 @@ pub(super) const SECOND_NS: i64 = 1_000_000_000;
 const MINUTE_NS: i64 = 60 * SECOND_NS;
 pub(super) const HOUR_NS: i64 = 60 * MINUTE_NS;
 pub(super) const DAY_NS: i64 = 24 * HOUR_NS;
-/// Since 1980, the offsets of all time zones are multiples of this.
+/// Granularity of time zone offsets, in nanoseconds. Since 1980, all offsets are multiples of 15 minutes.
 const ZONE_STEP_NS: i64 = 15 * MINUTE_NS;
 const YEAR_1980_NS: i64 = 315_532_800 * SECOND_NS;
-/// Buckets are used if a step has at least so many rows for each.
+/// Minimum number of rows per bucket in a step for buckets to be used.
 const MIN_ROWS_A_BUCKET: i64 = 2;
-/// Cached values are kept for a step unless they are of more than so many times its buckets: they enlarge the table of groups.
+/// Maximum ratio of cached buckets to the buckets that a step needs. A larger cached range is dropped, because unused buckets
+/// enlarge the table of groups.
 const MAX_EXCESS: i64 = 4;
 
-/// Bucket `k` begins at `origin + k * width`. All is in the unit of the timestamps.
+/// Time buckets of equal width: bucket `k` begins at `origin + k * width`. All fields are in the unit of the timestamps.
 pub(super) struct Buckets {
     width: i64,
     origin: i64,
-    /// Earlier times are evaluated row by row.
+    /// Earliest timestamp for which the buckets are valid. A step with an earlier timestamp is evaluated row by row.
     earliest: i64,
 }
 
 /// The results for a range of buckets.
 pub(super) struct BucketValues {
     buckets: RangeInclusive<i64>,
-    /// The result for NULL follows them. `None` if the function is not constant in each bucket.
+    /// The result for each bucket, followed by the result for NULL. `None` if the function is not constant within each bucket.
     values: Option<ArrayRef>,
 }
 
 impl Buckets {
-    /// `expr` is over one column, of type `input`.
+    /// Returns the buckets within which `expr` is expected to be constant, if it is a supported function. `expr` must refer to a
+    /// single column of type `input`.
     pub(super) fn new(expr: &Expr, input: &DataType) -> Option<Self> {
         let DataType::Timestamp(unit, zone) = input else { return None };
         let is_utc = zone.as_deref().is_none_or(|zone| matches!(zone, "UTC" | "+00:00"));
@@ -80,7 +83,7 @@ impl Buckets {
             !buckets.contains(&first) || !buckets.contains(&last) || (buckets.end() - buckets.start()) / MAX_EXCESS > count
         });
         if cache.is_none() && count <= (times.len() as i64 / MIN_ROWS_A_BUCKET).max(1) {
-            // The next steps mostly have slightly other bounds.
+            // Add a margin, because the next steps usually have slightly different bounds.
             let buckets = first.checked_sub(count / 16)?..=last.checked_add(count / 16)?;
             *cache = Some(BucketValues { values: self.values(call, &buckets), buckets });
         }
@@ -103,7 +106,7 @@ impl Buckets {
     }
 
     fn values(&self, call: &Call, buckets: &RangeInclusive<i64>) -> Option<ArrayRef> {
-        // All instants, and their distances from the first, fit 64 bits.
+        // Check that all instants, and their distances from the first instant, fit in 64 bits.
         let first = self.start(*buckets.start())?;
         self.start(buckets.end().checked_add(1)?)?.checked_sub(first)?;
         let at = |within: i64| {
@@ -121,7 +124,7 @@ pub(super) fn literal(expr: &Expr) -> Option<&ScalarValue> {
     expr.downcast_ref::<Literal>().map(Literal::value)
 }
 
-/// The width and origin of the buckets of `date_bin`, in nanoseconds. It ignores time zones.
+/// Returns the width and origin of the buckets of `date_bin`, in nanoseconds. `date_bin` ignores time zones.
 pub(super) fn stride(interval: &ScalarValue, origin: &[Expr]) -> Option<(i64, i64)> {
     let origin = match origin.first().map(literal) {
         None => 0,
@@ -140,7 +143,7 @@ pub(super) fn stride(interval: &ScalarValue, origin: &[Expr]) -> Option<(i64, i6
     }
 }
 
-/// The time within which a unit of `date_trunc` or `date_part` does not change.
+/// Returns the width, in nanoseconds, of the buckets within which the named unit of `date_trunc` or `date_part` is constant.
 pub(super) fn calendar_unit(name: &str) -> Option<i64> {
     match name.to_lowercase().as_str() {
         "minute" => Some(MINUTE_NS),
@@ -150,7 +153,7 @@ pub(super) fn calendar_unit(name: &str) -> Option<i64> {
     }
 }
 
-/// The least and the greatest value; `None` if all rows are NULL.
+/// Returns the minimum and the maximum value, or `None` if all rows are NULL.
 fn bounds(integers: &Integers) -> Option<(i64, i64)> {
     let (low, high) = with_offsets!(&integers.offsets, offsets => match nulls_of(integers) {
         None => offset_bounds(offsets),
@@ -177,7 +180,8 @@ fn offset_bounds<T: Offset + Ord>(offsets: &[T]) -> (u64, u64) {
     )
 }
 
-/// `(offset + shift) / divisor` for each row, without a division: the product with the reciprocal is too small by one at most.
+/// Returns `(offset + shift) / divisor` for each row. To avoid a division per row, it multiplies by the reciprocal and corrects
+/// the estimate, which is too small by at most one.
 fn quotients<T: Offset>(offsets: &[T], shift: u64, divisor: u64) -> Vec<u32> {
     let reciprocal = u128::from(u64::MAX / divisor);
     let quotient = |offset: &T| {

@@ -1,4 +1,5 @@
-//! Small numbers that stand for the values of a key: dictionary codes, offsets from a base, or the states of a boolean.
+//! Codes: small integers that represent the values of a key. A code is a dictionary code, an offset from a base, or a boolean's
+//! value.
 
 use std::sync::Arc;
 
@@ -12,34 +13,36 @@ use flightcache_piece::{Integers, Offsets, vectorized};
 use crate::expression::{NodeId, Step};
 use crate::vector::{Offset as _, Vector, gather, nulls_of, with_offsets};
 
-/// The repeated values of a computed dictionary get one code, if it has more values than this.
+/// Number of values up to which a computed dictionary is not deduplicated. In a larger dictionary, equal values share one code.
 const FEW_VALUES: usize = 8;
 
-/// What the codes of one key stand for. It is kept from step to step for as long as it fits, and with it the tables that the codes index.
+/// The values that the codes of one key represent. A domain is reused from step to step for as long as it covers the key's
+/// values, so that the tables indexed by the codes stay valid.
 #[derive(Default)]
 pub(crate) enum Domain {
     #[default]
     Unknown,
     Constant(ArrayRef),
-    /// With the code of each value and the number of codes, if repeated values share one.
+    /// The dictionary's values. If equal values share a code, also the code of each value and the number of distinct codes.
     Dictionary(ArrayRef, Option<(Vec<u32>, u64)>),
-    /// The least and the greatest integer.
+    /// A range of integers, given by its inclusive minimum and maximum.
     Range(i64, i64),
 }
 
 /// The codes of one key in one step.
 pub(crate) struct Codes {
-    /// All codes are less.
+    /// Number of possible codes. Every code is less than this number.
     pub(crate) cardinality: u64,
-    /// The codes stand for other values than in the last step.
+    /// Whether the codes represent different values than in the previous step.
     pub(crate) is_new_domain: bool,
-    /// A row's code is its offset plus `shift`, or the last code if it is NULL. `None` for a constant.
+    /// The offset of each row, or `None` for a constant. A row's code is its offset plus `shift`, and a NULL row has the last
+    /// code.
     rows: Option<Arc<Integers>>,
     shift: u64,
 }
 
 impl Domain {
-    /// The codes of a node; `None` if its values have none.
+    /// Returns the codes of a node's values, or `None` if the values cannot be represented as codes.
     pub(crate) fn encode(&mut self, step: &mut Step<'_>, node: NodeId) -> Result<Option<Codes>> {
         let vector = match step.vector(node)? {
             Vector::Array(array) if array.data_type().is_string() => {
@@ -81,7 +84,7 @@ impl Domain {
         let fits = |base: i64, max: i64| base <= integers.base && integers.max <= max && max.abs_diff(base) <= 4 * span + 16;
         let (base, max, is_new_domain) = match *self {
             Self::Range(base, max) if fits(base, max) => (base, max, false),
-            // The next pieces mostly have slightly other bounds.
+            // Add a margin, because the next pieces usually have slightly different bounds.
             _ => (integers.base.saturating_sub_unsigned(span / 16), integers.max.saturating_add_unsigned(span / 16), true),
         };
         *self = Self::Range(base, max);
@@ -93,7 +96,7 @@ impl Domain {
         })
     }
 
-    /// Drops a dictionary or a constant, which may pin a chunk.
+    /// Drops a dictionary or a constant, which may keep a chunk in memory.
     pub(crate) fn release(&mut self) {
         if !matches!(self, Self::Range(..)) {
             *self = Self::Unknown;
@@ -126,7 +129,7 @@ impl Codes {
     }
 }
 
-/// The codes of several keys as one number. Its arithmetic wraps, so that loops have no checks.
+/// An integer that combines the codes of several keys. Its arithmetic wraps, so that loops need no overflow checks.
 pub(crate) trait Slot: Copy {
     fn of(value: u64) -> Self;
     fn plus(self, other: Self) -> Self;
@@ -161,9 +164,10 @@ macro_rules! impl_slot {
 }
 impl_slot!(u32, u64);
 
-/// A code for each value that equal values share, and the number of codes; `None` if all values differ.
+/// Assigns a code to each value so that equal values share a code, and returns the codes and the number of distinct codes.
+/// Returns `None` if all values differ, or for float and nested types.
 fn distinct_codes(values: &ArrayRef) -> Result<Option<(Vec<u32>, u64)>> {
-    // Groups treat 0.0 and -0.0 as one value, and accumulators of distinct values may not.
+    // Grouping treats 0.0 and -0.0 as the same value, but `DISTINCT` accumulators might not.
     if values.data_type().is_floating() || values.data_type().is_nested() {
         return Ok(None);
     }

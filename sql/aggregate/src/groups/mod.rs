@@ -1,11 +1,12 @@
-//! Group ids for the rows of a step, in the first of these ways that applies:
+//! Assigns group ids to the rows of a step, in the first of these ways that applies:
 //!
-//! 1. One integer key that has ascended so far: a new group begins wherever the value changes.
-//! 2. Keys that all have codes (`codes.rs`): `slots.rs` caches the group of each combination. Only the first row of a combination has its keys
-//!    built, and looked up in a hash table. A single integer key needs no such table for as long as its range stays the same.
-//! 3. Each row is looked up in that hash table.
+//! 1. If there is a single integer key that has been ascending so far, a new group begins wherever the value changes.
+//! 2. If all keys have codes (`codes.rs`), `slots.rs` caches the group of each combination of codes. Only the first row of a
+//!    combination has its keys materialized and looked up in a hash table. A single integer key needs no hash table for as long
+//!    as its range stays the same.
+//! 3. Otherwise, the keys of every row are looked up in the hash table.
 //!
-//! Once many rows have shown that their keys hardly repeat, each row gets a group of its own, and the final aggregate does the grouping.
+//! If the keys rarely repeat over many rows, each further row gets its own group, and the final aggregate does the grouping.
 
 mod codes;
 mod slots;
@@ -27,15 +28,15 @@ use crate::expression::{NodeId, Step};
 use crate::path::Path;
 use crate::vector::{Offset, Vector, array_of, nulls_of, with_offsets};
 
-/// Rows after which it is judged whether grouping pays. As in `DataFusion`'s partial aggregate.
+/// Number of rows after which the aggregator decides whether grouping is worthwhile, as in `DataFusion`'s partial aggregate.
 const PROBE_ROWS: usize = 100_000;
-/// Rows after which it is judged whether the hash table of packed codes saves look-ups.
+/// Number of rows after which the aggregator decides whether the hash table of packed codes saves look-ups.
 const PACKED_PROBE_ROWS: usize = 64 << 10;
 
-/// The bytes of an array apart from its values, about.
+/// Approximate size of an Arrow array without its values, in bytes.
 const ARRAY_BYTES: usize = 256;
 
-/// False if more than four of five rows, of many, have begun a group.
+/// Returns false if at least `PROBE_ROWS` rows were seen and more than 80% of them started a new group.
 pub(crate) fn is_worth_grouping(rows: usize, groups: usize) -> bool {
     rows < PROBE_ROWS || groups <= rows / 5 * 4
 }
@@ -48,16 +49,16 @@ pub(crate) enum GroupIds {
 }
 
 pub(crate) struct Groups {
-    /// The expressions of the keys.
+    /// The graph nodes of the group keys.
     nodes: Vec<NodeId>,
     key_schema: SchemaRef,
     keys: Keys,
     domains: Vec<Domain>,
     slots: SlotTable,
-    /// All rows so far, and the groups that were emitted.
+    /// Number of rows seen so far. `emitted` is the number of groups emitted so far.
     rows: usize,
     emitted: usize,
-    /// The rows that went through the hash table of packed codes, and those that were not in it.
+    /// Number of rows looked up in the hash table of packed codes. `packed_misses` is the number of new entries that they added.
     packed_rows: usize,
     packed_misses: usize,
 }
@@ -66,12 +67,13 @@ pub(crate) struct Groups {
 enum Keys {
     /// There are no keys, and one group.
     None,
-    /// The values of a single integer key. Empty at first, whatever the keys are.
+    /// The values of a single ascending integer key. Every grouping with keys starts in this variant, with an empty vector.
     Ascending(Vec<i64>),
-    /// Batches of a single integer key, and their rows. Each value has its slot in a direct table, so a new slot is a new group.
+    /// Batches of the values of a single integer key, and their total row count. Each value has its own slot in a direct table,
+    /// so a new slot always means a new group.
     Slotted(Vec<ArrayRef>, usize),
     Hashed(Box<dyn GroupValues>),
-    /// Batches of keys that may repeat.
+    /// Batches of keys after grouping was abandoned. Each row is its own group, so keys may repeat.
     Listed {
         batches: Vec<Vec<ArrayRef>>,
         len: usize,
@@ -145,7 +147,7 @@ impl Groups {
         if !is_listed && let Some(ids) = self.by_codes(step)? {
             return Ok(ids);
         }
-        // Domains may have changed without the table.
+        // `by_codes` may have changed the domains without updating the slot table, so invalidate the table.
         self.slots.clear();
         step.paths.insert(if is_listed { Path::Ungrouped } else { Path::HashedKeys });
         let keys = self.nodes.iter().map(|&key| step.array(key)).collect::<Result<_>>()?;
@@ -157,7 +159,7 @@ impl Groups {
         let codes = self.domains.iter_mut().zip(&self.nodes).map(|(domain, &key)| domain.encode(step, key));
         let Some(codes) = codes.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
         let is_constant = codes.iter().all(|codes| codes.cardinality == 1);
-        // For a single key, the table of groups is a hash table of integers already.
+        // Packing does not help a single key, because the table of groups is then already a hash table of integers.
         let may_pack = codes.len() > 1 && (self.packed_rows < PACKED_PROBE_ROWS || self.packed_misses < self.packed_rows / 2);
         let keeps_slots = self.slots.is_direct() && !codes[0].is_new_domain;
         let Some(slots) = self.slots.slots(&codes, if is_constant { 1 } else { step.rows }, may_pack) else { return Ok(None) };
@@ -193,7 +195,7 @@ impl Groups {
         let Keys::Hashed(table) = &mut self.keys else { return Ok(()) };
         // Keys of a narrow range must repeat once there are more rows than values.
         let will_repeat = self.slots.is_direct() && self.rows < 2 * MAX_DIRECT_SLOTS as usize;
-        // Joining batches of dictionaries may overflow their codes.
+        // Concatenating dictionary arrays may overflow their key type.
         let is_flat = |data_type: &DataType| !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..));
         if will_repeat
             || is_worth_grouping(self.rows, self.emitted + table.len())
@@ -208,7 +210,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Takes the keys of all groups out.
+    /// Removes and returns the keys of all groups.
     pub(crate) fn emit(&mut self) -> Result<Vec<ArrayRef>> {
         self.emitted += self.len();
         self.slots = SlotTable::default();
@@ -236,7 +238,7 @@ impl Groups {
 }
 
 impl Keys {
-    /// Moves keys that needed no hash table into one.
+    /// Moves `Ascending` or `Slotted` keys into a hash table. Leaves the other variants unchanged.
     fn hash(&mut self, schema: &SchemaRef) -> Result<()> {
         let known = match self {
             Self::Ascending(known) if known.is_empty() => Vec::new(),
@@ -245,13 +247,13 @@ impl Keys {
             Self::None | Self::Hashed(_) | Self::Listed { .. } => return Ok(()),
         };
         let mut table = group_values(Arc::clone(schema))?;
-        // Distinct values of one key are numbered in their order, so they keep their ids.
+        // The hash table numbers distinct values in insertion order, so the groups keep their ids.
         known.into_iter().try_for_each(|keys| table.intern(&[keys], &mut Vec::new()))?;
         *self = Self::Hashed(table);
         Ok(())
     }
 
-    /// The group of each row of keys. New groups are added.
+    /// Returns the group id of each row of `keys`, and adds a group for each new key.
     fn look_up(&mut self, keys: Vec<ArrayRef>) -> Result<Vec<u32>> {
         let mut ids = Vec::new();
         match self {
@@ -276,7 +278,8 @@ impl Keys {
     }
 }
 
-/// The groups of rows whose key goes on ascending after `keys`, to which the new values are added. `None` if it does not.
+/// Returns the group ids of rows whose key continues the ascending sequence in `keys`, and appends the new values to `keys`.
+/// Returns `None` if the key does not ascend or has NULLs.
 fn ascending_ids(integers: &Integers, keys: &mut Vec<i64>) -> Option<GroupIds> {
     let first = integers.value(0);
     let follows = nulls_of(integers).is_none() && keys.last().is_none_or(|&last| last <= first);
@@ -292,7 +295,9 @@ fn ascending_ids(integers: &Integers, keys: &mut Vec<i64>) -> Option<GroupIds> {
     Some(GroupIds::Each(with_offsets!(&integers.offsets, offsets => number_runs(offsets, integers.base, keys))))
 }
 
-/// The first row is in the last group of `keys`. Runs are short, so the loop does not branch on their ends.
+/// Returns a group id for each row, starting a new group in `keys` for each run of equal values.
+///
+/// The first row must belong to the last group of `keys`. Runs are short, so the loop avoids a branch at the end of each run.
 fn number_runs<T: Offset>(offsets: &[T], base: i64, keys: &mut Vec<i64>) -> Vec<u32> {
     let mut id = keys.len() - 1;
     keys.resize(id + offsets.len(), 0);

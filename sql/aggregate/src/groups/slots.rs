@@ -1,16 +1,18 @@
 //! A cache from the codes of a row's keys to its group id.
 //!
-//! The codes are the digits of one number in a mixed radix. With 3 flags and 2 statuses, flag 2 and status 1 are `2 + 1 * 3`. If there are few
-//! such numbers, they index a table directly. Otherwise a hash table maps them to slots of that table.
+//! The codes of a row are combined as the digits of one mixed-radix number. With 3 flags and 2 statuses, flag 2 and status 1 give
+//! `2 + 1 * 3`. If there are few combinations, this number indexes a table directly. Otherwise a hash table maps the number to a
+//! slot of that table.
 
 use datafusion::common::{HashMap, Result};
 
 use super::codes::{Codes, Slot};
 use crate::vector::gather;
 
-/// Slots of a direct table at most, …
+/// Maximum number of slots in a direct table.
 pub(super) const MAX_DIRECT_SLOTS: u64 = 5 << 18;
-/// … and for each row of a step: the table is cleared whenever a dictionary changes.
+/// Maximum number of slots in a direct table per row of a step. The limit bounds the cost of clearing the table, which happens
+/// whenever a dictionary changes.
 const MAX_SLOTS_A_ROW: u64 = 80;
 /// Marks a slot without a group.
 const EMPTY: u32 = u32::MAX;
@@ -21,7 +23,7 @@ const PENDING: u32 = u32::MAX - 1;
 pub(super) struct SlotTable {
     /// The group of each slot. Empty if the table is not valid.
     ids: Vec<u32>,
-    /// The slot of each number; `None` if the number is the slot.
+    /// Maps each combination of codes to its slot. `None` for a direct table, in which the combination is the slot.
     packed: Option<HashMap<u64, u32>>,
 }
 
@@ -30,7 +32,7 @@ impl SlotTable {
         self.ids.clear();
     }
 
-    /// Whether the last step's codes indexed the table directly.
+    /// Returns whether the last step's codes indexed the table directly.
     pub(super) fn is_direct(&self) -> bool {
         self.packed.is_none() && !self.ids.is_empty()
     }
@@ -39,7 +41,7 @@ impl SlotTable {
         self.ids.capacity() * size_of::<u32>() + self.packed.as_ref().map_or(0, |packed| packed.capacity() * 17)
     }
 
-    /// The slot of each row; `None` if the keys have too many combinations.
+    /// Returns the slot of each row, or `None` if the keys have too many combinations.
     pub(super) fn slots(&mut self, keys: &[Codes], rows: usize, may_pack: bool) -> Option<Vec<u32>> {
         let combinations = keys.iter().try_fold(1_u64, |product, key| product.checked_mul(key.cardinality))?;
         if self.ids.is_empty() || keys.iter().any(|key| key.is_new_domain) {
@@ -64,7 +66,8 @@ impl SlotTable {
         Some(slots)
     }
 
-    /// The group of each slot. `look_up` gives the groups of some rows: the first one of each slot that has no group yet.
+    /// Returns the group id for each of `slots`. For the slots that have no group yet, `look_up` receives the first row of each
+    /// slot and must return the group ids of these rows.
     pub(super) fn groups(&mut self, slots: &[u32], look_up: impl FnOnce(Vec<u32>) -> Result<Vec<u32>>) -> Result<Vec<u32>> {
         let mut ids = gather(&self.ids, slots);
         if !ids.contains(&EMPTY) {

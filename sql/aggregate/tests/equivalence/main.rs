@@ -1,4 +1,4 @@
-//! The states of a row group give the results of `DataFusion`'s own aggregate over the decoded rows.
+//! Checks that the states of a row group give the same results as `DataFusion`'s own aggregate over the decoded rows.
 
 mod oracle;
 mod table;
@@ -172,7 +172,7 @@ fn reading(rng: &mut StdRng) -> Reading {
     Reading { forms, masks, emits_early: rng.random_bool(0.3) }
 }
 
-/// `FLIGHTCACHE_AGGREGATE_CASES` asks for more.
+/// Checks random statements against the oracle. Set `FLIGHTCACHE_AGGREGATE_CASES` to change the number of statements.
 async fn random_statements(seed: u64, mut oracle: Oracle) {
     let cases = std::env::var("FLIGHTCACHE_AGGREGATE_CASES").map_or(25, |cases| cases.parse().unwrap());
     let mut rng = StdRng::seed_from_u64(seed);
@@ -252,7 +252,7 @@ async fn each_shortcut_is_taken() {
     assert!(fields.paths.contains(DirectTable) && !fields.paths.contains(HashedKeys), "{:?}", fields.paths);
     let cold_fields = oracle.check("SELECT nest['s'], sum(nest['n']) FROM t GROUP BY 1", &oracle.all_rows(Form::Parquet)).await;
     assert!(cold_fields.paths.contains(DirectTable) && !cold_fields.paths.contains(ByRow), "{:?}", cold_fields.paths);
-    // Hours do not begin at a quarter of an hour of UTC here.
+    // The time zone of `odd` is +05:07, so its hours do not begin at a quarter of an hour in UTC.
     let odd = oracle.check("SELECT date_trunc('hour', odd), count(*) FROM t GROUP BY 1", &oracle.all_rows(ENCODED)).await;
     assert!(!odd.paths.contains(ByTimeBucket));
 }

@@ -31,11 +31,11 @@ pub(crate) struct Oracle {
 /// How the table is read.
 #[derive(Clone, Debug)]
 pub(crate) struct Reading {
-    /// Columns take these in turns.
+    /// The chunk forms, which are assigned to the columns in rotation.
     pub(crate) forms: Vec<Form>,
-    /// The rows of each row group, all of which have the table's chunks.
+    /// The selected rows of each row group. All row groups share the table's chunks.
     pub(crate) masks: Vec<BooleanBuffer>,
-    /// States are emitted after each step, and merged.
+    /// Whether states are emitted and merged after each step.
     pub(crate) emits_early: bool,
 }
 
@@ -55,7 +55,7 @@ impl Oracle {
         Self { table, context, chunks: HashMap::new() }
     }
 
-    /// The oracle of a session in which overflow is an error.
+    /// Creates an oracle whose session treats overflow as an error.
     pub(crate) fn checked(table: RecordBatch) -> Self {
         let oracle = Self::new(table);
         let mut state = oracle.context.state();
@@ -142,7 +142,7 @@ impl Oracle {
     }
 }
 
-/// Some columns have another type in the file than in the table.
+/// Returns the type of `column` in the file, if it differs from the column's type in the table.
 fn file_type(column: &str) -> Option<DataType> {
     match column {
         "kind" => Some(DataType::Utf8View),

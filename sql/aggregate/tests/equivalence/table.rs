@@ -21,7 +21,7 @@ const AUTUMN_US: i64 = 1_729_944_000_000_000;
 const WORDS: [&str; 7] =
     ["alpha", "Alpha", "beta", "", "17", "a word that is longer than a view", "A WORD THAT IS LONGER THAN A VIEW"];
 
-/// Values of which a share are NULL.
+/// Generates `rows` values, each of which is NULL with probability `nulls`.
 fn values<T>(rng: &mut StdRng, rows: usize, nulls: f64, mut value: impl FnMut(&mut StdRng, i64) -> T) -> Vec<Option<T>> {
     (0..rows as i64).map(|row| (!rng.random_bool(nulls)).then(|| value(rng, row))).collect()
 }
@@ -34,7 +34,7 @@ fn decimals(values: Vec<Option<i128>>, precision: u8, scale: i8) -> ArrayRef {
     Arc::new(Decimal128Array::from(values).with_precision_and_scale(precision, scale).unwrap())
 }
 
-/// Sums of the floats in `fare` round nothing. `region` has one value.
+/// Generates the test table. The floats in `fare` add up without rounding, and `region` has a single value.
 pub(crate) fn table(rows: usize) -> RecordBatch {
     let rng = &mut StdRng::seed_from_u64(31);
     let times = |rng: &mut StdRng, nulls| {
@@ -45,7 +45,7 @@ pub(crate) fn table(rows: usize) -> RecordBatch {
     let floats = [1.5, -2.0, f64::NAN, f64::INFINITY, 0.0, -0.0];
     let nested: ArrayRef = Arc::new(Int32Array::from(values(rng, rows, 0.1, |rng, _| rng.random_range(0..9))));
     let nested_words: ArrayRef = Arc::new(StringViewArray::from(values(rng, rows, 0.1, word)));
-    // As a reader of Parquet gives them: the fields of a NULL are NULL.
+    // The fields of a NULL struct are NULL too, as a Parquet reader returns them.
     let is_null: BooleanArray = (0..rows).map(|row| Some(row % 11 == 0)).collect();
     let nested = arrow::compute::nullif(&nested, &is_null).unwrap();
     let nested_words = arrow::compute::nullif(&nested_words, &is_null).unwrap();
@@ -109,7 +109,7 @@ pub(crate) fn table(rows: usize) -> RecordBatch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Form {
-    /// Encoded pieces of so many rows.
+    /// Encoded pieces with the given number of rows each.
     Encoded(usize),
     Arrow,
     Parquet,
