@@ -1,8 +1,8 @@
-//! What operators keep of their input, told to the memory pool as it is.
+//! Makes the memory pool account accurately for the input batches that operators buffer.
 //!
-//! Batches of a scan are slices of cached chunks. An operator that keeps such batches and accounts for each by the buffers it refers to
-//! takes a chunk for every slice of it; one that keeps them without accounting holds memory that nobody knows of. Both get their input
-//! through a [`CompactBatchesExec`].
+//! The batches of a scan are slices of cached chunks. An operator that buffers such batches and measures each by the buffers it
+//! refers to counts a whole chunk for every slice. An operator that buffers them without any accounting holds memory that the
+//! pool does not know of. Both kinds of operator get their input through a [`CompactBatchesExec`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::Batches;
 
-/// Batches as rows of their own.
+/// An operator that compacts batches, so that each batch holds little more memory than its rows need.
 #[derive(Debug)]
 pub struct CompactBatchesExec {
     input: Arc<dyn ExecutionPlan>,
-    /// Whether all that passes is kept, by an operator that does not account for it.
+    /// Whether to reserve memory for all output batches, because the parent operator buffers them without accounting for them.
     reserves: bool,
 }
 
@@ -82,7 +82,7 @@ impl ExecutionPlan for CompactBatchesExec {
         Ok(TreeNodeRecursion::Continue)
     }
 
-    /// Lets join filters pass.
+    /// Passes filters, such as those of joins, down to the input.
     fn gather_filters_for_pushdown(
         &self,
         _: FilterPushdownPhase,
@@ -105,7 +105,7 @@ impl ExecutionPlan for CompactBatchesExec {
         let batches = compacted(input, Arc::clone(&schema), context.session_config().batch_size());
         let consumer = self.reserves.then(|| MemoryConsumer::new(format!("CompactBatchesExec[{partition}]")));
         let reservation = consumer.map(|consumer| consumer.register(context.memory_pool()));
-        // What was let through is held as long as the operator that took it may hold it: until it drops its input.
+        // The reservation lasts as long as the parent operator may hold the batches, which is until it drops this stream.
         let reserve = move |batch: Result<RecordBatch>| {
             let batch = batch?;
             reservation.as_ref().map_or(Ok(()), |kept| kept.try_grow(held_bytes(batch.columns())))?;
@@ -115,14 +115,15 @@ impl ExecutionPlan for CompactBatchesExec {
     }
 }
 
-/// The same rows in batches of at most so many, most of which are at least half full. Large batches are not copied.
+/// Regroups `input` into batches of at most `rows` rows, most of which are at least half full. Large batches are not copied.
 pub(crate) fn coalesced(mut input: Batches, schema: SchemaRef, rows: usize) -> Batches {
     let mut coalescer = BatchCoalescer::new(schema, rows).with_biggest_coalesce_batch_size(Some(rows / 2));
     let batches = async_stream::try_stream! {
         while let Some(batch) = input.try_next().await? {
             for start in (0..batch.num_rows()).step_by(rows) {
                 let slice = batch.slice(start, rows.min(batch.num_rows() - start));
-                // Otherwise a few rows that wait would have all later batches copied.
+                // Flush the buffer before a large slice. Otherwise a few buffered rows would cause all later batches to be
+                // copied.
                 if slice.num_rows() > rows / 2 {
                     coalescer.finish_buffered_batch()?;
                 }
@@ -141,26 +142,29 @@ pub(crate) fn coalesced(mut input: Batches, schema: SchemaRef, rows: usize) -> B
     batches.boxed()
 }
 
-/// Such batches, each with little more memory than its rows need.
+/// Coalesces `input` into batches of at most `rows` rows, and compacts each batch so that it holds little more memory than its
+/// rows need.
 pub(crate) fn compacted(input: Batches, schema: SchemaRef, rows: usize) -> Batches {
     coalesced(input, schema, rows).map(|batch| Ok(own(&batch?)?)).boxed()
 }
 
-/// A batch that holds little more than its own rows, however long the buffers are that it shows a part of.
+/// Returns a batch with the same rows that holds little more memory than these rows need, even if `batch` is a slice of large
+/// buffers.
 pub fn own(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let columns = batch.columns().iter().cloned().map(compact).collect();
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     RecordBatch::try_new_with_options(batch.schema(), columns, &options)
 }
 
-/// Puts [`CompactBatchesExec`]s where they are needed.
+/// An optimizer rule that inserts a [`CompactBatchesExec`] below sorts, windows and joins that buffer their input without
+/// accurate accounting.
 #[derive(Debug)]
 pub struct InsertCompactBatches;
 
 impl PhysicalOptimizerRule for InsertCompactBatches {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| {
-            // Of a sort that keeps the first rows only, few batches are kept.
+            // A sort with a limit buffers only a few batches.
             let keeps_input = plan.downcast_ref::<SortExec>().is_some_and(|sort| sort.fetch().is_none());
             let keeps_left =
                 plan.downcast_ref::<CrossJoinExec>().is_some() || plan.downcast_ref::<NestedLoopJoinExec>().is_some();

@@ -1,4 +1,4 @@
-//! Rows of arrays by their numbers. Unlike Arrow's kernels, these prefetch the rows that come next.
+//! Copies rows of arrays by index. Unlike Arrow's kernels, these functions prefetch the upcoming rows.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use prefetch_index::prefetch_index;
 
 use crate::{NONE, texts};
 
-/// How far ahead rows are prefetched.
+/// Prefetch distance, in rows.
 pub(crate) const PREFETCH_ROWS: usize = 32;
 
-/// Row numbers, with NULL for [`NONE`].
+/// Converts row indices to an Arrow array in which [`NONE`] becomes NULL.
 pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
     if !rows.contains(&NONE) {
         return rows.into();
@@ -32,12 +32,13 @@ pub(crate) fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
     Ok(taken.flatten().map_or_else(|| compute::take(values, rows, None), Ok)?)
 }
 
-/// Each row is given by the number of its array, and its number in that.
+/// Copies the given rows into one array. Each row is a pair of an index into `arrays` and a row index within that array.
 pub(crate) fn interleave(arrays: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef> {
     Ok(gather(arrays, rows.len(), |at| rows[at]).map_or_else(|| compute::interleave(arrays, rows), Ok)?)
 }
 
-/// So many rows, each from its `place`. `None` leaves them to Arrow.
+/// Builds an array of `rows` rows, where `place` maps each output row to its source array and row. Returns `None` if the caller
+/// should use Arrow's kernel instead.
 fn gather(arrays: &[&dyn Array], rows: usize, place: impl Fn(usize) -> (usize, usize) + Copy) -> Option<ArrayRef> {
     let nulls = || {
         let masks: Vec<Option<&NullBuffer>> =

@@ -1,7 +1,8 @@
 //! Sorts, windows, aggregates and joins for rows that fit memory ([why](../../../docs/decisions/0041-operators.md)).
 //!
-//! `DataFusion` plans a statement, and cuts it into stages. Just before a plan runs, [`substitute()`] gives some of its operators another
-//! algorithm. Each keeps its place, its schema and its properties. If memory runs out, it hands its rows over to `DataFusion`'s, which spills.
+//! `DataFusion` plans a statement and splits it into stages. Just before a plan runs, [`substitute()`] replaces the algorithm of
+//! some of its operators. Each operator keeps its position, schema and properties. An operator that runs out of memory *hands
+//! over*: it passes its rows to the original `DataFusion` operator, which can spill to disk.
 //!
 //! | operator | algorithm | hands over |
 //! |---|---|---|
@@ -10,8 +11,9 @@
 //! | `aggregate/` | groups from the hash table of `keys/` | its states, and the rows that are left |
 //! | `join/` | that table, or a direct one | nothing: it fails as a hash join does, and the statement is planned again |
 //!
-//! Aggregates, joins and `row_by_row.rs` evaluate some expressions by `shortcuts.rs`. All copy rows by `gather.rs`.
-//! `top_rows/` and `compact_batches.rs` are operators of their own, which physical rules put into a plan.
+//! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`. The operators copy rows
+//! with `gather.rs`. `top_rows/` and `compact_batches.rs` are separate operators, which physical optimizer rules insert into a
+//! plan.
 //!
 //! Reading order: `substitute`, `task`, `keys/`, then any operator.
 //!
@@ -51,6 +53,6 @@ type Batches = BoxStream<'static, Result<RecordBatch>>;
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Rows and groups are numbered in 32 bits, and the greatest number means none.
+/// Maximum number of rows or groups that an operator holds. They are indexed with `u32`, and `u32::MAX` is reserved for `NONE`.
 const MAX_ROWS: usize = 1 << 30;
 const NONE: u32 = u32::MAX;

@@ -18,7 +18,7 @@ use crate::{Batches, Expr, Plan};
 
 #[derive(Debug)]
 pub(crate) enum RowByRow {
-    /// With the columns that it returns, if not all.
+    /// A filter's predicate, and the indices of its output columns (`None` for all columns).
     Filter(Expr, Option<Vec<usize>>),
     Projection(Vec<Expr>),
 }

@@ -30,12 +30,12 @@ use crate::texts::{Texts, head};
 
 const DAY_MICROSECONDS: i64 = 86_400_000_000;
 const DAY_NANOSECONDS: i64 = 1_000 * DAY_MICROSECONDS;
-/// Arrow's calendar has so many days before and after 1970, and more.
+/// Number of days before and after 1970 that is safely within the range of Arrow's calendar.
 const MAX_DAYS: i64 = 90_000_000;
-/// Each branch of a `CASE` costs a pass over all rows.
+/// Maximum number of branches for the `CASE` shortcut, since each branch costs a pass over all rows.
 const MAX_BRANCHES: usize = 8;
 
-/// An expression with all shortcuts that apply. It is the same one if none does.
+/// Rewrites `expr` to use all shortcuts that apply. Returns the same `Arc` if no shortcut applies.
 pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
     let rewrite = |expr: Expr| {
         Ok(Shortcut::of(&expr, schema)
@@ -44,7 +44,7 @@ pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
     Arc::clone(expr).transform_up(rewrite).map_or_else(|_| Arc::clone(expr), |rewritten| rewritten.data)
 }
 
-/// The name of each shortcut in some expressions, as `EXPLAIN ANALYZE` counts it.
+/// Returns the name of each shortcut in `exprs`, which is the name of its counter in `EXPLAIN ANALYZE`.
 pub(crate) fn shortcut_names<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<&'static str> {
     let mut names = Vec::new();
     for expr in exprs {
@@ -66,7 +66,8 @@ fn constant(expr: &Expr) -> Option<&ScalarValue> {
     expr.downcast_ref().map(Literal::value)
 }
 
-/// The unit of a timestamp, its nanoseconds, and whether all days have 24 hours in its zone.
+/// For a timestamp expression, returns its unit, the nanoseconds per unit, and whether its time zone is UTC or absent (so that
+/// every day has 24 hours).
 fn timestamp(expr: &Expr, schema: &Schema) -> Option<(TimeUnit, i64, bool)> {
     let DataType::Timestamp(unit, zone) = expr.data_type(schema).ok()? else { return None };
     let nanoseconds = match unit {
@@ -90,16 +91,17 @@ fn as_duration(expr: &Expr, schema: &Schema) -> Option<Expr> {
 
 #[derive(Debug)]
 struct Shortcut {
-    /// The expression that it stands for. Its children are the kernel's operands.
+    /// The expression that this shortcut replaces. Its children are the kernel's operands.
     original: Expr,
     kernel: Kernel,
-    /// A branch of `CASE` has failed, perhaps for rows that do not take it. From then on `original` decides.
+    /// Whether a branch of `CASE` has failed, possibly for rows that do not take the branch. Once this is set, `original` is
+    /// evaluated instead of the kernel.
     has_failed: AtomicBool,
 }
 
 impl Eq for Shortcut {}
 
-// The kernel follows from the expression.
+// The kernel is determined by the expression, so comparing the expressions is enough.
 impl PartialEq for Shortcut {
     fn eq(&self, other: &Self) -> bool {
         self.original.eq(&other.original)
@@ -114,13 +116,15 @@ impl Hash for Shortcut {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kernel {
-    /// With so many units in a day.
+    /// Casts a timestamp to a date. Holds the number of timestamp units per day.
     Day(i64),
-    /// The expression adds a duration already.
+    /// Adds an interval to a timestamp or subtracts it. `original` has already been rewritten to use a duration, and is evaluated
+    /// as is.
     Shift,
-    /// Its operands are each condition with its value, and then the value of `ELSE` if there is one.
+    /// Evaluates a `CASE`. The operands are the condition and value of each branch, followed by the value of `ELSE` if there is
+    /// one.
     Case,
-    /// With the head of the constant.
+    /// Compares strings with a short constant. Holds the constant's head: its length and bytes, packed into one integer.
     EqualsText(u128),
 }
 
@@ -136,8 +140,8 @@ impl Shortcut {
             let branches = case.when_then_expr();
             let data_type = branches.first()?.1.data_type(schema).ok()?;
             let has_type = |expr: &Expr, wanted: &DataType| expr.data_type(schema).is_ok_and(|found| found == *wanted);
-            // The first condition sees all rows in any case. `CASE true WHEN` is the form of `AND` and `OR` with checked
-            // arithmetic.
+            // The first condition need not be cheap, because it is evaluated for all rows anyway. `CASE true WHEN` is the form
+            // that `AND` and `OR` take when they contain checked arithmetic.
             let qualifies = case.expr().is_none_or(|base| constant(base) == Some(&true.into()))
                 && branches.len() <= MAX_BRANCHES
                 && (data_type == DataType::Boolean
@@ -161,7 +165,7 @@ fn case_operands(case: &CaseExpr) -> impl Iterator<Item = &Expr> {
     case.when_then_expr().iter().flat_map(|(when, then)| [when, then]).chain(case.else_expr())
 }
 
-/// Whether an expression is cheap and seldom fails, so that it may be computed for rows that do not ask for it.
+/// Returns whether an expression is cheap and rarely fails, so that it may also be evaluated for rows that do not need its value.
 fn is_cheap(expr: &Expr, schema: &Schema) -> bool {
     if let Some(shortcut) = expr.downcast_ref::<Shortcut>() {
         return is_cheap(&shortcut.original, schema)
@@ -188,7 +192,7 @@ fn is_cheap(expr: &Expr, schema: &Schema) -> bool {
     is_known && expr.children().into_iter().all(|child| is_cheap(child, schema))
 }
 
-/// `then` in the rows where a condition is true, and `otherwise` in the others.
+/// Returns the value of `then` in the rows where `condition` is true, and the value of `otherwise` in all other rows.
 fn choose(condition: &BooleanArray, then: &ArrayRef, otherwise: &ArrayRef) -> Result<ArrayRef> {
     fn values<T: ArrowNativeType>(is_true: &BooleanBuffer, then: &ArrayData, otherwise: &ArrayData) -> Buffer {
         let then = then.buffer::<T>(0);
@@ -232,7 +236,7 @@ impl PhysicalExpr for Shortcut {
                 if times.values().iter().any(|time| time.unsigned_abs() > limit) {
                     return self.original.evaluate(batch);
                 }
-                // Dividing by a constant is a multiplication.
+                // The compiler turns a division by a constant into a multiplication.
                 Arc::new(match units {
                     DAY_MICROSECONDS => times.unary::<_, Date32Type>(|time| time.div_euclid(DAY_MICROSECONDS) as i32),
                     DAY_NANOSECONDS => times.unary(|time| time.div_euclid(DAY_NANOSECONDS) as i32),
@@ -258,7 +262,7 @@ impl PhysicalExpr for Shortcut {
         self.original.return_field(schema)
     }
 
-    /// An enclosing `CASE` finds its columns here, and renumbers them.
+    /// Returns the original expression, so that an enclosing `CASE` can find and renumber the columns in it.
     fn children(&self) -> Vec<&Expr> {
         vec![&self.original]
     }

@@ -1,4 +1,4 @@
-//! Puts our algorithms into a plan.
+//! Substitutes this crate's algorithms for those of `DataFusion`'s operators in a plan.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use crate::task::Task;
 use crate::window::Window;
 use crate::{Batches, Expr, Plan};
 
-/// Another way to compute the rows of one of `DataFusion`'s operators.
+/// An alternative implementation of one of `DataFusion`'s operators.
 pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
-    /// As `EXPLAIN ANALYZE` shows it.
+    /// Returns the algorithm's name, as `EXPLAIN ANALYZE` shows it.
     fn name(&self) -> &'static str;
 
-    /// The expressions that it evaluates with [shortcuts](crate::shortcuts).
+    /// Returns the expressions that the algorithm evaluates with [shortcuts](crate::shortcuts).
     fn expressions(&self) -> Vec<&Expr> {
         Vec::new()
     }
@@ -35,9 +35,10 @@ pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
     fn run(self: Arc<Self>, task: Task) -> Result<Batches>;
 }
 
-/// Gives each operator our algorithm, if we have one for it. Nothing is changed in or below an operator that `runs_elsewhere`.
+/// Replaces the algorithm of each operator for which this crate has an implementation. An operator for which `runs_elsewhere`
+/// returns true is left unchanged, as are the operators below it.
 ///
-/// Apply it last: no rule and no codec knows the operators that it makes.
+/// Call this function last, because no optimizer rule or plan codec recognizes the operators that it creates.
 pub fn substitute(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool) -> Result<Plan> {
     // The operators of a recursive query run many times, on few rows.
     if runs_elsewhere(&*plan) || plan.is::<RecursiveQueryExec>() {
@@ -99,7 +100,8 @@ impl ExecutionPlan for SubstituteExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = MetricBuilder::new(&self.metrics).output_rows(partition);
-        // Of the stages on other nodes, `EXPLAIN ANALYZE` sees only the metrics.
+        // For stages on other nodes, `EXPLAIN ANALYZE` receives only the metrics, so the algorithm's name is also recorded as a
+        // counter.
         let task = Task::new(Arc::clone(&self.original), partition, context, &self.metrics);
         for name in shortcut_names(self.algorithm.expressions()).into_iter().chain([self.algorithm.name()]) {
             task.count(name);

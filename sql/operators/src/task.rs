@@ -21,7 +21,8 @@ use futures::{StreamExt as _, stream};
 use crate::compact_batches::{CompactBatchesExec, compacted};
 use crate::{Batches, Expr, MAX_ROWS, Plan};
 
-/// All partitions of an operator keep at most this part of the memory pool, so that the algorithm that takes over has room.
+/// Divisor of the memory pool's size that gives the budget of all partitions of an operator together. The rest leaves room for
+/// `DataFusion`'s operator after a hand-over.
 const POOL_SHARE: usize = 2;
 
 pub(crate) struct Task {
@@ -47,13 +48,13 @@ impl Task {
         MetricBuilder::new(&self.metrics).counter(name, self.partition).add(1);
     }
 
-    /// Counts work as the operator's.
+    /// Runs `work`, and adds its duration to the operator's compute time.
     pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
         let _timer = self.compute_time.timer();
         work()
     }
 
-    /// The operator's only input, without the accounting that `DataFusion`'s algorithm needs.
+    /// Returns the operator's only input, skipping a `CompactBatchesExec` that was inserted for `DataFusion`'s algorithm.
     fn source(&self) -> &Plan {
         let input = self.original.children()[0];
         if input.is::<CompactBatchesExec>() { input.children()[0] } else { input }
@@ -63,7 +64,7 @@ impl Task {
         Ok(self.source().execute(self.partition, Arc::clone(&self.context))?.boxed())
     }
 
-    /// The input in batches that may be kept.
+    /// Returns the input as compacted batches, which can be buffered without holding on to larger buffers.
     pub(crate) fn compacted_input(&self) -> Result<Batches> {
         Ok(compacted(self.input()?, self.source().schema(), self.batch_rows()))
     }
@@ -78,7 +79,7 @@ impl Task {
         Budget { reservation: MemoryConsumer::new(name).with_can_spill(true).register(pool), max_bytes }
     }
 
-    /// The output of `DataFusion`'s algorithm for these rows.
+    /// Runs the original `DataFusion` operator with `rows` as its input, and returns the output.
     pub(crate) fn hand_over(&self, rows: Batches) -> Result<Batches> {
         self.count("handed_over");
         let mut input: Plan =
@@ -98,25 +99,26 @@ impl Task {
     }
 }
 
-/// Memory of the pool that an algorithm can do without, by handing over.
+/// A memory reservation that an algorithm can release by handing its rows over to `DataFusion`'s operator.
 pub(crate) struct Budget {
     reservation: MemoryReservation,
     max_bytes: usize,
 }
 
 impl Budget {
-    /// Reserves so many bytes in all. Returns false if they are not to be had.
+    /// Resizes the reservation to `bytes`. Returns false if that exceeds the partition's share or the pool's free memory.
     pub(crate) fn resize(&self, bytes: usize) -> bool {
         bytes <= self.max_bytes && self.reservation.try_resize(bytes).is_ok()
     }
 
-    /// Reserves more bytes for a last step, which needs no hand-over once it has begun. So they may exceed the operator's share.
+    /// Grows the reservation by `bytes` for a final step, and returns whether the pool had the memory. The reservation may exceed
+    /// the partition's share, because no hand-over follows once that step has begun.
     pub(crate) fn grow_to_finish(&self, bytes: usize) -> bool {
         self.reservation.try_grow(bytes).is_ok()
     }
 }
 
-/// Batches that an algorithm holds.
+/// The batches that an algorithm has buffered, with their total row count and size.
 #[derive(Default)]
 pub(crate) struct KeptRows {
     pub(crate) batches: Vec<RecordBatch>,
@@ -131,12 +133,12 @@ impl KeptRows {
         self.batches.push(batch);
     }
 
-    /// Reserves their memory. Returns false if it is not to be had.
+    /// Reserves memory for the buffered batches. Returns false if the budget does not allow it, or if there are too many rows.
     pub(crate) fn fit(&self, budget: &Budget) -> bool {
         self.rows <= MAX_ROWS && budget.resize(self.bytes)
     }
 
-    /// These rows, and then others. Each batch is freed once it is read.
+    /// Returns a stream of the buffered batches followed by `rest`. Each buffered batch is released once it is read.
     pub(crate) fn followed_by(self, rest: Batches) -> Batches {
         stream::iter(self.batches).map(Ok).chain(rest).boxed()
     }
@@ -146,7 +148,7 @@ pub(crate) fn evaluate<'a>(exprs: impl IntoIterator<Item = &'a Expr>, batch: &Re
     exprs.into_iter().map(|expr| expr.evaluate(batch)?.into_array_of_size(batch.num_rows())).collect()
 }
 
-/// A batch of these columns, cast to the schema's types where they differ.
+/// Builds a batch from `columns`, casting each column whose type differs from the schema's.
 pub(crate) fn batch_of(schema: &SchemaRef, columns: impl IntoIterator<Item = ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let typed = columns.into_iter().zip(schema.fields()).map(|(column, field)| {
         if column.data_type() == field.data_type() { Ok(column) } else { cast(&column, field.data_type()) }
@@ -159,7 +161,8 @@ pub(crate) fn slices(columns: &[ArrayRef], rows: &Range<usize>) -> Vec<ArrayRef>
     columns.iter().map(|column| column.slice(rows.start, rows.len())).collect()
 }
 
-/// So many rows in batches of `step`, each of which is made when it is asked for.
+/// Returns a stream of `rows` rows in batches of at most `step` rows. Each batch is built lazily, by calling `columns` with its
+/// row range.
 pub(crate) fn batches_of(
     schema: SchemaRef,
     rows: usize,
@@ -170,7 +173,7 @@ pub(crate) fn batches_of(
         let end = rows.min(start + step);
         batch_of(&schema, columns(start..end)?, end - start)
     };
-    // Each batch counts against the task's time slice, so that the statement can be stopped.
+    // Each batch consumes Tokio's cooperative budget, so that the task yields and the statement can be cancelled.
     let next = |batch| async {
         tokio::task::coop::consume_budget().await;
         batch
@@ -178,10 +181,10 @@ pub(crate) fn batches_of(
     stream::iter((0..rows).step_by(step).map(batch)).then(next).boxed()
 }
 
-/// Stands for an operator's input, and returns what is left of one partition of it.
+/// A plan that replaces an operator's input in a hand-over, and returns the remaining rows of one partition.
 struct RemainingRows {
     properties: Arc<PlanProperties>,
-    /// Locked only to take them.
+    /// The remaining rows. The mutex is locked only to take the stream out.
     rows: Mutex<Option<Batches>>,
 }
 

@@ -1,4 +1,5 @@
-//! Strings and binary values as bytes, read where they lie. Most are short, so these move 16 bytes at a time, and not as many as they have.
+//! Reads string and binary values in place, as bytes. Most values are short, so these functions move a fixed 16 bytes at a time
+//! instead of each value's exact length.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub(crate) fn is_text(data_type: &DataType) -> bool {
 }
 
 impl Texts {
-    /// The array must be [text](is_text).
+    /// Wraps `array`, whose type must be [text](is_text).
     pub(crate) fn of(array: &ArrayRef) -> Result<Self> {
         Ok(match array.data_type() {
             DataType::Utf8 => Self::Offsets(array.as_string::<i32>().clone().into()),
@@ -41,7 +42,10 @@ impl Texts {
         }
     }
 
-    /// Gives `visit` each row's number and head: its length in the low 32 bits, and above that its first 12 bytes, or 4 of a longer one.
+    /// Calls `visit` with the index and the *head* of each row.
+    ///
+    /// A head holds the string's length in its low 32 bits. The higher bits hold the whole string if it has at most 12 bytes, or
+    /// else its first 4 bytes.
     #[inline]
     pub(crate) fn for_each_head(&self, mut visit: impl FnMut(usize, u128)) {
         let trimmed = |head: u128| if head as u32 > MAX_INLINE_VIEW_LEN { u128::from(head as u64) } else { head };
@@ -57,7 +61,7 @@ impl Texts {
     }
 }
 
-/// By a string's length: the bits of the bytes that its head has.
+/// Masks that select the bytes of a string that belong in its head, indexed by the string's length (capped at 13).
 static MASKS: [u128; 14] = {
     let mut masks = [u32::MAX as u128; 14];
     let mut length = 0;
@@ -68,13 +72,13 @@ static MASKS: [u128; 14] = {
     masks
 };
 
-/// The [head](Texts::for_each_head) of the string of this length that `bytes` begin with.
+/// Returns the [head](Texts::for_each_head) of the string that consists of the first `length` bytes of `bytes`.
 #[inline]
 pub(crate) fn head(bytes: &[u8], length: usize) -> u128 {
     (first_block(bytes) & MASKS[length.min(13)]) << 32 | length as u128
 }
 
-/// The first 16 bytes, in little-endian order.
+/// Returns the first 16 bytes as a little-endian integer, padded with zeros if there are fewer.
 #[inline]
 fn first_block(bytes: &[u8]) -> u128 {
     #[cold]
@@ -84,7 +88,8 @@ fn first_block(bytes: &[u8]) -> u128 {
     bytes.first_chunk().map_or_else(|| padded(bytes), |&block| u128::from_le_bytes(block))
 }
 
-/// An array of these rows, each given by its array and its number. `None` if they take more than 2 GiB.
+/// Copies the given rows into a new string array. Each row is a pair of an array and a row index. Returns `None` if the strings
+/// total more than 2 GiB.
 #[inline]
 pub(crate) fn gather<'a>(rows: impl Iterator<Item = (&'a StringArray, usize)>, nulls: Option<NullBuffer>) -> Option<ArrayRef> {
     let mut total = 0;

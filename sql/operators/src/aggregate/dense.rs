@@ -1,7 +1,8 @@
-//! Finds out whether the states of a final aggregate have one dense integer key.
+//! Detects whether the input states of a final aggregate have a single dense integer key.
 //!
-//! Keys of a narrow range need no hashing (`ranks.rs`), and keys that arrive nearly in order then touch memory in order. Ranks need all keys,
-//! so the states are kept until they end, outgrow their memory, or prove sparse or often repeated.
+//! Keys in a narrow range need no hashing (`ranks.rs`), and keys that arrive nearly sorted then access memory sequentially.
+//! Computing ranks requires all keys, so the states are buffered until the input ends, they exceed the memory budget, or the keys
+//! turn out to be sparse or frequently repeated.
 
 use arrow::array::{AsArray as _, Int64Array, RecordBatch};
 use arrow::compute::{cast, max, min};
@@ -13,28 +14,32 @@ use super::ranks::RankedGroups;
 use crate::Batches;
 use crate::task::{Budget, KeptRows};
 
-/// The widest range of keys.
+/// Maximum width of the key range.
 const MAX_WIDTH: u64 = 1 << 30;
-/// The range may be this many times as wide as there are states: the bitmap then takes 32 bytes for each.
+/// Maximum width of the key range per row of states. At this limit, the bitmap takes 32 bytes per row.
 const MAX_WIDTH_PER_ROW: u64 = 128;
-/// With more states than this for each possible key, a hash table takes much less memory than the states.
+/// Maximum number of rows of states per possible key. With more rows, a hash table takes much less memory than the buffered
+/// states.
 const MAX_ROWS_PER_KEY: u64 = 4;
-/// So many states, and a range so wide, always qualify.
+/// Row count and range width up to which the two ratio limits above do not apply.
 const SMALL: u64 = 1 << 16;
-/// A group's key and number.
+/// Size of one group's key and group number, in bytes.
 const GROUP_BYTES: usize = 12;
 
-/// Whether all values of a type fit 64-bit integers.
+/// Returns whether `key` is an integer or date type whose values all fit in an `i64`.
 pub(super) fn is_integer(key: &DataType) -> bool {
     (key.is_integer() && *key != DataType::UInt64) || *key == DataType::Date32
 }
 
-/// The keys of states, which are their first column.
+/// Returns the keys of `states`, which are in the first column.
 pub(super) fn keys_of(states: &RecordBatch) -> Result<Int64Array> {
     Ok(cast(states.column(0), &DataType::Int64)?.as_primitive::<Int64Type>().clone())
 }
 
-/// The same states, and their groups if the keys are dense. The budget then covers all that merging them takes.
+/// Buffers `states` to find out whether their keys are dense.
+///
+/// Returns a stream of all the states, and the ranked groups if the keys are dense. In that case, `budget` has reserved all the
+/// memory that merging the states needs.
 pub(super) async fn ranked(mut states: Batches, budget: &Budget) -> Result<(Batches, Option<RankedGroups>)> {
     let mut kept = KeptRows::default();
     let mut keys = Vec::new();
@@ -48,7 +53,7 @@ pub(super) async fn ranked(mut states: Batches, budget: &Budget) -> Result<(Batc
         }
         keys.push(of_batch);
         kept.push(batch);
-        // Twice, for the accumulators that the states become.
+        // The states are counted twice, to cover the accumulators that they are merged into.
         let fits = budget.resize(2 * kept.bytes + GROUP_BYTES * kept.rows);
         if !fits || width > MAX_WIDTH || kept.rows as u64 > SMALL.max(MAX_ROWS_PER_KEY * width) {
             return Ok((kept.followed_by(states), None));

@@ -1,7 +1,7 @@
 //! `count(DISTINCT)` for many groups, with `DataFusion`'s states: a list of values for each group.
 //!
-//! One table holds the pairs of group and value. `DataFusion` keeps a set for each group, which takes kilobytes even for one
-//! string.
+//! A single hash table holds all (group, value) pairs. `DataFusion` instead keeps one set per group, which takes kilobytes even
+//! for a single string.
 
 use std::sync::Arc;
 
@@ -19,10 +19,11 @@ use crate::MAX_ROWS;
 use crate::gather::take;
 use crate::keys::KeyTable;
 
-/// Lists may be long, so their values are added in steps of this many.
+/// Maximum number of values that are merged at a time, since a list of states may be long.
 const STEP_VALUES: usize = 8 << 10;
 
-/// An accumulator for unordered groups: ours, or else `DataFusion`'s. It emits all groups at once.
+/// Creates an accumulator for unordered groups: this crate's for a supported `count(DISTINCT)`, and `DataFusion`'s otherwise.
+/// Callers must emit all groups at once.
 pub fn groups_accumulator(aggregate: &Arc<AggregateFunctionExpr>) -> Result<Box<dyn GroupsAccumulator>> {
     if aggregate.is_distinct()
         && *aggregate.fun() == *count_udaf()
@@ -50,7 +51,8 @@ impl DistinctCounts {
         Self { pairs: KeyTable::new(&[DataType::UInt32, value_type.clone()]), value_type, counts: Vec::new() }
     }
 
-    /// The values that count, and their rows unless those are all. The cast unpacks a dictionary.
+    /// Returns the non-NULL values that pass the filter `rows`, and a mask of their rows (`None` if no row can be excluded). A
+    /// dictionary is unpacked.
     fn counted(&self, values: &ArrayRef, rows: Option<&BooleanArray>) -> Result<(ArrayRef, Option<NullBuffer>)> {
         let values = cast(values, &self.value_type)?;
         let is_true = rows.map(|rows| NullBuffer::new(rows.values().clone()));

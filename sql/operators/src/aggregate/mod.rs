@@ -1,11 +1,11 @@
-//! Partial and final aggregates with keys: our table of groups, and `DataFusion`'s accumulators.
+//! Partial and final aggregates with group keys, using this crate's hash table and `DataFusion`'s accumulators.
 //!
-//! A partial aggregate keeps its table small: it emits its states when it has many groups or no more memory. If those were of less than two
-//! rows each, it stops grouping, and each further row becomes a state. With grouping sets it groups by all keys, and emits each state once
-//! for each set.
+//! A partial aggregate keeps its table small: it emits its states when it has many groups or runs out of memory. If the emitted
+//! groups averaged fewer than two rows each, the aggregate stops grouping, and converts each further row to a state. With
+//! grouping sets, the aggregate groups by all keys, and emits each state once per set.
 //!
-//! A final aggregate without memory hands its states over, since they are rows like those of its input. One with a dense integer key needs
-//! no hash table (`dense.rs`).
+//! A final aggregate that runs out of memory hands its states over to `DataFusion`'s operator, which is possible because the
+//! states have the schema of the input. A final aggregate with a dense integer key needs no hash table (`dense.rs`).
 
 mod dense;
 mod distinct;
@@ -40,16 +40,16 @@ pub(crate) struct Aggregate {
     keys: Vec<Expr>,
     key_types: Vec<DataType>,
     functions: Vec<Function>,
-    /// The keys and the states.
+    /// Schema of the partial states: the keys, then the state columns.
     states: SchemaRef,
-    /// Over `states`.
+    /// The grouping sets, if any, as expressions over the `states` schema.
     sets: Option<PhysicalGroupBy>,
 }
 
 #[derive(Debug)]
 struct Function {
     planned: Arc<AggregateFunctionExpr>,
-    /// Its arguments, or the columns of its states.
+    /// The function's arguments in a partial aggregate, or its state columns in a final aggregate.
     inputs: Vec<Expr>,
     filter: Option<Expr>,
 }
@@ -57,7 +57,7 @@ struct Function {
 struct Groups {
     table: KeyTable,
     accumulators: Vec<Box<dyn GroupsAccumulator>>,
-    /// That were added.
+    /// Number of input rows added so far.
     rows: usize,
 }
 
@@ -123,7 +123,7 @@ impl Aggregate {
         Ok(())
     }
 
-    /// A state for each row.
+    /// Converts each row of `batch` to a row of states, without grouping.
     fn ungrouped(&self, groups: &Groups, batch: &RecordBatch) -> Result<RecordBatch> {
         let mut columns = evaluate(&self.keys, batch)?;
         for (accumulator, function) in groups.accumulators.iter().zip(&self.functions) {
@@ -140,7 +140,8 @@ impl Aggregate {
         self.batches(table.len(), move |rows| table.columns(rows), accumulators, as_results, task)
     }
 
-    /// So many groups: their keys, and then their results or their states.
+    /// Returns a stream with one row for each of `groups` groups: the keys, followed by the final results if `as_results` is
+    /// true, or else by the states.
     fn batches(
         &self,
         groups: usize,
@@ -167,7 +168,8 @@ impl Aggregate {
         ))
     }
 
-    /// The output of a partial aggregate for these states.
+    /// Returns the output of a partial aggregate for `states`: one batch per grouping set, or `states` itself if there are no
+    /// sets.
     fn for_each_set(&self, states: RecordBatch, schema: &SchemaRef) -> Result<Vec<RecordBatch>> {
         let Some(sets) = &self.sets else { return Ok(vec![states]) };
         let with_states =
@@ -179,7 +181,7 @@ impl Aggregate {
         let mut input = input.try_filter(|batch| std::future::ready(batch.num_rows() > 0)).fuse();
         let batches = async_stream::try_stream! {
             let schema = task.original.schema();
-            // It is greater for a task whose states cross the network.
+            // This threshold is set higher for a task whose states are sent over the network.
             let max_groups = task.context.session_config().options().execution.skip_partial_aggregation_probe_rows_threshold;
             let budget = task.budget();
             let mut has_rows = false;
@@ -208,7 +210,7 @@ impl Aggregate {
                     yield batch;
                 }
             }
-            // The set without keys has a row even so.
+            // The empty grouping set produces a row even if the input has no rows.
             if !has_rows && self.sets.is_some() {
                 let mut totals = task.hand_over(stream::empty().boxed())?;
                 while let Some(batch) = totals.try_next().await? {

@@ -1,8 +1,9 @@
 //! Numbers groups by the ranks of their keys in a bitmap.
 //!
-//! 1. Each key sets its bit. The keys 12, 10, 12, 15 give `100101`, counted from 10.
-//! 2. A key's rank is the number of bits before it: 10, 12 and 15 have the ranks 0, 1 and 2.
-//! 3. A table by rank holds each group's number. Groups are numbered as they first appear, which accumulators rely on: 0, 1, 0, 2.
+//! 1. Each key sets its bit. The keys 12, 10, 12, 15 give the bitmap `101001`, whose leftmost bit represents 10.
+//! 2. A key's rank is the number of set bits before its bit: 10, 12 and 15 have the ranks 0, 1 and 2.
+//! 3. A table indexed by rank holds each group's number. Groups are numbered in order of first appearance, which accumulators
+//!    rely on. The four keys above get the group numbers 0, 1, 0, 2.
 
 use arrow::array::{Array as _, Int64Array};
 use arrow::buffer::NullBuffer;
@@ -11,21 +12,23 @@ const UNSEEN: u32 = u32::MAX;
 
 pub(super) struct RankedGroups {
     least: i64,
-    /// For each 64 keys from `least` on: their bits, and the bits before them.
+    /// One entry per 64 possible keys, starting at `least`: the bitmap of these keys, and the number of set bits in all earlier
+    /// entries.
     words: Vec<(u64, u32)>,
-    /// By rank. The last one is for NULL.
+    /// Group numbers, indexed by rank. The last entry is for the NULL key.
     numbers: Vec<u32>,
-    /// By number.
+    /// Keys, indexed by group number.
     keys: Vec<i64>,
 }
 
 impl RankedGroups {
-    /// The bytes that a range of keys takes, apart from those for each group.
+    /// Returns the size of the bitmap for a range of `width` keys, in bytes. The memory needed per group is not included.
     pub(super) fn bitmap_bytes(width: u64) -> usize {
         width.div_ceil(64) as usize * size_of::<(u64, u32)>()
     }
 
-    /// All keys that are not NULL must be among the `width` integers from `least` on, and `width` must be less than 2^32.
+    /// Builds the bitmap of the keys in `arrays`. All non-NULL keys must be in `least..least + width`, and `width` must be less
+    /// than 2^32.
     pub(super) fn new<'a>(arrays: impl Iterator<Item = &'a Int64Array>, least: i64, width: u64) -> Self {
         let mut words = vec![(0_u64, 0_u32); width.div_ceil(64) as usize];
         for key in arrays.flatten().flatten() {
@@ -41,7 +44,7 @@ impl RankedGroups {
         Self { least, words, numbers: vec![UNSEEN; groups], keys: Vec::with_capacity(groups) }
     }
 
-    /// Replaces `groups` by the group of each row of one of the arrays.
+    /// Overwrites `groups` with the group number of each row of `keys`, which must be one of the arrays passed to `new`.
     pub(super) fn number(&mut self, keys: &Int64Array, groups: &mut Vec<usize>) {
         groups.clear();
         let rank_of_null = self.numbers.len() - 1;
@@ -62,12 +65,12 @@ impl RankedGroups {
         }));
     }
 
-    /// The groups that have been numbered.
+    /// Returns the number of groups that have been numbered so far.
     pub(super) fn count(&self) -> usize {
         self.keys.len()
     }
 
-    /// The key of each group.
+    /// Returns the key of each group, in the order of the group numbers.
     pub(super) fn into_keys(self) -> Int64Array {
         let null = self.numbers.last().filter(|&&number| number != UNSEEN);
         let nulls = null.map(|&null| (0..self.keys.len()).map(|group| group != null as usize).collect::<NullBuffer>());

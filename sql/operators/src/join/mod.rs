@@ -1,7 +1,7 @@
 //! Hash joins: inner, outer, semi and anti. The left input is the build side (`table.rs`), and each batch of the right one probes it (`probe.rs`).
 //!
-//! Partitions that share a table share the future that builds it. Each that waits for it polls it, so one that is dropped holds up no other, and
-//! all get its error. The table is freed with the plan.
+//! Partitions that share a table also share the future that builds it. Every waiting partition polls the future, so dropping one
+//! partition does not block the others, and a build error reaches all partitions. The table is freed when the plan is dropped.
 
 mod probe;
 mod table;
@@ -43,7 +43,7 @@ struct Join {
 }
 
 impl Join {
-    /// Whether the output depends on which build rows have a match.
+    /// Returns whether the output depends on which build rows have a match.
     fn tracks_build_rows(&self) -> bool {
         matches!(self.kind, JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::Full)
     }
@@ -51,7 +51,7 @@ impl Join {
 
 pub(crate) struct HashJoin {
     join: Arc<Join>,
-    /// `None` if each partition has its own table.
+    /// The future that builds the table shared by all partitions, or `None` if each partition has its own table.
     shared: Option<OnceLock<Building>>,
 }
 
@@ -82,7 +82,7 @@ impl HashJoin {
             && !matches!(join.join_type(), JoinType::LeftMark | JoinType::RightMark)
             && !join.null_aware
             && plan.fetch().is_none()
-            // In a cluster, `DataFusion`'s join filters the scans below it.
+            // In a cluster, `DataFusion`'s join produces dynamic filters for the scans below it, so such a join is not replaced.
             && plan.dynamic_expressions_produced().is_empty();
         let (_, mut columns) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
         if let Some(projection) = &join.projection {
@@ -107,7 +107,8 @@ impl HashJoin {
         qualifies.then(|| Self { join: Arc::new(join), shared })
     }
 
-    /// Starts to read one partition of the build side, for so many partitions of the probe side.
+    /// Returns a future that builds the table from one `partition` of the build side. `partitions` is the number of probe
+    /// partitions that will use the table.
     fn build(&self, task: &Task, partition: usize, partitions: usize) -> Building {
         let left = task.original.children()[0];
         let schema = left.schema();

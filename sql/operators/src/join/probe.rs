@@ -1,4 +1,4 @@
-//! The rows that one batch of the probe side adds to a join's output, in the order of that batch.
+//! Probes the join table with one batch, and produces the output rows in the order of that batch.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ use crate::NONE;
 use crate::gather::{indices, take};
 use crate::task::{batch_of, evaluate};
 
-/// Rows of both sides, by their numbers. [`NONE`] stands for a row of NULLs.
+/// Pairs of row indices into the build side and the probe side. [`NONE`] represents a row of NULLs.
 #[derive(Default)]
 pub(super) struct Pairs {
     pub(super) build: Vec<u32>,
@@ -25,9 +25,9 @@ pub(super) struct Probe<'a> {
     join: &'a Join,
     table: &'a JoinTable,
     batch: RecordBatch,
-    /// For each row, the next row of its chain.
+    /// For each probe row, the next build row to visit in the chain of rows with the same key, or `NONE`.
     candidates: Vec<u32>,
-    /// The chains of all rows before this one have ended.
+    /// Index of the current probe row. The chains of all earlier rows have been visited completely.
     row: usize,
     /// Whether `row` has had a match.
     has_match: bool,
@@ -43,7 +43,7 @@ impl<'a> Probe<'a> {
         self.row == self.batch.num_rows()
     }
 
-    /// The output for about so many more pairs of equal keys.
+    /// Advances the probe by about `max_pairs` pairs of rows with equal keys, and returns the resulting output.
     pub(super) fn step(&mut self, max_pairs: usize) -> Result<RecordBatch> {
         let first_row = self.row;
         let mut pairs = self.pairs(max_pairs);
@@ -52,7 +52,7 @@ impl<'a> Probe<'a> {
         }
         if self.join.tracks_build_rows() {
             for matched in pairs.build.iter().map(|&row| &self.table.matched[row as usize]) {
-                // A store alone would take the cache line from the other cores each time.
+                // Load first, because an unconditional store would invalidate the cache line on the other cores each time.
                 if !matched.load(Ordering::Relaxed) {
                     matched.store(true, Ordering::Relaxed);
                 }
@@ -66,12 +66,13 @@ impl<'a> Probe<'a> {
         gather(&self.join.schema, &self.join.columns, self.table, Some(&self.batch), output)
     }
 
-    /// The next pairs of equal keys.
+    /// Returns the next pairs of build and probe rows that have equal keys.
     fn pairs(&mut self, max_pairs: usize) -> Pairs {
         let JoinTable { next_rows, matched, .. } = self.table;
         let has_filter = self.join.filter.is_some();
         if next_rows.is_empty() || (!has_filter && matches!(self.join.kind, JoinType::RightSemi | JoinType::RightAnti)) {
-            // No row has more than one pair. Each is written, and the next overwrites it if it has none.
+            // Each probe row has at most one pair. To avoid a branch, every row is written, and `count` advances only for a
+            // match.
             let mut build = std::mem::take(&mut self.candidates);
             let mut probe = vec![0; build.len()];
             let mut count = 0;
@@ -85,7 +86,7 @@ impl<'a> Probe<'a> {
             probe.truncate(count);
             return Pairs { build, probe };
         }
-        // Such a join asks only whether a build row has a match, so each chain is walked once.
+        // A left semi or anti join only needs to know whether a build row has a match, so each chain is walked only once.
         let skips_matched = !has_filter && matches!(self.join.kind, JoinType::LeftSemi | JoinType::LeftAnti);
         let mut pairs = Pairs { build: Vec::with_capacity(max_pairs), probe: Vec::with_capacity(max_pairs) };
         while let Some(candidate) = self.candidates.get_mut(self.row) {
@@ -115,7 +116,8 @@ impl<'a> Probe<'a> {
         Ok(Pairs { build: keep(&pairs.build), probe: keep(&pairs.probe) })
     }
 
-    /// The output of a join that asks of each probe row whether it has a match. `matches` are those from `first_row` on.
+    /// Returns the output pairs of a join that depends on whether each probe row has a match (right, full, right semi and right
+    /// anti). `matches` holds the matching pairs of the probe rows from `first_row` on.
     fn by_probe_rows(&mut self, first_row: usize, matches: &Pairs) -> Pairs {
         let join_type = self.join.kind;
         let keeps_pairs = matches!(join_type, JoinType::Right | JoinType::Full);
@@ -140,7 +142,7 @@ impl<'a> Probe<'a> {
     }
 }
 
-/// The columns of pairs of rows. Without a batch, those of the probe side are NULL.
+/// Builds a batch of the given `columns` for `pairs` of rows. If `batch` is `None`, the columns of the probe side are NULL.
 pub(super) fn gather(
     schema: &SchemaRef,
     columns: &[ColumnIndex],

@@ -1,4 +1,4 @@
-//! The build side of a join: its rows, and for each key the chain of those that have it.
+//! The build side of a join: its rows, and for each key a linked list (chain) of the rows with that key.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -18,35 +18,36 @@ use crate::sort::words::words;
 use crate::task::{KeptRows, evaluate};
 use crate::{Batches, MAX_ROWS, NONE};
 
-/// Integer keys index the table directly if their range has at most so many values for each row, …
+/// Maximum width of the key range per build row for which integer keys index the table directly.
 const MAX_WIDTH_PER_ROW: u64 = 16;
-/// … or so many in all.
+/// Width of the key range up to which integer keys always index the table directly, however few rows there are.
 const SMALL_WIDTH: u64 = 256 << 10;
-/// Rows that are hashed between two yields.
+/// Number of rows that are hashed between two yields to the runtime.
 const STEP_ROWS: usize = 8 << 10;
 
 pub(super) struct JoinTable {
     pub(super) rows: RecordBatch,
     index: Index,
-    /// The first row of each key, by its number in the index. Empty if that is the number itself.
+    /// The first row with each key, indexed by the key's number in `index`. Empty if every key's number equals its row index.
     first_rows: Vec<u32>,
-    /// For each row, the next one with its key. Empty if keys are unique.
+    /// For each row, the next row with the same key. Empty if keys are unique.
     pub(super) next_rows: Vec<u32>,
-    /// For each row, whether it has a match. Empty if the join does not ask.
+    /// For each row, whether it has a match. Empty if the join type does not need this.
     pub(super) matched: Vec<AtomicBool>,
-    /// Those that have not reached the end of their probe side.
+    /// Number of partitions that have not finished probing.
     partitions_left: AtomicUsize,
     _reservation: MemoryReservation,
 }
 
 enum Index {
-    /// A key's number is the distance of its word from this one.
+    /// The keys index the table directly. Holds the minimum key as a `u64` word, and a key's number is its distance from that
+    /// minimum.
     Direct(u64),
     Hashed(KeyTable),
 }
 
 impl JoinTable {
-    /// Reads all rows. So many partitions are going to probe them.
+    /// Reads all rows of the build side and builds the table. `partitions` is the number of partitions that will probe the table.
     pub(super) async fn build(
         join: &Join,
         (schema, mut input): (SchemaRef, Batches),
@@ -79,7 +80,7 @@ impl JoinTable {
             (Index::Direct(least), width as usize)
         } else {
             let mut table = KeyTable::new(&join.key_types);
-            // Keys are unique more often than not.
+            // Keys are usually unique, so reserve one entry per row.
             table.reserve(count);
             let reserved = reservation.size();
             for step in steps() {
@@ -95,7 +96,8 @@ impl JoinTable {
         let mut first_rows = vec![NONE; if is_identity { 0 } else { distinct }];
         let mut next_rows = Vec::new();
         if !is_identity {
-            // From the last row, so that chains ascend. `numbers` becomes the next rows.
+            // Iterate backwards, so that each chain lists its rows in ascending order. `numbers` is overwritten to become
+            // `next_rows`.
             for (row, number) in numbers.iter_mut().enumerate().rev() {
                 let is_valid = nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
                 *number = if is_valid { std::mem::replace(&mut first_rows[*number as usize], row as u32) } else { NONE };
@@ -108,7 +110,7 @@ impl JoinTable {
         Ok(Self { rows, index, first_rows, next_rows, matched, partitions_left: partitions.into(), _reservation: reservation })
     }
 
-    /// For each row of the probe side's keys, the first row that has its key, or [`NONE`].
+    /// Returns, for each row of the probe side's `keys`, the first build row with an equal key, or [`NONE`].
     pub(super) fn first_matches(&self, keys: &[ArrayRef]) -> Result<Vec<u32>> {
         let first_row = |number: usize| self.first_rows.get(number).copied().unwrap_or(NONE);
         match &self.index {
@@ -121,7 +123,7 @@ impl JoinTable {
                 Ok(rows)
             }
             Index::Hashed(table) if self.first_rows.is_empty() => table.find(keys),
-            // A key with NULL has no chain, unless NULLs match.
+            // A key that contains NULL has no chain, unless the join treats NULLs as equal.
             Index::Hashed(table) => Ok(table.find(keys)?.into_iter().map(|number| first_row(number as usize)).collect()),
         }
     }
@@ -130,7 +132,8 @@ impl JoinTable {
         matches!(self.index, Index::Direct(_))
     }
 
-    /// Counts a partition out. Returns true for the last one, which then sees the matches of all.
+    /// Records that one partition has finished probing. Returns true for the last partition, which then sees the matches of all
+    /// partitions.
     pub(super) fn is_last_to_end(&self) -> bool {
         self.partitions_left.fetch_sub(1, Ordering::AcqRel) == 1
     }
@@ -140,7 +143,8 @@ fn any_null(keys: &[ArrayRef]) -> Option<NullBuffer> {
     keys.iter().fold(None, |nulls, key| NullBuffer::union(nulls.as_ref(), key.nulls())).filter(|nulls| nulls.null_count() > 0)
 }
 
-/// The least word and the width of a join's only key, if that is an integer of a narrow range.
+/// Returns the minimum (as a `u64` word) and the width of the key range, if the join has a single integer key with a narrow
+/// range.
 fn narrow_range(join: &Join, key: &ArrayRef) -> Result<Option<(u64, u64)>> {
     let is_integer = matches!(&join.key_types[..], [only] if only.is_integer() || *only == DataType::Date32);
     if !is_integer || (join.nulls_match && key.null_count() > 0) {

@@ -1,4 +1,4 @@
-//! The table behind `DataFusion`'s interface, for aggregates that have their own way to run.
+//! Adapts the key table to `DataFusion`'s `GroupValues` trait, for aggregates that are executed outside this crate.
 
 use arrow::array::ArrayRef;
 use arrow::compute::cast;
@@ -10,7 +10,8 @@ use datafusion::physical_plan::aggregates::order::GroupOrdering;
 
 use super::KeyTable;
 
-/// A table of unordered groups with these keys: ours, or else `DataFusion`'s. It emits all groups at once.
+/// Creates a table of unordered groups: this crate's if it supports the types of `keys`, and `DataFusion`'s otherwise. Callers
+/// must emit all groups at once.
 pub fn group_values(keys: SchemaRef) -> Result<Box<dyn GroupValues>> {
     let types: Vec<DataType> = keys.fields().iter().map(|key| key.data_type().clone()).collect();
     if KeyTable::supports(&types) {

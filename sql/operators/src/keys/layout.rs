@@ -1,7 +1,7 @@
-//! Keys of several columns as rows of 64-bit words, which are equal if the keys are.
+//! Packs multi-column keys into rows of 64-bit words, so that equal keys have equal words.
 //!
-//! A value of fixed width takes its bits, and one more that marks NULL. A string takes the two words of its view. If it has more than 12 bytes,
-//! the second word is their hash, and the table compares the bytes too.
+//! A fixed-width value takes its own bits, plus one bit that marks NULL. A string takes the two words of its Arrow view. For a
+//! long string (more than 12 bytes), the second word is a hash of the bytes, and the table also compares the bytes themselves.
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -21,15 +21,15 @@ const NULL_TEXT: u64 = u64::MAX;
 #[derive(Debug)]
 pub(super) struct Layout {
     columns: Vec<(DataType, Place)>,
-    /// Of one key.
+    /// Number of 64-bit words per key.
     pub(super) words: usize,
-    /// The first word of each string.
+    /// For each string column, the index of its first word within a key.
     pub(super) texts: Vec<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Place {
-    /// Both are numbers of bits, counted from the key's first.
+    /// A fixed-width column. `value` and `null` are the bit offsets of the value and of its NULL flag within the key.
     Fixed {
         value: usize,
         null: usize,
@@ -39,25 +39,25 @@ enum Place {
     },
 }
 
-/// The keys of a batch.
+/// The packed keys of one batch.
 pub(super) struct PackedKeys {
     pub(super) words: Vec<u64>,
-    /// One for each of the layout's. Empty if no string is long.
+    /// The values of each string column of the layout. Empty if the batch has no long string.
     pub(super) texts: Vec<Texts>,
 }
 
-/// Floats are left out, since equal ones may differ in their bits.
+/// Returns whether `data_type` can be part of a key. Floats are not supported, since equal floats may have different bits.
 pub(super) fn is_supported(data_type: &DataType) -> bool {
     is_text(data_type) || width(data_type).is_some()
 }
 
-/// The length of a string that is not inlined in its view, by the view's first word.
+/// Returns a string's length given the first word of its view, or `None` if the string is inlined or NULL.
 #[inline]
 pub(super) fn long_length(word: u64) -> Option<usize> {
     (word as u32 > MAX_INLINE_VIEW_LEN && word != NULL_TEXT).then_some(word as u32 as usize)
 }
 
-/// In bytes.
+/// Returns the width of a supported fixed-width type, in bytes.
 fn width(data_type: &DataType) -> Option<usize> {
     match data_type {
         DataType::Boolean => Some(1),
@@ -67,9 +67,9 @@ fn width(data_type: &DataType) -> Option<usize> {
 }
 
 impl Layout {
-    /// All types must be [supported](is_supported).
+    /// Computes the layout of keys with the given column types, which must all be [supported](is_supported).
     pub(super) fn new(types: &[DataType]) -> Self {
-        // The bits that are taken of each word.
+        // Number of bits used in each word.
         let mut taken: Vec<usize> = Vec::new();
         let mut place = |bits: usize| {
             let Some(word) = taken.iter().position(|taken| taken + bits <= 64) else {
@@ -141,7 +141,7 @@ impl Layout {
         }
     }
 
-    /// Returns whether some string is long.
+    /// Writes a string column into the packed keys, and returns whether any string is too long to be inlined.
     fn pack_text(&self, texts: &Texts, nulls: Option<&NullBuffer>, words: &mut [u64], word: usize, seed: u64) -> bool {
         let hasher = RandomState::with_seed(seed);
         let mut has_long_text = false;
@@ -157,7 +157,10 @@ impl Layout {
         has_long_text
     }
 
-    /// The columns of keys that each have one more word for each string. `long_text` gives the bytes of a key's string, if it is long.
+    /// Converts stored keys back to columns.
+    ///
+    /// In `words`, each key is followed by one extra word per string column. `long_text` returns the bytes of a key's string if
+    /// the string is not inlined.
     pub(super) fn unpack<'a>(
         &self,
         words: &[u64],

@@ -1,7 +1,8 @@
 //! A hash table that numbers distinct keys, in the order in which they first appear. NULL equals NULL.
 //!
-//! A look-up reads a slot, then the key that the slot names, then the bytes of its strings. In a large table each of these misses the
-//! processor's caches, and has to wait for the one before. So while one row is looked up, each of the three is prefetched for a later row.
+//! A look-up reads a slot, then the key that the slot refers to, then the bytes of the key's strings. In a large table, each of
+//! these reads misses the CPU caches and depends on the previous read. So while one row is looked up, the slot, key and strings
+//! of later rows are prefetched.
 
 mod group_values;
 mod layout;
@@ -18,13 +19,13 @@ pub use self::group_values::group_values;
 use self::layout::{Layout, PackedKeys, long_length};
 use crate::NONE;
 
-/// Rows between the steps of prefetching.
+/// Base distance between the stages of prefetching, in rows.
 const DISTANCE: usize = 8;
-/// Rows that the table makes room for at a time.
+/// Number of rows for which the table reserves slots at a time.
 const STEP_ROWS: usize = 256;
-/// A table of fewer keys stays in the processor's caches.
+/// Number of keys below which a table is assumed to fit in the CPU caches.
 const CACHED_KEYS: usize = 16 << 10;
-/// The blocks of long strings double in size up to this.
+/// Size at which the blocks that store long strings stop doubling, in bytes.
 const MAX_BLOCK_BYTES: usize = 2 << 20;
 const MIN_BLOCK_BYTES: usize = 8 << 10;
 /// 2^64 divided by the golden ratio, which spreads consecutive numbers evenly.
@@ -32,19 +33,21 @@ const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 pub(crate) struct KeyTable {
     layout: Layout,
-    /// Keeps keys from being chosen to collide.
+    /// Random hash seed, which prevents an attacker from choosing keys that collide.
     seed: u64,
-    /// A key's hash in the high half and its number plus one in the low half, or 0. Linear probing begins at the highest bits of the hash.
-    /// At most half of the slots are taken.
+    /// The hash slots, of which at most half are occupied. A slot holds a key's hash in its high 32 bits and the key's number
+    /// plus one in its low 32 bits, or is 0 if empty. The highest bits of the hash select the slot where linear probing begins.
     slots: Vec<u64>,
-    /// By number: a key's words, and then the location of each of its long strings.
+    /// The keys, in the order of their numbers. Each key's packed words are followed by one word per string column, which holds
+    /// the location of a long string in `blocks`.
     keys: Vec<u64>,
     len: usize,
     blocks: Vec<Vec<u8>>,
     block_bytes: usize,
 }
 
-/// Calls a method with the number of a key's words, which is a constant for the compiler if it is small.
+/// Calls a method with the number of words per key as its first argument. Small numbers are passed as constants, so that the
+/// compiler can specialize the method.
 macro_rules! with_words {
     ($table:ident.$method:ident($($argument:expr),*)) => {
         match $table.layout.words {
@@ -64,7 +67,7 @@ impl KeyTable {
         !types.is_empty() && types.iter().all(layout::is_supported)
     }
 
-    /// The types must be [supported](Self::supports).
+    /// Creates an empty table for keys of the given column types, which must be [supported](Self::supports).
     pub(crate) fn new(types: &[DataType]) -> Self {
         let seed = RandomState::new().hash_one(0);
         Self { layout: Layout::new(types), seed, slots: vec![0; 2], keys: Vec::new(), len: 0, blocks: Vec::new(), block_bytes: 0 }
@@ -78,25 +81,25 @@ impl KeyTable {
         (self.slots.capacity() + self.keys.capacity()) * size_of::<u64>() + self.block_bytes
     }
 
-    /// Makes room for so many more keys.
+    /// Reserves capacity for `keys` additional keys.
     pub(crate) fn reserve(&mut self, keys: usize) {
         self.keys.reserve(keys * self.stride());
         self.reserve_slots(keys);
     }
 
-    /// The number of each row's key. New keys are added.
+    /// Returns the number assigned to each row's key, and inserts the keys that are new.
     pub(crate) fn add(&mut self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
         let packed = self.layout.pack(columns, self.seed)?;
         Ok(with_words!(self.add_packed(&packed)))
     }
 
-    /// The number of each row's key, or [`NONE`].
+    /// Returns the number assigned to each row's key, or [`NONE`] for a key that is not in the table.
     pub(crate) fn find(&self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
         let packed = self.layout.pack(columns, self.seed)?;
         Ok(with_words!(self.find_packed(&packed)))
     }
 
-    /// The keys of these numbers. Strings come with 64-bit offsets, and Booleans as bytes.
+    /// Returns the keys with the given `numbers` as columns. Strings have 64-bit offsets, and booleans are returned as `UInt8`.
     pub(crate) fn columns(&self, numbers: Range<usize>) -> Result<Vec<ArrayRef>> {
         self.layout
             .unpack(&self.keys[numbers.start * self.stride()..numbers.end * self.stride()], |key, text| self.long_text(key, text))
@@ -104,7 +107,7 @@ impl KeyTable {
 
     #[inline(always)]
     fn add_packed(&mut self, words: usize, packed: &PackedKeys) -> Vec<u32> {
-        // Each row's hash, until its number replaces it.
+        // Each element holds the row's hash at first, and is then overwritten with the key's number.
         let mut numbers = self.hashes(words, packed);
         for start in (0..numbers.len()).step_by(STEP_ROWS) {
             let rows = start..numbers.len().min(start + STEP_ROWS);
@@ -146,7 +149,7 @@ impl KeyTable {
         packed.words.chunks_exact(words).map(hash).collect()
     }
 
-    /// The number of a row's key, or the free slot for it.
+    /// Looks up a row's key. Returns `Ok` with the key's number, or `Err` with the index of the free slot where the key belongs.
     #[inline(always)]
     fn search(&self, words: usize, packed: &PackedKeys, row: usize, hash: u32) -> Result<u32, usize> {
         let key = &packed.words[row * words..][..words];
@@ -197,7 +200,8 @@ impl KeyTable {
         self.len as u32 - 1
     }
 
-    /// Copies a string, and returns its location: its offset above the number of its block.
+    /// Copies a long string into a block, and returns its location: the offset in the high 32 bits, and the block index in the
+    /// low 32 bits.
     fn store(&mut self, bytes: &[u8]) -> u64 {
         if self.blocks.last().is_none_or(|block| block.capacity() - block.len() < bytes.len()) {
             let capacity = self.block_bytes.clamp(MIN_BLOCK_BYTES, MAX_BLOCK_BYTES).max(bytes.len());
@@ -211,7 +215,7 @@ impl KeyTable {
         (offset as u64) << 32 | number as u64
     }
 
-    /// Prefetches for later rows. `hashes` begin with that of the current row.
+    /// Prefetches the slots, keys and strings of later rows. `hashes` starts with the hash of the current row.
     #[inline(always)]
     fn prefetch(&self, hashes: &[u32], packed: &PackedKeys) {
         let Some(hashes) = hashes.first_chunk::<{ 4 * DISTANCE + 1 }>() else { return };
@@ -227,7 +231,8 @@ impl KeyTable {
         }
     }
 
-    /// Where the key of a hash begins, if it is in its own slot or the next. Otherwise 0, which spares a branch.
+    /// Returns the offset in `keys` of the key with this hash, if the key is in its home slot or the next slot. Otherwise returns
+    /// 0, which saves the caller a branch.
     #[inline(always)]
     fn likely_key(&self, hash: u32) -> usize {
         let home = self.home(hash);
@@ -239,13 +244,13 @@ impl KeyTable {
     #[inline]
     fn reserve_slots(&mut self, keys: usize) {
         if 2 * (self.len + keys) > self.slots.len() {
-            // Few keys get more room, which spares them collisions.
+            // A small table gets a lower load factor, which reduces collisions.
             let room = if self.len + keys < CACHED_KEYS { 8 } else { 2 };
             self.rehash((room * (self.len + keys)).next_power_of_two());
         }
     }
 
-    /// Slots are nearly in the order of their hashes, so this reads and writes memory in order.
+    /// Resizes the table to `slots` slots. Slots are nearly sorted by hash, so this reads and writes memory sequentially.
     fn rehash(&mut self, slots: usize) {
         let old = std::mem::replace(&mut self.slots, vec![0; slots]);
         for slot in old.into_iter().filter(|&slot| slot != 0) {

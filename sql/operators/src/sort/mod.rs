@@ -1,7 +1,8 @@
-//! Sorts of all rows, or with a limit that is too large for a heap.
+//! Sorts without a limit, or with a limit that is too large for a heap.
 //!
-//! The sort keeps its input as it comes, turns its keys into integers (`records.rs`), sorts these, and fetches the rows last
-//! (`runs.rs`). With a limit, it drops all but the first rows whenever it holds several times as many, and tells the scan the last key that it kept.
+//! The sort buffers its input batches, encodes the sort keys as integers (`records.rs`), sorts these integers, and fetches the
+//! rows last (`runs.rs`). With a limit, whenever the sort holds several times the limit, it drops the rows beyond the limit and
+//! reports the last remaining key to the scan as a dynamic filter.
 
 mod radix;
 mod ranks;
@@ -32,25 +33,27 @@ use crate::substitute::Algorithm;
 use crate::task::{Budget, KeptRows, Task, evaluate};
 use crate::{Batches, Expr, Plan};
 
-/// `DataFusion`'s heap is faster for a lesser limit.
+/// Minimum limit for which this sort is used, in rows. `DataFusion`'s heap is faster for smaller limits.
 const MIN_LIMIT: usize = 4 << 10;
-/// A sort holds so many times its limit.
+/// Multiple of the limit at which a sort drops the buffered rows beyond the limit.
 const LIMIT_FACTOR: usize = 4;
-/// What a row takes while it is sorted, apart from a table of distinct strings: its record, and a share of the copies of a bucket.
+/// Estimated working memory per sorted row, in bytes: the row's record, and its share of the temporary copies of a bucket. Tables
+/// of distinct strings are not included.
 const RECORD_BYTES: usize = 40;
 
 #[derive(Debug)]
 pub(crate) struct Sort {
     keys: LexOrdering,
     limit: Option<usize>,
-    /// Of the scan below. All partitions share it.
+    /// The dynamic filter of the scan below the sort, which all partitions share.
     filter: Option<Arc<DynamicFilterPhysicalExpr>>,
 }
 
 impl Sort {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
         let sort = plan.downcast_ref::<SortExec>()?;
-        // `DataFusion` streams rows that are in order, and stops early if they are partly so.
+        // `DataFusion` streams an input that is already sorted, and with a limit stops early if the input is sorted by a prefix
+        // of the keys.
         let (ordered_keys, is_sorted) =
             sort.input().equivalence_properties().extract_common_sort_prefix(sort.expr().clone()).ok()?;
         let qualifies = !is_sorted && sort.fetch().is_none_or(|limit| limit >= MIN_LIMIT && ordered_keys.is_empty());
@@ -88,7 +91,7 @@ impl Sort {
         }
     }
 
-    /// `None` if there is not enough memory.
+    /// Prepares the sort records of the buffered rows, or returns `None` if there is not enough memory.
     async fn records(&self, kept: &KeptRows, budget: &Budget, task: &Task) -> Result<Option<Records>> {
         let _timer = task.compute_time.timer();
         let mut keys = Vec::new();
@@ -117,7 +120,8 @@ impl Sort {
         sorted(kept.batches, records, self.limit.unwrap_or(usize::MAX), task.batch_rows(), task.compute_time.clone())
     }
 
-    /// Lets the scan skip the rows whose first key comes after that of the batch's last row.
+    /// Updates the dynamic filter, so that the scan can skip rows whose first sort key comes after that of the last row of
+    /// `last_batch`.
     fn tell_scan(&self, last_batch: &RecordBatch) -> Result<()> {
         let Some(filter) = &self.filter else { return Ok(()) };
         let key = self.keys.first();
@@ -147,8 +151,10 @@ impl Algorithm for Sort {
     }
 }
 
-/// Has one sort take the rows of all partitions, where each had its own and a merge followed. A merge runs on one thread too, and takes longer
-/// for each row than the radix sort. This is for a plan that runs on one node.
+/// Replaces per-partition sorts that are followed by a merge with a single sort of all partitions.
+///
+/// The merge also runs on one thread, and takes longer per row than the radix sort. Use this only for a plan that runs on one
+/// node.
 pub fn sort_once(plan: Plan) -> Result<Plan> {
     fn as_one(plan: &Plan) -> Result<Option<Plan>> {
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {

@@ -1,18 +1,18 @@
 //! A radix sort of records of a few words, from the most significant bits down.
 //!
-//! Each pass skips the bits that all records of a range share, and distributes them by the next ones. After one or two passes a range fits
-//! the processor's caches, and a small one is sorted by comparisons.
+//! Each pass skips the bits that all records of a range share, and distributes the records into buckets by the next bits. After
+//! one or two passes, a range fits in the CPU caches. Small ranges are sorted by comparison.
 
 use std::ops::Range;
 
-/// Fewer records are sorted by comparisons.
+/// Minimum number of records for a radix pass. Fewer records are sorted by comparison.
 const MIN_RADIX_RECORDS: usize = 48;
-/// A pass writes to so many places at once. More would miss the processor's caches.
+/// Maximum number of bits per digit. A pass writes to one bucket per digit value, and more buckets would miss the CPU caches.
 const MAX_DIGIT_BITS: u32 = 11;
-/// Records that are moved before other tasks get the thread.
+/// Number of records that are moved between two yields to the runtime.
 const SLICE_RECORDS: usize = 256 << 10;
 
-/// Sorts the records, of which only the first `wanted` have to be in their places.
+/// Sorts `records`. Only the first `wanted` records are guaranteed to end up in their sorted positions.
 pub(super) async fn sort<const N: usize>(records: &mut [[u64; N]], wanted: usize) {
     let mut scratch = Vec::new();
     let mut ends = Vec::new();
@@ -40,7 +40,8 @@ pub(super) async fn sort<const N: usize>(records: &mut [[u64; N]], wanted: usize
     }
 }
 
-/// Orders records by the first digit in which they differ, and sets the end of each digit's bucket. Returns false if they are sorted instead.
+/// Distributes the records into buckets by the first digit in which they differ, and stores the end of each bucket in `ends`.
+/// Returns false if the records were completely sorted instead.
 fn distribute<const N: usize>(records: &mut [[u64; N]], scratch: &mut Vec<[u64; N]>, ends: &mut Vec<u32>) -> bool {
     if records.len() < MIN_RADIX_RECORDS {
         records.sort_unstable();

@@ -1,4 +1,5 @@
-//! Replaces values of any type by their ranks among the distinct ones, which is all that a sort has to know of them.
+//! Replaces values of any type with their ranks among the distinct values. Sorting by rank gives the same order as sorting by
+//! value.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use super::radix;
 use super::words::first_word;
 use crate::keys::KeyTable;
 
-/// The ranks of strings that come in several arrays. NULL stays NULL.
+/// Returns the rank of each string among the distinct strings of all `arrays`. NULL stays NULL.
 pub(super) async fn of_texts(arrays: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
     let mut table = KeyTable::new(&[DataType::BinaryView]);
     let mut numbers = Vec::new();
@@ -32,7 +33,7 @@ pub(super) async fn of_texts(arrays: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
     Ok(numbers.into_iter().zip(arrays).map(ranked).collect())
 }
 
-/// The ranks of rows in the order of several keys, each of which has an array for each batch.
+/// Returns the rank of each row when the rows are ordered by all `keys`. Each key has one array per batch.
 pub(super) async fn of_rows(keys: &[(Vec<ArrayRef>, SortOptions)]) -> Result<Vec<ArrayRef>> {
     let fields = keys.iter().map(|(arrays, options)| SortField::new_with_options(arrays[0].data_type().clone(), *options));
     let converter = RowConverter::new(fields.collect())?;
@@ -45,10 +46,11 @@ pub(super) async fn of_rows(keys: &[(Vec<ArrayRef>, SortOptions)]) -> Result<Vec
     of_texts(&encoded).await
 }
 
-/// Sorts strings by 7 bytes at a time. Only those that are equal so far have their next bytes read.
+/// Returns the rank of each of the distinct `texts`. Strings are sorted 7 bytes at a time, and the next bytes are read only for
+/// strings that are still tied.
 async fn of_distinct(texts: &LargeBinaryArray) -> Vec<u32> {
     let mut records: Vec<[u64; 2]> = (0..texts.len() as u64).map(|number| [0, number]).collect();
-    // Ranges of records, each with the bytes that its strings share.
+    // Ranges of records that remain to be sorted, each with the length of the prefix that its strings share.
     let mut pending = vec![(0..records.len(), 0)];
     while let Some((range, shared)) = pending.pop() {
         let mut start = range.start;

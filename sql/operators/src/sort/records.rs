@@ -1,4 +1,4 @@
-//! Rows as records that sort as integers do.
+//! Encodes rows as fixed-width records that can be sorted as unsigned integers.
 //!
 //! Each row becomes a record of up to four words: its keys, in as few bits as their ranges need, and then its position. With ages from 20 to
 //! 70 and 200 countries, `ORDER BY country, age DESC` takes 8 bits for the country's rank and 6 for `70 - age`.
@@ -14,34 +14,34 @@ use super::words::{has_distinct_words, words};
 use crate::texts::is_text;
 
 const MAX_RECORD_BITS: u32 = 4 * 64;
-/// Of the ranks that stand for the keys which a record has no room for.
+/// Number of bits reserved for a rank that replaces all the remaining keys if they do not fit in the record.
 const RANK_BITS: u32 = 32;
 
-/// Makes the records of some batches.
+/// Builds the sort records of a sequence of batches.
 pub(super) struct Records {
     fields: Vec<Field>,
-    /// A position is the number of a batch, above that of a row in it.
+    /// Number of low bits of a position that hold the row index. The higher bits hold the batch index.
     row_bits: u32,
     position_bits: u32,
 }
 
-/// Some bits of each record.
+/// A bit field of each record, which encodes either the values or the NULL flags of one key.
 struct Field {
-    /// Of the batches that have no records yet.
+    /// The key's arrays for the batches whose records are not yet built.
     arrays: VecDeque<ArrayRef>,
     bits: u32,
     code: Code,
 }
 
 enum Code {
-    /// Tells NULL from values.
+    /// One bit that orders NULL before or after all values.
     Null { is_first: bool },
-    /// The distance of a value's word from that of the first value.
+    /// The distance of a value's word from `first`, which is the word of the value that sorts first.
     Value { first: u64 },
 }
 
 impl Records {
-    /// Each key has an array for each batch, and there is at least one row.
+    /// Computes the record layout for `keys`. Each key must have one array per batch, and there must be at least one row.
     pub(super) async fn of(keys: Vec<(Vec<ArrayRef>, SortOptions)>) -> Result<Self> {
         let lengths: Vec<usize> = keys[0].0.iter().map(Array::len).collect();
         let row_bits = bits_of(lengths.iter().max().map_or(0, |&rows| rows as u64));
@@ -67,12 +67,12 @@ impl Records {
         Ok(Self { fields, row_bits, position_bits })
     }
 
-    /// Of each record.
+    /// Returns the number of 64-bit words per record.
     pub(super) fn words(&self) -> u32 {
         (self.position_bits + self.fields.iter().map(|field| field.bits).sum::<u32>()).div_ceil(64)
     }
 
-    /// The records of the next batch, without their positions.
+    /// Builds the records of the next batch, without their positions.
     pub(super) fn next_keys<const N: usize>(&mut self, rows: usize) -> Result<Vec<[u64; N]>> {
         let mut records = vec![[0; N]; rows];
         let mut used_bits = 0;
@@ -89,7 +89,7 @@ impl Records {
         }
     }
 
-    /// The batch and the row of a record.
+    /// Returns the batch index and the row index stored in a record.
     #[inline]
     pub(super) fn position<const N: usize>(&self, record: &[u64; N]) -> (usize, usize) {
         let position = record[N - 1] as usize & ((1 << self.position_bits) - 1);
@@ -101,7 +101,7 @@ fn bits_of(greatest: u64) -> u32 {
     u64::BITS - greatest.leading_zeros()
 }
 
-/// Adds the fields of a key: none if it is constant.
+/// Appends the fields that encode a key. A constant key needs no field.
 fn add_fields(fields: &mut Vec<Field>, arrays: Vec<ArrayRef>, options: SortOptions) -> Result<()> {
     let widen = |(least, greatest): (u64, u64), word: u64| (least.min(word), greatest.max(word));
     let mut bounds = (u64::MAX, 0);
@@ -142,7 +142,7 @@ impl Field {
     }
 }
 
-/// Writes codes of so many bits after the first `used_bits` of each record. They may straddle two words.
+/// Writes a code of `bits` bits after the first `used_bits` bits of each record. A code may straddle two words.
 fn put<const N: usize>(records: &mut [[u64; N]], codes: &[u64], used_bits: u32, bits: u32) {
     let word = used_bits as usize / 64;
     let end = used_bits % 64 + bits;

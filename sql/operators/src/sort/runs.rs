@@ -1,8 +1,8 @@
 //! Sorts records and fetches their rows, with few reads that miss the processor's caches.
 //!
-//! 1. Each batch becomes a *run*: its records and its rows, both ordered by the records' first bits, which are their *bucket*.
+//! 1. Each batch becomes a *run*: its records and rows, both ordered by *bucket*. A record's bucket is given by its leading bits.
 //! 2. The records of a few buckets are collected from all runs, and sorted.
-//! 3. Their rows are fetched. In each run these lie next to each other.
+//! 3. The rows of these records are fetched. Within each run, these rows are adjacent in memory.
 
 use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use datafusion::common::Result;
@@ -16,10 +16,10 @@ use crate::gather::{interleave, take};
 use crate::task::batch_of;
 
 const BUCKET_BITS: u32 = 11;
-/// Fewer rows stay in the processor's caches, in any order.
+/// Minimum number of rows for which buckets are used. Fewer rows fit in the CPU caches, so the order of access does not matter.
 const MIN_BUCKETED_ROWS: usize = 64 << 10;
 
-/// The first `wanted` rows of some batches, in the order of their records, which have `N` words.
+/// Returns the first `wanted` rows of `batches`, in the order of their records. Each record has `N` words.
 pub(super) fn sorted<const N: usize>(
     batches: Vec<RecordBatch>,
     mut records: Records,
@@ -53,7 +53,7 @@ pub(super) fn sorted<const N: usize>(
         let mut collected = Vec::new();
         while left > 0 {
             let timer = compute_time.timer();
-            // Each step visits all runs, so it takes enough rows to be worth that.
+            // Each step visits all runs, so a step takes enough rows to amortize that cost.
             let mut count = 0;
             while end < sizes.len() && count < batch_rows.max(32 * rests.len()) {
                 count += sizes[end];
@@ -83,7 +83,8 @@ pub(super) fn sorted<const N: usize>(
     output.boxed()
 }
 
-/// Records in the order of their buckets, and where each came from if some have moved. They are added to the buckets' `sizes`.
+/// Returns the records ordered by bucket, and the original index of each record (`None` if the order is unchanged). Also adds the
+/// number of records in each bucket to `sizes`.
 fn by_bucket<const N: usize>(
     records: &[[u64; N]],
     bucket: impl Fn(&[u64; N]) -> usize,

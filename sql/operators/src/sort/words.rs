@@ -1,4 +1,4 @@
-//! Values as unsigned integers of the same order.
+//! Maps values to *words*: unsigned 64-bit integers that preserve the order of the values.
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _};
 use arrow::datatypes::{ArrowNativeType, DataType};
@@ -8,7 +8,7 @@ use crate::texts::{Texts, is_text};
 
 const SIGN: u64 = 1 << 63;
 
-/// Whether [`words`] orders values of a type. Two different strings or `Decimal128`s may have the same word.
+/// Returns whether [`words`] supports `data_type`. Two different strings or `Decimal128`s may have the same word.
 pub(crate) fn has_words(data_type: &DataType) -> bool {
     match data_type {
         DataType::Interval(_) | DataType::Decimal256(..) | DataType::Float16 => false,
@@ -16,7 +16,7 @@ pub(crate) fn has_words(data_type: &DataType) -> bool {
     }
 }
 
-/// Whether different values of an array have different words.
+/// Returns whether different values of `array` are guaranteed to have different words.
 pub(super) fn has_distinct_words(array: &ArrayRef) -> bool {
     match array.data_type() {
         DataType::Decimal128(..) => array.to_data().buffer::<i128>(0).iter().all(|&value| i64::try_from(value).is_ok()),
@@ -24,13 +24,14 @@ pub(super) fn has_distinct_words(array: &ArrayRef) -> bool {
     }
 }
 
-/// A word for each row, which is no less than that of any lesser value. That of NULL is arbitrary. The type must [have words](has_words).
+/// Returns an order-preserving word for each row: if `a < b`, then `word(a) <= word(b)`. The word of a NULL is arbitrary. The
+/// type must [have words](has_words).
 pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
     fn map<T: ArrowNativeType>(array: &ArrayRef, word: impl Fn(T) -> u64) -> Vec<u64> {
         array.to_data().buffer::<T>(0)[..array.len()].iter().map(|&value| word(value)).collect()
     }
     let signed = |value: i64| value as u64 ^ SIGN;
-    // The total order of IEEE 754, which is Arrow's.
+    // Floats follow the total order of IEEE 754, as in Arrow.
     let float = |bits: u64| bits ^ ((bits as i64 >> 63) as u64 | SIGN);
     let data_type = array.data_type();
     Ok(match (data_type, data_type.primitive_width()) {
@@ -53,7 +54,8 @@ pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
     })
 }
 
-/// The first 7 bytes of a string, and then its length up to 8. So strings with the same word are equal, unless its last byte is 8.
+/// Returns a word made of the first 7 bytes of a string, followed by its length capped at 8. Strings with the same word are
+/// equal, unless the word's last byte is 8.
 #[inline]
 pub(super) fn first_word(bytes: &[u8]) -> u64 {
     match bytes.first_chunk() {

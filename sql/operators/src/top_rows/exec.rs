@@ -1,4 +1,4 @@
-//! The operator, which holds candidates until its input ends or its memory is full.
+//! The top-rows operator, which buffers candidate rows until its input ends or its memory budget is exhausted.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use super::leaders::Leaders;
 use crate::task::Task;
 use crate::{Batches, Expr, Plan};
 
-/// Returns some of its input, in its order: at least all rows that are wanted.
+/// An operator that drops rows that cannot rank among the first of their window partition. The output preserves the input order,
+/// and contains all wanted rows and possibly others.
 #[derive(Clone, Debug)]
 pub struct TopRowsExec {
     input: Plan,

@@ -1,4 +1,4 @@
-//! The least words of each partition, which tell the rows that can still be wanted.
+//! Tracks the smallest sort key words of each window partition, which determine the rows that can still be among the top rows.
 
 use std::sync::Arc;
 
@@ -14,20 +14,21 @@ use crate::compact_batches::own;
 use crate::keys::KeyTable;
 use crate::sort::words::words;
 
-/// The table may have so many more places than it has seen rows. Beyond that, most partitions keep all their rows.
+/// Maximum number of places that the table may have in excess of the rows it has seen. Beyond this limit, most partitions are too
+/// small for any row to be dropped.
 const SPARE_PLACES: usize = 1 << 20;
 
-/// The least words of each partition so far.
+/// The smallest sort key words seen so far in each window partition.
 pub(super) struct Leaders {
     rows: TopRows,
-    /// `None` if all rows are one partition.
+    /// The table that numbers the partitions, or `None` if all rows are in one partition.
     partitions: Option<KeyTable>,
-    /// For each partition, one for each place, ascending.
+    /// The smallest words of each partition in ascending order, with `rows.places` entries per partition.
     words: Vec<u64>,
     seen_rows: usize,
 }
 
-/// Rows that may still be wanted, and their partitions.
+/// Rows that may still be among the top rows, and the partition number of each row.
 pub(super) struct Candidates {
     pub(super) batch: RecordBatch,
     pub(super) partitions: Vec<u32>,
@@ -47,7 +48,7 @@ impl Leaders {
         self.words.len() <= (self.seen_rows + SPARE_PLACES).min(MAX_ROWS)
     }
 
-    /// For each row, a word that is less for a row that comes earlier.
+    /// Returns a word for each row, such that a row with a smaller word sorts earlier.
     pub(super) fn words(&self, batch: &RecordBatch) -> Result<Vec<u64>> {
         let key = batch.column(self.rows.key);
         let mut words = words(key)?;
@@ -85,7 +86,7 @@ impl Leaders {
             }
         }
         let leading = self.leading(&partitions, &words);
-        // Copying most rows would cost more than it frees.
+        // If most rows remain candidates, filtering would cost more in copying than it saves in memory.
         if leading.true_count() > batch.num_rows() / 2 {
             return Ok(Candidates { batch: own(batch)?, partitions });
         }
@@ -93,7 +94,8 @@ impl Leaders {
         Ok(Candidates { batch: own(&filter_record_batch(batch, &leading)?)?, partitions })
     }
 
-    /// The rows that have fewer rows before them than there are places.
+    /// Returns a mask of the rows that can still be among the top rows: those whose word is at most the word in their partition's
+    /// last place.
     pub(super) fn leading(&self, partitions: &[u32], words: &[u64]) -> BooleanArray {
         let places = self.rows.places;
         BooleanBuffer::collect_bool(words.len(), |row| words[row] <= self.words[partitions[row] as usize * places + places - 1])

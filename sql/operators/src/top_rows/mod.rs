@@ -9,10 +9,10 @@
 //!                                       rows
 //! ```
 //!
-//! For each partition the operator keeps the three least [words](crate::sort::words) of the first key of the order. A row with a
-//! greater word has three rows before it. All other rows pass, and the window and the filter decide as before. So the operator
-//! may stop at any time: when its memory is full it emits the rows that it holds, and when its table grows too large it lets all
-//! further ones pass.
+//! In this example, the operator keeps the three smallest [words](crate::sort::words) of the first sort key for each partition. A
+//! row with a greater word has at least three rows before it, and is dropped. All other rows pass, and the window and the filter
+//! still compute the exact result. So the operator may stop filtering at any time: it emits its buffered rows when its memory is
+//! full, and passes all further rows through when its table grows too large.
 //!
 //! `rule.rs` puts the operator of `exec.rs` into a plan, and `leaders.rs` keeps the words.
 
@@ -28,19 +28,19 @@ pub use self::rule::KeepTopRows;
 use crate::keys::KeyTable;
 use crate::sort::words::has_words;
 
-/// A better word moves the worse ones of its partition, so there must be few.
+/// Maximum supported rank. The limit is small because inserting a word shifts all greater words of its partition.
 const MAX_PLACES: usize = 128;
 
-/// Which rows are wanted. Columns are given by their numbers.
+/// Describes which rows of each window partition are wanted. Columns are given by index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopRows {
     pub partition: Vec<usize>,
-    /// The first key of the order.
+    /// Index of the column that is the window's first `ORDER BY` key.
     pub key: usize,
     pub options: SortOptions,
-    /// The greatest rank.
+    /// Maximum rank of a wanted row.
     pub places: usize,
-    /// Rows with equal keys take one place together, as for `dense_rank`.
+    /// Whether rows with equal keys share one place, as for `dense_rank`.
     pub is_dense: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Finds the windows whose rank a filter bounds.
+//! Finds the windows whose rank has an upper bound in a filter, such as `rank <= 3`.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use super::{TopRows, TopRowsExec};
 use crate::window::{sorted_calls, window_function};
 use crate::{Expr, Plan};
 
-/// Puts a [`TopRowsExec`] below each window whose rank a filter bounds.
+/// An optimizer rule that inserts a [`TopRowsExec`] below each window whose rank has an upper bound in a filter.
 #[derive(Debug)]
 pub struct KeepTopRows;
 
@@ -51,7 +51,8 @@ fn column_of(expr: &Expr) -> Option<usize> {
     expr.downcast_ref::<Column>().map(Column::index)
 }
 
-/// The column that a condition bounds, and its greatest value. The simplifier has put the constant on the right.
+/// Returns the index of the column that `condition` bounds from above, and the greatest value allowed. Relies on the simplifier
+/// having moved the constant to the right.
 fn upper_bound(condition: &Expr) -> Option<(usize, usize)> {
     let comparison = condition.downcast_ref::<BinaryExpr>()?;
     let &ScalarValue::UInt64(Some(bound)) = comparison.right().downcast_ref::<Literal>()?.value() else { return None };
@@ -67,7 +68,7 @@ fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
     replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
 }
 
-/// The plan with a [`TopRowsExec`], if `column` is the rank of a window at its top.
+/// Returns `plan` with a [`TopRowsExec`] inserted, if `column` is a rank computed by a window at the top of the plan.
 fn below_window(plan: &Plan, column: usize, places: usize) -> Option<Plan> {
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         return with_input(plan, below_window(projection.input(), column_of(&projection.expr()[column].expr)?, places)?);
@@ -78,7 +79,7 @@ fn below_window(plan: &Plan, column: usize, places: usize) -> Option<Plan> {
     let key = bounded.order_by().first()?;
     let name =
         |call: &Arc<dyn datafusion::physical_expr::window::WindowExpr>| Some(window_function(&**call)?.fun().name().to_owned());
-    // Other functions may look at the rows that come later.
+    // All calls must be ranking functions, because other functions may depend on the later rows that would be dropped.
     let is_rank = |call| {
         matches!(name(call).as_deref(), Some("row_number" | "rank" | "dense_rank")) && call.order_by().first() == Some(key)
     };
@@ -92,7 +93,8 @@ fn below_window(plan: &Plan, column: usize, places: usize) -> Option<Plan> {
     with_input(plan, below_sort(input, rows, false).filter(|_| calls.iter().all(is_rank))?)
 }
 
-/// Rows that need no sort are left alone: the window streams them.
+/// Inserts a `TopRowsExec` below the window's sort and repartitioning. Returns `None` if there is no sort, because the window
+/// then streams its input.
 fn below_sort(plan: &Plan, rows: TopRows, has_passed_sort: bool) -> Option<Plan> {
     let is_sort = plan.is::<SortExec>();
     let only_moves_rows =

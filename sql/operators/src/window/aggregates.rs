@@ -15,7 +15,7 @@ use super::frames::Frames;
 use crate::NONE;
 use crate::sort::words::has_words;
 
-/// No partition has so many decimals of these digits that their sum overflows 128 bits.
+/// Maximum decimal precision, in digits, for which the sum of a partition cannot overflow 128 bits.
 const MAX_PRECISION: u8 = 28;
 
 #[derive(Debug)]
@@ -27,7 +27,8 @@ pub(super) enum FrameAggregate {
     FloatTotal {
         is_average: bool,
     },
-    /// Of integers or decimals. The function's own accumulator turns the totals into results, with its checks and its rounding.
+    /// `sum` or `avg` of integers or decimals. The function's own accumulator turns the totals into results, so that its overflow
+    /// checks and rounding apply.
     ExactTotal {
         function: Box<AggregateFunctionExpr>,
         total_type: DataType,
@@ -38,7 +39,8 @@ pub(super) enum FrameAggregate {
 impl FrameAggregate {
     pub(super) fn of(function: &AggregateFunctionExpr, argument: &DataType) -> Option<Self> {
         let name = function.fun().name();
-        // Sums of floats have a name of their own, which keeps `DataFusion` from subtracting.
+        // Float sums are renamed with the prefix `_plain_`, which keeps `DataFusion` from subtracting the rows that leave a
+        // frame.
         let name = name.strip_prefix("_plain_").unwrap_or(name);
         let is_average = name == "avg";
         match (name, argument) {

@@ -1,4 +1,4 @@
-//! The window functions, for all rows of whole partitions.
+//! Evaluates window functions for all rows of complete partitions at once.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ enum Function {
         offset: i64,
         default: ScalarValue,
     },
-    /// The value at a place in the frame: from 1 at its start, or from -1 at its end.
+    /// The value at position `place` in the frame. Positions count from 1 at the frame's start, or from -1 at its end.
     Nth {
         value: Expr,
         place: i64,
@@ -51,13 +51,14 @@ enum Function {
     },
 }
 
-/// The function of a call that is no aggregate.
+/// Returns the window function of `call`, or `None` if the call is an aggregate.
 pub(crate) fn window_function(call: &dyn WindowExpr) -> Option<&WindowUDFExpr> {
     call.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr().as_any().downcast_ref()
 }
 
 impl Call {
-    /// `None` leaves the call to `DataFusion`, which also reports what is wrong with its arguments.
+    /// Converts `call`, or returns `None` if it is not supported. `DataFusion` then evaluates the call, and reports any invalid
+    /// arguments.
     pub(super) fn of(call: &dyn WindowExpr, input: &Schema) -> Option<Self> {
         let order = call.order_by().iter().map(|key| Arc::clone(&key.expr)).collect();
         let frame = || Frame::of(call.get_window_frame());
@@ -97,7 +98,8 @@ impl Call {
         &self.order
     }
 
-    /// `partition_changes` are the [`changes`] that `partitions` were made of.
+    /// Evaluates the function for every row of `batch`. `partition_changes` must be the [`changes`] that `partitions` was built
+    /// from.
     pub(super) fn evaluate(&self, batch: &RecordBatch, partitions: &Runs, partition_changes: &BooleanBuffer) -> Result<Results> {
         let peers = || Ok(Runs::new(&(partition_changes | &changes(&evaluate(&self.order, batch)?, batch.num_rows())?)));
         let values = |value: &Expr| evaluate([value], batch).map(|mut values| values.remove(0));
@@ -151,7 +153,8 @@ impl Call {
     }
 }
 
-/// A value for each row, from its peers, its partition, and the number of its peers within that, from 1.
+/// Computes one value per peer group, and repeats it for each row of the group. `value` receives the rows of the peer group, the
+/// rows of its partition, and the group's 1-based number within the partition.
 fn by_peers<T: Copy>(partitions: &Runs, peers: &Runs, value: impl Fn(&Range<u32>, &Range<u32>, u64) -> T) -> Vec<T> {
     let mut values = Vec::new();
     let mut peers = peers.iter();
@@ -169,7 +172,8 @@ fn by_peers<T: Copy>(partitions: &Runs, peers: &Runs, value: impl Fn(&Range<u32>
 /// A function's result for each row.
 pub(super) enum Results {
     Computed(ArrayRef),
-    /// Values, and for each row the number of one, or [`NONE`]. They are copied for one batch at a time: all rows may repeat a long one.
+    /// An array of values, and for each row an index into the array or [`NONE`]. The values are copied one output batch at a
+    /// time, because all rows may repeat the same long value.
     Picked(ArrayRef, Vec<u32>),
 }
 

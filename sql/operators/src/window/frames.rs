@@ -8,10 +8,10 @@ use arrow::compute::kernels::cmp::distinct;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{WindowFrame, WindowFrameBound, WindowFrameUnits};
 
-/// Runs of rows with equal keys: the first row of each, and then the number of rows.
+/// Runs of rows with equal keys, stored as the index of each run's first row, followed by the total number of rows.
 pub(super) struct Runs(Vec<u32>);
 
-/// For each row but the first, whether a key differs from that of the row before.
+/// Returns, for each row except the first, whether any key differs from that of the previous row.
 pub(super) fn changes(keys: &[ArrayRef], rows: usize) -> Result<BooleanBuffer> {
     keys.iter().try_fold(BooleanBuffer::new_unset(rows - 1), |changes, key| {
         Ok(&changes | distinct(&key.slice(0, rows - 1), &key.slice(1, rows - 1))?.values())
@@ -28,7 +28,7 @@ impl Runs {
         self.0.windows(2).map(|bounds| bounds[0]..bounds[1])
     }
 
-    /// A value for each row, from its number and its run.
+    /// Returns a value for each row, by calling `value` with the row's index and the range of its run.
     #[inline]
     pub(super) fn map_rows<T>(&self, mut value: impl FnMut(u32, &Range<u32>) -> T) -> Vec<T> {
         let mut values = Vec::with_capacity(self.0[self.0.len() - 1] as usize);
@@ -44,21 +44,22 @@ impl Runs {
 enum Bound {
     Partition,
     Peers,
-    /// So many rows after the current one.
+    /// An offset from the current row, in rows. Negative offsets refer to preceding rows.
     Rows(i64),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame([Bound; 2]);
 
-/// The rows of each row's frame. Neither starts nor ends ever decrease. A frame that does not end after its start is empty.
+/// The range of rows in each row's frame. Starts and ends are both non-decreasing. A frame whose end is not after its start is
+/// empty.
 pub(super) struct Frames {
     starts: Vec<u32>,
     ends: Vec<u32>,
 }
 
 impl Frame {
-    /// `None` if an end is at some distance in values or groups.
+    /// Converts `frame`, or returns `None` if a bound is a `RANGE` or `GROUPS` offset, which is not supported.
     pub(super) fn of(frame: &WindowFrame) -> Option<Self> {
         let bound = |bound: &WindowFrameBound| match (bound, frame.units) {
             _ if bound.is_unbounded() => Some(Bound::Partition),
@@ -86,7 +87,7 @@ impl Frame {
     }
 }
 
-/// An integer, within bounds that no partition reaches and that leave room to add a row's number.
+/// Converts an integer scalar to an `i64`, clamped to ±2^40. No partition is that large, and adding a row index cannot overflow.
 pub(super) fn offset(value: &ScalarValue) -> Option<i64> {
     let ScalarValue::Int64(offset) = value.cast_to(&arrow::datatypes::DataType::Int64).ok()? else { return None };
     Some(offset.filter(|_| value.data_type().is_integer())?.clamp(-1 << 40, 1 << 40))
@@ -97,11 +98,13 @@ impl Frames {
         self.starts.iter().zip(&self.ends).map(|(&start, &end)| start as usize..end.max(start) as usize)
     }
 
-    /// Combines the values of each frame, in constant time for each row. Nothing is ever subtracted, so this also serves `max`, and an
-    /// infinity leaves no trace (the two stacks of Tangwongsan, Hirzel and Schneider, 2017).
+    /// Combines the values of each row's frame, in amortized constant time per row.
     ///
-    /// The rows that have entered are split at `middle`. Those after it have one running total. Each before it has the total from itself
-    /// up to `middle`, and these are computed anew when a frame starts beyond it.
+    /// This is the two-stacks algorithm (Tangwongsan, Hirzel and Schneider, 2017). It never subtracts, so it also works for
+    /// `max`, and an infinity does not affect the frames that no longer contain it.
+    ///
+    /// The rows that have entered a frame so far are split at `middle`. The rows from `middle` on share one running total. Each
+    /// earlier row stores the total from that row up to `middle`. These totals are recomputed when a frame starts after `middle`.
     pub(super) fn fold<T: Copy>(&self, empty: T, value: impl Fn(usize) -> T, combine: impl Fn(T, T) -> T) -> Vec<T> {
         let mut earlier: Vec<T> = Vec::new();
         let mut later = empty;

@@ -1,7 +1,7 @@
-//! Window functions over sorted rows, with no state for each partition.
+//! Window functions over sorted rows, computed without per-partition state.
 //!
-//! The operator keeps rows up to the last partition that begins in a batch. All partitions before that one are complete, and each function is
-//! computed for all their rows at once (`calls.rs`).
+//! The operator buffers rows up to the start of the last partition that begins in an input batch. All earlier partitions are then
+//! complete, and each function is computed for all their rows at once (`calls.rs`).
 
 mod aggregates;
 mod calls;
@@ -26,20 +26,23 @@ use crate::substitute::Algorithm;
 use crate::task::{Budget, KeptRows, Task, batches_of, evaluate, slices};
 use crate::{Batches, Expr, Plan};
 
-/// What a row takes while a function is computed: its frame, its total, its count, and the copies that an accumulator makes.
+/// Estimated working memory per row while a function is computed, in bytes. Covers the row's frame, total and count, and the
+/// copies that an accumulator makes.
 const WORKING_BYTES: usize = 64;
-/// And for each result.
+/// Estimated memory per row for the result of each function, in bytes.
 const RESULT_BYTES: usize = 16;
 
-/// The calls of a window operator whose input is sorted by their partitions.
+/// Returns the window calls of `plan`, if it is a window operator whose input is sorted by the partition keys.
 pub(crate) fn sorted_calls(plan: &dyn ExecutionPlan) -> Option<&[Arc<dyn WindowExpr>]> {
     let bounded = plan.downcast_ref::<BoundedWindowAggExec>().filter(|window| window.input_order_mode == InputOrderMode::Sorted);
     bounded.map(BoundedWindowAggExec::window_expr).or_else(|| plan.downcast_ref().map(WindowAggExec::window_expr))
 }
 
-/// Whether an operator has a window function with `FILTER` or `IGNORE NULLS`, or one that the planner has reversed. `DataFusion` keeps these
-/// options to itself, and leaves them out of a plan that it encodes. Only the debug text shows them. The same goes for the
-/// frame within a `CalendarFrame` of `flightcache_functions`.
+/// Returns whether an operator has a window function with options that `DataFusion` neither exposes nor encodes in a serialized
+/// plan.
+///
+/// These options are `FILTER`, `IGNORE NULLS`, reversal by the planner, and the frame within a `CalendarFrame` of
+/// `flightcache_functions`. They can be detected only in the `Debug` output.
 pub fn has_private_options(plan: &dyn ExecutionPlan) -> bool {
     let calls = (plan.downcast_ref().map(WindowAggExec::window_expr))
         .or_else(|| plan.downcast_ref().map(BoundedWindowAggExec::window_expr));
@@ -60,27 +63,29 @@ impl Window {
         let partition = exprs.first()?.partition_by().to_vec();
         let calls = exprs.iter().map(|call| Call::of(&**call, &input.schema())).collect::<Option<Vec<_>>>()?;
         let mut keys = partition.iter().chain(calls.iter().flat_map(Call::order));
-        // Rows that need no sort stream through `DataFusion`'s operator, and a limit may end it early.
+        // An input that needs no sort is left to `DataFusion`'s operator, which streams the rows, so that a limit can end it
+        // early.
         let qualifies = input.pipeline_behavior() != EmissionType::Incremental
             && keys.all(|key| key.data_type(&input.schema()).is_ok_and(|key| has_words(&key)))
             && !has_private_options(&**plan);
         qualifies.then_some(Self { partition, calls })
     }
 
-    /// The first row of the last partition, unless that is the batch's first.
+    /// Returns the index of the first row of the last partition in `batch`, or `None` if the whole batch is in one partition.
     fn last_start(&self, batch: &RecordBatch) -> Result<Option<usize>> {
         Ok(changes(&evaluate(&self.partition, batch)?, batch.num_rows())?.set_indices().last().map(|before| before + 1))
     }
 
-    /// Reserves the memory that it takes to compute the functions of these rows.
+    /// Reserves the memory needed to compute the functions for the buffered rows. Returns false if the rows do not fit.
     fn reserve(&self, kept: &KeptRows, budget: &Budget) -> bool {
-        // One array of strings or lists has 32-bit offsets.
+        // The rows are concatenated into one batch, whose string and list arrays have 32-bit offsets.
         kept.fit(budget)
             && i32::try_from(kept.bytes).is_ok()
             && budget.grow_to_finish(kept.bytes + kept.rows * (WORKING_BYTES + RESULT_BYTES * self.calls.len()))
     }
 
-    /// The input's columns and the results, for whole partitions.
+    /// Evaluates the functions for `batches`, which must hold complete partitions. Returns the input columns followed by the
+    /// results.
     fn evaluate(&self, batches: Vec<RecordBatch>, task: &Task) -> Result<Batches> {
         let _timer = task.compute_time.timer();
         let batch = concat_batches(batches[0].schema_ref(), &batches)?;
@@ -106,7 +111,7 @@ impl Algorithm for Window {
         let parts = async_stream::try_stream! {
             let budget = task.budget();
             let mut kept = KeptRows::default();
-            // The start of a partition that follows the kept ones.
+            // The first rows of the partition that follows the buffered partitions.
             let mut rest = None;
             let fits = loop {
                 if let Some(rows) = rest.take() { kept.push(rows); }
