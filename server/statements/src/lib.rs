@@ -1,21 +1,22 @@
 //! SQL over cached chunks. `DataFusion` plans and executes, and tables are read from the engine, in this process.
 //!
-//! A statement passes the folders in this order. Each imports only those above it, and [`Sql`] is the facade over all of them.
+//! A statement passes through these folders in order.
+//! Each folder imports only the folders above it, and [`Sql`] is the facade over all of them.
 //!
 //! | folder | job |
 //! |---|---|
 //! | `request/` | A statement arrives with its caller, its parameters and the definitions that its [`Handle`] carries. |
-//! | `parse/` | **Step 1.** Its text becomes a statement, within the limits of size and depth. |
-//! | `resolve/` | **Step 2.** Its names become tables and views, with the caller's rights and snapshots. |
-//! | `activity/` | It is listed, counted and cancelled, on this node and on the others. |
-//! | `catalog/` | It may read `information_schema`, `pg_catalog` and `system` beside its tables. |
-//! | `plan/` | **Step 3.** It is analysed, finds the files that it needs, and gets its operators. Plans are cached. |
-//! | `stages/` | If it reads much, its operators are spread over the cluster. |
-//! | `definitions/` | If it creates, drops or grants, that is stored and replicated. |
-//! | `run/` | **Step 4.** It gets a turn and a job, sends its answer, and is attempted again if that may help. |
-//! | `write/` | If it writes, the rows of its query go to the engine. |
+//! | `parse/` | **Step 1.** The text is parsed into a statement, within the limits on size and depth. |
+//! | `resolve/` | **Step 2.** Names are resolved to tables and views, with the caller's rights and snapshots. |
+//! | `activity/` | The statement is listed, counted and cancelled, on this node and on the other nodes. |
+//! | `catalog/` | The statement may read `information_schema`, `pg_catalog` and `system` besides its tables. |
+//! | `plan/` | **Step 3.** The statement is analysed, its files are chosen, and its operators are planned. Plans are cached. |
+//! | `stages/` | If the statement reads much data, its operators are distributed over the cluster. |
+//! | `definitions/` | If the statement creates, drops or grants, the change is stored and replicated. |
+//! | `run/` | **Step 4.** The statement is admitted, runs in a job, sends its result, and is retried if that may help. |
+//! | `write/` | If the statement writes, the rows of its query go to the engine. |
 //!
-//! Nothing is kept for a client between its requests, so any node can answer any of them.
+//! No state is kept for a client between its requests, so any node can serve any request.
 
 mod activity;
 mod catalog;
@@ -61,34 +62,35 @@ const LOG_PATH: &str = "flightcache_server::sql";
 
 /// The server's own catalog.
 pub const CATALOG: &str = "flightcache";
-/// Its default schema. Roles that write datasets make others.
+/// The default schema of the server's own catalog. Roles that write datasets create further schemas.
 pub const SCHEMA: &str = "public";
 
 #[derive(Clone, Debug)]
 pub struct SqlConfig {
-    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](flightcache_table::TableDefinition)s.
+    /// The configured tables.
+    /// Maps each name to a URL, or to the text of a [`TableDefinition`](flightcache_table::TableDefinition).
     pub tables: BTreeMap<String, String>,
-    /// Memory for all running statements together, beyond the cache.
+    /// Maximum bytes of memory for all running statements together, in addition to the cache.
     pub memory_bytes: u64,
-    /// The quota of scratch shards that are held in memory. Statements cannot have that memory.
+    /// Maximum bytes of scratch shards that are held in memory. Statements cannot use this memory.
     pub scratch_memory_bytes: u64,
-    /// Bytes that they may spill to disk together; 0 for none.
+    /// Maximum bytes that all statements together may spill to disk. 0 disables spilling.
     pub spill_bytes: u64,
-    /// Directory they spill to; without it the system's for temporary files.
+    /// The directory for spill files. Defaults to the system's temporary directory.
     pub spill_directory: Option<PathBuf>,
-    /// Statements that run at a time.
+    /// Maximum number of statements that run concurrently.
     pub statements: usize,
-    /// How long the next one waits for one to end.
+    /// Maximum time that a statement waits for admission.
     pub wait: Duration,
-    /// How long a statement may run.
+    /// Maximum time that a statement may run.
     pub timeout: Duration,
-    /// In a cluster, statements that read a table of more bytes than this run on all nodes.
+    /// In a cluster, a statement runs on all nodes if it reads a table of more bytes than this. `None` without a cluster.
     pub one_node_bytes: Option<u64>,
     /// Ignored: each caller says whether it was authenticated.
     pub is_open: bool,
 }
 
-/// Locks a mutex, even if a statement has panicked while it held it.
+/// Locks a mutex, even if a panic has poisoned it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

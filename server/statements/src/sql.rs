@@ -1,6 +1,6 @@
-//! [`Sql`], the facade through which the server's doors use this crate. It only delegates.
+//! [`Sql`], the facade through which the server's protocol handlers use this crate. The facade only delegates.
 //!
-//! The released methods have the error type [`Error`]. Those whose names end in `_caused` keep the error's cause.
+//! Methods of the released API return [`Error`]. Methods whose names end in `_caused` also return the error's cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -33,7 +33,7 @@ use crate::run::{PreparedStatement, Preparing, Runner, RunningStatement, Started
 use crate::write::{PlannedWrite, Target, Writer};
 use crate::{CATALOG, SCHEMA, SqlConfig};
 
-/// Answers SQL from an [`Engine`].
+/// Plans and runs SQL statements on an [`Engine`].
 pub struct Sql {
     engine: Arc<Engine>,
     tables: Arc<TableRegistry>,
@@ -41,17 +41,17 @@ pub struct Sql {
     activity: Activity,
     runner: Arc<Runner>,
     writer: Writer,
-    /// Bytes of the snapshots that all transactions keep.
+    /// Total bytes of the snapshots that the transactions of this node hold.
     snapshot_bytes: Arc<AtomicU64>,
 }
 
 /// A running statement. Dropping it stops the work.
 pub struct StatementStream {
-    /// The schema of all batches. It has no dictionaries, like all that is sent.
+    /// The schema of all batches. Like every schema that the server sends, it has no dictionary types.
     pub schema: SchemaRef,
-    /// The rows.
+    /// The rows of the result.
     pub batches: BoxStream<'static, Result<RecordBatch>>,
-    /// What it reads.
+    /// The URLs of the tables that the statement reads.
     pub urls: Vec<String>,
 }
 
@@ -67,9 +67,9 @@ impl std::fmt::Debug for Sql {
     }
 }
 
-/// The server.
+/// Construction, and the state of this node.
 impl Sql {
-    /// SQL over an engine. Reading goes on at `io`. Makes no request.
+    /// Creates the SQL layer over `engine`. I/O runs on the runtime `io`. This function itself makes no request.
     pub fn new(config: SqlConfig, engine: Arc<Engine>, io: IoHandle) -> Result<Arc<Self>> {
         let activity = Activity::new(Arc::clone(&engine), io.clone());
         let runner = Arc::new(Runner::new(&config, &engine, &io, &activity)?);
@@ -87,7 +87,7 @@ impl Sql {
         self.runner.supervisor.config.timeout
     }
 
-    /// Bytes that running statements hold beyond the cache.
+    /// Returns the bytes that running statements have reserved, in addition to the cache.
     pub fn memory_used(&self) -> usize {
         self.runner.memory_used()
     }
@@ -96,14 +96,14 @@ impl Sql {
         FunctionNames::of(self.runner.planner.sessions.base())
     }
 
-    /// Looks whether this node is where it tells the others.
+    /// Checks that this node is reachable at the address that it advertises to the other nodes.
     pub async fn check_location(&self) {
         if let Some(stages) = &self.runner.stages {
             stages.check_location().await;
         }
     }
 
-    /// Answers what another node asks for a statement of its own.
+    /// Handles a request that another node sends for one of its distributed statements.
     pub async fn answer_node<B>(&self, request: Request<B>, caller: &Caller) -> Result<Response<tonic::body::Body>>
     where
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
@@ -116,8 +116,9 @@ impl Sql {
 
 /// Statements.
 impl Sql {
-    /// Plans a statement. Parameters need not be bound, unless it is `to_run`: then its handle is that of a flight, with an id.
-    /// What planning takes is counted by `meter`.
+    /// Plans a statement without running it, and charges the planning to `meter`.
+    ///
+    /// If `to_run` is set, all parameters must be bound, and the returned handle has the id of a new flight.
     pub async fn prepare(
         self: &Arc<Self>,
         handle: Handle,
@@ -141,8 +142,10 @@ impl Sql {
         if prepared.is_write { self.writer.prepare(prepared, preparing, caller, meter).boxed().await } else { Ok(prepared) }
     }
 
-    /// Runs a statement. What it takes is counted by `meter`, but for rows and bytes, which are its sender's to count. A write
-    /// is complete when this returns.
+    /// Runs a statement. A write is complete when this method returns.
+    ///
+    /// The statement's resource usage is charged to `meter`, except for the result's rows and bytes.
+    /// The code that sends the result counts those.
     pub async fn run(self: &Arc<Self>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<StatementStream> {
         Ok(StatementStream::of(self.run_caused(handle, caller, meter).await?))
     }
@@ -160,31 +163,34 @@ impl Sql {
         }
     }
 
-    /// Cuts a query that was [prepared](Self::prepare) to run. Each partition comes with a slot whose owners should be asked for
-    /// it. There are none if the query has to run as a whole, or reads little.
+    /// Splits a query that was [prepared](Self::prepare) to run into partitions.
+    ///
+    /// Each partition comes with a slot, and should be requested from that slot's owners.
+    /// Returns no partitions if the query has to run as a whole, or reads little data.
     pub async fn partitions(self: &Arc<Self>, handle: &Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Vec<(Handle, Slot)> {
         self.runner.partitions(StatementRequest::new(handle.clone(), caller, meter)).await
     }
 
-    /// Begins the snapshots of a transaction.
+    /// Creates the empty set of snapshots for a new transaction.
     #[doc(hidden)]
     pub fn snapshots(&self) -> Snapshots {
         Snapshots::new(&self.engine, Arc::clone(&self.snapshot_bytes))
     }
 
-    /// The name of the view that a scan's table stands for, if that has an owner and the caller may see it. No I/O.
+    /// Returns the name of the view that a scan's `table` refers to, if the view has an owner and the caller may
+    /// see it. Does no I/O.
     pub fn owned_view(&self, table: &str, caller: &Caller) -> Option<String> {
         let view = if table.contains("://") { None } else { self.names(caller).scanned_view(table) };
         view.filter(|view| has_owner(&view.text)).map(|view| view.name)
     }
 
-    /// The name of the view that a scan's table stands for, if the caller may see it. No I/O.
+    /// Returns the name of the view that a scan's `table` refers to, if the caller may see the view. Does no I/O.
     #[doc(hidden)]
     pub fn scanned_view(&self, table: &str, caller: &Caller) -> Option<String> {
         if table.contains("://") { None } else { self.names(caller).scanned_view(table).map(|view| view.name) }
     }
 
-    /// The schema of a scan of a view.
+    /// Returns the schema of a scan of a view.
     pub async fn view_scan_schema(
         self: &Arc<Self>,
         scan: &ScanRequest,
@@ -203,7 +209,7 @@ impl Sql {
         self.runner.scan_view(scan, caller, meter).await.map(StatementStream::of)
     }
 
-    /// A view as the action `flightcache.table` describes tables.
+    /// Describes a view in the form in which the action `flightcache.table` describes a table.
     pub async fn describe_view(
         self: &Arc<Self>,
         request: TableRequest,
@@ -216,7 +222,7 @@ impl Sql {
 
 /// Writes.
 impl Sql {
-    /// Fails on a server that writes nothing, whatever the request says.
+    /// Fails if the server is read only.
     pub fn check_writing(&self) -> Result<()> {
         self.runner.definitions.check_writing()
     }
@@ -231,7 +237,9 @@ impl Sql {
         Ok(self.writer.plan(StatementRequest::new(handle, caller, meter)).await?)
     }
 
-    /// Makes one put, for all rows of `parameters`, or else for those in the handle. Returns the rows written, and the URLs read.
+    /// Runs a planned write as a single put. Returns the number of rows written, and the URLs of the tables read.
+    ///
+    /// The write uses all rows of `parameters`, or the handle's parameters if `parameters` is `None`.
     pub async fn write(
         &self,
         planned: PlannedWrite,
@@ -242,7 +250,9 @@ impl Sql {
         Ok(self.writer.write(planned, parameters.map(|rows| rows.err_into().boxed()), caller, meter).await?)
     }
 
-    /// Writes batches as a change of the caller's connection, which no rollback undoes. Returns their rows.
+    /// Writes `batches` to `target`, and returns the number of rows written.
+    ///
+    /// The write is recorded as a change of the caller's connection, and a rollback does not undo it.
     pub async fn put(
         &self,
         target: Target,
@@ -277,22 +287,22 @@ impl Sql {
         self.tables.catch_up().await;
     }
 
-    /// Names of the tables and views that the caller may see, ascending. `etl/orders` is in the schema `etl`.
+    /// Returns the sorted names of the tables and views that the caller may see. The name `etl/orders` is in the schema `etl`.
     pub fn table_names(&self, caller: &Caller) -> Vec<String> {
         self.tables.names(caller)
     }
 
-    /// The tables and views that the caller may see, by schema.
+    /// Returns the tables and views that the caller may see, by schema.
     pub fn tables_by_schema(&self, caller: &Caller) -> BTreeMap<String, BTreeSet<String>> {
         self.names(caller).by_schema()
     }
 
-    /// Names of the views that the caller may see.
+    /// Returns the names of the views that the caller may see.
     pub fn view_names(&self, caller: &Caller) -> BTreeSet<String> {
         self.tables.view_names(caller).into_iter().collect()
     }
 
-    /// The names that scans read, and what they stand for: a URL, or the text of a definition. That of a view has its name only.
+    /// Maps each name that a scan can read to its URL or the text of its definition. A view's definition contains only its name.
     pub fn table_urls(&self, caller: &Caller) -> BTreeMap<String, String> {
         self.names(caller).for_scans()
     }
@@ -305,12 +315,12 @@ impl Sql {
         self.table_schema_in(CATALOG, SCHEMA, name, caller).await
     }
 
-    /// The columns of a view, or of a table of any catalog.
+    /// Returns the schema of a view, or of a table in any catalog.
     pub async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
         Ok(self.runner.columns_of(reference([catalog, schema, name]), caller).await?)
     }
 
-    /// The server's Iceberg REST and Glue catalogs, as the caller sees them.
+    /// Returns the server's Iceberg REST and Glue catalogs, as the caller sees them.
     pub fn external_catalogs(&self, caller: &Caller) -> ExternalCatalogs {
         ExternalCatalogs::new(Arc::clone(&self.engine), caller.clone(), self.io.clone())
     }
@@ -321,12 +331,12 @@ impl Sql {
         self.runner.definitions.dump(caller)
     }
 
-    /// Returns once this node of a cluster knows the tables of the others, or has waited for them as long as it may.
+    /// Waits until this node has fetched the table definitions of the other nodes, or until a timeout expires.
     pub async fn learn_tables(&self) {
         self.runner.definitions.replication.bootstrap().await;
     }
 
-    /// Replicates created and dropped tables, for as long as it is polled.
+    /// Replicates created and dropped tables to the other nodes, for as long as the future is polled.
     pub async fn replicate_tables(self: Arc<Self>) {
         self.runner.definitions.replication.run().await;
     }
@@ -337,15 +347,18 @@ impl Sql {
     }
 }
 
-/// What runs, and what was used.
+/// Running statements, connections and usage.
 impl Sql {
-    /// What runs on all nodes, as far as the caller may see it; or the statement or connection that was ended.
+    /// Lists the statements on all nodes that the caller may see.
+    ///
+    /// If the request is a cancellation, returns the statement or connection that was ended instead.
     pub async fn statements(&self, request: StatementsRequest, caller: &Caller) -> Result<Vec<StatementInfo>> {
         self.activity.for_caller(caller).statements(request).await
     }
 
-    /// Stops the answers that are being read of a handle, which have to be the caller's own unless it may manage. Returns whether
-    /// this node has any.
+    /// Cancels the result streams of a handle on this node, and returns whether there were any.
+    ///
+    /// Only a manager may cancel the streams of another caller.
     pub fn cancel(&self, handle: &Handle, caller: &Caller) -> bool {
         self.activity.running.cancel(handle.flight_id(), caller)
     }
@@ -355,12 +368,12 @@ impl Sql {
         self.activity.for_caller(caller).cancel_everywhere(handles).await
     }
 
-    /// Cancels the running and waiting statements of a user, on all nodes. Returns them.
+    /// Cancels the running and queued statements of a user on all nodes, and returns these statements.
     pub async fn cancel_user(&self, user: &str, caller: &Caller) -> Result<Vec<StatementInfo>> {
         self.activity.for_caller(caller).cancel_user(user).await
     }
 
-    /// What the caller may see of the whole cluster; or for another node, all of this one.
+    /// Returns the cluster's usage, as far as the caller may see it. A request from another node gets all usage of this node.
     pub async fn usage(&self, request: UsageRequest, caller: &Caller) -> Result<Usage> {
         Ok(self.usage_report(request, caller).await?.without_savings())
     }

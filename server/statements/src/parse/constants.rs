@@ -1,5 +1,6 @@
-//! Parameters as constants in a statement's text. `PostgreSQL`'s dialect chooses operators and functions by the types of their
-//! operands, so it needs the values before it plans.
+//! Inlines parameters as constants into a statement's text.
+//!
+//! `PostgreSQL`'s dialect chooses operators and functions by the types of their operands, so it needs the values before planning.
 //!
 //! Tests: `ci/tests/test_dialect_choice.py`.
 
@@ -16,7 +17,7 @@ use flightcache_proto::cause::Result;
 use super::{EXECUTABLE_COMMENT, MAX_SQL_BYTES, checked_tokens};
 use crate::request::from_datafusion;
 
-/// The statement with a constant for each `$1`, `$name` or `?`.
+/// Returns the statement's text with each `$1`, `$name` or `?` replaced by a constant.
 pub(crate) fn with_values(sql: &str, values: &ParamValues) -> Result<String> {
     if sql.contains(EXECUTABLE_COMMENT) {
         return Err(Error::invalid("a statement with parameters takes no /*! … */ comment in this dialect").into());
@@ -28,7 +29,7 @@ pub(crate) fn with_values(sql: &str, values: &ParamValues) -> Result<String> {
     let mut text = String::new();
     let mut copied = 0;
     for (token, bytes) in tokens.iter().zip(token_bytes(sql, &tokens)) {
-        // A text that is too long already is refused when it is parsed.
+        // Stop replacing once the text is too long. The parser then refuses the text.
         if let (Token::Placeholder(name), ..=MAX_SQL_BYTES) = (&token.token, text.len()) {
             text.extend([&sql[copied..bytes.start], &constant_of(name, values).map_err(|error| from_datafusion(&error))?]);
             copied = bytes.end;
@@ -48,7 +49,7 @@ fn constant_of(name: &str, values: &ParamValues) -> datafusion::common::Result<S
     Ok(constant((!value.is_null()).then_some(&*String::from_utf8_lossy(&text)), of_type))
 }
 
-/// An expression with a type. The brackets keep it one value whatever is around it, and its column without a name.
+/// Returns `expr` cast to a type. The parentheses keep the expression one value in any context, and leave its column unnamed.
 pub fn typed(expr: &str, of_type: Type) -> String {
     if of_type.is_text() {
         format!("({expr})")
@@ -57,7 +58,7 @@ pub fn typed(expr: &str, of_type: Type) -> String {
     }
 }
 
-/// A parameter's value as a constant. Text is read as whatever it meets.
+/// Returns a parameter's value as an SQL constant. A text value gets no cast, so its context decides its type.
 pub fn constant(text: Option<&str>, of_type: Type) -> String {
     match text {
         None if of_type.is_text() => "(NULL)".to_owned(),

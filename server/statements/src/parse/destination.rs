@@ -1,23 +1,23 @@
-//! Where a statement or an ingestion wants to write.
+//! The destination of a write statement or a bulk ingestion.
 
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::write::{PutMode, PutRequest, parse_ttl};
 use flightcache_proto::{Error, ErrorKind, Result};
 
-/// What a statement or an ingestion says of its table.
+/// The table and the options that a write statement or a bulk ingestion specifies.
 pub struct Destination {
-    /// The write in short, for messages.
+    /// A short description of the write, for messages.
     pub(crate) summary: String,
-    /// Its URL may still be a table's name.
+    /// The put request. Its URL may still be an unresolved table name.
     pub request: PutRequest,
     pub must_exist: bool,
     pub(crate) if_not_exists: bool,
-    /// The columns that become `key=value` directories. The rows have to be sorted by them.
+    /// The columns that become `key=value` directories. The rows have to be sorted by these columns.
     pub(crate) partition_by: Vec<String>,
 }
 
 impl Destination {
-    /// `table` is a name or a URL.
+    /// Creates a destination for `table`, which is a name or a URL. `verb` names the statement in messages.
     pub fn new(verb: &str, table: String, mode: PutMode) -> Self {
         let summary = format!("{verb} {:?}", excerpt(&table));
         let mut request = PutRequest::new(table);

@@ -13,7 +13,7 @@ pub(crate) enum GrantChange {
     Owner(String),
 }
 
-/// `None` if the statement is of another kind.
+/// Parses `GRANT`, `REVOKE` or `ALTER VIEW`. Returns `None` if the statement is of another kind.
 pub(super) fn parse(mut words: Words<'_>) -> Option<Result<NameChange>> {
     let (parsed, form) = if words.take("GRANT") {
         (privilege(&mut words, "TO", GrantChange::Grant), "GRANT SELECT ON view TO role, …")
@@ -27,7 +27,7 @@ pub(super) fn parse(mut words: Words<'_>) -> Option<Result<NameChange>> {
     Some(parsed.filter(|_| words.is_empty()).unwrap_or_else(|| Err(expected(form))))
 }
 
-/// `SELECT` is the only privilege, so `ALL` means the same.
+/// Parses the rest of a `GRANT` or `REVOKE`. `SELECT` is the only privilege, so `ALL` means the same.
 fn privilege(words: &mut Words<'_>, preposition: &str, change: fn(Vec<String>) -> GrantChange) -> Option<Result<NameChange>> {
     (words.take_any(&["SELECT", "ALL PRIVILEGES", "ALL"]) && words.take("ON")).then_some(())?;
     words.take_any(&["TABLE", "VIEW"]);

@@ -1,4 +1,4 @@
-//! The `VALUES` of an `INSERT`, cell by cell.
+//! Parses the `VALUES` of an `INSERT` cell by cell.
 //!
 //! As a query, `VALUES` would cast each column to one type first, and its parameters would have no types. So in
 //! `VALUES (?, '007', DEFAULT), (?, now(), ? + 1)`:
@@ -16,7 +16,7 @@ use flightcache_dialect::token_bytes;
 use super::EXECUTABLE_COMMENT;
 use super::words::Words;
 
-/// A list with more expressions runs as an ordinary query.
+/// Maximum number of expressions in a list that is parsed cell by cell. A list with more runs as an ordinary query.
 const MAX_EXPRESSIONS: usize = 2_000;
 
 pub(crate) enum Cell {
@@ -24,27 +24,27 @@ pub(crate) enum Cell {
     Null,
     Text(String),
     Integer(i64),
-    /// Named as in `$1`.
+    /// A parameter, with a name such as `$1`.
     Parameter(String),
-    /// A column of [`ValueRows::query`].
+    /// The index of a column of [`ValueRows::query`].
     Expression(usize),
 }
 
 #[derive(Default)]
 pub(crate) struct ValueRows {
     pub(crate) rows: Vec<Vec<Cell>>,
-    /// All of them, also those within expressions.
+    /// The names of all parameters, including those within expressions.
     pub(crate) parameters: BTreeSet<String>,
-    /// Of all [`Cell::Text`].
+    /// Total bytes of all [`Cell::Text`] values.
     pub(crate) text_bytes: usize,
     expressions: Vec<String>,
     question_marks: usize,
 }
 
 impl ValueRows {
-    /// `None` if the query, which is a part of `sql`, is anything but `VALUES` and rows.
+    /// Parses `query`, which is a part of `sql`. Returns `None` unless the query consists only of `VALUES` and its rows.
     pub(super) fn parse(mut query: Words<'_>, sql: &str) -> Option<Self> {
-        // The tokens within such a comment have wrong locations.
+        // The tokens within an executable comment have wrong locations.
         if query.text(sql)?.contains(EXECUTABLE_COMMENT) || !query.take("VALUES") {
             return None;
         }
@@ -71,7 +71,7 @@ impl ValueRows {
         row: &mut Vec<Cell>,
     ) -> Option<&'a Token> {
         let mut text = String::new();
-        // What the cell is, if its first token stays its only one.
+        // The cell's value, as long as the cell consists of a single token.
         let mut alone = None;
         let mut depth = 0_usize;
         let end = loop {
@@ -104,7 +104,7 @@ impl ValueRows {
         Some(end)
     }
 
-    /// The cell that a token is if it stands alone. Parameters and the bytes of strings are counted here.
+    /// Returns the cell that `token` forms if it stands alone. Also records parameters and counts the bytes of strings.
     fn cell_of(&mut self, token: &Token, is_first: bool) -> Option<Cell> {
         match token {
             Token::Placeholder(name) => {
@@ -123,13 +123,13 @@ impl ValueRows {
         }
     }
 
-    /// The query that computes the expressions, if there are any.
+    /// Returns the query that computes the expressions, or `None` if there are no expressions.
     pub(crate) fn query(&self) -> Option<String> {
         let columns: Vec<String> = self.expressions.iter().enumerate().map(|(at, text)| format!("({text}) AS c{at}")).collect();
         (!columns.is_empty()).then(|| format!("SELECT {}", columns.join(", ")))
     }
 
-    /// The digits of an expression that is a plain number. The query may compute it as a double.
+    /// Returns the digits of an expression that is a plain number. The query might round such a number to a double.
     pub(crate) fn number(&self, expression: usize) -> Option<&str> {
         let text = self.expressions[expression].trim_end();
         text.strip_prefix('-').unwrap_or(text).bytes().all(|byte| byte.is_ascii_digit() || byte == b'.').then_some(text)

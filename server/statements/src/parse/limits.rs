@@ -23,21 +23,21 @@ use flightcache_dialect::{Text, for_each_token};
 use flightcache_frontend::check_type_argument;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-/// A request of 16 MiB has room for it.
+/// Maximum bytes of a statement's text. A text of this size fits into a request of 16 MiB.
 pub const MAX_SQL_BYTES: usize = 15 << 20;
-/// A text of no more bytes cannot say a tree that is too deep.
+/// Maximum bytes of a text that is not checked, because it is too short to produce a tree that is too deep.
 const SHORT_BYTES: usize = 2_000;
 const MAX_TOKENS: usize = 2_000_000;
-/// Operators and keywords with no comma between them. Each may be one level of the tree, though those of a `CASE` are not.
+/// Maximum number of operators and keywords with no comma between them. Each may add a level to the tree, except within a `CASE`.
 const MAX_CHAIN: usize = 50_000;
-/// Brackets within brackets, and what else the parser reads by recursion without counting it.
+/// Maximum nesting depth of brackets, and of other constructs that the parser reads by recursion without a limit of its own.
 const MAX_NESTING: usize = 200;
 const MAX_SET_OPERATORS: usize = 1_000;
 const MAX_SELECTS: usize = 3_000;
 
-/// Tables and subqueries in all `FROM` clauses. Each may be one level of the plan.
+/// Maximum number of tables and subqueries in all `FROM` clauses. Each may add a level to the plan.
 const MAX_TABLES: usize = 3_000;
-/// Common table expressions that name others stand for as many, at most.
+/// Maximum number of common table expressions to which one common table expression may expand.
 const MAX_MENTIONS: u64 = 1_000;
 
 /// Refuses a text that is not safe to parse.
@@ -55,7 +55,7 @@ pub(super) fn check_text(text: &Text) -> Result<()> {
     {
         tokens.iter().try_for_each(|token| shape.add(&token.token))
     } else {
-        // All tokens of a long text may not fit into memory.
+        // Stream the tokens, because the tokens of a long text may not all fit into memory.
         for_each_token(sql, |token, _| shape.add_streamed(token))
     };
     checked.break_value().map_or(Ok(()), Err)
@@ -68,7 +68,7 @@ pub(super) fn check_statement(statement: &Parsed) -> Result<()> {
         Parsed::Explain(explain) => return check_statement(&explain.statement),
         Parsed::Statement(sql) => visit(&**sql, &mut shape),
         Parsed::CreateExternalTable(create) => create.columns.iter().try_for_each(|column| visit(column, &mut shape)),
-        // The others are refused. What they hold is printed at most, which grows its stack.
+        // Other statements are refused later. At most they are printed, and printing grows the stack as needed.
         _ => ControlFlow::Continue(()),
     };
     checked.break_value().map_or(Ok(()), Err)
@@ -81,22 +81,23 @@ fn at_most(limit: usize, count: usize, what: &str) -> ControlFlow<Error> {
     ControlFlow::Break(Error::invalid(format!("the statement has more than {limit} {what}")))
 }
 
-/// What a text has within one pair of brackets, or outside all.
+/// The counts for the tokens within one pair of brackets, or outside all brackets.
 #[derive(Default)]
 struct Group {
-    /// Operators and keywords since the last comma, and the most that there were.
+    /// Number of operators and keywords since the last comma. `longest_chain` is the maximum of this number so far.
     chain: usize,
     longest_chain: usize,
-    /// The greatest depth of a group within it.
+    /// The greatest depth of a group that is nested in this group.
     inner_depth: usize,
-    /// The parser's recursions that have not returned: `ARRAY<`, `STRUCT<`, `EXPLAIN`.
+    /// Number of open constructs that the parser reads by recursion, such as `ARRAY<`, `STRUCT<` and `EXPLAIN`.
     recursions: usize,
-    /// Square brackets that follow each other, as in `INT[][]`. They make a type, and only expressions are checked later.
+    /// Number of consecutive pairs of square brackets, as in `INT[][]`.
+    /// These nest a type, and the later depth check covers only expressions.
     suffixes: usize,
 }
 
 impl Group {
-    /// No tree that is parsed from it is deeper, apart from set operators.
+    /// Returns an upper bound on the depth of the group's syntax tree, not counting set operators.
     fn depth(&self) -> usize {
         self.longest_chain + self.inner_depth
     }
@@ -110,12 +111,15 @@ struct TextShape {
     group: Group,
     /// The groups around `group`.
     outer: Vec<Group>,
-    /// Of the last token that is not whitespace.
+    /// The keyword of the last token that is not whitespace.
     keyword: Option<Keyword>,
 }
 
 impl TextShape {
-    /// A stream leaves a `/*!50100 … */` comment whole, but the parser reads what follows its version.
+    /// Adds a token from the streaming tokenizer.
+    ///
+    /// That tokenizer returns a `/*!50100 … */` comment as one token, but the parser reads the text after the version number, so
+    /// this text is counted too.
     fn add_streamed(&mut self, token: &Token) -> ControlFlow<Error> {
         if let Token::Whitespace(Whitespace::MultiLineComment(comment)) = token
             && let Some(hint) = comment.strip_prefix('!')
@@ -176,7 +180,7 @@ impl TextShape {
 #[derive(Default)]
 struct TreeShape {
     tables: usize,
-    /// For each common table expression, by name: mentions of others that it comes to.
+    /// For each common table expression, by name, the number of common table expressions to which it expands, including itself.
     mentions: HashMap<String, u64>,
 }
 
@@ -192,7 +196,8 @@ impl Visitor for TreeShape {
         at_most(MAX_TABLES, self.tables, "tables and subqueries in FROM")
     }
 
-    /// A common table expression is planned anew wherever it is named, and so are those that it names.
+    /// Counts the expansions of common table expressions.
+    /// Each is planned again wherever it is referenced, together with all that it references.
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Error> {
         for table in query.with.iter().flat_map(|with| &with.cte_tables) {
             let mut mentions = 1_u64;
@@ -212,7 +217,7 @@ impl Visitor for TreeShape {
     }
 }
 
-/// Names that may be the same.
+/// Normalises a name, so that names which may refer to the same table compare equal.
 fn folded(name: &str) -> String {
     name.trim_matches('"').to_lowercase()
 }

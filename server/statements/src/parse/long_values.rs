@@ -1,4 +1,4 @@
-//! `VALUES` of many rows, planned a piece at a time.
+//! Folds a `VALUES` list with many rows, so that it is planned one piece at a time.
 //!
 //! Tokens, syntax tree and plan take over a kilobyte for each value, and every optimizer rule would visit each. So:
 //!
@@ -21,12 +21,12 @@ use super::limits::MAX_SQL_BYTES;
 
 pub(crate) const VALUES_FUNCTION: &str = "flightcache_values";
 const QUOTE: &str = "$rows$";
-/// Rows of fewer bytes are left to the planner.
+/// Minimum bytes of a list of rows that is folded. Shorter lists are left to the planner.
 const MIN_BYTES: usize = 64 << 10;
-/// A piece ends with the row that reaches this many bytes.
+/// Target size of a piece in bytes. A piece ends with the row that reaches this size.
 const PIECE_BYTES: usize = 32 << 10;
 
-/// The same statement, with its long lists of rows folded. Lists with parameters or subqueries stay as they are.
+/// Returns the statement with its long lists of rows folded. Lists with parameters or subqueries stay unchanged.
 pub(crate) fn fold_long_values(sql: String) -> String {
     if !(MIN_BYTES..=MAX_SQL_BYTES).contains(&sql.len()) || sql.contains(QUOTE) || sql.contains(EXECUTABLE_COMMENT) {
         return sql;
@@ -70,7 +70,7 @@ pub(crate) fn fold_long_values(sql: String) -> String {
     if copied == 0 { sql } else { folded + &sql[copied..] }
 }
 
-/// Cuts the argument of the table function into pieces of whole rows. `None` if it is anything but rows.
+/// Splits the argument of the table function into pieces of whole rows. Returns `None` if the text is anything but rows.
 pub(crate) fn pieces_of_rows(text: &str) -> Option<Vec<&str>> {
     if text.contains(EXECUTABLE_COMMENT) {
         return None;
@@ -81,7 +81,7 @@ pub(crate) fn pieces_of_rows(text: &str) -> Option<Vec<&str>> {
     is_all.then(|| pieces.into_iter().map(|piece| &text[piece]).collect())
 }
 
-/// Takes the tokens that continue `(…), (…), …`. Returns the bytes of each piece, if those tokens end with a whole row.
+/// Consumes the tokens of `(…), (…), …`. Returns the byte range of each piece, or `None` unless the tokens end with a whole row.
 fn take_rows(tokens: &mut TokenStream<'_>) -> Option<Vec<Range<usize>>> {
     let mut pieces: Vec<Range<usize>> = Vec::new();
     let mut depth = 0_usize;

@@ -1,5 +1,6 @@
-//! The first step: text to a [`Statement`]. It refuses what the server does not do, and what exceeds a limit, before anything is
-//! looked up.
+//! Step 1: parses text into a [`Statement`].
+//!
+//! This step refuses unsupported statements, and statements that exceed a limit, before any name is looked up.
 
 pub mod constants;
 mod destination;
@@ -44,18 +45,18 @@ use self::words::Words;
 pub(crate) use self::write::{Input, WriteStatement};
 use crate::request::{Handle, from_datafusion};
 
-/// The parser reads the inside of such a comment as tokens. Their locations are not those of the text.
+/// The start of an executable comment. The parser reads the contents as tokens, whose locations do not match the text.
 pub(crate) const EXECUTABLE_COMMENT: &str = "/*!";
 
 #[derive(Debug)]
 pub(crate) enum Statement {
-    /// What `DataFusion` plans: a query, or what describes one or a table.
+    /// A statement that `DataFusion` plans: a query, an `EXPLAIN` of a query, or a description of a table.
     Query(Box<Parsed>),
     Show(Show),
     Name(NameChange),
     Refresh(TableReference),
     Session(SessionStatement),
-    /// It begins like a [`WriteStatement`], and is read only where writing is on.
+    /// A statement that begins like a [`WriteStatement`]. The rest is parsed only if the server allows writes.
     Write,
 }
 
@@ -73,7 +74,7 @@ impl Grammar {
 }
 
 impl Statement {
-    /// Reads exactly one statement. Placeholders may be written `$1` or `?`.
+    /// Parses exactly one statement. Placeholders may be written `$1` or `?`.
     pub(crate) fn parse(sql: &str) -> Result<Self, CausedError> {
         Self::parse_in(&Text::new(sql), Grammar::Own)
     }
@@ -104,7 +105,7 @@ impl Statement {
         if write::is_write(words) {
             return Ok(Self::Write);
         }
-        // Each nests the statement, and one within another says nothing.
+        // Each `EXPLAIN` nests the statement one level deeper, and explaining an `EXPLAIN` is of no use.
         if words.take("EXPLAIN EXPLAIN") {
             return Err(refused("EXPLAIN of EXPLAIN").into());
         }
@@ -124,7 +125,7 @@ impl Statement {
         }
     }
 
-    /// Reads a statement that `DataFusion` has to plan.
+    /// Parses a statement that `DataFusion` plans, and fails for any other statement.
     pub(crate) fn parse_query(text: &Text, grammar: Grammar) -> Result<Parsed, CausedError> {
         match Self::parse_in(text, grammar)? {
             Self::Query(parsed) => Ok(*parsed),
@@ -144,16 +145,17 @@ pub(crate) fn check_value_count(text: &Text, handle: &Handle) -> Result<(), Caus
     Ok(())
 }
 
-/// The tokens of a text that is safe to parse.
+/// Checks that a text is safe to parse, and returns its tokens.
 fn checked_tokens(text: &Text) -> Result<Cow<'_, [TokenWithSpan]>, CausedError> {
     limits::check_text(text)?;
     text.tokens().map_err(|e| Error::invalid(format!("syntax error: {e}")).because(Cause::Syntax))
 }
 
-/// Shortens two phrases of `pg_dump` that the parser refuses: `OPERATOR(pg_catalog.=) ANY` to `= ANY`, and `FROM ONLY schema.` to
-/// `FROM schema.`, as no table inherits.
+/// Rewrites two phrases of `pg_dump` that the parser refuses.
+///
+/// `OPERATOR(pg_catalog.=) ANY` becomes `= ANY`. `FROM ONLY schema.` becomes `FROM schema.`, since there is no table inheritance.
 fn shortened(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    // Each has its tokens, where `*` is any word, and the places of those to leave out.
+    // Each entry has the tokens of a phrase, where `*` matches any word, and the positions of the tokens to remove.
     const PHRASES: [(&[&str], &[usize]); 2] = [
         (&["OPERATOR", "(", "pg_catalog", ".", "=", ")", " ", "ANY"], &[0, 1, 2, 3, 5]),
         (&["FROM", " ", "ONLY", " ", "*", "."], &[2]),
@@ -176,7 +178,9 @@ fn shortened(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// The statement, or the one that it explains, if that asks and changes nothing. What hides within a query is found in its plan.
+/// Returns the statement, or the statement that it explains, if that is of a read-only kind.
+///
+/// A write that is nested in a query is detected later, in the plan.
 fn question(statement: &Parsed) -> Option<&Sql> {
     let explained = if let Parsed::Explain(explain) = statement { &explain.statement } else { statement };
     let Parsed::Statement(sql) = explained else { return None };
@@ -200,7 +204,7 @@ pub(crate) fn refused(what: &str) -> Error {
     Error::new(ErrorKind::Unsupported, message)
 }
 
-/// What kind of statement it is, for people.
+/// Returns the first two words of a statement, which name its kind in error messages.
 fn first_words(sql: &str) -> String {
     sql.split_whitespace().take(2).collect::<Vec<_>>().join(" ")
 }

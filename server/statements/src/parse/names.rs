@@ -18,10 +18,10 @@ use super::words::{Words, expected};
 use crate::request::from_datafusion;
 use crate::{CATALOG, SCHEMA};
 
-/// It begins the comment of [`locations_comment`].
+/// The prefix of the comment that [`locations_comment`] returns.
 const LOCATIONS: &str = "/* locations: ";
 
-/// What `STORED AS` may say. The files at the location decide the format.
+/// The formats that `STORED AS` accepts. The files at the location decide the actual format.
 const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) enum NameChange {
         kind: NameKind,
         name: String,
         if_exists: bool,
-        /// `CASCADE` or `RESTRICT`. Either holds only if no view reads the name.
+        /// Whether the statement has `CASCADE` or `RESTRICT`. With either keyword, the drop fails if a view reads the name.
         must_be_unused: bool,
     },
     Grants {
@@ -52,12 +52,12 @@ pub(crate) enum NameChange {
 pub(crate) enum Definition {
     /// The text of a [`TableDefinition`], and the format that `STORED AS` states, in capitals.
     Table(String, String),
-    /// It is not planned yet.
+    /// A view whose query is not planned yet.
     View(ViewDefinition),
 }
 
 impl NameChange {
-    /// The statement in short, for messages.
+    /// Returns a short description of the statement, for messages.
     pub(crate) fn summary(&self) -> String {
         match self {
             Self::Create { name, definition: Definition::Table(..), .. } => format!("CREATE EXTERNAL TABLE {name:?}"),
@@ -69,7 +69,7 @@ impl NameChange {
     }
 }
 
-/// Reads `CREATE VIEW` and `DROP`. `None` if the statement is of another kind.
+/// Parses `CREATE VIEW` or `DROP`. Returns `None` if the statement is of another kind.
 pub(super) fn parse(mut words: Words<'_>, sql: &str, grammar: Grammar) -> Option<Result<NameChange>> {
     let or_replace = words.take("CREATE OR REPLACE VIEW");
     if or_replace || words.take("CREATE VIEW") {
@@ -83,12 +83,12 @@ pub(super) fn parse(mut words: Words<'_>, sql: &str, grammar: Grammar) -> Option
     Some(name.and_then(|name| own_name(&name)).map(|name| NameChange::Drop { kind, name, if_exists, must_be_unused }))
 }
 
-/// A dump states in this comment which URLs the names in a view's query had. Older servers ignore it.
+/// Returns the SQL comment in which a dump records the URLs of the names in a view's query. Older servers ignore the comment.
 pub(crate) fn locations_comment(names: &BTreeMap<String, BTreeSet<String>>) -> String {
     if names.is_empty() {
         return String::new();
     }
-    // No name can end the comment, or begin another.
+    // Escape `*`, so that no name can end the comment or begin another comment.
     format!(" {LOCATIONS}{} */", serde_json::json!(names).to_string().replace('*', "\\u002a"))
 }
 
@@ -104,12 +104,12 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Gramm
     let mut is_postgres = false;
     if words.take("WITH") {
         let mut option = words.parenthesized().ok_or_else(other_form)?;
-        // A dump replays the views of the PostgreSQL port so.
+        // A dump uses this option for views that were created on the PostgreSQL port.
         is_postgres = option.take("dialect");
         if is_postgres && !(option.take_token(&Token::Eq) && option.string().is_some_and(|dialect| dialect == "postgres")) {
             return Err(expected("WITH (dialect = 'postgres')"));
         }
-        // Every view is a barrier to those who may not read its tables.
+        // `security_barrier` changes nothing: every view is a barrier for callers who may not read its tables.
         let is_known = is_postgres
             || option.take("security_barrier") && (!option.take_token(&Token::Eq) || option.take_any(&["true", "on"]));
         (is_known && option.is_empty()).then_some(()).ok_or_else(other_form)?;
@@ -176,7 +176,7 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     Ok(NameChange::Create { name, schema, definition, if_not_exists: create.if_not_exists, or_replace: create.or_replace })
 }
 
-/// A name that queries can use, and its schema unless that is `public`.
+/// Validates the name of a new table or view. Returns the registry's name, and the schema unless that is `public`.
 fn new_name(reference: &TableReference) -> Result<(String, Option<String>)> {
     let name = own_name(reference)?;
     if name.contains("://") {
@@ -188,7 +188,9 @@ fn new_name(reference: &TableReference) -> Result<(String, Option<String>)> {
     Ok((name, reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned)))
 }
 
-/// The registry's name for a table or view of the server's own catalog. Whether its schema exists depends on the roles.
+/// Returns the registry's name for a table or view of the server's own catalog.
+///
+/// Does not check that the schema exists, which depends on the roles.
 pub(crate) fn own_name(reference: &TableReference) -> Result<String> {
     let table = reference.table();
     match (reference.catalog().unwrap_or(CATALOG), reference.schema().unwrap_or(SCHEMA)) {

@@ -1,11 +1,11 @@
-//! `REFRESH TABLE`, by which a job says that it has written to the store.
+//! Parses `REFRESH TABLE`, with which a client reports that it has written to the store.
 
 use datafusion::common::TableReference;
 use flightcache_proto::Result;
 
 use super::words::{Words, expected};
 
-/// `None` if the statement is of another kind.
+/// Parses `REFRESH TABLE`. Returns `None` if the statement is of another kind.
 pub(super) fn parse(mut words: Words<'_>) -> Option<Result<TableReference>> {
     words.take("REFRESH").then(|| {
         // The PostgreSQL port puts a parameter's value in parentheses.

@@ -1,7 +1,7 @@
-//! The statements about a connection, for every door: `SET`, `RESET`, `USE`, `BEGIN`, `COMMIT`, `ROLLBACK` and savepoints.
+//! Parses session statements for all protocols: `SET`, `RESET`, `USE`, `BEGIN`, `COMMIT`, `ROLLBACK` and savepoints.
 //!
-//! A transaction's modes are read as settings, so `BEGIN READ ONLY` sets `transaction_read_only`. The `PostgreSQL` port runs
-//! these statements itself. `session_changes.rs` runs them for the other doors.
+//! A transaction's modes are parsed as settings, so `BEGIN READ ONLY` sets `transaction_read_only`.
+//! The `PostgreSQL` port runs these statements itself. `session_changes.rs` runs them for the other protocols.
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_dialect::Text;
@@ -16,13 +16,15 @@ use crate::request::settings::{
     self, DEFAULT_READ_ONLY, DIALECT, ISOLATION, READ_ONLY, SEARCH_PATH, TIME_ZONE, boolean, check_setting,
 };
 
-/// The `PostgreSQL` port reads these statements outside any guard, and tokens take about 100 times the bytes of their text.
+/// Maximum bytes of a session statement on the `PostgreSQL` port.
+///
+/// That port parses these statements outside any memory guard, and tokens take about 100 times the bytes of their text.
 const MAX_UNGUARDED_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionStatement {
     Set(Vec<Assignment>),
-    /// No name stands for all.
+    /// Resets the named setting, or all settings for `None`.
     Reset(Option<String>),
     Begin(Vec<Assignment>),
     End {
@@ -37,19 +39,19 @@ pub enum SessionStatement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     pub name: String,
-    /// No value resets the setting.
+    /// The new value. `None` resets the setting.
     pub value: Option<String>,
     pub is_local: bool,
 }
 
 impl SessionStatement {
-    /// Reads a statement of the `PostgreSQL` port that begins like one of these.
+    /// Parses a statement of the `PostgreSQL` port that begins like a session statement.
     pub fn of_postgres(sql: &str) -> Result<Self> {
         with_words(sql, |words| parse(words, Grammar::Postgres))?.unwrap_or_else(|| Err(malformed("SET name = value")))
     }
 }
 
-/// The name in a `SHOW` of the `PostgreSQL` port, unless the statement has another form.
+/// Returns the setting's name in a `SHOW` statement of the `PostgreSQL` port, or `None` if the statement has another form.
 pub fn shown_setting(sql: &str) -> Option<String> {
     let name = |mut words: Words<'_>| words.take("SHOW").then(|| words.whole(|words| setting_name(words, Grammar::Postgres)))?;
     with_words(sql, name).ok()?
@@ -62,7 +64,7 @@ fn with_words<T>(sql: &str, read: impl FnOnce(Words<'_>) -> T) -> Result<T> {
     Ok(read(Words::of_one_statement(&checked_tokens(&Text::new(sql))?)?))
 }
 
-/// `None` if the statement is of another kind.
+/// Parses a session statement. Returns `None` if the statement is of another kind.
 pub(super) fn parse(mut words: Words<'_>, grammar: Grammar) -> Option<Result<SessionStatement>> {
     let (statement, form) = if words.take("SET") {
         (words.whole(|words| set(words, grammar)).map(SessionStatement::Set), "SET name = value")
@@ -109,7 +111,7 @@ fn set(words: &mut Words<'_>, grammar: Grammar) -> Option<Vec<Assignment>> {
     } else if words.take("INTERVAL") {
         let offset = words.string()?;
         words.take_any(&["HOUR TO MINUTE", "HOUR"]);
-        // PostgreSQL spells the zone at an offset east of UTC as POSIX does.
+        // PostgreSQL spells a fixed offset in the POSIX style, whose sign is inverted.
         let is_posix = grammar == Grammar::Postgres;
         Some(if is_posix { format!("<{offset}>{}", offset_of_posix_zone(&offset).unwrap_or_default()) } else { offset })
     } else {
@@ -132,7 +134,8 @@ pub(super) fn setting_name(words: &mut Words<'_>, grammar: Grammar) -> Option<St
     }
 }
 
-/// Takes all words, without their quotes. They may be a list, or a number with a sign and a unit.
+/// Consumes all remaining words as a setting's value, without their quotes.
+/// The value may be a list, or a number with a sign and a unit.
 fn value(words: &mut Words<'_>, is_of_names: bool) -> Option<String> {
     let mut value = None::<String>;
     while let Some(token) = words.clone().next_token() {
@@ -154,7 +157,7 @@ fn use_schema(words: &mut Words<'_>) -> Option<SessionStatement> {
     Some(SessionStatement::Set(vec![Assignment { name, value: Some(value), is_local: false }]))
 }
 
-/// Takes all words as the modes of a transaction. The names of their settings begin with `prefix`.
+/// Consumes all remaining words as transaction modes. Returns an assignment for each mode, whose name begins with `prefix`.
 fn modes(words: &mut Words<'_>, prefix: &str) -> Option<Vec<Assignment>> {
     let mut modes = Vec::new();
     while !words.is_empty() {
@@ -184,7 +187,7 @@ fn end(words: &mut Words<'_>, is_commit: bool) -> Option<SessionStatement> {
 }
 
 impl SessionStatement {
-    /// Refuses what the doors without transactions cannot do for any caller.
+    /// Refuses a statement that the protocols without transactions cannot run for any caller.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
             Self::Set(assignments) | Self::Begin(assignments) => assignments.iter().try_for_each(Assignment::check),

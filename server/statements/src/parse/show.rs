@@ -1,4 +1,4 @@
-//! The forms of `SHOW` that `DataFusion` lacks. `catalog/show.rs` answers them.
+//! Parses the forms of `SHOW` that `DataFusion` lacks. `catalog/show.rs` turns them into queries.
 
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::tokenizer::Token;
@@ -15,7 +15,7 @@ pub(crate) enum Show {
     Setting(&'static Setting),
     Create(NameKind, TableReference),
     Grants,
-    /// Names, perhaps of one catalog or schema only, and like a pattern.
+    /// Lists names, optionally restricted to one catalog or schema and to a `LIKE` pattern.
     List {
         listed: Listed,
         catalog: Option<String>,
@@ -33,7 +33,7 @@ pub(crate) enum Listed {
     Functions,
 }
 
-/// `None` if the statement is of another kind, or `DataFusion` plans it.
+/// Parses `SHOW`. Returns `None` if the statement is of another kind, or is a form that `DataFusion` plans.
 pub(super) fn parse(mut words: Words<'_>) -> Option<Result<Show>> {
     if !words.take("SHOW") || words.take_any(&["COLUMNS", "FULL", "EXTENDED"]) {
         return None;

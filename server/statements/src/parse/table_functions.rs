@@ -1,4 +1,4 @@
-//! The arguments of functions in place of tables are computed while planning, so only constants are taken.
+//! Checks that the arguments of table functions are constants, because these arguments are evaluated during planning.
 
 use std::ops::ControlFlow;
 
@@ -32,7 +32,7 @@ impl Visitor for ConstantArguments {
         if self.0 == Grammar::Postgres && !is_of_engine {
             return ControlFlow::Continue(());
         }
-        // The dialect checks the arguments of its own functions, such as `read_parquet`, and makes `UNNEST` of a series.
+        // The dialect checks the arguments of its own functions, such as `read_parquet`, and rewrites a series to an `UNNEST`.
         if is_own_table_function(name) || series_function(name).is_some() || arguments.iter().all(is_constant) {
             return ControlFlow::Continue(());
         }

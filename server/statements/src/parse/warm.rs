@@ -8,7 +8,7 @@ use super::words::{Words, expected};
 
 const FORM: &str = "CREATE OR REPLACE WARM RULE name ON 'table' [(column, …)] [WHERE 'filter'] [EVERY 'duration'] [PINNED]";
 
-/// `None` if the statement is of another kind.
+/// Parses `CREATE OR REPLACE WARM RULE`. Returns `None` if the statement is of another kind.
 pub(super) fn parse(mut words: Words<'_>) -> Option<Result<NameChange>> {
     if words.take("CREATE WARM RULE") {
         return Some(Err(expected(FORM)));

@@ -1,5 +1,6 @@
-//! A cursor over one statement's tokens, for the short statements that are read without `sqlparser`'s parser. That takes many
-//! dialects' clauses, each of which would have to be refused.
+//! A cursor over one statement's tokens, for the short statements that are parsed without `sqlparser`'s parser.
+//!
+//! That parser accepts the clauses of many dialects, each of which would have to be refused.
 
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -9,12 +10,12 @@ use flightcache_proto::{Error, ErrorKind, Result};
 
 #[derive(Clone, Copy)]
 pub(super) struct Words<'a> {
-    /// Neither begins nor ends with whitespace.
+    /// The remaining tokens, without leading or trailing whitespace.
     rest: &'a [TokenWithSpan],
 }
 
 impl<'a> Words<'a> {
-    /// Fails unless the tokens are exactly one statement.
+    /// Creates a cursor. Fails unless the tokens are exactly one statement.
     pub(super) fn of_one_statement(tokens: &'a [TokenWithSpan]) -> Result<Self, CausedError> {
         let mut statements = tokens.split(|token| token.token == Token::SemiColon).map(trimmed).filter(|rest| !rest.is_empty());
         match (statements.next(), statements.count()) {
@@ -30,7 +31,7 @@ impl<'a> Words<'a> {
         self.rest.is_empty()
     }
 
-    /// Returns the result of `read`, if it takes all the words.
+    /// Returns the result of `read`, if `read` consumes all remaining tokens.
     pub(super) fn whole<T>(mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         read(&mut self).filter(|_| self.is_empty())
     }
@@ -41,7 +42,7 @@ impl<'a> Words<'a> {
         Some(&first.token)
     }
 
-    /// Takes keywords, such as `"TIME ZONE"`, if all of them come next.
+    /// Consumes a sequence of keywords, such as `"TIME ZONE"`, if the whole sequence comes next. Returns whether it did.
     pub(super) fn take(&mut self, keywords: &str) -> bool {
         let mut ahead = *self;
         let is_there = keywords.split(' ').all(|keyword| {
@@ -53,7 +54,7 @@ impl<'a> Words<'a> {
         is_there
     }
 
-    /// Takes the first of several phrases that comes next.
+    /// Consumes the first of `phrases` that comes next. Returns whether any phrase matched.
     pub(super) fn take_any(&mut self, phrases: &[&str]) -> bool {
         phrases.iter().any(|phrase| self.take(phrase))
     }
@@ -68,7 +69,7 @@ impl<'a> Words<'a> {
         Some(text.clone())
     }
 
-    /// A name as the planner reads it: in lower case unless it is quoted.
+    /// Consumes a name, and returns it as the planner would: in lower case unless the name is quoted.
     pub(super) fn name(&mut self) -> Option<String> {
         match self.next_token()? {
             Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_ascii_lowercase()),
@@ -78,7 +79,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// One or more names with a separator between them.
+    /// Consumes one or more names with `separator` between them.
     pub(super) fn names(&mut self, separator: &Token) -> Option<Vec<String>> {
         let mut names = vec![self.name()?];
         while self.take_token(separator) {
@@ -87,7 +88,7 @@ impl<'a> Words<'a> {
         Some(names)
     }
 
-    /// Takes `(name, …)`, if that comes next.
+    /// Consumes `(name, …)`, if such a list comes next.
     pub(super) fn name_list(&mut self) -> Option<Vec<String>> {
         let mut ahead = *self;
         ahead.parenthesized()?.whole(|list| list.names(&Token::Comma)).inspect(|_| *self = ahead)
@@ -102,7 +103,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// Takes parentheses, if they come next. Returns what is within them.
+    /// Consumes a parenthesized group, if one comes next. Returns a cursor over the group's contents.
     pub(super) fn parenthesized(&mut self) -> Option<Self> {
         let (_, inner) = self.rest.split_first().filter(|(first, _)| first.token == Token::LParen)?;
         let mut depth = 1_usize;
@@ -115,17 +116,17 @@ impl<'a> Words<'a> {
         Some(Self { rest: trimmed(&inner[..end]) })
     }
 
-    /// The words that a copy of this cursor has taken.
+    /// Returns the tokens between this cursor and `later`, which is an advanced copy of this cursor.
     pub(super) fn before(self, later: Self) -> Self {
         Self { rest: trimmed(&self.rest[..self.rest.len() - later.rest.len()]) }
     }
 
-    /// The remaining tokens, with the whitespace between them.
+    /// Returns the remaining tokens, with the whitespace between them.
     pub(super) fn tokens(self) -> &'a [TokenWithSpan] {
         self.rest
     }
 
-    /// The remaining tokens as they are written in `sql`, the text that they come from.
+    /// Returns the remaining tokens as they are written in `sql`, the text that they come from.
     pub(super) fn text(self, sql: &str) -> Option<&str> {
         let mut bytes = token_bytes(sql, self.rest);
         let first = bytes.next()?;
@@ -133,7 +134,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// The error of a statement that has another form than this one.
+/// Returns the error for a statement that does not have the supported `form`.
 pub(super) fn expected(form: &str) -> Error {
     Error::new(ErrorKind::Unsupported, format!("this form of the statement is not supported: write {form}"))
 }

@@ -1,7 +1,7 @@
 //! The statements that write rows: `CREATE TABLE`, `INSERT` and `COPY`.
 //!
-//! Only their heads are read here, word by word, so any clause that is not known is refused. The query within stays text, and runs
-//! as a statement of its own.
+//! Only the clauses around the query are parsed here, word by word, so any unknown clause is refused.
+//! The inner query stays text, and runs as a statement of its own.
 
 use std::collections::HashSet;
 
@@ -35,11 +35,12 @@ pub(crate) struct WriteStatement {
 }
 
 pub(crate) enum Input {
-    /// No rows.
+    /// The columns of a new, empty table.
     Columns(Vec<Field>),
-    /// A query's rows, with its own columns.
+    /// The text of a query that supplies both the columns and the rows.
     Query(String),
-    /// Rows for these columns of the table. No columns stand for all. With `values`, the query computes only their expressions.
+    /// Rows for `columns` of the table, or for all columns if the list is empty.
+    /// If `values` is set, `query` computes only the expressions among the values.
     Insert { columns: Vec<String>, values: Option<ValueRows>, query: Option<String> },
 }
 
@@ -95,7 +96,7 @@ fn insert(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
     let name = own_name(&words.table_reference().ok_or_else(|| expected(INSERT_FORM))?)?;
     let mut destination = Destination::new("INSERT INTO", name, PutMode::Append);
     destination.must_exist = true;
-    // Other parentheses begin the query.
+    // Parentheses that hold anything but a list of names begin the query.
     let columns = words.name_list().unwrap_or_default();
     if !is_query(words) {
         return Err(expected(INSERT_FORM));
@@ -167,14 +168,14 @@ fn is_query(mut words: Words<'_>) -> bool {
         || words.take_token(&Token::LParen)
 }
 
-/// A column's name in SQL. One that may have been written without quotes is found in any letter case.
+/// Returns a column's name for `ORDER BY`. A name that may have been written without quotes matches in any letter case.
 fn sort_key(name: &str) -> String {
     let is_plain = name.starts_with(char::is_alphabetic)
         && name.chars().all(|c| (c.is_alphanumeric() || c == '_') && !c.is_ascii_uppercase());
     if is_plain { format!("copied.{name}") } else { quote_identifier(name) }
 }
 
-/// Reads `(name [[=] value], …)`, where a value may be a list of names. No name may come twice.
+/// Parses `(name [[=] value], …)`, where a value may be a list of names. Returns `None` if a name occurs twice.
 fn options(words: &mut Words<'_>) -> Option<Vec<(String, Vec<String>)>> {
     let mut words = words.parenthesized()?;
     let mut options = Vec::new();
@@ -215,10 +216,10 @@ fn fields(words: Words<'_>) -> Result<Vec<Field>> {
     columns.iter().map(|(column, is_nullable)| Ok(declared_column(column)?.with_nullable(*is_nullable))).collect()
 }
 
-/// The words as they are written.
+/// Returns the part of `sql` that `words` covers.
 fn text<'a>(words: Words<'_>, sql: &'a str) -> Result<&'a str> {
     let text = words.text(sql).unwrap_or_default();
-    // The tokens within such a comment have wrong locations.
+    // The tokens within an executable comment have wrong locations.
     let is_same =
         |tokens: Vec<TokenWithSpan>| tokens.iter().map(|token| &token.token).eq(words.tokens().iter().map(|token| &token.token));
     if sql.contains(EXECUTABLE_COMMENT) && !tokenize(text).is_ok_and(is_same) {

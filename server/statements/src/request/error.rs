@@ -1,4 +1,4 @@
-//! The errors of statements, also those that arise on other nodes.
+//! Conversions of statement errors, including errors that arise on other nodes.
 
 use datafusion::common::DataFusionError;
 use flightcache_datafusion::error::{self, labelled, sources};
@@ -7,15 +7,15 @@ use flightcache_proto::{Error, ErrorKind};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// Marks the status of a task whose job was stopped. Its value is the error's kind.
+/// The metadata key that marks the status of a task whose job was stopped. The value is the error's kind.
 const STOPPED_METADATA: &str = "flightcache-stopped";
 
-/// The error of a statement that was cancelled.
+/// Returns the error of a cancelled statement.
 pub(crate) fn cancelled() -> Error {
     Error::new(ErrorKind::Cancelled, "the statement was cancelled")
 }
 
-/// Whether nodes may have failed each other, and not the statement.
+/// Returns whether an error may come from a failure between nodes rather than from the statement itself.
 pub(crate) fn is_between_nodes(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Internal)
 }
@@ -28,7 +28,7 @@ pub(crate) fn from_datafusion(error: &DataFusionError) -> CausedError {
     }
 }
 
-/// The status that tells a statement's node why its job was stopped here.
+/// Returns the status that reports to a statement's coordinating node why the statement's job was stopped on this node.
 pub(crate) fn stopped_status(error: &CausedError) -> Status {
     let mut status = Status::aborted(&error.message);
     status.metadata_mut().insert(STOPPED_METADATA, MetadataValue::from_static(error.kind.as_str()));
@@ -38,7 +38,7 @@ pub(crate) fn stopped_status(error: &CausedError) -> Status {
     status
 }
 
-/// Turns a [`stopped_status`] into its error again, which may then pass through further nodes.
+/// Converts a [`stopped_status`] back into its error, which can then be passed on through further nodes.
 pub(crate) fn from_task(error: DataFusionError) -> DataFusionError {
     let stopped = status_in(&error).and_then(|status| {
         let value = |key| status.metadata().get(key)?.to_str().ok();

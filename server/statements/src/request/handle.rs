@@ -1,4 +1,4 @@
-//! What a statement needs, in bytes that a client carries: any server answers it, and none keeps anything.
+//! The statement handle, which the client carries between requests. Any server can run a handle, so no server keeps state.
 
 use std::collections::BTreeMap;
 
@@ -12,35 +12,37 @@ use super::partition::Partition;
 const ID_BYTES: usize = 16;
 const PARTITION_ID_BYTES: usize = ID_BYTES + 1;
 
-/// A statement with its parameters. As bytes, a protobuf message, opaque to clients.
+/// A statement with its parameters. A handle is encoded as a protobuf message that is opaque to clients.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Handle {
     #[prost(string, tag = "1")]
     pub sql: String,
-    /// Its parameters, if any were bound.
+    /// The statement's parameters, if any were bound.
     #[prost(message, optional, tag = "2")]
     pub parameters: Option<Parameters>,
-    /// The tables and views it reads that were created at run time, and their definitions: another server may not know them.
+    /// The definitions, by name, of the statement's tables and views that were created at run time.
+    /// Another server may not know these definitions.
     #[prost(btree_map = "string, string", tag = "3")]
     pub tables: BTreeMap<String, String>,
-    /// Tells the answers of one flight from all others, so that they can be cancelled: 16 random bytes, or none.
+    /// Identifies a flight, so that its result streams can be cancelled. Holds 16 random bytes, or is empty.
     #[prost(bytes = "vec", tag = "4")]
     pub id: Vec<u8>,
-    /// In a ticket that stands for some of the rows. Its id then has one more byte, so a release without partitions refuses it.
+    /// Set in a ticket that covers only a part of the rows.
+    /// The id then has one more byte, so that a release without partitions refuses the ticket.
     #[prost(message, optional, boxed, tag = "5")]
     pub partition: Option<Box<Partition>>,
-    /// In a ticket: its flight has announced the types that drivers know, not the exact ones.
+    /// Set in a ticket whose flight announced the types that drivers support instead of the exact types.
     #[prost(bool, tag = "15")]
     pub has_driver_types: bool,
 }
 
 impl Handle {
-    /// A statement without parameters.
+    /// Creates the handle of a statement without parameters.
     pub fn of(sql: impl Into<String>) -> Self {
         Self { sql: sql.into(), ..Self::default() }
     }
 
-    /// Reads what [`prost::Message::encode_to_vec`] made.
+    /// Decodes and validates a handle that [`prost::Message::encode_to_vec`] has encoded.
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         let handle = Self::decode(bytes).map_err(|e| Error::invalid(format!("the statement's handle cannot be read: {e}")))?;
         match (handle.id.len(), &handle.partition) {
@@ -49,18 +51,18 @@ impl Handle {
         }
     }
 
-    /// The same statement with values in the places of its parameters.
+    /// Validates `parameters`, and returns the handle with these parameters bound.
     pub fn bind(self, parameters: Parameters) -> Result<Self> {
         parameters.values()?;
         Ok(Self { parameters: Some(parameters), ..self })
     }
 
-    /// The id that all partitions of a flight share.
+    /// Returns the id that all partitions of a flight share.
     pub(crate) fn flight_id(&self) -> &[u8] {
         &self.id[..self.id.len().min(ID_BYTES)]
     }
 
-    /// The handle of some of a flight's rows.
+    /// Returns the handle for one partition of this flight.
     pub(crate) fn of_partition(&self, partition: Partition) -> Self {
         let mut id = self.id.clone();
         id.resize(PARTITION_ID_BYTES, 0);

@@ -1,4 +1,4 @@
-//! What a statement arrives with, and the errors that it leaves with. Every step uses these.
+//! The types of a statement's request, and the conversions of its errors. Every step uses these types.
 
 mod error;
 mod handle;
@@ -17,11 +17,11 @@ pub use self::handle::Handle;
 pub use self::parameters::Parameters;
 pub use self::partition::Partition;
 
-/// A statement, and who asks for it.
+/// A statement together with its caller and its meter.
 #[derive(Clone)]
 pub(crate) struct StatementRequest {
     pub(crate) handle: Handle,
-    /// The scan of a view adds its client's predicate to the statement's `WHERE`.
+    /// The client's predicate in a scan of a view. It is added to the statement's `WHERE` clause.
     pub(crate) predicate: Option<Arc<Predicate>>,
     pub(crate) caller: Caller,
     pub(crate) meter: Arc<ScanMeter>,
@@ -32,7 +32,7 @@ impl StatementRequest {
         Self { handle, predicate: None, caller: caller.clone(), meter: Arc::clone(meter) }
     }
 
-    /// The values that come with the text, as bytes for the keys of caches.
+    /// Returns the encoded parameters and the encoded predicate, for use in cache keys.
     pub(crate) fn encoded_values(&self) -> [Option<Vec<u8>>; 2] {
         [
             self.handle.parameters.as_ref().map(prost::Message::encode_to_vec),

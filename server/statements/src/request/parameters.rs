@@ -1,4 +1,4 @@
-//! A statement's parameters: the IPC messages they came in, checked, and carried on as they are.
+//! A statement's parameters. They are validated, and passed on as the Arrow IPC messages in which they arrived.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -18,16 +18,16 @@ use flightcache_datafusion::schema;
 use flightcache_engine::plan::{announced_schema, check_widths, sql_schema};
 use flightcache_proto::{Error, ErrorKind, Result};
 
-/// Enough for 100,000 parameters, each of which is a column.
+/// Maximum bytes of a statement's encoded parameters. This is enough for 100,000 parameters, each of which is a column.
 const MAX_PARAMETER_BYTES: usize = 16 << 20;
 
-/// One row, a column each.
+/// The parameters of a statement, encoded as a record batch with one row and one column for each parameter.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Parameters {
-    /// The header of the message that tells their schema.
+    /// The header of the IPC schema message.
     #[prost(bytes = "bytes", tag = "1")]
     pub schema: Bytes,
-    /// The header of the batch of them.
+    /// The header of the IPC record batch message.
     #[prost(bytes = "bytes", tag = "2")]
     pub batch: Bytes,
     #[prost(bytes = "bytes", tag = "3")]
@@ -38,7 +38,7 @@ impl Parameters {
     /// Encodes one row of a batch of parameters.
     pub fn of_row(row: &RecordBatch) -> Result<Self> {
         let encode = || {
-            // A view would take the text of all rows with it.
+            // A view array would carry the text of all rows of the original batch.
             let schema = Arc::new(sql_schema(row.schema_ref()));
             let columns =
                 row.columns().iter().zip(schema.fields()).map(|(column, field)| arrow::compute::cast(column, field.data_type()));
@@ -74,17 +74,17 @@ impl Parameters {
             let message = format!("parameters of {bytes} bytes; at most {MAX_PARAMETER_BYTES} are taken");
             return Err(Error::new(ErrorKind::ResourceExhausted, message));
         }
-        // The readers trust lengths and types to agree.
+        // Arrow's readers assume that lengths and types agree, and may panic otherwise.
         let read = std::panic::catch_unwind(AssertUnwindSafe(|| self.try_read()));
         let read = read.unwrap_or_else(|_| Err("their lengths and types contradict each other".to_owned()));
         read.map_err(|e| Error::invalid(format!("the parameters cannot be read: {e}")))
     }
 
-    /// The values: by position, or by name where all columns are named like `$name`.
+    /// Returns the values by name if all columns are named like `$name`, and by position otherwise.
     pub(crate) fn values(&self) -> Result<ParamValues> {
         let (row, values) = self.read()?;
         let schema = row.schema();
-        // It tells whether a driver has converted the value to the announced type.
+        // The field metadata shows whether a driver has converted the value to the announced type.
         let metadata = schema.fields().iter().map(|field| Some(FieldMetadata::from(field.metadata())));
         let values = values.into_iter().zip(metadata).map(|(value, metadata)| ScalarAndMetadata::new(value, metadata));
         let names: Vec<Option<&str>> = schema.fields().iter().map(|field| name(field.name())).collect();
@@ -110,7 +110,7 @@ impl Parameters {
             let end = buffer.offset().checked_add(buffer.length());
             buffer.offset() >= 0 && buffer.length() >= 0 && end.is_some_and(|end| end <= self.body.len() as i64)
         };
-        // Of no type but Null a value takes less than a bit, and those take nothing: any number of them.
+        // A value of any type but Null takes at least one bit. Null values take no space, so their number needs this bound.
         let most = 8 * self.body.len() as i64 + 1;
         let is_there = |node: &arrow::ipc::FieldNode| (0..=most).contains(&node.length());
         if !batch.nodes().into_iter().flatten().all(is_there) {
@@ -131,7 +131,7 @@ impl Parameters {
     }
 }
 
-/// The name in `$name`, unless it is a position.
+/// Returns the name in `$name`, or `None` for a positional parameter such as `$1`.
 fn name(parameter: &str) -> Option<&str> {
     parameter.strip_prefix('$').filter(|name| !name.is_empty() && name.parse::<usize>().is_err())
 }
@@ -195,7 +195,7 @@ pub(super) mod tests {
                     let mut bytes = field.to_vec();
                     bytes[at] ^= bit;
                     *field = bytes.into();
-                    // Typed, or other values.
+                    // The result may be an error or other values, but the call must not panic.
                     let _ = bad.values();
                 }
             }

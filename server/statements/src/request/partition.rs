@@ -1,24 +1,24 @@
-//! The part of a ticket that says which rows of a statement it stands for. `run/partitions.rs` makes and applies it.
+//! The part of a ticket that selects some rows of a statement. `run/partitions.rs` creates and applies partitions.
 
 use chrono::{DateTime, Utc};
 use flightcache_proto::{Error, Result, Slot};
 
-/// Which rows of a statement a ticket stands for.
+/// The rows of a statement that one ticket covers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Partition {
-    /// A bit for each slot, from the lowest of the first byte.
+    /// A bitmap of the partition's slots. Slot 0 is the lowest bit of the first byte.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) slots: Vec<u8>,
-    /// What `now()` means, in microseconds since 1970.
+    /// The value of `now()`, in microseconds since 1970.
     #[prost(int64, tag = "2")]
     pub(crate) now_us: i64,
     /// The text that names the snapshot of an Iceberg or Delta table.
     #[prost(string, optional, tag = "3")]
     pub(crate) pinned: Option<String>,
-    /// Of any other table: the hash of the URL and the version of each object that has a row group in these slots.
+    /// For a table without snapshots, the hash of the URL and version of each object that has a row group in these slots.
     #[prost(fixed64, repeated, tag = "4")]
     pub(crate) objects: Vec<u64>,
-    /// Of the result's columns. An object that was added may bring others.
+    /// The hash of the result's column names and types. An object that was added after planning may change the columns.
     #[prost(fixed64, tag = "5")]
     pub(crate) columns_hash: u64,
 }

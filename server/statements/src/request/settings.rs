@@ -1,7 +1,7 @@
-//! The settings that drivers set and ask for, on every door, and the values that each takes.
+//! The settings that drivers set and query over any protocol, and the values that each setting accepts.
 //!
-//! A connection to the `PostgreSQL` port has its own value of each. On the other doors, a session has its own `TimeZone` and
-//! `dialect`, and any other value is accepted only if the setting has it already.
+//! A connection to the `PostgreSQL` port has its own value of each setting. Over the other protocols, a session has only its own
+//! `TimeZone` and `dialect`, and any other setting accepts only the value that it already has.
 //!
 //! Tests: `ci/tests/test_session_statements.py`.
 
@@ -39,9 +39,9 @@ const CONVERT: &str = "Convert text in the client";
 #[derive(Clone, Copy, Debug)]
 pub enum Takes {
     Anything,
-    /// Only words of this list, which all mean the same.
+    /// Accepts only the words of this space-separated list, which all mean the same.
     Only(&'static str),
-    /// One word of this list. Each word has its own meaning.
+    /// Accepts one word of this space-separated list. Each word has its own meaning.
     OneOf(&'static str),
     Boolean,
     Isolation,
@@ -54,11 +54,11 @@ pub enum Takes {
 pub struct Setting {
     pub name: &'static str,
     pub takes: Takes,
-    /// Its default on the `PostgreSQL` port, if that has it.
+    /// The default on the `PostgreSQL` port, or `None` if that port lacks the setting.
     pub default: Option<&'static str>,
-    /// Its value on the other doors. It is empty if they lack the setting.
+    /// The value over the other protocols. It is empty if those protocols lack the setting.
     pub(crate) value: &'static str,
-    /// An error gives this advice to whoever tries to change it there.
+    /// The advice in the error for an attempt to change the setting over the other protocols.
     advice: &'static str,
 }
 
@@ -83,7 +83,7 @@ pub static SETTINGS: [Setting; 39] = [
     // `SQL_ASCII` asks for no conversion.
     of_postgres("client_encoding", "UTF8", Only("utf8 utf-8 utf8mb4 unicode sql_ascii")).elsewhere("UTF8", CONVERT),
     of_postgres("server_encoding", "UTF8", Only("")).elsewhere("UTF8", CONVERT),
-    // The order applies to dates such as 01/02/03 only, which are errors here.
+    // The field order applies only to dates such as 01/02/03, which this server rejects.
     of_postgres("DateStyle", "ISO, MDY", Only("iso mdy dmy ymd us european")).elsewhere("ISO, YMD", "Format dates with to_char"),
     of_postgres("extra_float_digits", "1", Only("1 2 3")).elsewhere("1", "Floats are sent exactly; shorten them with round"),
     of_postgres("standard_conforming_strings", "on", Only("on true yes 1")).elsewhere("on", "Write escapes as in E'\\n'"),
@@ -122,7 +122,7 @@ pub static SETTINGS: [Setting; 39] = [
     of_postgres("server_version_num", "150000", Only("")),
 ];
 
-/// Further names that the other doors take.
+/// Alternative names that the protocols other than `PostgreSQL`'s accept, each with the name of its setting.
 const ALIASES: [(&str, &str); 7] = [
     ("time_zone", TIME_ZONE),
     ("current_schema", "schema"),
@@ -138,7 +138,9 @@ impl Setting {
         Self { value, advice, ..self }
     }
 
-    /// The one spelling of a value, if the setting takes it. Doors differ in how they read zones, times and paths.
+    /// Returns the canonical spelling of `value`, or `None` if the setting does not accept the value.
+    ///
+    /// Also returns `None` for free text, time zones, durations and search paths, which each protocol parses in its own way.
     pub fn canonical(&self, value: &str) -> Option<&'static str> {
         let value = value.trim().to_ascii_lowercase();
         match self.takes {
@@ -155,7 +157,9 @@ impl Setting {
     }
 }
 
-/// Fails with `Unsupported` for an unknown setting, and with `InvalidRequest` for a value that does not hold.
+/// Checks that a setting already has `value`.
+///
+/// Fails with `Unsupported` for an unknown setting, and with `InvalidRequest` for any other value.
 pub fn check_setting(name: &str, value: &str) -> Result<()> {
     let setting @ Setting { name, value: fixed, advice, .. } = find(name)?;
     let value = value.trim().to_ascii_lowercase();
@@ -170,8 +174,9 @@ pub fn check_setting(name: &str, value: &str) -> Result<()> {
     Err(Error::invalid(format!("{name} is '{fixed}' and cannot be changed. {advice}")))
 }
 
-/// Sets a setting of the caller's session, or resets it if there is no value. Fails like [`check_setting`] for one that
-/// cannot be changed.
+/// Sets a setting of the caller's session, or resets the setting if `value` is `None`.
+///
+/// Fails like [`check_setting`] for a setting that cannot be changed.
 pub fn set_option(caller: &Caller, name: &str, value: Option<&str>) -> Result<()> {
     match caller.session() {
         Some(session) if find(name)?.name == TIME_ZONE => {
@@ -179,7 +184,7 @@ pub fn set_option(caller: &Caller, name: &str, value: Option<&str>) -> Result<()
             Ok(())
         }
         Some(session) if find(name)?.name == DIALECT => {
-            // A lost session stays lost, or its zone would be dropped without an error.
+            // Fail if the session was lost. Otherwise its time zone would be dropped without an error.
             caller.time_zone()?;
             session.choose_postgres(value.map_or(Ok(false), is_postgres_dialect)?);
             Ok(())
@@ -188,7 +193,7 @@ pub fn set_option(caller: &Caller, name: &str, value: Option<&str>) -> Result<()
     }
 }
 
-/// Fails for a name that is neither dialect's.
+/// Returns whether `name` selects `PostgreSQL`'s dialect. Fails for an unknown dialect.
 pub fn is_postgres_dialect(name: &str) -> Result<bool> {
     match name.to_ascii_lowercase().as_str() {
         OWN_DIALECT => Ok(false),
@@ -207,11 +212,13 @@ pub fn dialect_of(caller: &Caller) -> &'static str {
     if caller.postgres().is_some() { POSTGRES_DIALECT } else { OWN_DIALECT }
 }
 
-/// The session of a request at another door than the `PostgreSQL` port. That dialect sees the settings of a new connection there.
+/// Creates the session of a request that did not arrive on the `PostgreSQL` port.
+///
+/// With `is_postgres`, statements see the settings that a new connection to the `PostgreSQL` port would have.
 pub fn open_session(caller: &Caller, state: SessionState, is_postgres: bool) -> Arc<Session> {
     let postgres = is_postgres.then(|| {
         let zone = if let SessionState::Open(Some(zone)) = &state { zone } else { "UTC" };
-        // PostgreSQL spells the zone at an offset east of UTC as POSIX does.
+        // PostgreSQL spells a fixed offset in the POSIX style, whose sign is inverted.
         let posix = offset_of_posix_zone(zone).filter(|_| zone.starts_with(['+', '-'])).map(|west| format!("<{zone}>{west}"));
         let version = postgres_version();
         let own = [
@@ -235,7 +242,7 @@ pub fn postgres_version() -> String {
     format!("{} (Flightcache {})", flightcache_postgres::VERSION, env!("CARGO_PKG_VERSION"))
 }
 
-/// A zone as `PostgreSQL` reads it. A number counts hours east of UTC.
+/// Parses a time zone as `PostgreSQL` does, and returns its canonical name. A number means hours east of UTC.
 pub fn postgres_time_zone(value: &str) -> Result<Arc<str>> {
     let east = match value.parse::<f64>() {
         Ok(hours) => {
@@ -246,7 +253,7 @@ pub fn postgres_time_zone(value: &str) -> Result<Arc<str>> {
     canonical_time_zone(&east)
 }
 
-/// The name by which a session knows a time zone.
+/// Returns the canonical name under which a session stores a time zone.
 pub fn canonical_time_zone(zone: &str) -> Result<Arc<str>> {
     if is_utc(&zone.trim().to_ascii_lowercase()) {
         return Ok("UTC".into());
@@ -254,7 +261,7 @@ pub fn canonical_time_zone(zone: &str) -> Result<Arc<str>> {
     flightcache_functions::zone_name(zone.trim()).map_err(|error| from_datafusion(&error).error)
 }
 
-/// A setting of the doors beside the `PostgreSQL` port.
+/// Looks up a setting of the protocols other than `PostgreSQL`'s, by its name or an alias.
 pub(crate) fn find(name: &str) -> Result<&'static Setting> {
     let own = ALIASES.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(name)).map_or(name, |(_, own)| own);
     let settings = SETTINGS.iter().filter(|setting| !setting.value.is_empty());
@@ -273,7 +280,7 @@ pub(crate) fn boolean(value: &str) -> Option<bool> {
     }
 }
 
-/// The time zone database's names for UTC, and offsets of zero such as `+00:00` and `GMT-0`.
+/// Returns whether `zone` is a lowercase name for UTC in the time zone database, or a zero offset such as `+00:00` or `gmt-0`.
 fn is_utc(zone: &str) -> bool {
     let zone = zone.strip_prefix("etc/").unwrap_or(zone);
     let offset = zone.strip_prefix("utc").or_else(|| zone.strip_prefix("gmt")).unwrap_or(zone);
@@ -286,7 +293,8 @@ fn is_own_schema(name: &str) -> bool {
     matches!(name.split_once('.').unwrap_or((CATALOG, name)), (CATALOG, SCHEMA))
 }
 
-/// `PostgreSQL`'s default path has two more schemas, in which no table can be found here.
+/// Returns whether a search path finds tables in `public` only.
+/// The path may also list `$user` and `pg_catalog`, as `PostgreSQL`'s default does.
 fn is_own_search_path(path: &str) -> bool {
     let mut schemas = path.split(',').map(|schema| schema.trim().trim_matches('"'));
     schemas.clone().any(is_own_schema) && schemas.all(|schema| is_own_schema(schema) || matches!(schema, "$user" | "pg_catalog"))
