@@ -1,4 +1,4 @@
-//! The open connections of this node's `PostgreSQL` port: what each is doing, and how others cancel or end it.
+//! The open connections of this node's `PostgreSQL` port, with the state of each and the means to cancel or terminate it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -14,16 +14,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::statement_registry::listed_text;
 use crate::lock;
 
-/// The low bits of a process id are random. The others are a hash of the node's id.
+/// Number of random low bits in a process id. The high bits are a hash of the node's id.
 const RANDOM_BITS: u32 = 20;
 pub(crate) const ACTIVE: &str = "active";
 
-/// The high bits of a node's process ids, which are positive.
+/// Returns the high bits of a node's process ids. The result keeps all process ids positive.
 fn prefix_of(node: &str) -> i32 {
     (xxh3_64(node.as_bytes()) % (i32::MAX >> RANDOM_BITS) as u64) as i32 + 1
 }
 
-/// Whether a node may have given out a process id. As a rule, only one node of a cluster may.
+/// Returns whether `node` may have assigned `process_id`. This is usually true for only one node of a cluster.
 pub(super) fn may_have(node: &str, process_id: i32) -> bool {
     process_id >> RANDOM_BITS == prefix_of(node)
 }
@@ -35,20 +35,20 @@ pub struct ConnectionActivity {
     pub(crate) id: String,
     pub(crate) process_id: i32,
     pub(crate) node: String,
-    /// [`Caller::name`].
+    /// The result of [`Caller::name`].
     pub(crate) caller: String,
-    /// [`Caller::user`].
+    /// The result of [`Caller::user`].
     pub(crate) user: String,
     pub(crate) address: String,
     pub(crate) database: String,
     /// The value of `session_user`.
     pub(crate) session_user: String,
     pub(crate) application: String,
-    /// In the words of `pg_stat_activity`.
+    /// The connection's state, as `pg_stat_activity` names it.
     pub(crate) state: String,
-    /// The beginning of its current or last statement.
+    /// The beginning of the connection's current or last statement.
     pub(crate) sql: String,
-    /// The ids of its statements that run, those of cursors too.
+    /// The ids of the connection's running statements, including those of cursors.
     pub(crate) statements: Vec<String>,
     pub(crate) connected_us: i64,
     pub(crate) transaction_us: Option<i64>,
@@ -64,7 +64,7 @@ pub(super) enum Signal {
     Terminate,
 }
 
-/// Selects the connections that have all the given values, and signals them. It is the input of the action between nodes.
+/// A request between nodes that selects the connections matching all given fields, and optionally signals them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConnectionsRequest {
@@ -74,16 +74,16 @@ pub struct ConnectionsRequest {
     pub(super) signal: Option<Signal>,
 }
 
-/// The connections by process id. The lock guards the map only, and comes before the lock of a connection's activity.
+/// The open connections by process id. The lock guards the map only, and is acquired before the lock of a connection's activity.
 #[derive(Default)]
 pub(crate) struct ConnectionRegistry(Mutex<HashMap<i32, Arc<OpenConnection>>>);
 
-/// What a connection's task shares with the registry.
+/// The state that a connection's task shares with the registry.
 pub struct OpenConnection {
     pub process_id: i32,
-    /// A cancel request must have it.
+    /// The secret key that a cancel request must present.
     pub secret: i32,
-    /// Notifies only a connection that is handling a message.
+    /// Signals a cancellation. The signal has an effect only while the connection is handling a message.
     pub cancelled: Notify,
     pub terminated: CancellationToken,
     /// The lock guards the fields only.
@@ -91,7 +91,8 @@ pub struct OpenConnection {
 }
 
 impl ConnectionRegistry {
-    /// Lists a connection of this `node` until [`Self::close`]. `None` if there are `limit` already.
+    /// Registers a connection of this `node` until [`Self::close`] is called.
+    /// Returns `None` if `limit` connections are already open.
     pub(crate) fn open(
         &self,
         node: &str,
@@ -102,7 +103,7 @@ impl ConnectionRegistry {
     ) -> Option<Arc<OpenConnection>> {
         let random = || Uuid::new_v4().as_fields().0.cast_signed();
         let mut all = lock(&self.0);
-        // Half of the process ids stay free, so that one is found quickly.
+        // Half of the process ids stay free, so that a random search quickly finds a free id.
         if all.len() >= limit.min(1 << (RANDOM_BITS - 1)) {
             return None;
         }

@@ -1,4 +1,5 @@
-//! Lists and signals the connections of the `PostgreSQL` port, on all nodes. The node that a caller asks checks the rights.
+//! Lists and signals the connections of the `PostgreSQL` port on all nodes.
+//! The node that receives the caller's request checks the rights.
 
 use std::sync::{Arc, mpsc};
 
@@ -11,17 +12,18 @@ use flightcache_proto::{Error, ErrorKind, Result, action};
 use super::connection_registry::{ConnectionActivity, ConnectionsRequest, Signal, may_have};
 use super::{Activity, PATIENCE};
 
-/// `pg_cancel_backend` and `pg_terminate_backend` stand for this function.
+/// The name of the function to which `pg_cancel_backend` and `pg_terminate_backend` are rewritten.
 pub(crate) const SIGNAL_BACKEND: &str = "_pg_signal_backend";
 
 impl Activity {
-    /// Responds to another node.
+    /// Handles another node's request to list or signal this node's connections.
     pub(crate) fn connections_for_node(&self, request: &ConnectionsRequest) -> Result<Vec<ConnectionActivity>> {
         self.caller.check_server()?;
         Ok(self.connections_here(request))
     }
 
-    /// Handles a cancel request, whose only credential is the secret. It asks only the nodes that may have that process id.
+    /// Handles a cancel request, whose only credential is the secret.
+    /// Contacts only the nodes that may have assigned the process id.
     pub(crate) async fn cancel_backend(&self, process_id: i32, secret: i32) {
         let request =
             ConnectionsRequest { id: None, process_id: Some(process_id), secret: Some(secret), signal: Some(Signal::Cancel) };
@@ -37,7 +39,7 @@ impl Activity {
         found
     }
 
-    /// Also returns the nodes that did not respond.
+    /// Applies `request` on all nodes. Returns the selected connections, and the ids of the nodes that did not respond.
     async fn connections_everywhere(&self, request: &ConnectionsRequest) -> (Vec<ConnectionActivity>, Vec<String>) {
         let mut found = self.connections_here(request);
         let mut missing = Vec::new();
@@ -50,7 +52,7 @@ impl Activity {
         for (node, response) in asked.iter().zip(futures::future::join_all(responses).await) {
             match response {
                 Ok(parts) => found.extend(parts.iter().filter_map(|part| serde_json::from_slice::<Vec<_>>(part).ok()).flatten()),
-                // Released nodes do not know the action.
+                // Nodes of older releases do not know this action.
                 Err(error) if error.kind == ErrorKind::InvalidRequest => {}
                 Err(_) => missing.push(node.id.clone()),
             }
@@ -62,7 +64,7 @@ impl Activity {
         self.caller.may_manage() || connection.user == self.caller.user()
     }
 
-    /// The connections that the caller may see, and the nodes that did not respond.
+    /// Returns the connections that the caller may see, and the ids of the nodes that did not respond.
     pub(crate) async fn visible_connections(&self) -> Result<(Vec<ConnectionActivity>, Vec<String>)> {
         let view = self.clone();
         let collect = async move { view.connections_everywhere(&ConnectionsRequest::default()).await };
@@ -72,7 +74,7 @@ impl Activity {
         Ok((found, missing))
     }
 
-    /// Signals a connection if the caller may. Returns whether it exists.
+    /// Signals a connection, and returns whether the connection exists. Only a manager may signal another user's connection.
     pub(super) async fn signal(&self, process_id: i32, id: Option<String>, signal: Signal) -> Result<bool> {
         let request = ConnectionsRequest { id, process_id: Some(process_id), ..ConnectionsRequest::default() };
         let Some(connection) = self.only(&request).await? else { return Ok(false) };
@@ -92,7 +94,9 @@ impl Activity {
         }
     }
 
-    /// `_pg_signal_backend(process_id, signal)`. It blocks a thread of its job while it asks another node, within `PATIENCE`.
+    /// Returns the SQL function `_pg_signal_backend(process_id, signal)`.
+    ///
+    /// The function blocks a thread of its job while it waits for another node, for up to `PATIENCE` per request.
     pub(crate) fn signal_function(&self) -> ScalarUDF {
         let view = Arc::new(self.clone());
         text_function(SIGNAL_BACKEND, Volatility::Volatile, move |arguments| {

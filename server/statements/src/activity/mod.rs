@@ -1,4 +1,4 @@
-//! What runs and what was used, on this node and in its cluster: statements, connections, usage and the sizing curve.
+//! Activity and usage on this node and in its cluster: statements, connections, usage totals and the sizing curve.
 
 mod connection_registry;
 mod connections;
@@ -21,7 +21,7 @@ pub use self::connection_registry::{ConnectionActivity, ConnectionsRequest, Open
 pub(crate) use self::connections::SIGNAL_BACKEND;
 pub(crate) use self::statement_registry::StatementRegistry;
 
-/// How long another node may take to respond. The page asks every few seconds.
+/// Maximum time to wait for another node's response. It is short because the status page polls every few seconds.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The cluster's activity as one caller sees it.
@@ -35,7 +35,7 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    /// A node's activity, of which nothing can be seen before [`Self::for_caller`].
+    /// Creates a node's activity. Nothing is visible until [`Self::for_caller`] sets a caller.
     pub(crate) fn new(engine: Arc<Engine>, io: IoHandle) -> Self {
         Self { engine, running: Arc::default(), connections: Arc::default(), io, caller: Caller::nobody() }
     }
@@ -44,7 +44,7 @@ impl Activity {
         Self { caller: caller.clone(), ..self.clone() }
     }
 
-    /// Runs work that connects to other nodes, which no job may do.
+    /// Runs `work` on the I/O runtime, because a statement's job must not connect to other nodes.
     async fn outside_job<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T> {
         let task = flightcache_guard::exempt(|| AbortOnDropHandle::new(self.io.spawn(work)));
         task.await.map_err(|e| Error::internal(e.to_string()))

@@ -1,4 +1,4 @@
-//! Statements that are being planned or answered, to be cancelled by others than those who read the answer.
+//! The registry of statements that are being planned or run. It lets a request other than the result's reader cancel a statement.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -13,20 +13,20 @@ use uuid::Uuid;
 use crate::lock;
 use crate::request::StatementRequest;
 
-/// Of a statement's text, what is told to who asks what runs.
+/// Maximum number of characters of a statement's text that a listing shows.
 const TOLD_CHARS: usize = 1_000;
 
 pub(super) fn listed_text(sql: &str) -> String {
     sql.chars().take(TOLD_CHARS).collect()
 }
 
-/// The statements under way, by the id in their handles.
+/// The statements in flight, by the id in their handles.
 ///
 /// The lock guards the map, and is held while `list` calls its predicate.
 #[derive(Debug, Default)]
 pub(crate) struct StatementRegistry(Mutex<HashMap<Vec<u8>, RunningStatement>>);
 
-/// Several answers may be read of one handle.
+/// A statement in flight. One handle may have several result streams, which `answers` counts.
 #[derive(Debug)]
 struct RunningStatement {
     caller: Caller,
@@ -37,16 +37,16 @@ struct RunningStatement {
     answers: usize,
 }
 
-/// One answer. It is known until it is dropped.
+/// The registration of one result stream. Dropping this value unregisters the stream.
 pub(crate) struct RegisteredStatement {
     running: Arc<StatementRegistry>,
     id: Vec<u8>,
-    /// Is cancelled when the statement is.
+    /// The token that is cancelled when the statement is cancelled.
     pub(crate) token: CancellationToken,
 }
 
 impl StatementRegistry {
-    /// Makes an answer known by its id, or by one of its own.
+    /// Registers a result stream under the flight id of its handle, or under a new id if the handle has none.
     pub(crate) fn register(self: &Arc<Self>, request: &StatementRequest, began: Instant) -> RegisteredStatement {
         let StatementRequest { handle, caller, meter, .. } = request;
         let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.flight_id().to_vec() };
@@ -63,7 +63,7 @@ impl StatementRegistry {
         RegisteredStatement { running: Arc::clone(self), id, token: statement.token.clone() }
     }
 
-    /// The statements that `is_wanted` selects, the longest first. They are cancelled if `ends`.
+    /// Returns the statements that `is_wanted` selects, the longest-running first. Also cancels them if `ends` is set.
     pub(super) fn list(&self, node: &str, ends: bool, is_wanted: impl Fn(&StatementUsage) -> bool) -> Vec<StatementUsage> {
         let running = lock(&self.0);
         let wanted = running.iter().filter_map(|(id, running)| {
@@ -86,7 +86,7 @@ impl StatementRegistry {
         wanted
     }
 
-    /// The ids of the statements of the `PostgreSQL` port, by the process ids of their connections.
+    /// Returns the ids of the statements of the `PostgreSQL` port, by the process ids of their connections.
     pub(super) fn ids_by_process(&self) -> HashMap<i32, Vec<String>> {
         let mut ids = HashMap::<_, Vec<_>>::new();
         for (id, running) in lock(&self.0).iter() {
@@ -98,7 +98,7 @@ impl StatementRegistry {
         ids
     }
 
-    /// Cancels the answers of an id, if they are the caller's to cancel. Returns whether there were such.
+    /// Cancels the result streams with this id, if the caller started them or is a manager. Returns whether any were cancelled.
     pub(crate) fn cancel(&self, id: &[u8], caller: &Caller) -> bool {
         let is_allowed = |statement: &&RunningStatement| caller.may_manage() || caller.is_same(&statement.caller);
         let token = lock(&self.0).get(id).filter(is_allowed).map(|statement| statement.token.clone());

@@ -9,11 +9,13 @@ use super::connection_registry::Signal;
 use super::{Activity, PATIENCE};
 use crate::request::Handle;
 
-/// In place of an id, between nodes: all statements of the caller that is passed on.
+/// The wildcard id in a request between nodes. It selects all statements of the caller that the request names.
 const ALL_STATEMENTS: &str = "*";
 
 impl Activity {
-    /// What runs on all nodes, as far as the caller may see it; or the statement or connection that was ended.
+    /// Lists the statements on all nodes that the caller may see.
+    ///
+    /// If the request is a cancellation, returns the statement or connection that was ended instead.
     pub(crate) async fn statements(&self, request: StatementsRequest) -> Result<Vec<StatementInfo>> {
         if let Some(passed_on) = &request.passed_on {
             self.caller.check_server()?;
@@ -35,12 +37,12 @@ impl Activity {
         if ended.is_empty() { Err(Error::new(ErrorKind::NotFound, message())) } else { Ok(ended) }
     }
 
-    /// The only one whose statements the caller may see. `None` for a manager, who sees all.
+    /// Returns the name of the only user whose statements the caller may see, or `None` for a manager, who sees all statements.
     fn whose(&self) -> Option<&str> {
         (!self.caller.may_manage()).then(|| self.caller.name())
     }
 
-    /// Ends the connection of the `PostgreSQL` port whose id begins so.
+    /// Terminates the connection of the `PostgreSQL` port whose id starts with `begin`.
     async fn end_connection(&self, begin: &str) -> Result<Vec<StatementInfo>> {
         let (mut meant, _) = self.visible_connections().await?;
         meant.retain(|open| open.id.starts_with(begin));
@@ -55,7 +57,7 @@ impl Activity {
         }
     }
 
-    /// Cancels the running and waiting statements of a user, on all nodes. Returns them.
+    /// Cancels the running and queued statements of a user on all nodes, and returns these statements.
     pub(crate) async fn cancel_user(&self, user: &str) -> Result<Vec<StatementInfo>> {
         if user != self.caller.name() {
             self.caller.check_manage()?;
@@ -67,7 +69,8 @@ impl Activity {
         Err(Error::new(ErrorKind::Unavailable, message))
     }
 
-    /// Those of one caller, if one is named; ended if their id is.
+    /// Returns this node's statements, or only those of the caller `whose`.
+    /// If `cancel` is set, cancels and returns only the statements that match this id.
     fn statements_here(&self, cancel: Option<&str>, whose: Option<&str>) -> Vec<StatementInfo> {
         let is_wanted = |StatementUsage { statement, user, .. }: &StatementUsage| {
             cancel.is_none_or(|ended| ended == statement.id || ended == ALL_STATEMENTS)
@@ -77,7 +80,7 @@ impl Activity {
         listed.into_iter().map(|listed| listed.statement).collect()
     }
 
-    /// Also returns a node that did not respond.
+    /// Lists or cancels statements on all nodes. Returns the statements, and the id of a node that did not respond, if any.
     async fn statements_everywhere(
         &self,
         cancel: Option<&str>,
@@ -96,10 +99,11 @@ impl Activity {
         Ok((statements, silent))
     }
 
-    /// Stops the results of a flight's tickets on all nodes, if they are the caller's or the caller may manage. Returns whether there
-    /// were any.
+    /// Cancels the result streams of a flight's tickets on all nodes, and returns whether there were any.
+    ///
+    /// Only a manager may cancel the streams of another caller.
     pub(crate) async fn cancel_everywhere(&self, handles: &[Handle]) -> Result<bool> {
-        // A flight's tickets share one id. Others are looked for only here, which bounds the calls to other nodes.
+        // A flight's tickets share one id. Any other id is cancelled on this node only, which bounds the calls to other nodes.
         let Some(first) = handles.first() else { return Ok(false) };
         let others = handles.iter().filter(|handle| handle.flight_id() != first.flight_id());
         let has_stopped = others.filter(|handle| self.running.cancel(handle.flight_id(), &self.caller)).count() > 0;

@@ -1,9 +1,11 @@
-//! Who uses what, in the whole cluster: the source of the schema `system` (`catalog/system.rs`), of the page's lists and of `flightcache stats`.
+//! Usage by user and table in the whole cluster.
 //!
-//! 1. The asked node collects each node's ledger, resident tables and statements. Nodes tell each other everything.
-//! 2. It keeps what the caller may see, and adds that up. A caller sees their own rows, or all if they may manage. The rows of tables that they
-//!    may not read are left out; for a manager they lose their table instead, so that each user's totals are whole. Only managers
-//!    see what requests on granted views have used.
+//! This is the source of the schema `system` (`catalog/system.rs`), of the status page's lists and of `flightcache stats`.
+//!
+//! 1. The node that receives the request collects each node's ledger, resident tables and statements, without any filter.
+//! 2. That node keeps the rows that the caller may see, and sums them. Callers see their own rows, and managers see all rows.
+//!    Rows of tables that the caller may not read are left out. A manager gets these rows without their table instead, so that
+//!    each user's totals are complete. Only managers see the usage of requests on granted views.
 //!
 //! The cluster's sizing curve is collected in the same way. It is the sum of its nodes' curves.
 
@@ -17,11 +19,11 @@ use serde::de::DeserializeOwned;
 
 use super::{Activity, PATIENCE};
 
-/// A node reports so many of its resident tables, the most used ones.
+/// Maximum number of resident tables that a node reports. The most used tables are reported.
 const MAX_RESIDENT_TABLES: usize = 10_000;
 
 impl Activity {
-    /// What the caller may see of the whole cluster; or for another node, all of this one.
+    /// Returns the cluster's usage, as far as the caller may see it. A request from another node gets all usage of this node.
     pub(crate) async fn usage_report(&self, request: UsageRequest) -> Result<UsageReport> {
         if request.passed_on {
             self.caller.check_server()?;
@@ -40,7 +42,7 @@ impl Activity {
         self.outside_job(collect).await?
     }
 
-    /// The cluster's curve; or for another node, this one's.
+    /// Returns the cluster's sizing curve. A request from another node gets this node's curve.
     pub(crate) async fn sizing_report(&self, request: UsageRequest) -> Result<Sizing> {
         if request.passed_on {
             self.caller.check_server()?;
@@ -89,7 +91,8 @@ impl Activity {
         })
     }
 
-    /// The parts of all other nodes' responses, and the nodes that gave none that can be read.
+    /// Sends `action` to all other nodes.
+    /// Returns the parts of their responses, and the ids of the nodes without a readable response.
     async fn reports_of_others<T: DeserializeOwned>(&self, action: &str) -> Result<(Vec<T>, Vec<String>)> {
         let body = serde_json::to_vec(&UsageRequest { passed_on: true }).map_err(|e| Error::internal(e.to_string()))?;
         let mut reports = Vec::new();

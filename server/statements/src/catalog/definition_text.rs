@@ -1,4 +1,4 @@
-//! Definitions as the SQL that creates them, for `SHOW CREATE`, `information_schema` and dumps.
+//! Formats definitions as the SQL that creates them, for `SHOW CREATE`, `information_schema` and dumps.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ use crate::resolve::Names;
 
 pub(crate) fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
     let location = literal(table.url());
-    // Only the settings can name a table's earlier state. In SQL a view does that.
+    // Only the configuration can pin a table to an earlier version. The equivalent in SQL is a view.
     if let Some((keyword, value)) = table.as_of() {
         return Ok(format!("CREATE VIEW {name} AS SELECT * FROM {location} {keyword} AS OF {}", literal(value)));
     }
@@ -33,7 +33,7 @@ pub(super) fn create_view(name: &str, view: &ViewDefinition, names: &Names) -> S
     format!("CREATE VIEW {}{} AS {}", qualified(name, names.split(name)), in_parentheses(&columns), view.query)
 }
 
-/// A name of the registry as SQL spells it, given its schema and table if it is outside `public`.
+/// Returns the SQL spelling of a name in the registry. `split` holds the schema and the table if the name is outside `public`.
 pub(crate) fn qualified(name: &str, split: Option<(&str, &str)>) -> String {
     split.map_or_else(|| identifier(name), |(schema, table)| format!("{}.{}", identifier(schema), identifier(table)))
 }
@@ -46,7 +46,7 @@ pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// In double quotes, unless the name reads the same without them.
+/// Returns `name` as an SQL identifier, in double quotes unless the name means the same without quotes.
 pub(crate) fn identifier(name: &str) -> String {
     let is_plain = name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.chars().all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '_'))

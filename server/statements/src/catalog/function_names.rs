@@ -5,7 +5,7 @@ use datafusion::logical_expr::scalar_doc_sections::{
     DOC_SECTION_DATETIME, DOC_SECTION_MATH, DOC_SECTION_REGEX, DOC_SECTION_STRING,
 };
 
-/// Each group is ascending, and includes aliases.
+/// The names of the scalar functions by category. Each list is sorted, and includes aliases.
 #[derive(Debug, Default)]
 pub struct FunctionNames {
     pub numeric: Vec<String>,
@@ -21,7 +21,7 @@ impl FunctionNames {
         let mut names = Self::default();
         for (name, function) in functions {
             let group = match function.documentation().map(|documentation| documentation.doc_section.label) {
-                // The planner's own.
+                // Skip the planner's internal functions.
                 _ if name.starts_with('_') || flightcache_datafusion::checked::is_function(name) => continue,
                 Some(label) if label == DOC_SECTION_MATH.label => &mut names.numeric,
                 Some(label) if label == DOC_SECTION_STRING.label || label == DOC_SECTION_REGEX.label => &mut names.string,

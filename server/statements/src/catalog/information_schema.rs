@@ -1,10 +1,10 @@
-//! `information_schema`: `DataFusion`'s, over the names that a scan of it selects.
+//! `DataFusion`'s `information_schema`, restricted to the names that a scan selects.
 //!
 //! `DataFusion` lists names synchronously, and opens every table for `columns`. So each scan prepares its own listing:
 //!
 //! 1. It lists the external catalogs, unless its filters exclude them all.
 //! 2. It keeps the tables that its filters on catalog, schema and name select.
-//! 3. For `columns` it opens those, several at a time. A table or view that cannot be read has no columns, and is no error.
+//! 3. For `columns` it opens these tables, several at a time. An unreadable table or view has no columns, and is not an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,9 @@ pub(super) const TABLES_AT_A_TIME: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ListingScope {
     All,
-    /// Those that the statement names, in its spelling. `SHOW COLUMNS FROM orders` selects by the name alone, and must not find `prod.sales.orders`.
+    /// Only the tables that the statement names, in the statement's spelling.
+    ///
+    /// `SHOW COLUMNS FROM orders` filters by the table name alone, and must not find `prod.sales.orders`.
     Named,
 }
 
@@ -59,7 +61,7 @@ pub(crate) struct InformationSchema {
 }
 
 impl InformationSchema {
-    /// The listing for a scan of one of its tables.
+    /// Builds the listing for a scan of `table`, which is a table of the information schema.
     async fn listing(&self, table: &str, state: &dyn Session, filters: &[Expr]) -> Result<Listing<ListedCatalog>> {
         let catalogs = &self.tables.catalogs;
         // External catalogs have no views.
@@ -110,7 +112,7 @@ impl InformationSchema {
         Ok(listing)
     }
 
-    /// A view without its columns. It has its definition if the caller may read its tables.
+    /// Returns a view without planning it, so without columns. The view has its definition if the caller may read its tables.
     fn unplanned_view(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
         let names = &self.tables.names;
         let named = if catalog == CATALOG { names.named(&names.registered_name(schema, name)?).ok()?? } else { return None };
@@ -183,7 +185,9 @@ impl TableProvider for InformationTable {
     }
 }
 
-/// The session's options. `DataFusion`'s own table has those of the runtime too, which are the operator's business: directories, for instance.
+/// Returns the session's options.
+///
+/// `DataFusion`'s own table also lists the runtime's options, such as directories, which only the server's operator should see.
 fn settings(schema: SchemaRef, state: &dyn Session) -> Result<MemTable> {
     let entries = state.config_options().entries();
     let columns: [StringArray; 3] = [
@@ -195,7 +199,7 @@ fn settings(schema: SchemaRef, state: &dyn Session) -> Result<MemTable> {
     MemTable::try_new(schema, vec![vec![batch]])
 }
 
-/// Catalog, schema and name of the tables that may pass the filters.
+/// Returns the catalog, schema and name of each table that may pass the filters.
 fn selected_tables(names: &TableNames, state: &dyn Session, filters: &[Expr]) -> Result<Vec<[String; 3]>> {
     let mut tables = Vec::new();
     for (catalog, schemas) in names {
@@ -208,13 +212,13 @@ fn selected_tables(names: &TableNames, state: &dyn Session, filters: &[Expr]) ->
     Ok(tables.into_iter().zip(passes).filter_map(|(table, passes)| passes.then_some(table)).collect())
 }
 
-/// For each row of the first `N` of [`NAME_COLUMNS`], whether it may pass the filters.
+/// Returns for each row whether it may pass the filters. `columns` holds the values of the first `N` of [`NAME_COLUMNS`].
 fn selected<const N: usize>(state: &dyn Session, filters: &[Expr], columns: [Vec<String>; N]) -> Result<Vec<bool>> {
     let columns = columns.map(|values| Arc::new(StringArray::from(values)) as ArrayRef);
     passing(state, filters, &RecordBatch::try_from_iter(NAME_COLUMNS.into_iter().zip(columns))?)
 }
 
-/// For each row, whether it may pass the filters. Filters that need other columns pass every row.
+/// Returns for each row of `batch` whether it may pass the filters. A filter that needs other columns passes every row.
 pub(super) fn passing(state: &dyn Session, filters: &[Expr], batch: &RecordBatch) -> Result<Vec<bool>> {
     let schema = DFSchema::try_from(batch.schema())?;
     let mut passes = vec![true; batch.num_rows()];

@@ -26,13 +26,13 @@ pub(crate) use self::system::SYSTEM_SCHEMA;
 use crate::activity::Activity;
 use crate::resolve::Tables;
 
-/// What one statement sees of the server.
+/// The server's catalog and activity, as one statement sees them.
 #[derive(Clone)]
 pub(crate) struct StatementCatalog {
     tables: Arc<Tables>,
-    /// Also within a granted view, this is what the statement's own caller sees.
+    /// The activity as the statement's own caller sees it, even within a granted view.
     pub(crate) activity: Activity,
-    /// What `pg_catalog` shows, once the statement has asked.
+    /// The listing behind `pg_catalog`, which is built on first use.
     listing: Arc<OnceCell<Arc<Listing>>>,
     /// The result of [`Self::has_default_scope`].
     has_default_scope: Arc<OnceLock<bool>>,
@@ -44,9 +44,10 @@ impl StatementCatalog {
     }
 }
 
-/// Opens the relations whose columns a listing shows. A view has to be planned for that, so `plan` implements it.
+/// Opens the relations whose columns a listing shows.
+/// A view has to be planned for that, so the module `plan` implements this trait.
 pub(crate) trait Relations: std::fmt::Debug + Send + Sync {
-    /// A table or view. One that cannot be read is logged, and has no columns.
+    /// Opens a table or view. If the relation cannot be read, logs the error and returns `None`.
     fn open_listed(self: Arc<Self>, name: ResolvedTableReference) -> BoxFuture<'static, Option<Arc<dyn TableProvider>>>;
 }
 

@@ -1,6 +1,6 @@
-//! `PostgreSQL`'s catalog over the names that a statement's caller may read, and the functions that ask about its connection.
+//! `PostgreSQL`'s catalog over the names that a statement's caller may read, and the functions that query the connection.
 //!
-//! Names are listed once for a statement. Only the tables of columns open anything (`pg_columns.rs`).
+//! Names are listed once per statement. Only the catalog tables that list columns open any table (`pg_columns.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,15 +28,16 @@ use crate::{CATALOG, SCHEMA, lock};
 const CURRENT_SETTING: &str = "current_setting";
 const SET_CONFIG: &str = "set_config";
 const TIME: &str = "_pg_time";
-/// Calls of `set_config` in one statement.
+/// Maximum number of calls of `set_config` in one statement.
 const MAX_REQUESTS: usize = 100;
 
-/// The scope in which all views are planned.
+/// Returns the default database and search path, with which all views are planned.
 pub(crate) fn default_scope() -> Scope {
     Scope { database: CATALOG.to_owned(), search_path: vec![SCHEMA.to_owned()], is_default: true }
 }
 
-/// pgAdmin reads a `bigint` as text, and then fails to compare OIDs. All of them fit an `integer`.
+/// Casts the `bigint` columns to `integer`, which fits all OIDs. pgAdmin reads a `bigint` as text, and then fails
+/// to compare OIDs.
 fn with_narrow_oids(rows: &RecordBatch) -> PlanResult<RecordBatch> {
     let narrow = |field: &FieldRef| match field.data_type() {
         DataType::Int64 => Arc::new(Field::new(field.name(), DataType::Int32, true)),
@@ -49,7 +50,7 @@ fn with_narrow_oids(rows: &RecordBatch) -> PlanResult<RecordBatch> {
 }
 
 impl StatementCatalog {
-    /// A table of `pg_catalog`.
+    /// Returns the table of `pg_catalog` with this name, if there is one.
     pub(crate) async fn pg_table(&self, name: &str, relations: Arc<dyn Relations>) -> PlanResult<Option<Arc<dyn TableProvider>>> {
         let Some(table) = catalog::table(name) else { return Ok(None) };
         let listing = self.listing().await;
@@ -88,7 +89,7 @@ impl StatementCatalog {
         })
     }
 
-    /// The functions that know the caller, for planning `sql` in `PostgreSQL`'s dialect.
+    /// Returns the functions that depend on the caller, for planning `sql` in `PostgreSQL`'s dialect.
     pub(crate) async fn postgres_functions(&self, sql: &str) -> Vec<ScalarUDF> {
         let caller = &self.tables.names.caller;
         let times = caller.session().and_then(Session::start_times);
@@ -101,15 +102,17 @@ impl StatementCatalog {
         functions
     }
 
-    /// Tells the dialect which of the catalog's names the caller's tables have. A view is not told, so that all callers read
-    /// the same tables through it.
+    /// Gives the dialect the caller's table names, if such a table may hide a catalog table that `sql` names.
+    ///
+    /// This is not done for a view, so that all callers read the same tables through the view.
     pub(crate) async fn list_for_dialect(&self, config: &mut SessionConfig, sql: &str) {
         if catalog::may_be_hidden_in(sql) {
             config.set_extension(self.listing().await);
         }
     }
 
-    /// The functions that hold what only this caller may see, if the statement's session can have any.
+    /// Returns the names of the functions whose results are private to this caller, or `None` if the statement's
+    /// session has none.
     pub(crate) fn private_functions(&self) -> Option<&'static [&'static str]> {
         let has_any = self.tables.names.caller.postgres().is_some() || self.listing.initialized();
         has_any.then_some(&[LOOKUP, CURRENT_SETTING, SET_CONFIG, SIGNAL_BACKEND, TIME])
@@ -147,7 +150,9 @@ impl StatementCatalog {
     }
 }
 
-/// `_pg_time(now(), kind)`: when the `statement` arrived, or the `clock` while it is planned. Without `times`, both are `now()`.
+/// Returns the SQL function `_pg_time(now(), kind)`.
+///
+/// The kind `statement` gives the statement's arrival time, and `clock` its planning time. Without `times`, both give `now()`.
 fn time_function(times: Option<StartTimes>) -> ScalarUDF {
     let planned_at = Utc::now();
     text_function(TIME, Volatility::Immutable, move |arguments| {
@@ -157,7 +162,9 @@ fn time_function(times: Option<StartTimes>) -> ScalarUDF {
     })
 }
 
-/// `current_setting(name[, missing_ok])`, and `set_config(name, value, is_local)`, which takes effect when its statement has ended.
+/// Returns the SQL functions `current_setting(name[, missing_ok])` and `set_config(name, value, is_local)`.
+///
+/// The latter takes effect when its statement has ended.
 fn setting_functions(session: &Arc<PostgresSession>, is_of_port: bool) -> [ScalarUDF; 2] {
     let read = Arc::clone(session);
     let current_setting = text_function(CURRENT_SETTING, Volatility::Immutable, move |arguments| {

@@ -1,7 +1,8 @@
 //! `pg_attribute` and `information_schema.columns`, which open only the tables that a statement needs.
 //!
-//! A filter may name those, as in `attrelid = 16384`. More often a join does: `pg_class c JOIN pg_attribute a ON a.attrelid = c.oid WHERE
-//! c.relname = 'orders'`. Then the scan first runs the other side of that join, and keeps the relations among its keys.
+//! A filter may select these tables, as in `attrelid = 16384`. More often a join selects them, as in
+//! `pg_class c JOIN pg_attribute a ON a.attrelid = c.oid WHERE c.relname = 'orders'`. The scan then first runs the other side of
+//! that join, and opens only the relations whose keys occur there.
 
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ pub(super) struct ColumnsTable {
     pub(super) listing: Arc<Listing>,
     pub(super) database: String,
     pub(super) relations: Arc<dyn Relations>,
-    /// Its columns that are joined, each with a plan of the keys that it can match.
+    /// The table's join columns, each with a plan that returns the keys which the column can match.
     pub(super) joined: Vec<(String, LogicalPlan)>,
 }
 
@@ -91,14 +92,14 @@ impl TableProvider for ColumnsTable {
 }
 
 impl StatementCatalog {
-    /// Tells the scans of columns in an optimised plan what they are joined with.
+    /// Attaches their join keys to the scans of a `ColumnsTable` in an optimised plan, so that the scans open fewer tables.
     pub(crate) fn narrow_column_scans(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         if !self.listing.initialized() {
             return Ok(plan);
         }
         plan.transform_up_with_subqueries(|node| {
             let LogicalPlan::Join(mut join) = node else { return Ok(Transformed::no(node)) };
-            // Only a side whose rows are lost without a match can do without them.
+            // A side can be narrowed only if the join discards that side's unmatched rows.
             let is_inner = matches!(join.join_type, JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi);
             for (left, right) in &join.on {
                 if is_inner || join.join_type == JoinType::Left {
@@ -135,7 +136,7 @@ fn has_subquery(expr: &Expr) -> bool {
     expr.exists(|part| Ok(matches!(part, Expr::ScalarSubquery(_)))).unwrap_or(true)
 }
 
-/// Follows a column down to its scan.
+/// Follows `column` down to its scan, and attaches `keys` to the scan if it reads a `ColumnsTable`.
 fn with_keys(mut plan: LogicalPlan, column: &Column, keys: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let Some(at) = plan.schema().maybe_index_of_column(column) else { return Ok(Transformed::no(plan)) };
     let below = match &mut plan {

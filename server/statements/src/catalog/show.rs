@@ -1,4 +1,4 @@
-//! Answers `SHOW` by a query over `information_schema`, or of constants.
+//! Rewrites `SHOW` to a query over `information_schema`, or to a query of constants.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use crate::request::settings::{DEFAULT_READ_ONLY, DIALECT, TIME_ZONE, dialect_of
 use crate::resolve::{Names, Tables};
 use crate::{CATALOG, SCHEMA};
 
-/// The text of the query that answers a `SHOW`.
+/// Returns the text of the query that implements a `SHOW` statement.
 pub(crate) async fn show_query(show: &Show, tables: &Tables) -> Result<String> {
     match show {
         Show::Setting(setting) => {
@@ -46,7 +46,10 @@ pub(crate) async fn show_query(show: &Show, tables: &Tables) -> Result<String> {
     }
 }
 
-/// A row for each role that may read a view without its tables, the owner included. Callers who may not manage see their own roles only.
+/// Returns the query for `SHOW GRANTS`.
+///
+/// It has a row for each view and each role with a grant, including the owner.
+/// Callers who are not managers see only their own roles.
 fn grants(names: &Names) -> Result<String> {
     let caller = &names.caller;
     let mut rows = String::new();
@@ -65,7 +68,7 @@ fn grants(names: &Names) -> Result<String> {
     ))
 }
 
-/// A catalog's name as it is listed.
+/// Returns the configured spelling of a catalog's name, which is matched in any letter case.
 fn catalog_name(name: &str, tables: &Tables) -> Result<String> {
     let mut known = std::iter::once(CATALOG.to_owned()).chain(tables.catalogs.names());
     known
@@ -97,7 +100,7 @@ fn listing(listed: Listed, catalog: Option<&str>, schema: Option<&str>, pattern:
     }
 }
 
-/// A table's or a view's own name, and the statement that creates it.
+/// Returns the name of a table or view without its schema, and the statement that creates the table or view.
 async fn create_statement(kind: NameKind, name: &ResolvedTableReference, tables: &Tables) -> Result<(String, String)> {
     let unknown = || Error::new(ErrorKind::NotFound, format!("no {kind} {:?}", name.table));
     let unknown = || flightcache_frontend::error::hint::suggesting(unknown(), tables.suggestions(&name.schema, &name.table));

@@ -1,5 +1,6 @@
-//! `system.usage`, `system.cache`, `system.statements`, `system.sizing` and `pg_stat_activity`. Only a scan asks the nodes,
-//! so preparing a statement costs nothing.
+//! `system.usage`, `system.cache`, `system.statements`, `system.sizing` and `pg_stat_activity`.
+//!
+//! Only a scan sends requests to the nodes, so preparing a statement sends none.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ struct SystemTable {
     schema: SchemaRef,
 }
 
-/// What the nodes are asked, and how that becomes columns.
+/// The report that a system table requests from the nodes. `Usage` holds the function that converts its report to columns.
 #[derive(Clone, Copy)]
 enum Source {
     Usage(fn(&UsageReport) -> Columns),

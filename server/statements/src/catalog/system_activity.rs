@@ -13,8 +13,9 @@ use flightcache_proto::action::StatementUsage;
 use super::system::{Columns, reals, texts};
 use crate::activity::{ACTIVE, ConnectionActivity};
 
-/// One row for each statement, and one for each connection that has none. Such a row has no statement and no times of one,
-/// so that a query for long statements does not find it.
+/// Returns the columns of `system.statements`, with one row for each statement and for each connection without a statement.
+///
+/// The row of such a connection has no statement text and no running times, so that a query for long statements skips it.
 pub(super) fn statements(statements: &[StatementUsage], connections: &[ConnectionActivity]) -> Columns {
     let by_statement: HashMap<_, _> =
         connections.iter().flat_map(|open| open.statements.iter().map(move |id| (id, open))).collect();
@@ -42,7 +43,7 @@ pub(super) fn statements(statements: &[StatementUsage], connections: &[Connectio
     ]
 }
 
-/// The columns of `PostgreSQL` 15.
+/// Returns the columns of `pg_stat_activity`, as `PostgreSQL` 15 defines them.
 pub(super) fn pg_stat_activity(rows: &[ConnectionActivity]) -> Columns {
     let times = |value: fn(&ConnectionActivity) -> Option<i64>| -> ArrayRef {
         Arc::new(rows.iter().map(value).collect::<TimestampMicrosecondArray>().with_timezone("UTC"))

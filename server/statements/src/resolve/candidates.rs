@@ -1,4 +1,4 @@
-//! What a name in SQL may stand for, for a statement that opens no table.
+//! Lists the tables that an SQL name may refer to, for a statement that opens no table.
 
 use datafusion::common::TableReference;
 use flightcache_base::caller::Caller;
@@ -8,7 +8,7 @@ use super::external_catalogs::namespaces;
 use super::names::is_url;
 use crate::{CATALOG, SCHEMA};
 
-/// The texts by which the engine may know a table, in the order of the caller's search path.
+/// Returns the names under which the engine may know a table, in the order of the caller's search path.
 pub(crate) fn candidates(name: &TableReference, caller: &Caller) -> Vec<String> {
     let table = name.table();
     if name.schema().is_none() && is_url(table) {

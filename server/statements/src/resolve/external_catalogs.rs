@@ -1,4 +1,6 @@
-//! The server's Iceberg REST and Glue catalogs, as one caller's statements see them. A namespace is a schema: `a.b` if it is nested.
+//! The server's Iceberg REST and Glue catalogs, as one caller's statements see them.
+//!
+//! Each namespace is a schema. A nested namespace has a name such as `a.b`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use flightcache_table::{CatalogListing, CatalogTable, CatalogTableName};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a request waits for a listing of the catalogs, at most.
+/// Maximum time that a request waits for a listing of the catalogs.
 const MAX_LISTING_WAIT: Duration = Duration::from_secs(30);
 
 /// Names of tables, by catalog and schema.
@@ -22,7 +24,7 @@ pub type TableNames = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 pub struct ExternalCatalogs {
     engine: Arc<Engine>,
     caller: Caller,
-    /// Requests run there, and not on the threads that operators keep busy.
+    /// The runtime for catalog requests, which keeps them off the threads that run operators.
     io: Handle,
 }
 
@@ -31,14 +33,14 @@ impl ExternalCatalogs {
         Self { engine, caller, io }
     }
 
-    /// The names of the configured catalogs. No I/O.
+    /// Returns the names of the configured catalogs. Does no I/O.
     pub fn names(&self) -> Vec<String> {
         self.engine.catalog().tables().catalogs().names()
     }
 
-    /// A table's name in its catalog, and its location. `None` if the catalog has no such table.
+    /// Returns a table's name in its catalog and the table's location, or `None` if the catalog has no such table.
     pub(crate) async fn find(&self, catalog: &str, schema: &str, table: &str) -> Result<Option<(CatalogTableName, String)>> {
-        // A search path stands for each of its schemas.
+        // In PostgreSQL's dialect, `schema` may be a whole search path.
         let schemas = if self.caller.postgres().is_some() { schema.split(SCHEMA_SEPARATOR).collect() } else { vec![schema] };
         for namespace in schemas.into_iter().flat_map(namespaces) {
             let name = CatalogTableName { catalog: catalog.to_owned(), namespace, table: table.to_owned() };
@@ -59,7 +61,9 @@ impl ExternalCatalogs {
         Ok(None)
     }
 
-    /// The tables that the caller may read; none if listing them takes longer than `wait`. The catalogs go on listing for later requests.
+    /// Lists the tables that the caller may read. Returns no tables if the listing takes longer than `wait`.
+    ///
+    /// After a timeout, the listing continues in the background for later requests.
     pub async fn list(&self, wait: Duration) -> Vec<CatalogListing> {
         if wait.is_zero() || self.names().is_empty() {
             return Vec::new();
@@ -69,13 +73,13 @@ impl ExternalCatalogs {
         AbortOnDropHandle::new(self.io.spawn(listing)).await.unwrap_or_default()
     }
 
-    /// The SQL names of the catalogs, namespaces and tables that the caller may read.
+    /// Returns the SQL names of the catalogs, namespaces and tables that the caller may read.
     pub async fn table_names(&self) -> TableNames {
         table_names(self.list(MAX_LISTING_WAIT).await)
     }
 }
 
-/// The namespaces that a schema may stand for. A dot separates levels, or else is a part of the one level's name.
+/// Returns the namespaces that a schema name may refer to. A dot either separates levels, or is part of a single level's name.
 pub(super) fn namespaces(schema: &str) -> Vec<Vec<String>> {
     let mut namespaces = vec![schema.split('.').map(str::to_owned).collect(), vec![schema.to_owned()]];
     namespaces.dedup();

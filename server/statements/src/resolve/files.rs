@@ -12,18 +12,19 @@ use flightcache_table::{FEW_FILES, column_position};
 
 use crate::lock;
 
-/// The key of the metadata that marks a stand-in, and the name of the one that only `*` finds.
+/// The metadata key that marks a stand-in column. It is also the name of the stand-in that only `*` selects.
 pub(crate) const STAND_IN: &str = "flightcache.other_columns";
 
 /// The text of a directory's definition, and the id of its listing.
 pub(crate) type DirectoryId = (String, u64);
 
-/// What a statement needs of one directory.
+/// The files of one directory that a statement needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
     Files(NeededFiles),
-    /// A subquery decides that. Each scan describes its own files when the statement runs, and it starts over with all files
-    /// if those bring other columns. So the types of its result must not depend on them.
+    /// A subquery decides which files are needed, so each scan describes its own files when the statement runs.
+    ///
+    /// If these files have other columns, the statement restarts with all files. So the result's types must not depend on them.
     PerScan,
 }
 
@@ -46,20 +47,21 @@ pub(crate) type Needs = BTreeMap<DirectoryId, Need>;
 #[derive(Clone, Copy)]
 pub(crate) struct Syntax {
     pub(crate) has_limit: bool,
-    /// Its result may have all columns of a table, whichever those are.
+    /// Whether the result may include all columns of a table, as with `SELECT *`.
     pub(crate) has_wildcard: bool,
 }
 
-/// How the directories of a statement are opened. By default they have all their files.
+/// The files with which a statement's directories are opened. The default opens all files.
 #[derive(Clone, Default)]
 pub(crate) struct FileChoice {
-    /// With this, a directory that `needs` lacks is *undecided*. It is opened without files.
+    /// If this is set, a directory that is missing from `needs` is *undecided*, and is opened without files.
     pub(crate) syntax: Option<Syntax>,
     pub(crate) needs: Needs,
-    /// Columns that are added to each directory that is not opened whole. They stand for those of its other files, so a statement
-    /// that uses one needs all files.
+    /// Placeholder columns that are added to each partially opened directory.
+    ///
+    /// They represent columns that the unopened files may have, so a statement that uses a stand-in needs all files.
     pub(crate) stand_ins: BTreeSet<String>,
-    /// The statement or one of its views mentions `folder_time`, which may rule files out.
+    /// Whether the statement or one of its views mentions `folder_time`, which may prune files.
     pub(crate) expects_folder_time: bool,
 }
 
@@ -72,15 +74,15 @@ impl FileChoice {
     }
 }
 
-/// A directory that a statement may do with some files of.
+/// An open directory of which a statement may need only some files.
 #[derive(Clone)]
 pub(crate) struct OpenDirectory {
     pub(crate) open: Arc<OpenTable>,
-    /// The texts that it was opened by.
+    /// The texts by which the statement has opened the directory.
     pub(crate) texts: BTreeSet<String>,
-    /// In lower case.
+    /// The names of the partition columns, in lower case.
     pub(crate) partitions: BTreeSet<String>,
-    /// `None` if it is undecided.
+    /// The files that the directory was opened with, or `None` if the directory is undecided.
     need: Option<Need>,
 }
 
@@ -104,7 +106,9 @@ impl OpenFiles {
         Self { choice, state: Mutex::default() }
     }
 
-    /// A table of these columns and the stand-ins that it lacks. `None` if there are no stand-ins. The table cannot be scanned.
+    /// Returns a table with the columns of `table` and the stand-ins that `table` lacks, or `None` if there are no stand-ins.
+    ///
+    /// The returned table cannot be scanned.
     pub(super) fn with_stand_ins(&self, url: &str, table: &Schema) -> Option<Result<TableSnapshot, DataFusionError>> {
         self.choice.stand_ins.first()?;
         let lacking = self.choice.stand_ins.iter().filter(|name| column_position(table.fields(), name).is_none());
@@ -115,10 +119,10 @@ impl OpenFiles {
         Some(statistics::write(&table, &[]).and_then(|statistics| TableSnapshot::read(url, info(statistics))))
     }
 
-    /// What is needed of a table that `text` has opened.
+    /// Returns the files that the statement needs of the table that `text` has opened, and records the directory.
     pub(super) fn need(&self, text: &str, open: &Arc<OpenTable>) -> Need {
         let Some(directory) = open.table().partial_directory() else { return Need::ALL };
-        // A limit reads the first few files anyway. Of two files, one is the first and one the last.
+        // A limit reads the first few files anyway, and the schema comes from the first and the last file.
         let may_limit = self.choice.syntax.is_none_or(|syntax| syntax.has_limit) && directory.file_count() > FEW_FILES;
         let is_dated = self.expects_folder_time() && open.table().with_hidden_folder_time().is_some();
         if !may_limit && (directory.partitions().is_empty() && !is_dated || directory.file_count() <= 2) {
@@ -140,7 +144,7 @@ impl OpenFiles {
         opened.need.clone().unwrap_or(Need::NONE)
     }
 
-    /// See [`FileChoice::expects_folder_time`]. That holds for the directories that are not open yet.
+    /// Sets [`FileChoice::expects_folder_time`] for the directories that are not open yet.
     pub(crate) fn expect_folder_time(&self) {
         lock(&self.state).expects_folder_time = true;
     }
@@ -149,12 +153,12 @@ impl OpenFiles {
         self.choice.expects_folder_time || lock(&self.state).expects_folder_time
     }
 
-    /// Notes that the statement needs all files after all. That holds at once for the directories that are not open yet.
+    /// Records that the statement needs all files after all. This applies at once to the directories that are not open yet.
     pub(crate) fn ask_for_all(&self) {
         lock(&self.state).needs_all = true;
     }
 
-    /// Whether the statement has to be planned again, with all files.
+    /// Returns whether the statement has to be planned again with all files.
     pub(crate) fn lacks_files(&self) -> bool {
         let needs_all = lock(&self.state).needs_all;
         needs_all && !self.has_all_files()
@@ -168,7 +172,7 @@ impl OpenFiles {
         lock(&self.state).directories.values().any(|directory| directory.need.is_none())
     }
 
-    /// What each directory was opened with. An undecided one counts as opened with `undecided`.
+    /// Returns the files that each directory was opened with. An undecided directory gets `undecided`, or else no files.
     pub(crate) fn needs(&self, undecided: Option<&Need>) -> Needs {
         let need = |directory: &OpenDirectory| directory.need.as_ref().or(undecided).cloned().unwrap_or(Need::NONE);
         lock(&self.state).directories.iter().map(|(id, directory)| (id.clone(), need(directory))).collect()

@@ -1,8 +1,9 @@
-//! The names in a view with an owner keep their locations.
+//! Ensures that the names in a view with an owner keep referring to the same locations.
 //!
-//! Only a manager changes what a configured or created name stands for. A dataset, a discovered table and a writer's view follow
-//! what writers do: `team_a/acl/` takes the name `team_a.acl` from `team/a/acl/`. So such a name must still have the URL that the
-//! view recorded when it was created. The check runs where a name is resolved, because a search may end at any time.
+//! Only a manager can change what a configured or created name refers to. But writers control datasets, discovered tables and
+//! their own views: for example, `team_a/acl/` takes over the name `team_a.acl` from `team/a/acl/`. So such a name must still
+//! have the URL that the view recorded when it was created. The check runs whenever a name is resolved, because table discovery
+//! may finish at any time.
 //!
 //! Tests: `ci/tests/test_view_locations.py`.
 
@@ -13,12 +14,12 @@ use flightcache_table::{NamedDefinition, TableRegistry, ViewDefinition};
 
 use super::names::has_owner;
 
-/// Names that views have recorded, each with the URLs that it read then. Two views may disagree on a name.
+/// The names that views have recorded, each with the URLs that it referred to at the time. Two views may disagree on a name.
 #[derive(Debug, Default)]
 pub(crate) struct RecordedLocations(BTreeSet<(String, BTreeSet<String>)>);
 
 impl RecordedLocations {
-    /// The records of a view, and of the views below it.
+    /// Collects the recorded locations of the view defined by `text`, and of all views that it reads.
     pub(crate) fn of(text: &str, tables: &TableRegistry) -> Self {
         let everybody = Caller::everybody();
         let mut recorded = BTreeSet::new();
@@ -35,7 +36,7 @@ impl RecordedLocations {
         Self(recorded)
     }
 
-    /// Whether a name now stands for what a writer has put in the place of what a view recorded.
+    /// Returns whether a writer has replaced the data that a view recorded for this name.
     pub(super) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry, caller: &Caller) -> bool {
         let NamedDefinition { name, text, is_created } = named;
         let is_writers_view = || caller.split_schema(name).is_some() && ViewDefinition::is_view(text) && !has_owner(text);
@@ -49,8 +50,9 @@ impl RecordedLocations {
         self.0.extend(other.0);
     }
 
-    /// Whether `name`, which reads `urls`, has taken the place of what a view recorded. A query finds a
-    /// name in any letter case and with a dot for its slash, so a new spelling can do that too.
+    /// Returns whether `name`, which now reads `urls`, has displaced a recorded location.
+    ///
+    /// A query matches a name in any letter case, and with a dot for its slash, so a new spelling can displace a location too.
     fn is_displaced_by(&self, name: &str, urls: &BTreeSet<String>) -> bool {
         let is_recorded = self.0.iter().any(|(recorded, _)| recorded == name);
         let is_same = |recorded: &str| if is_recorded { recorded == name } else { folded(recorded) == folded(name) };
@@ -60,7 +62,7 @@ impl RecordedLocations {
     }
 }
 
-/// Gives a new view the locations that a dump states, in the place of those that its names have now.
+/// Replaces the current locations of a new view's names with the locations that a dump states.
 pub(crate) fn restore_locations(view: &mut ViewDefinition, stated: BTreeMap<String, BTreeSet<String>>) {
     view.names.retain(|name, _| !stated.keys().any(|other| folded(other) == folded(name)));
     view.names.extend(stated);

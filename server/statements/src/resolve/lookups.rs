@@ -1,4 +1,4 @@
-//! What one statement has looked up of its tables. It decides which versions the statement reads.
+//! The table lookups of one statement. They decide which versions of its tables the statement reads.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{Hash as _, Hasher};
@@ -11,28 +11,32 @@ use flightcache_engine::plan::{OpenTable, ScanPlan, TableDescription};
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{ScanRequest, Share};
 
-/// Bound requests that a statement keeps. A top-k's filter changes with each request, so there may be any number.
+/// Maximum number of bound scan plans that a statement caches.
+///
+/// The filter of a top-k query changes with each request, so the number would otherwise be unbounded.
 const MAX_BOUND: usize = 32;
-/// A request with a longer predicate is bound each time.
+/// Maximum bytes of the predicate of a cached scan plan. A request with a larger predicate is bound each time.
 const MAX_BOUND_PREDICATE_BYTES: usize = 256 << 10;
 
-/// Tables are known by the text that they were asked for with.
+/// The tables that a statement has opened and described, keyed by the text with which each table was requested.
 #[derive(Default)]
 pub(crate) struct TableLookups {
     open: HashMap<String, Arc<OpenTable>>,
     whole: HashMap<String, Arc<TableDescription>>,
-    /// The schema and snapshot of tables that were described without objects, as tickets have them.
+    /// The schema and snapshot of each table that was described without objects, encoded as in a ticket.
     schemas: BTreeMap<String, Vec<u8>>,
-    /// The extremes of partition columns that replace scans: the table, the column, whether it is the greatest value, and the value.
+    /// The minima and maxima of partition columns that replace scans.
+    ///
+    /// Each entry holds the table, the column, whether the value is the maximum, and the value.
     extremes: Vec<(String, String, bool, ScalarValue)>,
-    /// Every description, of all objects or of those that one scan reads.
+    /// All table descriptions, whether they cover all objects or only the objects of one scan.
     descriptions: Vec<(String, Arc<TableDescription>)>,
-    /// Plans without objects, the newest first.
+    /// The cached scan plans, which have no objects. The newest plan comes first.
     bound: VecDeque<(Arc<TableDescription>, Arc<ScanPlan>)>,
 }
 
 impl TableLookups {
-    /// The open tables alone.
+    /// Returns a copy that has only the open tables.
     pub(super) fn only_open(&self) -> Self {
         Self { open: self.open.clone(), ..Self::default() }
     }
@@ -41,13 +45,14 @@ impl TableLookups {
         self.open.get(text).cloned()
     }
 
-    /// Returns the table to use: a name and a URL may stand for the same one, and then the first that was opened holds.
+    /// Records an open table, and returns the table to use.
+    /// A name and a URL may refer to the same table, in which case the table that was opened first wins.
     pub(super) fn add_open(&mut self, text: &str, open: OpenTable) -> Arc<OpenTable> {
         let open = Arc::clone(self.open.entry(open.table().definition().to_string()).or_insert_with(|| Arc::new(open)));
         Arc::clone(self.open.entry(text.to_owned()).or_insert(open))
     }
 
-    /// The description of a table with all the objects that the statement needs.
+    /// Returns the description of a table with all the objects that the statement needs.
     pub(crate) fn whole(&self, text: &str) -> Option<&Arc<TableDescription>> {
         self.whole.get(text)
     }
@@ -61,13 +66,14 @@ impl TableLookups {
         self.extremes.push((text.to_owned(), column.to_owned(), is_greatest, value));
     }
 
-    /// Whether a table was described before, with other columns than these.
+    /// Returns whether a table was described earlier with other columns than those of `now`.
     pub(super) fn has_other_columns(&self, text: &str, now: &Schema) -> bool {
         self.descriptions.iter().any(|(other, before)| other == text && before.table_schema().fields != now.fields)
     }
 
-    /// Returns the description to use: of a whole table, the first one holds. Fails with the URL of an object that another table of the
-    /// statement has in another version.
+    /// Records a description, and returns the description to use. The first description of a whole table wins.
+    ///
+    /// Fails with an object's URL if another description of the statement has that object in a different version.
     pub(super) fn add_description(
         &mut self,
         text: &str,
@@ -79,7 +85,7 @@ impl TableLookups {
         }
         let mut others = self.descriptions.iter().filter(|(_, other)| !Arc::ptr_eq(other, &table));
         let overwritten = others.find_map(|(_, other)| table.disagreement(other)).map(str::to_owned);
-        // Also if it disagrees, so that its objects are invalidated with the others.
+        // Record a conflicting description too, so that its objects are invalidated with the others.
         self.descriptions.push((text.to_owned(), Arc::clone(&table)));
         if let Some(url) = overwritten {
             return Err(url);
@@ -90,18 +96,18 @@ impl TableLookups {
         Ok(table)
     }
 
-    /// The description that a share was made from.
+    /// Returns the description that `share` was made from.
     pub(super) fn covering(&self, share: &Share) -> Option<Arc<TableDescription>> {
         self.descriptions.iter().map(|(_, table)| table).find(|table| table.covers(share)).cloned()
     }
 
-    /// A description of a table that has all these objects.
+    /// Returns a description of the table that includes all of `objects`.
     pub(super) fn with_objects(&self, text: &str, objects: &[Arc<TableObject>]) -> Option<Arc<TableDescription>> {
         let mut of_table = self.descriptions.iter().filter(|(other, _)| other == text).map(|(_, table)| table);
         of_table.find(|table| objects.iter().all(|object| table.has_object(&object.url))).cloned()
     }
 
-    /// The plan of an earlier request with the same columns, predicate and aggregation.
+    /// Returns the cached plan of an earlier request with the same columns, predicate and aggregation.
     pub(super) fn bound(
         &self,
         table: &Arc<TableDescription>,
@@ -123,17 +129,18 @@ impl TableLookups {
         }
     }
 
-    /// The described tables whose files disagree on the type of a column.
+    /// Returns the described tables whose files disagree on the type of a column.
     pub(crate) fn with_mixed_types(&self) -> Vec<Arc<TableDescription>> {
         self.descriptions.iter().map(|(_, table)| table).filter(|table| table.has_mixed_types()).cloned().collect()
     }
 
-    /// The URLs of all described objects. Some may come twice.
+    /// Returns the URLs of all described objects, possibly with duplicates.
     pub(super) fn object_urls(&self) -> impl Iterator<Item = &Arc<str>> {
         self.descriptions.iter().flat_map(|(_, table)| table.urls())
     }
 
-    /// Writes the snapshot, schema and object versions of each table. Returns the objects' URLs, or `None` if one has no version.
+    /// Hashes the snapshot, schema and object versions of each table into `key`.
+    /// Returns the objects' URLs, or `None` if an object has no version.
     pub(crate) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Weak<Vec<Arc<str>>>>> {
         // Scans are planned concurrently, in any order.
         let described = self.descriptions.iter().map(|(text, table)| Some((text, table.fingerprint()?)));

@@ -1,4 +1,6 @@
-//! The second step: names to tables and views, with the caller's rights and the transaction's snapshots. It knows no plans.
+//! Step 2: resolves names to tables and views, with the caller's rights and the transaction's snapshots.
+//!
+//! This step does not depend on plans.
 //!
 //! ```text
 //!  name --names.rs--> a view's definition, or a table's text --tables.rs--> ResolvedTable, which reads through local_cache.rs

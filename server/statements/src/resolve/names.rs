@@ -1,5 +1,6 @@
-//! What the names of the server's own catalog stand for in one statement, as far as its caller may know. URLs stand for
-//! themselves. Nothing here opens a table.
+//! Resolves the names of the server's own catalog for one statement, as far as its caller may see them.
+//!
+//! A URL resolves to itself. Nothing here opens a table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,27 +22,29 @@ pub(crate) type UsedViews = BTreeMap<String, NamedDefinition>;
 
 /// A view that a caller may see.
 pub(crate) enum FoundView {
-    /// The caller may read its tables.
+    /// A view whose tables the caller may read.
     Plain(NamedDefinition),
-    /// The caller needs a grant to read it.
+    /// A view that the caller can read only through a grant.
     Granted(NamedDefinition),
 }
 
-/// The names that one query has resolved itself, each with the depth of its view: 0 for a table. The lock guards map
-/// operations only.
+/// The names that one query has resolved directly, each with its view nesting depth, which is 0 for a table.
+/// The lock guards map operations only.
 pub(crate) type ResolvedNames = Mutex<BTreeMap<ResolvedTableReference, usize>>;
 
 /// The names of one statement, or of a granted view within it.
 pub(crate) struct Names {
     pub(crate) registry: Arc<TableRegistry>,
     pub(crate) caller: Caller,
-    /// The definitions that came with the statement's handle. They win.
+    /// The definitions that came with the statement's handle. They take precedence over the registry.
     given: BTreeMap<String, String>,
-    /// These are the names within a granted view.
+    /// Whether these are the names within a granted view, which are resolved with the rights of the view's owner.
     pub(crate) is_of_owner: bool,
-    /// The statement has met a name that no longer has the location which a view recorded.
+    /// Whether the statement has met a name that no longer has the location which a view recorded.
     has_displaced_name: Arc<AtomicBool>,
-    /// The unknown names that were looked up, since a query that fails is planned again. The lock guards set operations only.
+    /// The unknown names for which discovery has already run, so that planning a failed query again does not repeat the search.
+    ///
+    /// The lock guards set operations only.
     missed: Arc<Mutex<BTreeSet<Vec<String>>>>,
     /// The lock guards map operations only.
     used: Mutex<UsedNames>,
@@ -50,9 +53,9 @@ pub(crate) struct Names {
 #[derive(Default)]
 struct UsedNames {
     views: UsedViews,
-    /// The names that were made at run time, with their definitions.
+    /// The used names that were created at run time, with their definitions.
     created: BTreeMap<String, String>,
-    /// What the views with an owner have recorded of their names.
+    /// The locations that the used views with an owner have recorded for their names.
     locations: RecordedLocations,
 }
 
@@ -69,7 +72,7 @@ impl Names {
         }
     }
 
-    /// The same names, of which none is used yet.
+    /// Returns a copy that has not recorded any used name yet.
     pub(super) fn unused(&self) -> Self {
         Self {
             missed: Arc::clone(&self.missed),
@@ -77,7 +80,9 @@ impl Names {
         }
     }
 
-    /// The names within a view, with its owner's rights. Fails unless the caller has a grant, and the owner may read the tables.
+    /// Returns the names within a granted view, which are resolved with the owner's rights.
+    ///
+    /// Fails unless the caller has a grant and the owner may read the view's tables.
     pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Self> {
         let denied = |why: &str| self.caller.denied(&view.name, &format!("view {:?} {why}", view.name));
         let grants = ViewDefinition::parse(&view.text)?.grants.filter(|grants| grants.include(&self.caller));
@@ -88,7 +93,7 @@ impl Names {
             is_of_owner: true,
             has_displaced_name: Arc::clone(&self.has_displaced_name),
             used: Mutex::new(UsedNames { locations: RecordedLocations::of(&view.text, &self.registry), ..UsedNames::default() }),
-            // No handle supplies a name there.
+            // The handle's definitions do not apply within a granted view.
             ..Self::new(Arc::clone(&self.registry), owner, BTreeMap::new())
         })
     }
@@ -97,12 +102,12 @@ impl Names {
         self.has_displaced_name.load(Ordering::Relaxed)
     }
 
-    /// The tables and views that were named and made at run time, with their definitions.
+    /// Returns the statement's tables and views that were created at run time, with their definitions.
     pub(crate) fn created(&self) -> BTreeMap<String, String> {
         lock(&self.used).created.clone()
     }
 
-    /// The view of a name in the registry. A statement sees one definition of a plain view.
+    /// Looks up a view by its name in the registry. A statement always sees the same definition of a plain view.
     pub(crate) fn view(&self, name: &str) -> Result<Option<FoundView>> {
         if let Some(known) = lock(&self.used).views.get(name) {
             return Ok(Some(FoundView::Plain(known.clone())));
@@ -117,7 +122,7 @@ impl Names {
         if is_granted {
             return Ok(Some(FoundView::Granted(view)));
         }
-        // Its writer could make it read anything that the owner may.
+        // The writer of such a view could make it read anything that the granted view's owner may read.
         if self.is_of_owner && self.caller.split_schema(&view.name).is_some() && !has_owner(&view.text) {
             return Err(self.caller.denied(name, &format!("view {name:?} of a writer needs an owner")));
         }
@@ -133,13 +138,15 @@ impl Names {
         Ok(Some(FoundView::Plain(view)))
     }
 
-    /// Whether the caller reads a view with its own rights, and so may see its query. The tables of a view that came with the statement are
-    /// checked when it is planned.
+    /// Returns whether the caller may read a view's tables with its own rights, and so may see the view's query.
+    ///
+    /// The tables of a view that came with the statement are checked when that view is planned.
     pub(crate) fn may_read_tables_of(&self, view: &NamedDefinition) -> bool {
         self.given.contains_key(&view.name) || self.registry.may_read_tables(&view.text, &self.caller)
     }
 
-    /// The registry's name for a table in a schema of the server's own catalog, or in the first of a search path that has it.
+    /// Returns the registry's name for a table in `schema`.
+    /// If `schema` is a search path, uses the first schema that has the table.
     pub(crate) fn registered_name(&self, schema: &str, table: &str) -> Option<String> {
         let in_schema = |schema: &str| match schema {
             SCHEMA => Some(table.to_owned()),
@@ -151,7 +158,7 @@ impl Names {
         schema.split(SCHEMA_SEPARATOR).filter_map(in_schema).find(|name| !matches!(self.named(name), Ok(None)))
     }
 
-    /// Looks in the sources for a name of the server's own catalog, if that name is unknown.
+    /// Searches the sources for a table of the server's own catalog, if the table's name is unknown.
     pub(crate) async fn discover(&self, schema: &str, table: &str) {
         let is_known =
             |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
@@ -163,7 +170,7 @@ impl Names {
             && !self.registered_name(schema, table).is_some_and(is_known)
         {
             let in_schema = |schema: &str| if schema == SCHEMA { table.to_owned() } else { name_in_schema(schema, table) };
-            // An unqualified name arrives in `public` as long as the other schemas of the search path are unknown.
+            // An unqualified name arrives with the schema `public` as long as the other schemas of the search path are unknown.
             let path = self.caller.postgres().filter(|_| schema == SCHEMA).into_iter().flat_map(|session| &session.search_path);
             let names: Vec<String> = path.map(String::as_str).chain(schema.split(SCHEMA_SEPARATOR)).map(in_schema).collect();
             if !lock(&self.missed).contains(&names) {
@@ -173,12 +180,13 @@ impl Names {
         }
     }
 
-    /// Adds to the error for an unknown name why a search may have missed it. The reader of a granted view may not know that.
+    /// Adds to the error for an unknown name why discovery may have missed the name.
+    /// The reader of a granted view gets no such details.
     pub(crate) fn explain_missing(&self, error: Error) -> Error {
         if self.is_of_owner { error } else { self.registry.explain_missing(error, &self.caller) }
     }
 
-    /// The views with an owner that the caller may see.
+    /// Returns the views that have an owner and that the caller may see.
     pub(crate) fn owned_views(&self) -> Vec<NamedDefinition> {
         let caller = &self.caller;
         let views = self.registry.view_names(caller).into_iter().filter_map(|name| self.registry.get(&name, caller));
@@ -189,15 +197,15 @@ impl Names {
         lock(&self.used).views.clone()
     }
 
-    /// Whether the caller may see all views of an earlier request, and they are unchanged.
+    /// Returns whether the caller may see all `views` of an earlier request, and their definitions are unchanged.
     pub(crate) fn has_views(&self, views: &UsedViews) -> bool {
         views.iter().all(|(name, used)| matches!(self.view(name), Ok(Some(FoundView::Plain(view))) if view.text == used.text))
     }
 
-    /// The names that the caller may see, by schema. The schemas in which it may read or write are there even if they are empty.
+    /// Returns the names that the caller may see, by schema. Includes empty schemas in which the caller may read or write.
     pub(crate) fn by_schema(&self) -> BTreeMap<String, BTreeSet<String>> {
         let caller = &self.caller;
-        // A handle has a name as the statement spells it.
+        // A handle has each name as the statement spells it, which may differ from the registry's spelling.
         let is_unknown = |name: &str| self.registry.spellings(name, caller).is_empty();
         let given = self.given.iter().filter(|(name, text)| self.may_use_given(text) && is_unknown(name));
         let is_open = |url: &str| caller.may_read(url) || caller.may_write(url);
@@ -210,7 +218,7 @@ impl Names {
         schemas
     }
 
-    /// The definition's text of a table. `None` if there is no such table, or it is a view.
+    /// Returns the text of a table's definition, or `None` if there is no such table or the name is that of a view.
     pub(crate) fn table(&self, schema: &str, name: &str) -> Result<Option<String>> {
         let Some(name) = self.registered_name(schema, name) else { return Ok(None) };
         let table = self.named(&name)?.filter(|named| NameKind::of(&named.text) == NameKind::Table);
@@ -221,17 +229,17 @@ impl Names {
         Ok(Some(text))
     }
 
-    /// The names that scans read, and what they stand for: a URL, or the text of a definition. That of a view has its name only.
+    /// Maps each name that a scan can read to its URL or the text of its definition. A view's definition contains only its name.
     pub(crate) fn for_scans(&self) -> BTreeMap<String, String> {
         let url = |name: String| match self.registry.get(&name, &self.caller)?.text {
-            // Clients take a name that stands for itself for a catalog's table.
+            // Clients treat a name that maps to itself as a table of an external catalog, so a view's name is wrapped in JSON.
             text if ViewDefinition::is_view(&text) => Some((name.clone(), serde_json::json!({"url": name}).to_string())),
             text => Some((name, text)),
         };
         self.registry.names(&self.caller).into_iter().filter_map(url).collect()
     }
 
-    /// The view that a scan's table stands for, if the caller may see it.
+    /// Returns the view that a scan's `table` refers to, if the caller may see the view.
     pub(crate) fn scanned_view(&self, table: &str) -> Option<NamedDefinition> {
         let mut keys: BTreeMap<String, String> = serde_json::from_str(table).unwrap_or_default();
         let name = keys.remove("url").filter(|_| keys.is_empty());
@@ -239,16 +247,16 @@ impl Names {
         ViewDefinition::is_view(&named.text).then_some(named)
     }
 
-    /// The schema and the table of a name in the registry, if it is outside `public`.
+    /// Splits a name of the registry into its schema and its table. Returns `None` for a name in `public`.
     pub(crate) fn split<'a>(&self, name: &'a str) -> Option<(&'a str, &'a str)> {
         self.registry.split_schema(name, &self.caller)
     }
 
-    /// What a URL, or a name in the registry, stands for.
+    /// Returns the definition of a URL, or of a name in the registry.
     pub(crate) fn named(&self, name: &str) -> Result<Option<NamedDefinition>> {
         let named = |text: &str, is_created| NamedDefinition { name: name.to_owned(), text: text.to_owned(), is_created };
         if is_url(name) {
-            // Only a name can stand for a view.
+            // A view is reachable only by its name, never through a definition that is passed as a URL.
             return Ok((!ViewDefinition::is_view(name)).then(|| named(name, false)));
         }
         match self.given.get(name) {
@@ -268,7 +276,7 @@ impl Names {
         }
     }
 
-    /// Refuses what has taken over a name in a view with an owner.
+    /// Fails if `named` has displaced the location that a view with an owner recorded for this name.
     fn check_location(&self, named: &NamedDefinition) -> Result<()> {
         let name = &named.name;
         if !lock(&self.used).locations.is_taken_by(named, &self.registry, &self.caller) {
@@ -283,8 +291,10 @@ impl Names {
         Err(self.caller.denied(name, &message))
     }
 
-    /// Of others' tables not even the names are there. A view that came with the statement is the caller's own text, and its tables are
-    /// checked when it is planned.
+    /// Returns whether the caller may use a definition from its handle.
+    /// A table that the caller may not read is treated as unknown.
+    ///
+    /// A view from the handle is the caller's own text, and its tables are checked when the view is planned.
     fn may_use_given(&self, text: &str) -> bool {
         ViewDefinition::is_view(text) || TableDefinition::may_read(text, &self.caller)
     }
@@ -313,7 +323,8 @@ mod tests {
         view.to_text().unwrap()
     }
 
-    /// The names of a role. `steward` reads the whole lake, `tenant` one folder, and `etl` writes a schema.
+    /// Returns the names as `role` sees them.
+    /// `steward` reads the whole lake, `tenant` reads one folder, and `etl` writes a schema.
     fn names(role: &str, given: &[(&str, &str)]) -> Names {
         let list = |url: &str| Vec::from_iter((!url.is_empty()).then(|| url.to_owned()));
         let roles = [("steward", "s3://lake/", ""), ("tenant", "s3://lake/open/", ""), ("etl", "", "scratch://etl/")];

@@ -1,11 +1,13 @@
 //! The snapshots of a `REPEATABLE READ` transaction: each table stays as it was when a statement first read it.
 //!
-//! 1. The door gives all statements of the transaction one [`Snapshots`], through their caller.
+//! 1. The protocol handler gives all statements of the transaction one [`Snapshots`], through their caller.
 //! 2. The first statement that runs on a table opens it as usual, and keeps its state.
-//! 3. Every statement opens the kept state, with the rights that its caller has now. A file that was overwritten or removed since
-//!    fails it with `Changed`, unless the cache still has the kept version. So does a name that has another definition.
+//! 3. Every statement opens the kept state, with the rights that its caller has now. The statement fails with `Changed` if a
+//!    file was overwritten or removed since, unless the cache still has the kept version. It also fails with `Changed` if a
+//!    name now has another definition.
 //!
-//! Plans, reused answers and the tasks of other nodes name the versions that their statement has opened, so they need no more.
+//! Plans, cached results and the tasks of other nodes already name the versions that their statement has opened, so they need no
+//! special handling.
 //!
 //! Tests: `ci/tests/test_repeatable_read.py`.
 
@@ -25,12 +27,14 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::lock;
 
-/// All transactions of a node together keep this part of the cache's capacity and reserve at most.
+/// The snapshots of all transactions of a node may take at most the cache's capacity and reserve divided by this number.
 const CAPACITY_SHARE: u64 = 4;
-/// Estimated bytes of an entry, beside its texts and its listing.
+/// Estimated bytes of an entry, not counting its texts and its listing.
 const ENTRY_BYTES: usize = 512;
 
-/// One transaction keeps its tables in this. Clones share it, and the door holds one for as long as a statement may need it.
+/// The table snapshots of one transaction.
+///
+/// Clones share the snapshots. The protocol handler holds a clone for as long as a statement may need them.
 #[derive(Clone)]
 pub struct Snapshots {
     /// The lock guards map operations only.
@@ -40,11 +44,12 @@ pub struct Snapshots {
 
 #[derive(Default)]
 struct Kept {
-    /// The states by their canonical definitions. Each has the number of the request that took it, until another uses it.
+    /// The table states, by canonical definition.
+    /// Each state has the number of the request that took it, until another request uses the state.
     tables: HashMap<String, (Arc<KeptTable>, Option<u64>)>,
-    /// The keys of `tables`, by the texts that statements open.
+    /// Maps each text that a statement has opened to its key in `tables`.
     keys: HashMap<String, String>,
-    /// Hashes of what names stand for.
+    /// The hash of each name's definition at the time when the transaction first used the name.
     names: HashMap<String, u128>,
     bytes: u64,
     node_bytes: Arc<AtomicU64>,
@@ -79,7 +84,8 @@ impl Drop for Kept {
 }
 
 impl Snapshots {
-    /// Begins the snapshots of a transaction. `node_bytes` counts what all transactions of the node keep.
+    /// Creates the empty set of snapshots for a transaction.
+    /// `node_bytes` counts the bytes that all transactions of the node keep.
     pub(crate) fn new(engine: &Engine, node_bytes: Arc<AtomicU64>) -> Self {
         let memory = engine.store().memory();
         let mut kept = Kept::default();
@@ -88,9 +94,11 @@ impl Snapshots {
         Self { kept: Arc::new(Mutex::new(kept)), is_planning: false }
     }
 
-    /// The caller of one statement. One that `is_planning` takes no snapshot, as its tables need not be fresh.
+    /// Attaches the snapshots to the caller of one statement.
+    ///
+    /// If `is_planning` is set, the statement takes no new snapshot, because its tables need not be fresh.
     pub fn give_to(&self, caller: Caller, is_planning: bool) -> Caller {
-        // Callers outlive their transactions, as in the list of slow requests.
+        // The reference is weak because a caller can outlive its transaction, for example in the list of slow requests.
         caller.with_snapshots(Arc::new((Arc::downgrade(&self.kept), is_planning)))
     }
 
@@ -99,7 +107,7 @@ impl Snapshots {
         Some(Self { kept: kept.upgrade()?, is_planning: *is_planning })
     }
 
-    /// Opens a table in the state that the transaction keeps. It must run exempt from the statement's guard.
+    /// Opens a table in the state that the transaction keeps. Must run exempt from the statement's guard.
     pub(crate) async fn open(
         &self,
         catalog: &Arc<Catalog>,
@@ -118,7 +126,8 @@ impl Snapshots {
         catalog.reopen_table(table, arrived_at, caller, meter).await
     }
 
-    /// Returns the state to use: another text may stand for the same table, and then the first state holds.
+    /// Keeps a new table state, and returns the state to use.
+    /// Another text may refer to the same table, in which case the first state wins.
     fn keep(&self, text: &str, key: &str, new: KeptTable, request: u64) -> Result<Option<Arc<KeptTable>>> {
         let mut kept = lock(&self.kept);
         if !self.is_planning {
@@ -130,7 +139,7 @@ impl Snapshots {
         Ok(kept.table(key, request))
     }
 
-    /// Drops the states that only this request has used. It has sent no row, so it may start over on newer ones.
+    /// Drops the states that only `request` has used. The request has sent no row yet, so it may restart on newer states.
     pub(crate) fn release(&self, request: u64) {
         exempt(|| {
             let mut kept = lock(&self.kept);
@@ -141,7 +150,9 @@ impl Snapshots {
         });
     }
 
-    /// Fails with `Changed` if a name stood for something else earlier. A new view may hide more, so the old one is not read.
+    /// Fails with `Changed` if a name had another definition earlier in the transaction.
+    ///
+    /// The old definition is not used instead, because a replaced view may hide more data.
     pub(crate) fn check_name(&self, NamedDefinition { name, text, .. }: &NamedDefinition) -> Result<()> {
         let without_grants = ViewDefinition::is_view(text).then(|| ViewDefinition::query_only(text)).transpose()?;
         let hash = xxh3_128(without_grants.as_ref().unwrap_or(text).as_bytes());

@@ -17,7 +17,7 @@ use super::local_cache::LocalCache;
 use super::names::{Names, is_url};
 use crate::{CATALOG, lock};
 
-/// Ends the name by which a plan scans a table with its hidden `folder_time`.
+/// The suffix of the name under which a plan scans a table together with its hidden `folder_time` column.
 const DATED_SUFFIX: &str = " WITH folder_time";
 
 pub(crate) fn dated_name(name: &ResolvedTableReference) -> ResolvedTableReference {
@@ -29,7 +29,8 @@ pub(crate) struct Tables {
     pub(crate) names: Names,
     pub(crate) cache: LocalCache,
     pub(crate) catalogs: ExternalCatalogs,
-    /// What the statement reads with the rights of each role that owns a granted view. The lock guards map operations only.
+    /// For each role that owns a granted view, the cache through which the statement reads with that role's rights.
+    /// The lock guards map operations only.
     owners: Arc<Mutex<HashMap<String, LocalCache>>>,
     /// The lock guards map operations only. It is not held while a table is opened.
     opened: Mutex<Opened>,
@@ -41,7 +42,7 @@ struct Opened {
     by_name: BTreeMap<ResolvedTableReference, Arc<ResolvedTable>>,
 }
 
-/// A table that its caller may read. Only [`Tables::table`] makes one, by opening it with the caller's rights.
+/// A table that the caller may read. Only [`Tables::table`] creates this type, by opening the table with the caller's rights.
 pub(crate) struct ResolvedTable {
     /// The text that opens the table, with its version.
     pub(crate) text: String,
@@ -56,7 +57,7 @@ impl ResolvedTable {
 }
 
 impl Tables {
-    /// `given` has the definitions that came with the statement.
+    /// Creates the tables of a statement. `given` holds the definitions that came with the statement's handle.
     pub(crate) fn new(cache: LocalCache, given: BTreeMap<String, String>) -> Self {
         Self::of(Names::new(Arc::clone(cache.tables().names()), cache.caller().clone(), given), cache)
     }
@@ -65,12 +66,13 @@ impl Tables {
         Self { names, catalogs: cache.external_catalogs(), cache, owners: Arc::default(), opened: Mutex::default() }
     }
 
-    /// The same tables with another choice of files. No name is resolved yet, but the listings that were read stay.
+    /// Returns a copy with another choice of files. The copy has resolved no names yet, but keeps the listings that were read.
     pub(crate) fn with_files(&self, choice: FileChoice) -> Self {
         Self::of(self.names.unused(), self.cache.with_files(choice))
     }
 
-    /// The tables within a view that is granted to the caller. From here on, the request's statistics and warnings are concealed.
+    /// Returns the tables within a view that is granted to the caller.
+    /// From here on, the request's statistics and warnings are concealed.
     pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Self> {
         let names = self.names.within_granted(view)?;
         self.cache.meter().conceal();
@@ -79,12 +81,12 @@ impl Tables {
         Ok(Self { owners: Arc::clone(&self.owners), ..Self::of(names, cache) })
     }
 
-    /// The cache through which a scan of the statement reads.
+    /// Returns the cache for a scan of the table `text`. This is an owner's cache if a granted view has opened the table.
     pub(crate) fn cache_of(&self, text: &str) -> LocalCache {
         lock(&self.owners).values().find(|cache| cache.lookups().open(text).is_some()).unwrap_or(&self.cache).clone()
     }
 
-    /// The names that were resolved to tables so far.
+    /// Returns the names that were resolved to tables so far.
     pub(crate) fn resolved(&self) -> BTreeMap<ResolvedTableReference, Arc<ResolvedTable>> {
         lock(&self.opened).by_name.clone()
     }
@@ -93,7 +95,7 @@ impl Tables {
         lock(&self.opened).by_name.get(name).cloned()
     }
 
-    /// Opens a table by its name in SQL. `None` if there is no such table, or it is a view.
+    /// Opens a table by its SQL name. Returns `None` if there is no such table, or the name is that of a view.
     pub(crate) async fn table(&self, name: &ResolvedTableReference) -> PlanResult<Option<Arc<ResolvedTable>>> {
         if let Some(known) = self.get(name) {
             return Ok(Some(known));
@@ -107,7 +109,7 @@ impl Tables {
         };
         let Some((text, url)) = found else { return Ok(None) };
         let table = Arc::new(ResolvedTable { provider: self.open(&text).await?, text, url });
-        // A file that is neither the first nor the last has a column of that name, which wins.
+        // A file other than the first and the last has a real column named `folder_time`, which takes precedence.
         if name.table.ends_with(DATED_SUFFIX) && !table.provider.schema().fields().iter().any(|field| is_folder_time(field)) {
             self.cache.files().ask_for_all();
         }
@@ -115,7 +117,7 @@ impl Tables {
         Ok(Some(table))
     }
 
-    /// The text that opens a table, and its URL.
+    /// Returns the text that opens a table, and the table's URL.
     async fn locate(&self, catalog: &str, schema: &str, name: &str) -> Result<Option<(String, String)>> {
         if catalog != CATALOG {
             return Ok(self.catalogs.find(catalog, schema, name).await?.map(|(name, url)| (name.to_string(), url)));
@@ -125,7 +127,8 @@ impl Tables {
         Ok(Some((text, url)))
     }
 
-    /// The text that opens a resolved table with its hidden `folder_time`, and its URL. `None` if it hides none.
+    /// Returns the text that opens a resolved table with its hidden `folder_time`, and the table's URL.
+    /// Returns `None` if the table has no such hidden column.
     fn locate_dated(&self, name: &ResolvedTableReference) -> Option<(String, String)> {
         let table = self.get(name).filter(|table| column_position(table.provider.schema().fields(), FOLDER_TIME).is_none())?;
         let mut lookups = self.cache.lookups();
@@ -135,7 +138,7 @@ impl Tables {
         Some((text, table.url.clone()))
     }
 
-    /// The names of the tables that are open both with and without `folder_time`.
+    /// Returns both names of each table that is open with and without `folder_time`.
     pub(crate) fn dated_pairs(&self) -> Vec<ResolvedTableReference> {
         let by_name = &lock(&self.opened).by_name;
         let pairs = by_name.keys().map(|name| [name.clone(), dated_name(name)]);
@@ -151,13 +154,13 @@ impl Tables {
         Ok(Arc::clone(lock(&self.opened).by_text.entry(text.to_owned()).or_insert(table)))
     }
 
-    /// Whether the objects of all tables are known, before any scan is planned.
+    /// Returns whether the objects of all tables are already known, before any scan is planned.
     pub(crate) fn has_all_objects(&self) -> bool {
         let texts: Vec<String> = lock(&self.opened).by_text.keys().cloned().collect();
         texts.iter().all(|text| self.cache.lookups().whole(text).is_some())
     }
 
-    /// Records in a new view that its query has resolved a name.
+    /// Records the table or view `reference` as a source in the definition of a new view.
     pub(crate) fn add_source(&self, reference: &ResolvedTableReference, view: &mut ViewDefinition) -> Result<()> {
         let Names { registry, caller, .. } = &self.names;
         let name = time_travel::split_name(&reference.table).0;
@@ -177,7 +180,7 @@ impl Tables {
         Ok(())
     }
 
-    /// The names and URLs that may have been meant, of those that the caller may see.
+    /// Returns suggestions for an unknown table, from the names and URLs that the caller may see.
     pub(crate) fn suggestions(&self, schema: &str, table: &str) -> Vec<String> {
         let names = self.names.by_schema();
         let known = names.iter().flat_map(|(schema, tables)| tables.iter().map(|table| (schema.as_str(), table.as_str())));
