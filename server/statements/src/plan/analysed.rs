@@ -1,4 +1,6 @@
-//! A statement's logical plan, with settled names and types. It depends on the text, the parameters, the time zone and the schemas of its tables only.
+//! A statement's logical plan, with resolved names and types.
+//!
+//! The plan depends only on the text, the parameters, the time zone and the schemas of the statement's tables.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash as _, Hasher};
@@ -37,28 +39,31 @@ use super::{files, folder_time, granted, size};
 use crate::parse::refused;
 use crate::request::{StatementRequest, from_datafusion};
 
-/// Estimated bytes of a plan's node or expression, and of each column of a node.
+/// Estimated bytes of one node or expression of a plan. `COLUMN_BYTES` is added for each column of a node.
 const NODE_BYTES: usize = 512;
 const COLUMN_BYTES: usize = 192;
 
 pub(crate) struct AnalysedStatement {
-    /// If it has `tables`, its scans have only their schemas.
+    /// The analysed plan. If `tables` is set, the plan's scans hold only schemas instead of open tables.
     pub(super) plan: LogicalPlan,
-    /// The names that it resolved, with their schemas. `None` if the plan belongs to one request.
+    /// The names that the statement resolved, with their schemas. `None` if the plan cannot be shared between requests.
     tables: Option<Vec<(ResolvedTableReference, SchemaRef)>>,
-    /// The columns of its answer.
+    /// The columns of the result.
     pub(crate) fields: Fields,
-    /// One field a parameter, in order.
+    /// One field for each parameter, in order.
     pub(crate) parameters: SchemaRef,
     is_bound: bool,
-    /// It asks about its session. The analyser may replace such a call by its value, so its plan no longer tells.
+    /// Whether the statement calls a function that depends on its session.
+    ///
+    /// The analyser may replace such a call by its value, so the plan no longer shows the call.
     is_private: bool,
-    /// `None` if no two runs need have the same answer.
+    /// The statement's part of the result cache key. `None` if the result is never cached.
     key: Option<StatementKey>,
     caller_calls: CallerCalls,
-    /// The analyser turns subqueries into joins, so its plan no longer tells these.
+    /// The outer columns that subqueries refer to.
+    /// The analyser turns subqueries into joins, so the plan no longer shows these names.
     outer_names: BTreeSet<String>,
-    /// The aliases of its select lists, and of those of its plain views.
+    /// The aliases in the select lists of the statement and of its plain views.
     pub(super) aliases: BTreeSet<String>,
     pub(super) type_uses: Arc<files::TypeUses>,
 }
@@ -91,10 +96,10 @@ impl AnalysedStatement {
         let is_bound = values.is_some() || parameters.fields().is_empty();
         let analyse = |plan| state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {});
         let plan = match plan {
-            // The optimizer analyses it, so that it can show each step.
+            // The optimizer analyses an `EXPLAIN` itself, so that it can show each step.
             explain @ LogicalPlan::Explain(_) => explain,
             plan if is_bound => analyse(plan).map_err(failed)?,
-            // A function may refuse the NULL that stands for an open parameter.
+            // A function may reject the NULL that stands in for an unbound parameter.
             plan => analyse(plan.clone()).unwrap_or(plan),
         };
         let fields = headings.apply(sql_schema(&answer_schema(&plan)).fields());
@@ -114,7 +119,9 @@ impl AnalysedStatement {
         })
     }
 
-    /// Takes the request's tables out of the plan, if it is a plain query of such tables. Then other requests can use it.
+    /// Replaces the request's open tables in the plan by their schemas, so that other requests can share the plan.
+    ///
+    /// This applies only to a plain query over cached tables and granted views.
     pub(super) fn shareable(
         self,
         request: &StatementRequest,
@@ -124,7 +131,7 @@ impl AnalysedStatement {
         // `PostgreSQL`'s clients ask for the types of parameters before each run.
         let is_postgres = scope.caller().postgres().is_some();
         let Some(has_table) = reads_tables(&self.plan, scope) else { return Ok(self) };
-        // `PostgreSQL`'s statements without a table mostly ask about their session.
+        // In `PostgreSQL`'s dialect, statements without a table mostly query their session.
         if !(if is_postgres { has_table } else { self.is_bound }) || self.is_private {
             return Ok(self);
         }
@@ -133,12 +140,13 @@ impl AnalysedStatement {
                 source_as_provider(&scan.source).is_ok_and(|table| table.is::<CachedTable>() || table.is::<GrantedView>());
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
-        // An answer that reads no table is not worth caching.
+        // A result that reads no table is not worth caching.
         let key = if self.is_bound && has_table { StatementKey::new(request, text, &plan) } else { None };
         Ok(Self { plan, tables: Some(scope.schemas()), key, ..self })
     }
 
-    /// Opens its tables by another request's names. Returns whether each is there, with the schema that it was analysed for.
+    /// Opens the statement's tables for another request.
+    /// Returns whether each table exists and has the schema that the analysis saw.
     pub(super) async fn holds_for(&self, resolver: &NameResolver) -> Result<bool, DataFusionError> {
         let Some(tables) = &self.tables else { return Ok(false) };
         for (name, schema) in tables {
@@ -153,8 +161,9 @@ impl AnalysedStatement {
         Ok(true)
     }
 
-    /// The plan over the tables of a request that it [holds for](Self::holds_for), and for that request's caller. This is the one
-    /// place where a shared plan gets what depends on a snapshot or a caller.
+    /// Returns the plan bound to the tables and the caller of a request that the analysis [holds for](Self::holds_for).
+    ///
+    /// This is the only place where a shared plan receives anything that depends on a snapshot or a caller.
     pub(crate) fn bind(&self, scope: &StatementScope) -> Result<LogicalPlan, DataFusionError> {
         let plan = self.caller_calls.bind(self.plan.clone(), scope.caller())?;
         if self.tables.is_none() {
@@ -167,7 +176,8 @@ impl AnalysedStatement {
         })
     }
 
-    /// Writes what determines its answer, besides the tables that it reads. `None` if no other run can have that answer.
+    /// Hashes everything that determines the result into `key`, except the tables read.
+    /// Returns `None` if the result cannot be reused.
     pub(crate) fn identify(
         &self,
         scope: &StatementScope,
@@ -182,13 +192,13 @@ impl AnalysedStatement {
         })
     }
 
-    /// The columns of outer queries that its subqueries refer to, also within granted views.
+    /// Returns the columns of outer queries that the statement's subqueries refer to, also within granted views.
     pub(super) fn outer_names(&self, scope: &StatementScope) -> BTreeSet<String> {
         let within = scope.granted().into_iter().flat_map(|view| view.analysed.outer_names(&view.scope));
         within.chain(self.outer_names.iter().cloned()).collect()
     }
 
-    /// Fails unless it may run with these names.
+    /// Fails if a parameter is unbound, a caller function cannot be evaluated, or the plan would reveal a granted view's tables.
     pub(crate) fn check_runnable(&self, scope: &StatementScope) -> Result<()> {
         self.check_bound()?;
         self.caller_calls.values(scope.caller()).map_err(|error| from_datafusion(&error))?;
@@ -203,12 +213,12 @@ impl AnalysedStatement {
         Err(Error::invalid(format!("parameters are not bound: {}", names.join(", "))).because(Cause::UnboundParameter))
     }
 
-    /// Whether other requests can use it.
+    /// Returns whether other requests can use this analysis.
     pub(super) fn is_shared(&self) -> bool {
         self.tables.is_some()
     }
 
-    /// The statement of another request, whose `plan` differs only in the literals of its filters.
+    /// Returns a copy for another request, whose `plan` differs only in the literals of its filters.
     pub(super) fn with_plan(&self, plan: LogicalPlan, request: &StatementRequest, text: &Text) -> Self {
         Self {
             key: self.key.as_ref().and_then(|_| StatementKey::new(request, text, &plan)),
@@ -225,7 +235,7 @@ impl AnalysedStatement {
     }
 }
 
-/// The estimated bytes of a plan.
+/// Returns the estimated bytes of a plan.
 pub(super) fn plan_bytes(plan: &LogicalPlan) -> usize {
     let mut bytes = 0;
     for_each_node(plan, |node| bytes += NODE_BYTES + COLUMN_BYTES * node.schema().fields().len());
@@ -235,7 +245,9 @@ pub(super) fn plan_bytes(plan: &LogicalPlan) -> usize {
     bytes
 }
 
-/// Plans a statement or a view's query, which was parsed from `text`. The plan is bounded and changes nothing. It is not analysed.
+/// Builds the logical plan of a statement or a view's query, which was parsed from `text`.
+///
+/// Fails unless the plan is read-only and within the size limits. The returned plan is not analysed yet.
 pub(crate) async fn logical_plan(
     state: &SessionState,
     parsed: Parsed,
@@ -245,7 +257,7 @@ pub(crate) async fn logical_plan(
     let failed = |error: DataFusionError| from_datafusion(&error);
     let plan = folder_time::plan(state, parsed, text, &scope.tables).await;
     let plan = plan.map_err(|error| {
-        // The error's cause does not say whether the name is this query's, or that of a view which has explained it already.
+        // The error's cause does not show whether the missing name is in this query, or in a view that has already added hints.
         let mut misses_name = false;
         let failure = failed(hint::for_table(error, |schema, table| {
             misses_name = true;
@@ -259,8 +271,10 @@ pub(crate) async fn logical_plan(
     Ok(plan)
 }
 
-/// Whether a plan reads tables of the cache. `None` if it reads anything else, such as `information_schema` or a table function,
-/// and for `EXPLAIN` and `DESCRIBE`.
+/// Returns whether a plan reads cached tables.
+///
+/// Returns `None` for `EXPLAIN` and `DESCRIBE`, and if the plan reads anything else, such as `information_schema`
+/// or a table function.
 fn reads_tables(plan: &LogicalPlan, scope: &StatementScope) -> Option<bool> {
     let mut has_table = false;
     let mut has_other = false;
@@ -277,7 +291,7 @@ fn reads_tables(plan: &LogicalPlan, scope: &StatementScope) -> Option<bool> {
     (!has_other).then_some(has_table)
 }
 
-/// Replaces the sources of those scans for which `source` has another.
+/// Replaces the source of each scan for which `source` returns a new source.
 pub(super) fn with_sources(
     plan: LogicalPlan,
     source: impl Fn(&TableScan) -> Result<Option<Arc<dyn TableSource>>, DataFusionError>,
@@ -291,7 +305,7 @@ pub(super) fn with_sources(
     .data()
 }
 
-/// The error of a query whose plan would change something.
+/// Returns the error for a query whose plan is not read-only.
 fn refused_plan(plan: &LogicalPlan, error: &DataFusionError) -> Error {
     if plan.exists_dyn(|node| Ok(matches!(node, LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(_))))).unwrap_or(false) {
         return refused("SELECT INTO (write CREATE TABLE name AS SELECT instead)");

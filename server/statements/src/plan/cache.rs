@@ -1,4 +1,4 @@
-//! The caches of plans. They hold no table and no rows, so all callers share them.
+//! The plan caches. Their entries hold no open tables and no rows, so all callers share them.
 
 use std::hash::Hash;
 use std::sync::{Arc, Mutex};
@@ -14,13 +14,13 @@ use crate::lock;
 use crate::request::StatementRequest;
 use crate::resolve::{FileChoice, UsedViews};
 
-/// Estimated bytes of all entries of a cache, and of one.
+/// Maximum estimated bytes of all entries of one cache. `MAX_STATEMENT_BYTES` is the maximum for a single entry.
 const MAX_BYTES: usize = 8 << 20;
 const MAX_STATEMENT_BYTES: usize = 1 << 20;
-/// Longer texts and parameters are not looked up.
+/// Maximum bytes of a handle or a predicate that is used as a cache key. Larger statements bypass the cache.
 const MAX_HANDLE_BYTES: usize = 64 << 10;
 
-/// The text, the encoded values, and what the session adds to them.
+/// The statement's text, its encoded parameters and predicate, and the session's planning context.
 type Key = (String, [Option<Vec<u8>>; 2], String);
 
 /// A statement, and the views that are inlined in it.
@@ -28,10 +28,10 @@ type Key = (String, [Option<Vec<u8>>; 2], String);
 pub(crate) struct CachedStatement {
     pub(super) analysed: Arc<AnalysedStatement>,
     pub(super) views: Arc<UsedViews>,
-    /// Its unqualified names were taken to be in `public`, and not looked up along a search path.
+    /// Whether unqualified names were resolved in `public` alone, rather than along a search path.
     pub(super) has_default_scope: bool,
     pub(super) files: FileChoice,
-    /// What the needs of `files` were derived from.
+    /// The hashes of the inputs from which the needs in `files` were derived.
     pub(super) needs_key: Option<NeedsKey>,
 }
 
@@ -42,7 +42,7 @@ impl CachedStatement {
     }
 }
 
-/// An LRU cache of [`MAX_BYTES`]. The lock guards map operations only, and its holder is exempt.
+/// An LRU cache of at most [`MAX_BYTES`]. The lock guards map operations only, and is taken within `exempt`.
 pub(super) struct PlanCache<K, V>(Opaque<Mutex<Entries<K, V>>>);
 
 struct Entries<K, V> {
@@ -61,13 +61,13 @@ impl<K: Hash + Eq + 'static, V: Clone + 'static> PlanCache<K, V> {
         exempt(|| lock(&self.0).values.get(key).map(|(value, _)| value.clone()))
     }
 
-    /// Keeps a value that takes so many bytes with its key, unless those are too many.
+    /// Inserts an entry whose key and value together take `bytes`, unless that exceeds `MAX_STATEMENT_BYTES`.
     pub(super) fn put(&self, key: K, value: V, bytes: usize) {
         if bytes > MAX_STATEMENT_BYTES {
             return;
         }
         exempt(|| {
-            // Plans are dropped after the lock.
+            // Removed plans are dropped after the lock is released.
             let mut removed = Vec::new();
             let mut entries = lock(&self.0);
             removed.extend(entries.values.push(key, (value, bytes)));
@@ -82,7 +82,7 @@ impl<K: Hash + Eq + 'static, V: Clone + 'static> PlanCache<K, V> {
     }
 }
 
-/// The statements that were analysed last, by their text, parameters and session.
+/// The most recently analysed statements, by text, parameters and session context.
 #[derive(Default)]
 pub(super) struct StatementCache(PlanCache<Key, CachedStatement>);
 
@@ -93,7 +93,7 @@ impl StatementCache {
 
     pub(super) fn keep(&self, request: &StatementRequest, context: &str, statement: CachedStatement) {
         let Some(key) = key(request, context) else { return };
-        // The key of its answer has the text and the parameters too, less densely.
+        // The statement's result key holds the text and the parameters too, in a less compact form.
         let value_bytes: usize = key.1.iter().flatten().map(Vec::len).sum();
         let bytes = statement.weight_bytes() + 8 * request.handle.encoded_len() + 2 * value_bytes;
         self.0.put(key, statement, bytes);

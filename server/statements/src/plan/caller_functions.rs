@@ -1,7 +1,8 @@
-//! The functions that ask about the caller: `current_user`, `has_role(name)`, `claim(name)` and `has_claim(name, value)`.
+//! The SQL functions that depend on the caller: `current_user`, `has_role(name)`, `claim(name)` and `has_claim(name, value)`.
 //!
-//! An analysed plan keeps their calls, so all callers share it. Each run replaces them by constants, which reach the scans. The key of an
-//! answer has those constants and nothing else of the caller: two users of one tenant share answers, and two tenants never do.
+//! An analysed plan keeps the calls of these functions, so all callers can share the plan. Each run replaces the calls by
+//! constants, which are pushed down to the scans. A result's cache key includes these constants and nothing else about the
+//! caller. So two users of one tenant share cached results, and two tenants never do.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use flightcache_frontend::stand_in::stand_in;
 
 use super::walk::{descend_while, for_each_expr};
 
-/// Names, with the number of their arguments and their types. `PostgreSQL`'s dialect calls `_current_user`.
+/// Each function's name, number of arguments and return type. `PostgreSQL`'s dialect calls `_current_user`.
 const FUNCTIONS: [(&str, usize, DataType); 6] = [
     ("current_user", 0, DataType::Utf8),
     ("session_user", 0, DataType::Utf8),
@@ -36,7 +37,7 @@ pub(super) fn register(state: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// The calls of these functions in one plan.
+/// The calls of caller functions in one plan.
 pub(super) struct CallerCalls(Vec<Expr>);
 
 impl CallerCalls {
@@ -53,12 +54,12 @@ impl CallerCalls {
         Self(calls)
     }
 
-    /// What each call comes to for a caller.
+    /// Returns the expression that replaces each call for `caller`.
     pub(super) fn values(&self, caller: &Caller) -> Result<Vec<Expr>> {
         self.0.iter().map(|call| Ok(bound(call.clone(), caller)?.data)).collect()
     }
 
-    /// The plan without the calls.
+    /// Returns the plan with each call replaced by its value for `caller`.
     pub(super) fn bind(&self, plan: LogicalPlan, caller: &Caller) -> Result<LogicalPlan> {
         if self.0.is_empty() {
             return Ok(plan);
@@ -86,7 +87,8 @@ fn bound(expr: Expr, caller: &Caller) -> Result<Transformed<Expr>> {
     })
 }
 
-/// The name of the audit log. Where nobody is asked who they are, a `PostgreSQL` connection has the name that it gave.
+/// Returns the caller's name as the audit log has it.
+/// Without authentication, a `PostgreSQL` connection has the user name that it gave.
 fn user(caller: &Caller) -> &str {
     let given = caller.postgres().and_then(|session| session.settings.get("session_authorization"));
     given.filter(|_| caller.login_roles().is_none()).map_or(caller.name(), String::as_str)

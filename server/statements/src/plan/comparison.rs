@@ -9,14 +9,14 @@ use flightcache_frontend::stand_in::is_stand_in;
 use super::key::may_be_in_constant;
 use super::walk::has_part;
 
-/// A column that an operator, `BETWEEN` or `IN` compares with constants. The column may be widened for that.
+/// A comparison of a column with constants, by an operator, `BETWEEN` or `IN`. The column may be cast to a wider type.
 pub(super) struct Comparison<'a> {
     pub(super) column: &'a Column,
     pub(super) constants: Vec<&'a Expr>,
 }
 
 impl<'a> Comparison<'a> {
-    /// `condition` is analysed, and is over the columns of `schema`.
+    /// Returns the comparison that `condition` makes, if any. `condition` must be analysed, and refer to the columns of `schema`.
     pub(super) fn of(condition: &'a Expr, schema: &DFSchema) -> Option<Self> {
         use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
         let (operand, constants): (&Expr, Vec<&Expr>) =
@@ -37,12 +37,14 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// A timestamp is cast to the unit of `now()`, and the optimizer casts that constant instead.
+/// Returns whether a cast only widens a column.
+///
+/// This includes the cast of a timestamp to the unit of `now()`, because the optimizer casts the constant instead.
 fn widens(from: &DataType, to: &DataType) -> bool {
     cast_never_fails(from, to) || matches!((from, to), (DataType::Timestamp(..), DataType::Timestamp(..)))
 }
 
-/// An expression without the wrappers that only name it.
+/// Returns an expression without the wrappers that only give it a name.
 pub(super) fn unnamed(expr: &Expr) -> &Expr {
     match expr {
         Expr::Alias(alias) => unnamed(&alias.expr),

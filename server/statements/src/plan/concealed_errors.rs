@@ -1,10 +1,12 @@
-//! The errors of statements that read a granted view. The originals may quote hidden values, files and tables, so only the log gets them.
+//! Conceals the errors of statements that read a granted view.
+//!
+//! The original errors may quote hidden values, files and tables, so they go only to the log.
 
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind};
 
-/// The error of a statement that failed while it ran.
+/// Logs the error of a statement that failed while it ran, and returns an error without the details.
 pub(crate) fn concealed_error(error: CausedError) -> CausedError {
     let (shown, cause) = match (error.kind, error.cause) {
         (ErrorKind::Cancelled, _) => return error,
@@ -33,7 +35,7 @@ fn of_expression(cause: Cause) -> Option<&'static str> {
     })
 }
 
-/// The error of a view that cannot be planned.
+/// Logs the error of a granted view that cannot be planned, and returns an error without the details.
 pub(super) fn concealed_view_error(name: &str, error: &Error, has_displaced_name: bool) -> Error {
     let cause = if has_displaced_name { ": a name in its query has come to mean other data" } else { "" };
     logged(error, &format!("view {name:?} cannot be read{cause}. It is a granted view, so only the server's log has the details"))

@@ -25,16 +25,17 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::walk::{for_each_node, for_each_part, has_node, scanned};
 
-/// Subqueries of one query. It bounds the comparisons between them.
+/// Maximum number of subqueries that run in one round. The limit bounds the pairwise comparisons that find duplicates.
 const MAX_SUBQUERIES: usize = 64;
-/// The optimizer copies constants many times, and a plan has to fit a message.
+/// Maximum bytes of a subquery's value that is inlined.
+/// The optimizer copies constants many times, and a plan has to fit into a message.
 const MAX_VALUE_BYTES: usize = 64 << 10;
 
-/// Distinct subqueries, none of which has another one that should run early.
+/// The distinct subqueries of one round. None of them contains another subquery that should run early.
 pub(super) struct EarlySubqueries(Vec<Subquery>);
 
 impl EarlySubqueries {
-    /// `None` if an optimised plan has none.
+    /// Collects the early subqueries of an optimised plan. Returns `None` if there are none.
     pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
         let mut found: Vec<Subquery> = Vec::new();
         for_each_node(plan, |node| {
@@ -50,14 +51,15 @@ impl EarlySubqueries {
         (!found.is_empty()).then_some(Self(found))
     }
 
-    /// The query of one row, with a column for each subquery. It is optimised, as they are.
+    /// Returns a query of one row, with a column for each subquery.
+    /// The query needs no optimisation, since the subqueries are already optimised.
     pub(super) fn query(&self) -> Result<LogicalPlan> {
         let columns =
             self.0.iter().enumerate().map(|(at, subquery)| Expr::ScalarSubquery(subquery.clone()).alias(format!("value{at}")));
         Projection::try_new(columns.collect(), Arc::new(LogicalPlanBuilder::empty(true).build()?)).map(LogicalPlan::Projection)
     }
 
-    /// The plan with the values of `row`, which [`Self::query`] has returned, wherever it has these subqueries.
+    /// Replaces the subqueries in `plan` by their values in `row`, which is the result of [`Self::query`].
     pub(super) fn replace(&self, plan: LogicalPlan, row: &RecordBatch, state: &SessionState) -> Result<LogicalPlan> {
         let values = self.0.iter().zip(row.columns()).map(|(subquery, values)| {
             let field = subquery.subquery.schema().field(0);
@@ -79,8 +81,8 @@ impl EarlySubqueries {
                     has_value = true;
                     return Ok(Transformed::yes(values[at].clone()));
                 }
-                // The corrections of comparisons have to see a constant before the optimizer drops a cast that it is compared
-                // with.
+                // Fold constants now. The rules that correct comparisons must see a literal before the optimizer drops a cast on
+                // the other side of the comparison.
                 let folded = (has_value && has_only_literals(&expr)?).then(|| simplifier.simplify(expr.clone())).transpose()?;
                 Ok(folded.filter(|folded| folded.as_literal().is_some()).map_or(Transformed::no(expr), Transformed::yes))
             })
@@ -100,11 +102,11 @@ impl EarlySubqueries {
     }
 }
 
-/// The subqueries that a node compares the rows of a scan with, and that can run by themselves.
+/// Returns the subqueries that a filter node compares with the rows of a scan, and that can run on their own.
 fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
     let mut found = Vec::new();
     let LogicalPlan::Filter(filter) = node else { return found };
-    // The optimizer computes what a filter has twice in a projection below it.
+    // The optimizer moves a filter's common subexpressions into a projection below the filter.
     let common = if let LogicalPlan::Projection(projection) = &*filter.input { &projection.expr[..] } else { &[] };
     for expr in common.iter().chain([&filter.predicate]).filter(|_| may_reach_scan(&filter.input, false)) {
         for_each_part(expr, |expr| {
@@ -120,8 +122,9 @@ fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
     found
 }
 
-/// Whether a filter on a plan's rows may move into a scan once it compares with constants. Until then, a granted view's barrier
-/// stops it.
+/// Returns whether a filter above `plan` may be pushed into a scan once its subqueries have become constants.
+///
+/// Until then, a granted view's barrier stops the filter.
 fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => scanned(plan).is_some_and(|table| table.is::<CachedTable>()),
@@ -134,8 +137,8 @@ fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
     }
 }
 
-/// Whether a node's rows come from another part of its statement: it reads a recursive query's last iteration, or a repeated
-/// plan.
+/// Returns whether a node's rows come from another part of its statement: from a recursive query's previous iteration, or from a
+/// repeated plan.
 fn needs_its_statement(node: &LogicalPlan) -> bool {
     scanned(node).is_some_and(|table| table.is::<CteWorkTable>())
         || matches!(node, LogicalPlan::Extension(extension) if extension.node.name() == "Repeated")
@@ -149,7 +152,10 @@ fn has_only_literals(expr: &Expr) -> Result<bool> {
     Ok(is_operation && expr.apply_children_dyn(visit)? != TreeNodeRecursion::Stop)
 }
 
-/// The equality of plans takes tables by their names, which table functions share.
+/// Returns whether two subqueries are the same.
+///
+/// Plan equality compares tables by name only, and different calls of a table function share a name, so the
+/// providers are compared too.
 fn is_same(a: &Subquery, b: &Subquery) -> bool {
     let providers = |subquery: &Subquery| {
         let mut providers = Vec::new();

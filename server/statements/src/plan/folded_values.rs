@@ -19,7 +19,7 @@ use futures::FutureExt as _;
 
 use crate::parse::{Grammar, Statement, VALUES_FUNCTION, pieces_of_rows};
 
-/// A value that does not fit its column is an error, not NULL.
+/// Cast options under which a value that does not fit its column is an error, not NULL.
 const STRICT: CastOptions<'static> = CastOptions { safe: false, format_options: arrow::util::display::FormatOptions::new() };
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl TableFunctionImpl for FoldedValues {
         let Some(state) = args.session().as_any().downcast_ref::<SessionState>() else {
             return internal_err!("{VALUES_FUNCTION} needs a session's state");
         };
-        // Users may call it too, with any text.
+        // Users can call this function directly, with any text.
         let misused = || plan_datafusion_err!("{VALUES_FUNCTION} takes the rows of VALUES as one string");
         let [Expr::Literal(text, _)] = args.exprs() else { return Err(misused()) };
         let pieces = text.try_as_str().flatten().and_then(pieces_of_rows).ok_or_else(misused)?;
@@ -41,19 +41,19 @@ impl TableFunctionImpl for FoldedValues {
             let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &STRICT));
             RecordBatch::try_new(Arc::clone(&schema), columns.collect::<Result<_, _>>()?)
         });
-        // One batch, as of a short list. Several would be spread over partitions, and lose their order.
+        // Return one batch, as a short list does. Several batches would be spread over partitions, and lose their order.
         let batch = concat_batches(&schema, &batches.collect::<Result<Vec<_>, _>>()?)?;
         Ok(Arc::new(MemTable::try_new(schema, vec![vec![batch]])?))
     }
 }
 
-/// Parses, plans and analyses some rows as any statement, and computes their values.
+/// Parses, plans and analyses `rows` like any other `VALUES` statement, and computes their values.
 fn evaluate(state: &SessionState, rows: &str) -> Result<RecordBatch> {
     let text = Text::new(&format!("VALUES {rows}"));
     let Statement::Query(parsed) = Statement::parse_in(&text, Grammar::Own).map_err(labelled)? else {
         return internal_err!("VALUES is not a query");
     };
-    // Planning waits only for tables.
+    // Planning awaits only tables, so the future is ready at once unless the rows read a table.
     let Some(plan) = identifiers::plan_text(state, *parsed, &text).now_or_never() else {
         return plan_err!("a long list of VALUES cannot read tables");
     };
@@ -81,7 +81,7 @@ fn evaluate(state: &SessionState, rows: &str) -> Result<RecordBatch> {
 fn constant(value: Expr, state: &SessionState, simplifier: &ExprSimplifier) -> Result<ScalarValue> {
     let computed = match value.unalias() {
         Expr::Literal(value, _) => return Ok(value),
-        // Such as `DATE '2031-04-05'`. The simplifier would take several times as long.
+        // A cast of a literal, such as `DATE '2031-04-05'`. The simplifier would take several times as long.
         Expr::Cast(cast) if matches!(*cast.expr, Expr::Literal(..) | Expr::Cast(_)) => {
             return constant(*cast.expr, state, simplifier)?.cast_to(cast.field.data_type());
         }
@@ -90,7 +90,7 @@ fn constant(value: Expr, state: &SessionState, simplifier: &ExprSimplifier) -> R
     if let Expr::Literal(value, _) = computed {
         return Ok(value);
     }
-    // It is volatile, or it fails.
+    // The expression was not folded, so it is volatile or it fails.
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(1));
     let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)?;
     let value = state.create_physical_expr(computed, &DFSchema::empty())?.evaluate(&row)?;

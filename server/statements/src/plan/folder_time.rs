@@ -1,10 +1,10 @@
-//! `folder_time` by name, in the tables whose settings do not put it among their columns.
+//! Resolves the name `folder_time` in tables whose settings hide this column.
 //!
 //! 1. A query is planned without the column. If that works, the name means something else, such as an alias.
 //! 2. Otherwise each table with dated folders is opened a second time, with the column (`resolve/tables.rs`).
 //! 3. The query is planned again. Its `SELECT`s read those second tables, and leave the column out of `*`.
 //!
-//! A statement and each of its views take these steps apart, so none changes the meaning of another.
+//! A statement and each of its views take these steps separately, so none of them changes the meaning of another.
 //!
 //! Tests: `ci/tests/test_folder_time.py`.
 

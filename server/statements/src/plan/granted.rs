@@ -1,8 +1,8 @@
 //! Views that a caller may read without their tables.
 //!
 //! 1. The view's query is analysed as a statement of its own, with names of its own and the rights of the view's owner.
-//! 2. To the caller's statement the view is a table: [`GrantedView`] has columns and nothing else. So neither the planner's errors, nor
-//!    `EXPLAIN`, nor a cached plan, nor a ticket has any part of it. Each request opens it anew, and so checks the grant.
+//! 2. The caller's statement sees the view as a table: [`GrantedView`] exposes only its columns. So no part of the view's query
+//!    appears in a planner error, `EXPLAIN`, a cached plan or a ticket. Each request reopens the view, which checks the grant.
 //! 3. Just before the optimizer runs, [`inline`] replaces that table by the view's plan, behind barriers (`barrier.rs`).
 //! 4. Later errors lose their details (`concealed_errors.rs`), and the response has no statistics.
 //!
@@ -36,19 +36,20 @@ use super::scope::StatementScope;
 use super::views::{NameResolver, column_names};
 use super::walk::{has_node, last_call, scanned};
 
-/// A view as one request has opened it.
+/// A granted view that one request has opened.
 pub(crate) struct GrantedView {
     name: String,
     pub(super) definition: ViewDefinition,
     schema: SchemaRef,
     pub(super) analysed: Arc<AnalysedStatement>,
-    /// What the names in its query stand for.
+    /// The scope in which the names of the view's query are resolved.
     pub(super) scope: Arc<StatementScope>,
 }
 
 impl GrantedView {
-    /// Plans a view that is granted to the caller of `outer`. `path` has the views that are being planned, with this one last.
-    /// The future is boxed, as the view may read others.
+    /// Plans a view that is granted to the caller of `outer`.
+    /// `path` lists the views that are being planned, ending with this view.
+    /// The future is boxed because the view may read other views.
     pub(super) fn open<'a>(
         named: &'a NamedDefinition,
         definition: ViewDefinition,
@@ -61,7 +62,7 @@ impl GrantedView {
             let hidden = |error: &Error| concealed_view_error(name, error, scope.tables.names.has_displaced_name());
             let analysed =
                 analyse_view(&definition, NameResolver::below(Arc::clone(&scope), path)).await.map_err(|error| hidden(&error))?;
-            // The login may be unable to tell its claims. That is for the caller to fix.
+            // The caller's login may not provide its claims. The caller has to fix that, so this error is not concealed.
             analysed.check_runnable(&scope)?;
             let query = answer_schema(&analysed.plan);
             let columns = column_names(&query, &definition.columns, false).map_err(|error| hidden(&error))?;
@@ -80,10 +81,11 @@ impl GrantedView {
         &self.definition.query
     }
 
-    /// Its plan, with the columns of its schema.
+    /// Returns the view's plan, with its columns named as in the view's schema.
     fn plan(&self) -> PlanResult<LogicalPlan> {
         let plan = inline(with_barriers(self.analysed.bind(&self.scope)?, true)?)?;
-        // Plans of one name share their rows, and the caller's statement was analysed without knowing the view's names.
+        // Repeated plans with the same name share their rows.
+        // The caller's statement was analysed without the view's names, so a prefix prevents collisions.
         let plan = prefix_repeated(plan, &format!("view {:?} ", self.name))?;
         let columns = plan.schema().columns().into_iter().zip(self.schema.fields());
         let columns = columns.map(|(column, field)| Expr::Column(column).alias(field.name())).collect();
@@ -91,7 +93,7 @@ impl GrantedView {
     }
 }
 
-/// Refuses what would tell of the tables of a granted view. `plan` is that of a statement which reads one.
+/// Refuses a plan that would reveal details of a granted view's tables. `plan` belongs to a statement that reads such a view.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     let analyze = matches!(plan, LogicalPlan::Analyze(_)).then(|| "EXPLAIN ANALYZE".to_owned());
     // Over a table that the caller may read, the analyser has replaced the calls by columns.
@@ -136,7 +138,8 @@ impl TableProvider for GrantedView {
         TableType::View
     }
 
-    /// Only `EXPLAIN` optimises a scan of it. That shows which conditions are harmless.
+    /// Reports which filters are harmless enough to pass the barrier.
+    /// Only `EXPLAIN` optimises a scan of a view that is not inlined.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> PlanResult<Vec<TableProviderFilterPushDown>> {
         use TableProviderFilterPushDown::{Inexact, Unsupported};
         let schema = DFSchema::try_from(self.schema())?;

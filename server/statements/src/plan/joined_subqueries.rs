@@ -1,11 +1,12 @@
-//! Scalar subqueries that may be joined to what they are compared with, so that a statement can run on several nodes.
+//! Decides whether scalar subqueries can be rewritten as joins, so that a statement can run on several nodes.
 
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::walk::{for_each_expr, for_each_part};
 
-/// Whether each that refers to nothing outside is of one row at most, and stands where the optimizer joins it. For more rows a join would repeat what it
-/// is joined to, and say nothing of it.
+/// Returns whether each uncorrelated scalar subquery has at most one row, and is in a node where the optimizer makes it a join.
+///
+/// With more rows, the join would duplicate the rows of its other side instead of reporting an error.
 pub(super) fn can_be_joined(plan: &LogicalPlan) -> bool {
     let mut can_be = true;
     for_each_expr(plan, |node, expr| {

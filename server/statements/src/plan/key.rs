@@ -1,4 +1,4 @@
-//! The keys under which a statement's answer is reused: its own part, and that of its tables.
+//! The keys of the result cache. A key has one part for the statement itself, and one part for the statement's tables.
 //!
 //! All statements of a server have the same options and functions. So over the same tables, these determine a plan:
 //!
@@ -27,10 +27,12 @@ use super::scope::StatementScope;
 use super::walk::{descend_while, for_each_expr, has_part};
 use crate::request::StatementRequest;
 
-/// A constant that has another value after this time, as `now()` has, would never be asked for again.
+/// Minimum time for which a time-dependent constant must keep its value.
+///
+/// A result that depends on a faster constant, such as `now()`, would never be requested again.
 const MIN_LIFETIME: TimeDelta = TimeDelta::milliseconds(1);
 
-/// Appends what values feed to a hasher. `Hash` is prefix-free, so different values of one type give different bytes.
+/// A hasher that appends its input to a buffer. `Hash` is prefix-free, so different values of one type give different bytes.
 pub(super) struct KeyWriter<'a>(pub(super) &'a mut Vec<u8>);
 
 impl Hasher for KeyWriter<'_> {
@@ -45,17 +47,18 @@ impl Hasher for KeyWriter<'_> {
 
 pub(super) struct StatementKey {
     text_and_parameters: Vec<u8>,
-    /// The largest constants that call `now()` or the like.
+    /// The outermost constant expressions that call `now()` or a similar function.
     time_constants: Vec<Expr>,
 }
 
 impl StatementKey {
-    /// `None` if two runs at the same time may differ.
+    /// Creates the key of a statement. Returns `None` if two runs at the same time may have different results.
     pub(super) fn new(request: &StatementRequest, text: &Text, plan: &LogicalPlan) -> Option<Self> {
         let time_constants = time_constants(plan)?;
         let tokens = text.tokens().ok()?;
         let tokens: Vec<&Token> = tokens.iter().map(|token| &token.token).collect();
-        // Whether two tokens are apart can matter to the parser, so they stay in groups. Comments count as whitespace.
+        // Whitespace between two tokens can matter to the parser, so adjacent tokens stay in groups.
+        // Comments count as whitespace.
         let tokens: Vec<_> =
             tokens.split(|token| matches!(token, Token::Whitespace(_))).filter(|group| !group.is_empty()).collect();
         let mut text_and_parameters = Vec::new();
@@ -63,7 +66,7 @@ impl StatementKey {
         Some(Self { text_and_parameters, time_constants })
     }
 
-    /// The key of a run in which `now()` means `now`. `None` if no other run can have it.
+    /// Returns the key of a run in which `now()` returns `now`, or `None` if no other run can have the same key.
     pub(super) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
         let mut bytes = self.text_and_parameters.clone();
         options.execution.time_zone.hash(&mut KeyWriter(&mut bytes));
@@ -78,16 +81,16 @@ impl StatementKey {
     }
 }
 
-/// Everything that determines an answer.
+/// The cache key of a result, which covers everything that determines the result.
 pub(crate) struct AnswerKey {
     pub(crate) bytes: Vec<u8>,
-    /// Its tables, and the objects of each. Evicting one of them removes the answer.
+    /// The URLs of the statement's tables, whose objects are in `objects`. Evicting such a table or object removes the result.
     pub(crate) urls: Vec<Arc<str>>,
     pub(crate) objects: Vec<Weak<Vec<Arc<str>>>>,
 }
 
 impl PlannedStatement {
-    /// What determines its answer, besides its tables. `None` if no other run can have that answer.
+    /// Returns the statement's own part of the result key, without its tables. Returns `None` if the result cannot be reused.
     pub(crate) fn own_key(&self) -> flightcache_proto::Result<Option<Vec<u8>>> {
         let mut bytes = Vec::new();
         let key = &mut KeyWriter(&mut bytes);
@@ -98,7 +101,7 @@ impl PlannedStatement {
         Ok(Some(bytes))
     }
 
-    /// Completes a key by what has been looked up of the statement's tables. `None` if an object has no version.
+    /// Completes the key `own` with the table lookups that the statement has made. Returns `None` if an object has no version.
     pub(crate) fn key_with_tables(&self, own: impl std::hash::Hash) -> Option<AnswerKey> {
         let mut bytes = Vec::new();
         let key = &mut KeyWriter(&mut bytes);
@@ -112,7 +115,7 @@ impl PlannedStatement {
     }
 }
 
-/// Writes what each name stands for, also within granted views.
+/// Hashes the definition of each resolved name into `key`, also within granted views.
 pub(super) fn identify_names(scope: &StatementScope, key: &mut impl Hasher) {
     let tables: Vec<_> = scope.tables.resolved().into_iter().map(|(name, table)| (name, table.text.clone())).collect();
     let views: Vec<_> = scope.tables.names.views().into_iter().map(|(name, view)| (name, view.text)).collect();
@@ -136,7 +139,7 @@ pub(super) fn volatility(expr: &Expr) -> Volatility {
     }
 }
 
-/// The constants through which a plan depends on the time. `None` if it calls a function that is neither immutable nor part of one.
+/// Returns the time-dependent constants of a plan, or `None` if the plan calls a non-immutable function outside such a constant.
 fn time_constants(plan: &LogicalPlan) -> Option<Vec<Expr>> {
     let mut constants = Vec::new();
     let mut may_vary = false;
@@ -166,7 +169,8 @@ pub(super) fn may_be_in_constant(expr: &Expr) -> bool {
     }
 }
 
-/// The bytes of a constant's value, whose type the statement determines. `None` for NULL, nested values and errors.
+/// Returns the bytes of a constant's value, without its type, which the statement determines.
+/// Returns `None` for NULL, nested values and errors.
 fn value_bytes(constant: &Expr, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
     let context = SimplifyContext::builder().with_config_options(Arc::clone(options)).with_query_execution_start_time(Some(now));
     let Expr::Literal(value, _) = ExprSimplifier::new(context.build()).simplify(constant.clone()).ok()? else { return None };

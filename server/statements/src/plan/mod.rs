@@ -1,4 +1,4 @@
-//! The third step: a statement and its tables to the files that it needs, and then to operators.
+//! Step 3: analyses a statement, chooses the files that it needs, and plans its operators.
 //!
 //! ```text
 //!  Query --analysed.rs, views.rs--> AnalysedStatement --files/--> PlannedStatement --physical.rs--> PhysicalPlan
@@ -6,8 +6,9 @@
 //!                                 cache.rs, shapes/                                                   generic/
 //! ```
 //!
-//! A client's statement arrives two or three times: to be prepared, for its flight, and to be run. Its names are resolved each
-//! time, with their rights and freshness. It is analysed again only if a table has another schema, or a view another definition.
+//! A client's statement arrives two or three times: to be prepared, to get its flight, and to be run. Its names are
+//! resolved each time, which checks rights and freshness. The statement is analysed again only if a table's schema
+//! or a view's definition has changed.
 
 mod analysed;
 mod cache;
@@ -77,7 +78,7 @@ pub(crate) struct Planner {
     io: IoHandle,
     activity: Activity,
     pub(crate) sessions: Arc<SessionStates>,
-    /// The statements and granted views that were analysed last.
+    /// The most recently analysed statements and granted views.
     cache: StatementCache,
     shapes: Shapes,
     generic_plans: GenericPlans,
@@ -86,11 +87,11 @@ pub(crate) struct Planner {
     is_cluster: bool,
 }
 
-/// What a request's text asks for.
+/// The kind of statement that a request's text holds.
 pub(crate) enum Asked {
     Query(Query),
     Name(NameChange),
-    /// The names that the table may have.
+    /// `REFRESH TABLE`, with the names that the table may have.
     Refresh(Vec<String>),
     Session(SessionStatement),
     Write,
@@ -98,7 +99,7 @@ pub(crate) enum Asked {
 
 pub(crate) enum Query {
     Parsed(Box<Parsed>, Text, Option<Shape>),
-    /// An earlier query had the same shape. The text is parsed only if no template holds for it.
+    /// An earlier query had the same shape. The text is parsed only if no template is valid for this query.
     Shaped(Syntax, Text, Shape),
     /// An earlier request had the same text and parameters. The text is tokenised only if it has to be analysed again.
     Analysed(CachedStatement, Text),
@@ -108,9 +109,9 @@ pub(crate) enum Query {
 /// How a request opens the tables of its statement.
 #[derive(Clone, Copy)]
 pub(crate) struct Opening {
-    /// They are as fresh as their sources ask at this time.
+    /// The time as of which the tables must be as fresh as their sources require.
     pub(crate) arrived_at: tokio::time::Instant,
-    /// Directories have all their files, whichever the statement needs.
+    /// Whether directories are opened with all their files, regardless of which files the statement needs.
     pub(crate) has_all_files: bool,
 }
 
@@ -118,9 +119,9 @@ pub(crate) struct Opening {
 pub(crate) struct PlannedStatement {
     pub(crate) analysed: Arc<AnalysedStatement>,
     pub(crate) scope: Arc<StatementScope>,
-    /// What `now()` means in it.
+    /// The value of `now()` in the statement.
     pub(crate) now: DateTime<Utc>,
-    /// The rows that are asked for, if not all.
+    /// The requested partition, or `None` if all rows are requested.
     pub(crate) partition: Option<Box<Partition>>,
 }
 
@@ -175,12 +176,12 @@ impl Planner {
         if let Query::Parsed(_, text, _) | Query::Shaped(_, text, _) = &query {
             crate::parse::check_value_count(text, &request.handle)?;
         }
-        // This comes last, as a statement that is refused may hold secrets.
+        // The text is recorded last, because a statement that is refused may hold secrets.
         request.meter.describe("flightcache.sql", &request.handle.sql);
         Ok(Asked::Query(query))
     }
 
-    /// Opens a query's tables for its caller, and analyses it unless that was done for the same schemas.
+    /// Opens a query's tables for its caller, and analyses the query unless an analysis for the same schemas is cached.
     pub(crate) async fn plan(
         self: &Arc<Self>,
         request: &StatementRequest,
@@ -218,7 +219,7 @@ impl Planner {
         Ok(PlannedStatement { analysed, scope, now, partition: handle.partition.clone() })
     }
 
-    /// The columns of a table or view. A view is planned for that.
+    /// Returns the schema of a table or view. A view is planned for that.
     pub(crate) async fn columns_of(
         self: &Arc<Self>,
         name: &ResolvedTableReference,
@@ -230,7 +231,7 @@ impl Planner {
         Ok(Arc::new(sql_schema(&table.schema())))
     }
 
-    /// A scope whose tables are as fresh as their sources ask at `arrived_at`.
+    /// Creates a scope whose tables are as fresh as their sources require at `arrived_at`.
     pub(crate) fn scope(self: &Arc<Self>, request: &StatementRequest, arrived_at: tokio::time::Instant) -> Arc<StatementScope> {
         let StatementRequest { handle, caller, meter, .. } = request;
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
@@ -239,13 +240,15 @@ impl Planner {
     }
 }
 
-/// What `now()` means for a caller. Outside the `PostgreSQL` port, each statement is a transaction. It has whole microseconds, so
-/// that it can be stored.
+/// Returns the value of `now()` for a caller, which is the start of its transaction.
+///
+/// Outside the `PostgreSQL` port, each statement is its own transaction.
+/// The time is truncated to microseconds, so that it can be stored.
 pub(super) fn transaction_start(caller: &Caller) -> DateTime<Utc> {
     caller.session().and_then(Session::start_times).map_or_else(Utc::now, |times| times.transaction.into()).trunc_subsecs(6)
 }
 
-/// Analyses the query of a granted view, unless that was done for the same schemas.
+/// Analyses the query of a granted view, unless an analysis for the same schemas is cached.
 pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) -> Result<Arc<AnalysedStatement>> {
     let scope = &resolver.scope;
     let request = StatementRequest::new(Handle::of(&view.query), scope.caller(), scope.tables.cache.meter());
@@ -273,7 +276,7 @@ impl CachedStatement {
         })
     }
 
-    /// Caches it, if other requests can use it.
+    /// Caches the statement if other requests can use it, and returns its analysis.
     fn keep(self, request: &StatementRequest, context: &str, scope: &StatementScope) -> Arc<AnalysedStatement> {
         let analysed = Arc::clone(&self.analysed);
         if self.is_shared_in(scope) {
@@ -282,13 +285,14 @@ impl CachedStatement {
         analysed
     }
 
-    /// Whether other requests can use it, if it was analysed in `scope`.
+    /// Returns whether other requests can use this statement, which was analysed in `scope`.
     fn is_shared_in(&self, scope: &StatementScope) -> bool {
-        // On a search path, a view may be hidden by one that only another caller sees.
+        // On a search path, a view may be shadowed by a view that only another caller sees.
         self.analysed.is_shared() && (self.views.is_empty() || scope.catalog.has_default_scope())
     }
 
-    /// Opens its tables for another request. Returns whether those, its views and the lookup of names are as in its analysis.
+    /// Opens the statement's tables for another request.
+    /// Returns whether the schemas, the views and the name lookup are the same as during the analysis.
     async fn holds_for(&self, resolver: &NameResolver) -> Result<bool> {
         Ok(resolver.scope.catalog.has_default_scope() == self.has_default_scope
             && resolver.scope.tables.names.has_views(&self.views)
@@ -316,17 +320,17 @@ async fn analyse(
 }
 
 impl PlannedStatement {
-    /// The schema of its answer.
+    /// Returns the schema of the result.
     pub(crate) fn schema(&self) -> SchemaRef {
         let fields = self.analysed.fields.clone();
-        // Only a table's own rows keep their files' metadata. Their order is not that of a file.
+        // The files' metadata is kept only if the result has a table's own rows. These rows are not in the order of any file.
         let metadata = source_of_rows(&self.analysed.plan).and_then(|name| self.scope.file_metadata(name));
         let metadata = metadata_of_part(metadata.unwrap_or_default(), Some(&fields), false);
         Arc::new(Schema::new_with_metadata(fields, metadata))
     }
 }
 
-/// The name of the table whose rows a plan picks and sorts, if it does nothing else to them.
+/// Returns the name of the scanned table, if a plan only selects columns, and filters, sorts or limits rows.
 fn source_of_rows(plan: &LogicalPlan) -> Option<&TableReference> {
     match plan {
         LogicalPlan::TableScan(scan) => Some(&scan.table_name),

@@ -1,4 +1,4 @@
-//! From an analysed statement to its operators.
+//! Builds the physical plan of an analysed statement.
 
 use std::sync::Arc;
 
@@ -16,18 +16,18 @@ use super::sessions::{Spilling, StatementState};
 use super::walk::has_node;
 use super::{PlannedStatement, files, granted, joined_subqueries, size};
 
-/// Subqueries that are nested deeper than this run with the rest of their statement.
+/// Maximum number of rounds of early subqueries. Subqueries that are nested more deeply run with the rest of their statement.
 const MAX_SUBQUERY_ROUNDS: usize = 4;
 
-/// A statement's operators. Planning them has described the objects of all its scans, and read rows only for early subqueries.
+/// A statement's operators. Planning has described the objects of all scans, and has read rows only for early subqueries.
 pub(crate) struct PhysicalPlan {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
     pub(crate) state: StatementState,
     /// The optimised plan that an `EXPLAIN` explains.
     pub(crate) explained: Option<Arc<LogicalPlan>>,
-    /// Its rows go to the statement's reader.
+    /// Whether the rows go to the statement's reader. This is false for early subqueries.
     pub(crate) is_streamed: bool,
-    /// It is a copy of a generic plan, so it is expected to have few rows.
+    /// Whether the plan is a copy of a generic plan, and so is expected to have few rows.
     pub(crate) is_generic: bool,
     pub(crate) report: Option<RunReport>,
 }
@@ -35,15 +35,16 @@ pub(crate) struct PhysicalPlan {
 /// How a statement gets its operators.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operators {
-    /// They are copied from a generic plan, if one suits the run.
+    /// The operators are copied from a generic plan, if one suits the run.
     MayBeGeneric,
-    /// They are planned for its values. All nodes that run partitions of one statement must choose the same files.
+    /// The operators are planned for the statement's specific values.
+    /// All nodes that run partitions of one statement must choose the same files.
     Custom,
 }
 
 /// Supplies the values of the subqueries that run before their statement's operators are planned.
 pub(crate) trait SubqueryValues: Send {
-    /// The only row of `query`, which has a statement's subqueries of one round.
+    /// Returns the only row of `query`, which computes one round of a statement's early subqueries.
     fn row<'a>(
         &'a mut self,
         planned: &'a PlannedStatement,
@@ -53,7 +54,7 @@ pub(crate) trait SubqueryValues: Send {
 }
 
 impl PlannedStatement {
-    /// Plans its operators. `source` supplies the values of the subqueries that run first.
+    /// Plans the statement's operators. `source` supplies the values of the early subqueries.
     pub(crate) async fn physical(
         &self,
         spilling: Spilling,
@@ -110,11 +111,12 @@ impl PlannedStatement {
 
     /// Plans the statement or its early subqueries. `is_optimised` says that `DataFusion`'s logical rules have been applied.
     async fn operators(&self, plan: LogicalPlan, is_optimised: bool, mut state: StatementState) -> Result<PhysicalPlan> {
-        // The results of scalar subqueries could not be sent to other nodes: where they can be joined instead, they are.
+        // The results of scalar subqueries cannot be sent to other nodes, so these subqueries are rewritten as joins if possible.
         let mut joined = None;
         if self.scope.planner.is_cluster && has_subquery(&plan) && joined_subqueries::can_be_joined(&plan) {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
-            // That fails for one whose column has the name of another, and may leave others as they are.
+            // The rewrite fails if a subquery's column has the same name as another column, and may leave other
+            // subqueries unchanged.
             joined = match optimize(plan.clone(), &state).await {
                 Err(error) if matches!(error.find_root(), DataFusionError::SchemaError(..)) => None,
                 Ok(LogicalPlan::Explain(explain)) if !explain.logical_optimization_succeeded => None,

@@ -1,4 +1,4 @@
-//! A statement's scope in the form in which `DataFusion`'s planner looks names up.
+//! Adapts a statement's scope to the catalog traits through which `DataFusion`'s planner looks up names.
 
 use std::sync::Arc;
 
@@ -12,13 +12,15 @@ use super::views::NameResolver;
 use crate::CATALOG;
 use crate::catalog::{InformationSchema, ListingScope, SYSTEM_SCHEMA, reference};
 
-/// The catalogs in which the planner looks names up, and also one catalog or one schema of them. A catalog has every schema, and
-/// whether a table exists shows when it is opened. They list nothing: `information_schema.rs` does.
+/// The planner's catalog list, and also a single catalog or schema of that list.
+///
+/// Every schema is assumed to exist, and a table's existence is checked when it is opened.
+/// Schemas and tables are not listed here, but in `information_schema.rs`.
 #[derive(Clone, Debug)]
 pub(super) struct StatementCatalogs {
     resolver: NameResolver,
     listed: ListingScope,
-    /// These are empty until the planner has chosen them.
+    /// The selected catalog. This field and `schema` are empty until the planner has selected them.
     catalog: String,
     schema: String,
 }
@@ -53,14 +55,14 @@ impl CatalogProvider for StatementCatalogs {
 
     fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
         let NameResolver { scope, resolved, .. } = &self.resolver;
-        // These show the columns of whole tables.
+        // These schemas show the columns of whole tables, so they need all files.
         if name == INFORMATION_SCHEMA || name == PG_CATALOG {
             scope.tables.cache.files().ask_for_all();
         }
         if name != INFORMATION_SCHEMA {
             return Some(Arc::new(Self { schema: name.to_owned(), ..self.clone() }));
         }
-        // It does not get the resolver: that holds the plans of views, which may hold it.
+        // The information schema does not get the resolver, because that could form a reference cycle through the plans of views.
         let tables = Arc::clone(&scope.tables);
         let relations = Arc::clone(scope) as _;
         Some(Arc::new(InformationSchema { tables, relations, resolved: Arc::clone(resolved), scope: self.listed }))
@@ -88,14 +90,14 @@ impl SchemaProvider for StatementCatalogs {
             && self.schema == SYSTEM_SCHEMA
             && let Some(table) = scope.catalog.activity.system_table(name)?
         {
-            // Earlier releases had no such table, so a user's may have its name.
+            // Earlier releases had no `system.sizing`, so a user's table may have that name.
             let own = if name == "sizing" { self.resolver.table(&resolved).await? } else { None };
             return Ok(own.or(Some(table)));
         }
         self.resolver.table(&resolved).await
     }
 
-    /// Only `DataFusion`'s DDL asks, which does not run here.
+    /// Returns false. Only `DataFusion`'s DDL calls this method, and that DDL never runs here.
     fn table_exist(&self, _: &str) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! All that the planning of one statement can name: its tables, the server's catalog, and the granted views that it has opened.
+//! Everything that one statement can name during planning: its tables, the server's catalog, and its open granted views.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -52,47 +52,48 @@ impl StatementScope {
         &self.tables.names.caller
     }
 
-    /// The granted views that the statement itself names.
+    /// Returns the granted views that the statement names directly.
     pub(crate) fn granted(&self) -> Vec<Arc<GrantedView>> {
         lock(&self.granted).values().cloned().collect()
     }
 
-    /// Returns the view to use: the first that was opened by a name holds.
+    /// Records a granted view, and returns the view to use. The first view that was opened under a name wins.
     pub(super) fn add_granted(&self, name: ResolvedTableReference, view: GrantedView) -> Arc<GrantedView> {
         Arc::clone(lock(&self.granted).entry(name).or_insert_with(|| Arc::new(view)))
     }
 
-    /// Its own tables, and then those within its granted views, at any depth.
+    /// Returns the statement's own tables, followed by the tables within its granted views at any depth.
     pub(crate) fn all_tables(&self) -> Vec<Arc<Tables>> {
         let within = self.granted().into_iter().flat_map(|view| view.scope.all_tables());
         std::iter::once(Arc::clone(&self.tables)).chain(within).collect()
     }
 
-    /// Whether other requests can use the plans of all its granted views.
+    /// Returns whether other requests can use the plans of all the statement's granted views.
     pub(super) fn shares_granted(&self) -> bool {
         self.granted().iter().all(|view| view.analysed.is_shared() && view.scope.shares_granted())
     }
 
-    /// What the statement reads, also through granted views. This is for logs, not for the caller.
+    /// Returns the URLs of the tables that the statement reads, also through granted views.
+    /// They are for logs, not for the caller.
     pub(crate) fn urls(&self) -> Vec<String> {
         let resolved = self.all_tables().into_iter().flat_map(|tables| tables.resolved().into_values());
         resolved.map(|table| table.url.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// The table or granted view that a name was resolved to.
+    /// Returns the table or granted view that a name was resolved to.
     pub(crate) fn opened(&self, name: &TableReference) -> Option<Arc<dyn TableProvider>> {
         let name = name.clone().resolve(CATALOG, SCHEMA);
         let table = self.tables.get(&name).map(|table| table.provider());
         table.or_else(|| lock(&self.granted).get(&name).map(|view| Arc::clone(view) as _))
     }
 
-    /// The names that were resolved, each with its table's schema.
+    /// Returns the resolved names, each with the schema of its table or granted view.
     pub(crate) fn schemas(&self) -> Vec<(ResolvedTableReference, SchemaRef)> {
         let tables = self.tables.resolved().into_iter().map(|(name, table)| (name, table.provider().schema()));
         tables.chain(lock(&self.granted).iter().map(|(name, view)| (name.clone(), view.schema()))).collect()
     }
 
-    /// The queries of all views that were opened, also within granted views.
+    /// Returns the queries of all views that were opened, also within granted views.
     pub(super) fn view_queries(&self) -> Vec<String> {
         let plain =
             self.tables.names.views().into_values().filter_map(|view| Some(ViewDefinition::parse(&view.text).ok()?.query));
@@ -101,18 +102,18 @@ impl StatementScope {
         plain.chain(granted).collect()
     }
 
-    /// The metadata of the files of a table that the statement has opened.
+    /// Returns the metadata of the files of a table that the statement has opened.
     pub(super) fn file_metadata(&self, name: &TableReference) -> Option<HashMap<String, String>> {
         let table = self.tables.get(&name.clone().resolve(CATALOG, SCHEMA))?;
         Some(self.tables.cache.lookups().whole(&table.text)?.table_schema().metadata().clone())
     }
 
-    /// A session in the caller's time zone. See `SessionStates::of_statement`.
+    /// Returns a session state in the caller's time zone. See `SessionStates::of_statement`.
     pub(crate) fn state(&self, spilling: Spilling, now: DateTime<Utc>, nodes: usize) -> Result<StatementState> {
         self.state_in(Grammar::Own, spilling, now, nodes)
     }
 
-    /// Such a session that reads text in a grammar. That of `PostgreSQL` has the default scope.
+    /// Returns a session state like `state` does, for `grammar`. A state for `PostgreSQL`'s grammar has the default scope.
     pub(super) fn state_in(
         &self,
         grammar: Grammar,
@@ -130,7 +131,7 @@ impl StatementScope {
         Ok(state)
     }
 
-    /// The options of such a session.
+    /// Returns the session options, with the caller's time zone.
     pub(crate) fn options(&self) -> Result<Arc<ConfigOptions>> {
         let mut options = Arc::clone(self.planner.sessions.base().config_options());
         if let Some(zone) = self.caller().time_zone()? {

@@ -1,5 +1,7 @@
-//! The server's sessions of the pipeline, with its limits and the functions that know the caller. They are built once, and each
-//! statement gets a copy. A copy has several hundred names of functions, so it is used again by a later statement.
+//! The server's `DataFusion` session states, with the server's limits and the functions that depend on the caller.
+//!
+//! The states are built once, and each statement gets a copy.
+//! A copy holds several hundred function names, so later statements reuse it.
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
@@ -21,44 +23,47 @@ use crate::catalog::default_scope;
 use crate::parse::{Grammar, VALUES_FUNCTION};
 use crate::{CATALOG, SCHEMA, SqlConfig, lock};
 
-/// Memory that a sort keeps for merging what it spilled, at most: as by default.
+/// Maximum bytes that a sort reserves for merging its spill files. This is `DataFusion`'s default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
-/// Each sort sets this part of the memory aside, and a statement of many joins that spill has two dozen sorts.
+/// Each sort reserves the statements' memory divided by this number. A statement with many spilling joins has two dozen sorts.
 const SPILL_RESERVATION_SHARE: u64 = 64;
 
-/// Partitions of a statement that has to do with little memory. In a single one joins would not spill.
+/// Number of partitions of a statement that has to run in little memory. With a single partition, joins would not spill.
 const FEW_PARTITIONS: usize = 2;
-/// And the rows of its batches, of which each sort holds some.
+/// Rows per batch of a statement that has to run in little memory. Each sort holds several batches.
 const SMALL_BATCH_ROWS: usize = 2_048;
 
-/// Objects of less Parquet are read by one partition; in a cluster, where that keeps a statement on one node.
+/// Minimum bytes of Parquet for which a scan is split into partitions.
+///
+/// A cluster uses the lower `MIN_SPLIT_BYTES`, because a single partition keeps a statement on one node.
 const DEFAULT_MIN_SPLIT_BYTES: u64 = 10 << 20;
 const MIN_SPLIT_BYTES: u64 = 1 << 20;
 
-/// Copies of the sessions that are kept for later statements.
+/// Maximum number of session state copies that are kept for later statements.
 const MAX_SPARE_STATES: usize = 16;
 
 /// Which operators of a statement are planned so that they can spill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spilling {
-    /// Those that will not fit, by estimate.
+    /// Only the operators that are estimated not to fit into memory.
     AsEstimated,
-    /// All: an estimate was too low.
+    /// All operators, because an estimate was too low.
     All,
-    /// All, and as few as can be, since they share the memory: each partition has its own.
+    /// All operators, in as few partitions as possible. Each partition has its own operators, and all of them share the memory.
     InFewPartitions,
 }
 
 pub(crate) struct SessionStates {
     base: Opaque<SessionState>,
     spilling: Opaque<SessionState>,
-    /// The memory of one node. `None` if nothing may spill.
+    /// Bytes of memory for statements on one node. `None` if spilling is disabled.
     memory_bytes: Option<u64>,
-    /// The copies that no statement uses, the latest last. The lock guards list operations only, and its holder is exempt.
+    /// The copies that no statement uses, the most recent last.
+    /// The lock guards list operations only, and is taken within `exempt`.
     spares: Opaque<Mutex<Vec<StateCopy>>>,
 }
 
-/// A spare copy serves the statements of its kind.
+/// The properties in which a spare copy must match a statement to be reused.
 #[derive(Clone, PartialEq)]
 struct Kind {
     spills: bool,
@@ -71,18 +76,19 @@ struct Kind {
 struct StateCopy {
     state: SessionState,
     kind: Kind,
-    /// Its configuration before any statement changed it.
+    /// The state's configuration before any statement changed it.
     config: SessionConfig,
 }
 
-/// The session of one statement. Dropping it, also on cancellation or a panic, undoes the statement's changes and makes it a
-/// spare.
+/// The session state of one statement.
+///
+/// Dropping this value, also on cancellation or a panic, undoes the statement's changes and returns the copy to the spares.
 #[derive(Clone)]
 pub(crate) struct StatementState {
-    /// It is `None` only while it is dropped.
+    /// The session state. This is `None` only during `drop`.
     copy: Option<StateCopy>,
     home: Arc<SessionStates>,
-    /// The names of the statement's own functions, each with the function that it hides.
+    /// The names of the statement's own functions, each with the function that it shadows, if any.
     hidden: Vec<(String, Option<Arc<ScalarUDF>>)>,
 }
 
@@ -95,7 +101,7 @@ impl StatementState {
         self.state().register_catalog_list(catalogs);
     }
 
-    /// Adds functions that no other statement gets, so they may know the caller.
+    /// Registers functions for this statement only, so the functions may depend on the caller.
     pub(super) fn add_functions(&mut self, functions: Vec<ScalarUDF>) -> Result<()> {
         for function in functions {
             self.hidden.push((function.name().to_owned(), self.scalar_functions().get(function.name()).cloned()));
@@ -155,7 +161,8 @@ impl SessionStates {
         &self.base
     }
 
-    /// The session of a statement in which `now()` means `now`, and whose joins may take the memory of so many nodes.
+    /// Returns the session state for a statement in which `now()` returns `now`, and whose joins may use the memory
+    /// of `nodes` nodes.
     pub(super) fn of_statement(
         self: &Arc<Self>,
         spilling: Spilling,
@@ -205,16 +212,16 @@ fn options(config: &SqlConfig) -> SessionConfig {
     SessionConfig::new()
         .with_default_catalog_and_schema(CATALOG, SCHEMA)
         .with_create_default_catalog_and_schema(false)
-        // The catalog has one of its own.
+        // The statement's catalog has its own information schema.
         .with_information_schema(false)
-        // Only what has several partitions runs on several nodes.
+        // Only a plan with several partitions can run on several nodes.
         .with_target_partitions(flightcache_base::cores::count().max(if is_cluster { 2 } else { 1 }))
         .set_u64(
             "datafusion.optimizer.repartition_file_min_size",
             if is_cluster { MIN_SPLIT_BYTES } else { DEFAULT_MIN_SPLIT_BYTES },
         )
-        // A file for each batch that waits between operators on disk: with several open ones, the reader of the first may wait for ever for a
-        // batch that is in the next (apache/datafusion#24883).
+        // Each batch that is spilled between operators gets its own file. With several open files, the reader of the first file
+        // may wait forever for a batch that is in the next file (apache/datafusion#24883).
         .set_u64("datafusion.execution.max_spill_file_size_bytes", 1)
         // A small pool has less to set aside for merging what was spilled.
         .with_sort_spill_reservation_bytes(

@@ -1,4 +1,5 @@
-//! The functions with which tools ask for settings: `current_schema()`, `current_database()`, `current_catalog` and `current_setting(name)`.
+//! The SQL functions with which tools query settings: `current_schema()`, `current_database()`, `current_catalog` and
+//! `current_setting(name)`.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use flightcache_datafusion::to_datafusion;
 use crate::request::settings::{self, DEFAULT_READ_ONLY, TIME_ZONE};
 use crate::{CATALOG, SCHEMA};
 
-/// `current_setting` returns the time zone that the session has at this call.
+/// Registers the functions. `current_setting` reports the time zone that `state` has at the time of this registration.
 pub(super) fn register(state: &mut SessionState) -> Result<()> {
     for (name, value) in [("current_schema", SCHEMA), ("current_database", CATALOG), ("current_catalog", CATALOG)] {
         let constant = move |_: &[ColumnarValue]| Ok(ColumnarValue::Scalar(ScalarValue::from(value)));
@@ -36,7 +37,7 @@ fn current_setting(arguments: &[ColumnarValue], zone: Option<&str>) -> Result<Co
 
 fn value_of<'a>(name: &str, zone: Option<&'a str>) -> Result<&'a str> {
     let setting = settings::find(name).map_err(to_datafusion)?;
-    // Plans and answers are shared between connections.
+    // Plans and results are shared between connections, so they must not depend on a connection's setting.
     if setting.name == DEFAULT_READ_ONLY {
         return exec_err!("{DEFAULT_READ_ONLY} belongs to the connection: write SHOW {DEFAULT_READ_ONLY}");
     }

@@ -1,7 +1,10 @@
-//! How large and how deep a plan is, and may become once it is optimised. A text of a few hundred words can say a plan of 2⁴⁰ nodes.
+//! Limits on the size and depth of a plan, both as built and as it may become once optimised.
 //!
-//! The optimizer merges filters into one chain of `AND`, turns subqueries into joins, and replaces columns by what computes them. Each makes a
-//! tree that is deeper than any in the text, and trees are cloned and dropped by recursion.
+//! A text of a few hundred words can produce a plan of 2⁴⁰ nodes.
+//!
+//! The optimizer merges filters into one chain of `AND`, turns subqueries into joins, and replaces columns by the
+//! expressions that compute them. Each rewrite makes a tree that is deeper than any in the text, and trees are
+//! cloned and dropped by recursion.
 
 use std::collections::HashMap;
 
@@ -13,29 +16,31 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use flightcache_piece::children;
 
 const MAX_NODES: usize = 20_000;
-/// More than the longest text can say without naming a common table expression twice.
+/// Maximum number of expressions in a plan.
+/// Even the longest text stays below this, unless it references a common table expression twice.
 const MAX_EXPRESSIONS: usize = 2_000_000;
-/// Nodes, conditions and subqueries between a plan's root and one of its tables.
+/// Maximum number of nodes, conditions and subqueries between a plan's root and one of its tables.
 const MAX_DEPTH: usize = 4_000;
-/// Levels of an expression once it is inlined: a little more than a text may have.
+/// Maximum depth of an expression once its columns are inlined. This is slightly more than the depth allowed in a text.
 const MAX_INLINED_DEPTH: usize = 2_500;
-/// Columns that an expression may refer to once it is inlined, as when a condition moves below a projection.
+/// Maximum number of column references in an expression once it is inlined, as when a condition is pushed below a projection.
 const MAX_INLINED: u64 = 100_000;
-/// Levels of a column's type. Arrow's readers take no deeper schema, and threads with small stacks encode it.
+/// Maximum nesting depth of a column's type. Arrow's readers reject deeper schemas, and threads with small stacks encode schemas.
 const MAX_TYPE_DEPTH: usize = 60;
-/// Fields within the columns of all nodes. `struct(x, x)` doubles them.
+/// Maximum number of nested fields in the columns of all nodes. Each `struct(x, x)` doubles the number.
 const MAX_NESTED_FIELDS: usize = 2_000_000;
 
-/// Refuses a plan that is too large. Whatever walks it before this walks all of it: a common table expression that is named twice
-/// is there twice.
+/// Refuses a plan that is too large.
+///
+/// Any walk before this check visits the whole plan, in which a common table expression occurs once for each reference.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     Census::default().plan(plan, 0).map(drop)
 }
 
-/// An expression in which each column is replaced by what computes it.
+/// The size of an expression in which each column is replaced by the expression that computes it.
 #[derive(Clone, Copy)]
 struct Inlined {
-    /// References to columns that no projection computes.
+    /// Number of references to columns that no projection computes.
     references: u64,
     depth: usize,
 }
@@ -48,7 +53,8 @@ impl Inlined {
     }
 }
 
-/// The computed columns of a node's inputs, by name alone. Of several with one name, the largest counts.
+/// The sizes of the computed columns of a node's inputs, by unqualified name.
+/// If several columns share a name, the largest counts.
 type Computed<'a> = HashMap<&'a str, Inlined>;
 
 #[derive(Default)]
@@ -59,7 +65,7 @@ struct Census {
 }
 
 impl Census {
-    /// Counts a plan that lies `above` levels below the root. Returns what each of its columns is.
+    /// Counts a plan that lies `above` levels below the root. Returns the inlined size of each of its columns.
     fn plan(&mut self, plan: &LogicalPlan, above: usize) -> Result<Vec<Inlined>> {
         self.nodes += 1;
         if self.nodes > MAX_NODES {
@@ -124,7 +130,7 @@ impl Census {
             self.expressions += 1;
             let own = match expr {
                 Expr::Column(Column { name, .. }) => computed.get(name.as_str()).copied().unwrap_or(Inlined::COLUMN),
-                // The optimizer removes it.
+                // The optimizer removes aliases.
                 Expr::Alias(_) => Inlined { references: 0, depth: 0 },
                 _ => Inlined { references: 0, depth: 1 },
             };
@@ -149,7 +155,7 @@ impl Census {
     }
 }
 
-/// The operands of `AND` that a node filters by.
+/// Returns the number of conjuncts in a node's filter or join condition.
 fn conditions(plan: &LogicalPlan) -> usize {
     match plan {
         LogicalPlan::Filter(filter) => iter_conjunction(&filter.predicate).count(),
@@ -158,12 +164,12 @@ fn conditions(plan: &LogicalPlan) -> usize {
     }
 }
 
-/// What each column of a node is, from the columns of its inputs and from its own expressions.
+/// Returns the inlined size of each output column of a node, from the sizes of its input columns and its own expressions.
 fn output(plan: &LogicalPlan, inputs: &[Vec<Inlined>], mut expressions: Vec<Inlined>) -> Vec<Inlined> {
     let width = plan.schema().fields().len();
     let mut columns = match plan {
         LogicalPlan::Projection(_) => expressions,
-        // What it groups by comes first, then what it computes, which nothing moves through.
+        // The grouping columns come first. The aggregates follow, and nothing is pushed down through those.
         LogicalPlan::Aggregate(aggregate) => {
             expressions.truncate(aggregate.group_expr.len());
             expressions
@@ -172,7 +178,7 @@ fn output(plan: &LogicalPlan, inputs: &[Vec<Inlined>], mut expressions: Vec<Inli
             let largest = |at| inputs.iter().filter_map(|input| input.get(at).copied()).fold(Inlined::COLUMN, Inlined::max);
             (0..width).map(largest).collect()
         }
-        // The columns of its inputs, side by side. It computes any further ones itself.
+        // Other nodes return the columns of their inputs side by side, and compute any further columns themselves.
         _ => inputs.concat(),
     };
     columns.resize(width, Inlined::COLUMN);
@@ -191,7 +197,7 @@ mod tests {
         check(&context.state().create_logical_plan(sql).await?)
     }
 
-    /// Each step names the one before.
+    /// Returns a query with a chain of `count` common table expressions, each of which reads the previous one.
     fn steps(count: usize, first: &str, step: &str, last: &str) -> String {
         let steps: Vec<_> =
             (1..=count).map(|at| format!(", t{at} AS ({})", step.replace("{}", &format!("t{}", at - 1)))).collect();
@@ -202,7 +208,7 @@ mod tests {
     async fn what_doubles_at_each_step_is_refused() {
         let first = "SELECT column1 AS id FROM trips";
         let unions = |count| steps(count, first, "SELECT * FROM {} UNION ALL SELECT * FROM {}", "SELECT * FROM {}");
-        // Making the plan takes as long as walking it: no more steps than it takes to be refused.
+        // Building the plan takes as long as walking it, so use no more steps than are needed to exceed the limit.
         let sums = |count| steps(count, first, "SELECT id + id AS id FROM {}", "SELECT * FROM {} WHERE id > 0");
         let groups = |count| {
             steps(count, first, "SELECT id + id AS id, count(*) FROM {} GROUP BY id + id", "SELECT * FROM {} WHERE id > 0")

@@ -1,8 +1,8 @@
-//! Plans the views that a statement names, with its caller's rights. If those are not enough, `granted.rs` does.
+//! Plans the views that a statement names, with the caller's rights. `granted.rs` plans the views that need a grant.
 //!
 //! 1. The planner asks for a name, and `resolve` finds a view that the caller may see.
-//! 2. The view's query is planned as a statement of its own, so it sees none of the outer statement's names. It opens its tables through the
-//!    same [`StatementScope`]: rights, snapshots and the answer's key are those of the outer statement.
+//! 2. The view's query is planned as a statement of its own, so it sees none of the outer statement's names. The query opens
+//!    its tables through the same [`StatementScope`], so it has the outer statement's rights, snapshots and result key.
 //! 3. The planner inlines that plan like a subquery. Filters and columns then move through it.
 //!
 //! Tests: `ci/tests/test_views.py`, `ci/tests/test_grants.py`.
@@ -41,14 +41,18 @@ use crate::request::from_datafusion;
 use crate::resolve::{FoundView, ResolvedNames, restore_locations};
 use crate::{CATALOG, lock};
 
-/// Views over views are planned by recursion, to this depth.
+/// Maximum nesting depth of views, which are planned by recursion.
 const MAX_DEPTH: usize = 32;
 
 /// Resolves the names of one query: a statement's, or a view's.
 #[derive(Clone, Debug)]
 pub(crate) struct NameResolver {
     pub(crate) scope: Arc<StatementScope>,
-    /// The views of the whole statement. Failures are kept too: a query that fails is planned again, and so would be each view below it.
+    /// The planned views of the whole statement.
+    ///
+    /// Failures are cached too, because a failed query is planned again, which would otherwise repeat the planning
+    /// of each view below it.
+    ///
     /// The lock guards map operations only. It is not held while a view is planned.
     planned: Arc<Mutex<HashMap<String, Result<PlannedView>>>>,
     /// The views that are being planned, the outermost first.
@@ -56,7 +60,7 @@ pub(crate) struct NameResolver {
     pub(crate) resolved: Arc<ResolvedNames>,
 }
 
-/// A view, and its depth.
+/// A planned view, and its nesting depth.
 type PlannedView = (Arc<dyn TableProvider>, usize);
 
 impl NameResolver {
@@ -64,12 +68,12 @@ impl NameResolver {
         Self::below(scope, Vec::new())
     }
 
-    /// The resolver for a granted view, which is the last of `path`.
+    /// Creates the resolver for a granted view, which is the last entry of `path`.
     pub(super) fn below(scope: Arc<StatementScope>, path: Vec<String>) -> Self {
         Self { scope, planned: Arc::default(), path, resolved: Arc::default() }
     }
 
-    /// Opens a table, or plans a view. `None` if the caller knows no such name.
+    /// Opens a table, or plans a view. Returns `None` if the caller can see no such name.
     pub(crate) async fn table(&self, name: &ResolvedTableReference) -> PlanResult<Option<Arc<dyn TableProvider>>> {
         let (table, depth) = if let Some(view) = self.find_view(name).await.map_err(labelled)? {
             self.view(&view, name).await.map_err(labelled)?
@@ -100,7 +104,8 @@ impl NameResolver {
         Ok(view)
     }
 
-    /// Plans a new view. Adds to its definition what it reads, and all its columns if it names some.
+    /// Plans a new view, and records its sources in `definition`.
+    /// If `definition` names only some columns, adds the remaining names.
     pub(crate) async fn define(&self, name: &str, definition: &mut ViewDefinition) -> Result<()> {
         if self.scope.caller().postgres().is_some() {
             definition.set_postgres();
@@ -152,14 +157,15 @@ impl NameResolver {
         view
     }
 
-    /// The resolver for a view's query.
+    /// Returns the resolver for a view's query.
     fn within(&self, view: &str) -> Self {
         let mut inner = Self { resolved: Arc::default(), ..self.clone() };
         inner.path.push(view.to_owned());
         inner
     }
 
-    /// The depth of a view whose query has resolved its names here: 1 if it reads no other view.
+    /// Returns the nesting depth of the view whose names this resolver has resolved.
+    /// The depth is 1 if the view reads no other view.
     fn depth(&self) -> usize {
         lock(&self.resolved).values().max().map_or(1, |below| below + 1)
     }
@@ -170,7 +176,7 @@ impl NameResolver {
         Err(Error::invalid(format!("view {name:?} refers to itself: {cycle} -> {name}")).into())
     }
 
-    /// A view's parsed query with its text, and the session that plans it with these names.
+    /// Parses a view's query. Returns the session state that plans the query with this resolver, the parsed query, and its text.
     pub(crate) async fn parse(&self, definition: &ViewDefinition) -> Result<(StatementState, Parsed, Text)> {
         let grammar = if definition.is_postgres() { Grammar::Postgres } else { Grammar::Own };
         let text = Text::new(&definition.query);
@@ -218,10 +224,10 @@ impl Relations for StatementScope {
     }
 }
 
-/// The given names, and then those of the query's other columns.
+/// Returns a view's column names: the `given` names, followed by the names of the query's remaining columns.
 pub(super) fn column_names(query: &Schema, given: &[String], is_new: bool) -> Result<Vec<String>, Error> {
     let count = query.fields().len();
-    // If `*` stands for other columns by now, the names might land on the wrong ones.
+    // If `*` now expands to other columns, the given names might be applied to the wrong columns.
     if given.len() > count || (!is_new && !given.is_empty() && given.len() < count) {
         return Err(Error::invalid(format!("the view names {} columns, and its query has {count}", given.len())));
     }
@@ -249,7 +255,7 @@ fn too_deep() -> Error {
 
 #[derive(Debug)]
 struct View {
-    /// Not analysed.
+    /// The plan of the view's query, which is not analysed yet.
     plan: LogicalPlan,
     /// The columns as a query returns them.
     schema: SchemaRef,

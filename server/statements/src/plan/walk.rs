@@ -1,4 +1,4 @@
-//! Walks that only look at a plan. `DataFusion`'s walks fail only if their visitor does, so these return no error.
+//! Read-only traversals of a plan. `DataFusion`'s traversals fail only if their visitor does, so these functions return no error.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
-/// Whether a plan or one of its subqueries has such a node.
+/// Returns whether a plan or one of its subqueries has a node that satisfies `is_it`.
 pub(super) fn has_node(plan: &LogicalPlan, mut is_it: impl FnMut(&LogicalPlan) -> bool) -> bool {
     matches!(plan.apply_with_subqueries_dyn(|node| Ok(if is_it(node) { Stop } else { Continue })), Ok(Stop))
 }
@@ -44,12 +44,12 @@ pub(super) fn descend_while(expr: &Expr, mut visit: impl FnMut(&Expr) -> bool) {
     let _ = expr.apply_dyn(|part| Ok(if visit(part) { Continue } else { Jump }));
 }
 
-/// Whether an expression is such, or has such an operand at any depth.
+/// Returns whether an expression, or one of its operands at any depth, satisfies `is_it`.
 pub(super) fn has_part(expr: &Expr, is_it: impl Fn(&Expr) -> bool) -> bool {
     matches!(expr.exists_dyn(|part| Ok(is_it(part))), Ok(true))
 }
 
-/// The name of the last call in a plan of one of these scalar functions.
+/// Returns the name of the last function among `functions` that a plan calls.
 pub(super) fn last_call<'a>(plan: &LogicalPlan, functions: &[&'a str]) -> Option<&'a str> {
     let mut found = None;
     for_each_expr(plan, |_, expr| {
@@ -62,7 +62,7 @@ pub(super) fn last_call<'a>(plan: &LogicalPlan, functions: &[&'a str]) -> Option
     found
 }
 
-/// The table that a node scans. The scans of a shared plan have none.
+/// Returns the table that a node scans. Returns `None` for other nodes, and for the scans of a shared plan, which hold no table.
 pub(super) fn scanned(node: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
     if let LogicalPlan::TableScan(scan) = node { source_as_provider(&scan.source).ok() } else { None }
 }

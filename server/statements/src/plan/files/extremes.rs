@@ -1,7 +1,7 @@
-//! `max` and `min` of a partition column, which directories and one footer prove.
+//! Computes `max` and `min` of a partition column from the directory names and one footer.
 //!
-//! Such an aggregate has the same value on the files of that one partition, so it needs no others. And a filter that compares
-//! with it, as in `day > (SELECT max(day) FROM t) - 7`, tells its files before anything runs.
+//! Such an aggregate has the same value over the files of that one partition, so it needs no other files. A filter that compares
+//! with the aggregate, as in `day > (SELECT max(day) FROM t) - 7`, then determines its files before anything runs.
 //!
 //! Some tables are described separately for each scan: tables with declared columns, and tables that are needed whole although
 //! a file cannot be read. A scan of such a table would open all files, so the value replaces the aggregate in the running plan.
@@ -21,7 +21,7 @@ use crate::plan::scope::StatementScope;
 use crate::plan::walk::{for_each_node, scanned};
 use crate::resolve::Tables;
 
-/// The plan with constants in the place of such aggregates. `collector` gets the files that they need.
+/// Replaces the `min` and `max` aggregates of partition columns by constants, and adds the files that they need to `collector`.
 pub(super) async fn fold(plan: LogicalPlan, tables: &Tables, collector: &mut NeedCollector<'_>) -> Result<LogicalPlan> {
     let mut known = HashMap::new();
     for aggregate in candidates(&plan) {
@@ -32,7 +32,7 @@ pub(super) async fn fold(plan: LogicalPlan, tables: &Tables, collector: &mut Nee
     with_constants(plan, &known)
 }
 
-/// Returns the plan with constants in the place of such aggregates over the tables that are not described yet.
+/// Replaces the `min` and `max` aggregates of partition columns by constants, for the tables that are not described yet.
 pub(crate) async fn fold_undescribed(plan: LogicalPlan, scope: &StatementScope) -> Result<LogicalPlan> {
     let mut all_tables = scope.all_tables();
     all_tables.retain(|tables| !tables.has_all_objects());
@@ -69,7 +69,7 @@ async fn undescribed_values_of(aggregate: &Aggregate, all_tables: &[Arc<Tables>]
     Ok(Some(values))
 }
 
-/// Returns the aggregates that only take extremes of a table's columns, over all its rows.
+/// Returns the aggregates that compute only `min` or `max` of a table's columns, over all rows of the table.
 fn candidates(plan: &LogicalPlan) -> Vec<Aggregate> {
     let mut candidates = Vec::new();
     for_each_node(plan, |node| {
@@ -83,7 +83,7 @@ fn candidates(plan: &LogicalPlan) -> Vec<Aggregate> {
     candidates
 }
 
-/// Replaces aggregates by their known values, also in the filters that compare with them.
+/// Replaces aggregates by their known values, also in the filters that compare with these aggregates.
 fn with_constants(plan: LogicalPlan, known: &HashMap<Aggregate, Vec<Expr>>) -> Result<LogicalPlan> {
     if known.is_empty() {
         return Ok(plan);
@@ -105,7 +105,7 @@ fn with_constants(plan: LogicalPlan, known: &HashMap<Aggregate, Vec<Expr>>) -> R
     Ok(folded?.data)
 }
 
-/// The scan and the column that a call takes the extreme of, and whether that is the greatest value.
+/// If `call` is a `min` or `max` of a scanned column, returns the scan, the column's name, and whether the call is `max`.
 fn extreme_of<'a>(call: &'a Expr, input: &'a LogicalPlan) -> Option<(&'a TableScan, &'a str, bool)> {
     let Expr::AggregateFunction(call) = call else { return None };
     let [Expr::Column(column)] = &call.params.args[..] else { return None };
@@ -114,7 +114,7 @@ fn extreme_of<'a>(call: &'a Expr, input: &'a LogicalPlan) -> Option<(&'a TableSc
     Some((scan, name, call.func.name() == "max"))
 }
 
-/// The scan and its column that a plan passes on, with all its rows.
+/// Returns the scan and the column name behind output column `at` of `plan`, if the plan passes on all rows of that scan.
 fn origin(plan: &LogicalPlan, at: usize) -> Option<(&TableScan, &str)> {
     match plan {
         LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => {
@@ -128,7 +128,7 @@ fn origin(plan: &LogicalPlan, at: usize) -> Option<(&TableScan, &str)> {
     }
 }
 
-/// The value of each call, if all are known.
+/// Returns the value of each call in `aggregate`, if all values are known. Adds the files that they need to `collector`.
 async fn values_of(aggregate: &Aggregate, tables: &Tables, collector: &mut NeedCollector<'_>) -> Result<Option<Vec<Expr>>> {
     let mut values = Vec::new();
     for (call, result) in aggregate.aggr_expr.iter().zip(aggregate.schema.fields()) {
@@ -151,7 +151,7 @@ async fn values_of(aggregate: &Aggregate, tables: &Tables, collector: &mut NeedC
     Ok(Some(values))
 }
 
-/// The columns of a plan that computes one row from no table.
+/// Returns the column expressions of a plan that computes one row without reading a table.
 fn constants(plan: &LogicalPlan) -> Option<Vec<Expr>> {
     let LogicalPlan::Projection(Projection { expr, input, .. }) = plan else {
         return matches!(plan, LogicalPlan::EmptyRelation(empty) if empty.produce_one_row).then(Vec::new);

@@ -1,7 +1,7 @@
-//! Warns a statement of the columns that it uses and whose files disagree on their type, and of partition keys that lose
-//! their leading zeros.
+//! Warns if a statement uses a column whose type differs between files, or prints a partition key that has lost its
+//! leading zeros.
 //!
-//! Each request has the descriptions of its tables, so a cached plan and a reused answer warn as the first run does.
+//! Each request has the descriptions of its tables, so a cached plan or a cached result gives the same warnings as the first run.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::plan::analysed::AnalysedStatement;
 use crate::plan::scope::StatementScope;
 use crate::plan::walk::{for_each_expr, for_each_node, for_each_part};
 
-/// Warns of the tables that `scope` has listed and described so far.
+/// Adds the type warnings for the tables that `scope` has listed and described so far.
 pub(crate) fn warn_of_types(analysed: &AnalysedStatement, scope: &StatementScope) {
     warn_of_mixed_types(&analysed.plan, scope);
     warn_of_leading_zeros(analysed, scope);
@@ -31,7 +31,7 @@ fn warn_of_leading_zeros(analysed: &AnalysedStatement, scope: &StatementScope) {
     }
 }
 
-/// `plan` is analysed, and not optimised.
+/// Warns about the used columns whose type differs between files. `plan` must be analysed, but not optimised.
 fn warn_of_mixed_types(plan: &LogicalPlan, scope: &StatementScope) {
     let tables = scope.tables.cache.lookups().with_mixed_types();
     if !tables.is_empty() {
@@ -45,14 +45,15 @@ fn warn_of_mixed_types(plan: &LogicalPlan, scope: &StatementScope) {
     }
 }
 
-/// The names of the columns that a plan returns or computes with. A column that a subquery only passes on, as `SELECT *` does,
-/// is not among them. Two columns of one name count as one.
+/// Returns the names of the columns that a plan returns or computes with.
+///
+/// A column that a subquery only passes on, as with `SELECT *`, is not included. Two columns with the same name count as one.
 fn used_names(plan: &LogicalPlan) -> BTreeSet<String> {
     use LogicalPlan::{Analyze, Extension, RecursiveQuery, Subquery, Union};
     let all = |schema: &DFSchema| schema.fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>();
     let mut names = BTreeSet::from_iter(all(plan.schema()));
     for_each_node(plan, |node| {
-        // These take the columns of their inputs by position.
+        // These nodes use the columns of their inputs by position.
         if let Analyze(_) | Extension(_) | RecursiveQuery(_) | Subquery(_) | Union(_) | LogicalPlan::Distinct(Distinct::All(_)) =
             node
         {

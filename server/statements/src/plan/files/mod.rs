@@ -1,21 +1,24 @@
-//! Analyses a statement with the files of its directories that it needs.
+//! Analyses a statement while opening only those files of its directories that the statement needs.
 //!
 //! A directory's schema comes from footers, and the filters that rule files out are known only once the statement is planned. So:
 //!
-//! 1. The statement is analysed with the columns of each directory's first and last file. A cached one begins with the files
-//!    that it needed last instead, and is done unless its [`NeedsKey`] or a listing has changed.
-//! 2. Its plan is optimised. The filters and limits of its scans tell which files it needs (`needs.rs`, `extremes.rs`).
-//!    It needs all if their types could change its values (`types.rs`).
-//! 3. The directories are opened with those files alone. If they bring other columns, the statement is analysed again, and must
-//!    then need the same files.
+//! 1. The statement is analysed with the columns of each directory's first and last file. A cached statement instead begins
+//!    with the files that it needed last time, and is done unless its [`NeedsKey`] or a listing has changed.
+//! 2. The plan is optimised. The filters and limits of its scans determine the needed files (`needs.rs`, `extremes.rs`).
+//!    All files are needed if their types could change the statement's values (`types.rs`).
+//! 3. The directories are opened with only the needed files. If these files have other columns, the statement is analysed
+//!    again, and must then need the same files.
 //!
-//! A statement that fails on the way, as for a name that these files lack, is analysed with all files. So is one with a name that
-//! finds an alias or an outer column only because these files lack it ([`FileChoice::stand_ins`]). Before that,
-//! the steps are repeated if the whole listing of a large directory has other partition columns than its sample. The sample's
-//! types change only for a statement that fails with them, or that reads a file which does not fit them.
+//! If a step fails, for example on a column that the opened files lack, the statement is analysed with all files. The same
+//! happens if a name resolves to an alias or an outer column only because the opened files lack such a column
+//! ([`FileChoice::stand_ins`]).
 //!
-//! A directory of more files than a statement may open is never needed whole for its columns. Where its plan does not tell the
-//! files, its first and last file give the schema, and each scan describes its own files.
+//! Before that fallback, the steps are repeated if the full listing of a large directory has other partition
+//! columns than its sample. The sample's partition types change only if the statement fails with these types, or
+//! reads a file that does not fit them.
+//!
+//! A directory with more files than a statement may open is never opened in full just for its columns.
+//! If the plan does not determine the files, the first and the last file give the schema, and each scan describes its own files.
 //!
 //! Tests: `ci/tests/test_few_requests.py`.
 
@@ -58,13 +61,14 @@ use crate::parse::{Grammar, Statement};
 use crate::request::{StatementRequest, from_datafusion};
 use crate::resolve::{FileChoice, Need, Needs, OpenDirectory, OpenFiles, STAND_IN, Syntax};
 
-/// Hashes of what the needs of an analysed statement depend on, besides its listings.
+/// Hashes of the inputs that determine which files an analysed statement needs, apart from the listings.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct NeedsKey {
-    /// What its names stand for.
+    /// The hash of the definitions that the statement's names refer to.
     names: u64,
-    /// The same, and the values of its constants of time and its questions about the caller. `None` if no other request can have
-    /// those.
+    /// The hash of the same definitions, and of the values of the statement's time-dependent constants and caller functions.
+    ///
+    /// `None` if no other request can have the same values.
     run: Option<u64>,
 }
 
@@ -80,14 +84,14 @@ pub(super) struct FileSearch<'a> {
     pub(super) has_invalid_plan: bool,
 }
 
-/// Whether a statement might not fail so with other files, or with newer ones.
+/// Returns whether a statement might avoid this error with other files, or with newer files.
 pub(crate) fn may_depend_on_files(error: &Error) -> bool {
     use ErrorKind::{Corrupt, Denied, InvalidRequest, NotFound, Unsupported};
     matches!(error.kind, InvalidRequest | NotFound | Unsupported | Corrupt | Denied)
 }
 
 impl FileSearch<'_> {
-    /// The analysed statement, and the scope that holds its tables.
+    /// Returns the analysed statement, and the scope that holds its tables.
     pub(super) async fn run(mut self, has_all_files: bool) -> Result<(Arc<AnalysedStatement>, Arc<StatementScope>)> {
         let mut found = self.search(has_all_files).await;
         let may_differ = found.as_ref().map_or_else(|error| may_depend_on_files(error), |_| true);
@@ -97,8 +101,10 @@ impl FileSearch<'_> {
         Ok((found?, self.scope))
     }
 
-    /// Gives a large directory the key types of its whole listing, if the statement reads a file that does not fit the sample's
-    /// types, or cannot be planned with those. Returns whether a type has changed.
+    /// Gives a large directory the partition key types of its full listing, if the statement cannot be planned with the sample's
+    /// types, or reads a file that does not fit them.
+    ///
+    /// Returns whether a type has changed.
     async fn fit_key_types(&self, analysed: Option<&AnalysedStatement>) -> Result<bool> {
         let mut misfits = self.files().directories();
         misfits.retain(|_, it| it.open.table().partial_directory().is_some_and(|directory| directory.has_misfit_keys()));
@@ -143,7 +149,8 @@ impl FileSearch<'_> {
         Ok(statement.keep(self.request, &self.context, &self.scope))
     }
 
-    /// Gives the large directories the keys of their whole listings. Returns whether a sample had other partition columns.
+    /// Gives the large directories the partition keys of their full listings.
+    /// Returns whether a sample had other partition columns.
     async fn list_all_keys(&self, with_types: bool) -> Result<bool> {
         let mut is_corrected = false;
         for OpenDirectory { open, .. } in self.files().directories().into_values() {
@@ -152,8 +159,10 @@ impl FileSearch<'_> {
         Ok(is_corrected)
     }
 
-    /// A statement on all files has only the sample's columns of a directory that is too large to open. This adds the columns and
-    /// types of the files that it reads. `None` if it has no such directory, or if its plan does not tell the files.
+    /// Analyses a statement again with the columns and types of the files that it reads.
+    ///
+    /// This is needed for a directory that is too large to open in full, which otherwise has only the columns of its sample.
+    /// Returns `None` if the statement has no such directory, or if its plan does not determine the files.
     async fn with_columns_of_read_files(&mut self, statement: &CachedStatement) -> Result<Option<Arc<AnalysedStatement>>> {
         let mut sampled = BTreeSet::new();
         for (id, OpenDirectory { open, .. }) in self.files().directories() {
@@ -175,7 +184,7 @@ impl FileSearch<'_> {
             Some(needs)
         };
         let Some(mut needs) = needs_in(statement, &self.scope).await else { return Ok(None) };
-        // An alias in the place of such a column may have made the plan drop its scan.
+        // A name may have resolved to an alias instead of a column that the sample lacks, so that the plan dropped the scan.
         if sampled.iter().any(|id| needs.get(id) == Some(&Need::ALL))
             && let Some(guess) = where_clauses(&self.parsed()?).filter(|_| !statement.analysed.aliases.is_empty())
         {
@@ -195,7 +204,7 @@ impl FileSearch<'_> {
         Ok(Some(statement.analysed))
     }
 
-    /// `None` if the statement needs all files of all its tables.
+    /// Analyses the statement with only the files that it needs. Returns `None` if it needs all files of all its tables.
     async fn with_needed_files(&mut self) -> Result<Option<Arc<AnalysedStatement>>> {
         let (mut statement, is_new) = if let Query::Analysed(cached, _) = self.query
             && self.reopen(cached).await?
@@ -224,7 +233,7 @@ impl FileSearch<'_> {
         Ok(Some(statement.keep(self.request, &self.context, &self.scope)))
     }
 
-    /// Opens the files of an analysed statement. Returns whether its analysis holds for them.
+    /// Opens the files of an analysed statement. Returns whether the analysis is still valid for these files.
     async fn reopen(&mut self, statement: &CachedStatement) -> Result<bool> {
         self.scope = self.scope.with_files(statement.files.clone());
         statement.holds_for(&NameResolver::new(Arc::clone(&self.scope))).await
@@ -233,7 +242,7 @@ impl FileSearch<'_> {
     async fn analyse_with_samples(&mut self) -> Result<CachedStatement> {
         let undecided = self.undecided()?;
         match self.analyse_with(undecided.clone()).await {
-            // The files that match may have a name that the first and the last lack.
+            // The files that match the filters may have a column that the first and the last file lack.
             Err(error) if self.files().has_undecided() && may_depend_on_files(&error) => {
                 let Some(guess) = where_clauses(&self.parsed()?) else { return Err(error) };
                 let needs = self.files().needs(Some(&Need::Files(NeededFiles::Matching([FileFilter::Sql(guess)].into()))));
@@ -243,7 +252,7 @@ impl FileSearch<'_> {
         }
     }
 
-    /// Whether the open files are known to be those that a statement needs, without a look at its plan.
+    /// Returns whether the open files are known to be those that the statement needs, without examining its plan.
     fn is_current(&self, statement: &CachedStatement, is_same_request: bool) -> Result<bool> {
         if self.files().has_all_files() || self.files().lacks_files() || self.files().has_undecided() {
             return Ok(self.files().has_all_files());
@@ -252,7 +261,8 @@ impl FileSearch<'_> {
         Ok(statement.needs_key == Some(key) && (key.run.is_some() || is_same_request))
     }
 
-    /// Derives what a statement needs, and returns whether the open files are just those. `None` if its plan cannot tell.
+    /// Derives the files that a statement needs, and returns whether exactly these files are open.
+    /// Returns `None` if the plan does not determine the files.
     async fn update_needs(&mut self, statement: &mut CachedStatement, is_new: bool) -> Result<Option<bool>> {
         let mut texts: Vec<Text> = self.scope.view_queries().iter().map(|query| Text::new(query)).collect();
         texts.push(self.text.clone());
@@ -284,7 +294,7 @@ impl FileSearch<'_> {
         };
         let (mut needs, is_for_one_request) = match needs.map_err(|error| from_datafusion(&error)) {
             Err(error) if matches!(error.kind, ErrorKind::Changed | ErrorKind::Unavailable) => return Err(error),
-            // What is wrong with the plan is for its run to report.
+            // An invalid plan is reported when the statement runs.
             Err(_) => {
                 self.has_invalid_plan = true;
                 return Ok(None);
@@ -300,12 +310,12 @@ impl FileSearch<'_> {
     }
 
     fn needs_key(&self, statement: &CachedStatement) -> Result<NeedsKey> {
-        // Its key is secret, so no user can make a statement that is taken for another.
+        // The hash key is secret, so no user can craft a statement that collides with another statement.
         static HASHES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         let mut hasher = HASHES.build_hasher();
         identify_names(&self.scope, &mut hasher);
         let names = hasher.finish();
-        // Without values, a statement's needs follow from its shape.
+        // With unbound parameters, a statement's needs depend on its shape alone.
         let is_known = statement.analysed.check_bound().is_err()
             || statement.analysed.identify(&self.scope, self.now, &self.scope.options()?, &mut hasher).is_some();
         Ok(NeedsKey { names, run: is_known.then(|| hasher.finish()) })
@@ -370,7 +380,7 @@ enum Use {
     RowsOrSchema,
 }
 
-/// What a statement needs of each directory that its scope has opened, and whether that holds for this request alone.
+/// Returns the files that a statement needs of each directory in `scope`, and whether that result is valid for this request only.
 async fn needs_for(
     used_for: Use,
     analysed: &AnalysedStatement,
@@ -392,7 +402,7 @@ async fn needs_for(
     let has_wildcard = files.choice.syntax.is_none_or(|syntax| syntax.has_wildcard);
     let mut collector = NeedCollector::new(&state, &analysed.type_uses, has_wildcard, &directories);
     collector.add_type_uses(&plan);
-    // Of a table that is open twice, one may have no scan.
+    // If a table is open both with and without `folder_time`, one of the two may have no scan.
     for name in scope.tables.dated_pairs().into_iter().map(Into::into) {
         let named = directories.iter().filter(|directory| directory.names.contains(&name));
         named.for_each(|directory| collector.add(directory, Need::NONE));

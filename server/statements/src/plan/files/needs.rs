@@ -1,7 +1,7 @@
-//! The files that the scans of a statement need. That follows from its plan and the names of partition columns, without I/O.
+//! Derives the files that a statement's scans need from its plan and the names of partition columns, without I/O.
 //!
-//! The statement's own operators may be planned otherwise than the plan that is optimised here. That is safe: both plans have the
-//! same result on any table, and this one ignores the files that are left out.
+//! The plan that runs may differ from the plan that is optimised here.
+//! That is safe: both plans have the same result on any table, and the plan here does not depend on the files that are left out.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,31 +19,32 @@ use super::types::{TypeUses, has_leaf};
 use crate::plan::walk::{for_each_expr, for_each_node, has_part};
 use crate::resolve::{DirectoryId, Need, Needs, STAND_IN};
 
-/// A directory that a statement may do with some files of.
+/// A directory of which a statement may need only some files.
 pub(super) struct Directory {
     pub(super) id: DirectoryId,
-    /// The names by which the statement has opened it.
+    /// The names by which the statement has opened the directory.
     pub(super) names: Vec<TableReference>,
-    /// Its partition columns, in lower case.
+    /// The names of the partition columns, in lower case.
     pub(super) partitions: BTreeSet<String>,
 }
 
-/// Collects what the scans of one statement need.
+/// Collects the files that the scans of one statement need.
 pub(super) struct NeedCollector<'a> {
     state: &'a SessionState,
     types: &'a TypeUses,
-    /// The statement's result may have all columns of a table.
+    /// Whether the statement's result may include all columns of a table.
     has_wildcard: bool,
     directories: &'a [Directory],
     needs: Needs,
     /// The directories whose other files matter for their columns and types, though not for their rows.
     pub(super) wanted_whole: BTreeSet<DirectoryId>,
-    /// The needs follow from folders that no directory's id tells of, so they hold for this request alone.
+    /// Whether the needs are valid for this request only, because they depend on folders that no directory id covers.
     pub(super) is_for_one_request: bool,
 }
 
-/// The columns of outer queries that a plan's subqueries refer to. A file that is not opened may have such a name, which would
-/// come first.
+/// Returns the columns of outer queries that a plan's subqueries refer to.
+///
+/// An unopened file may have a column of such a name, which would take precedence.
 pub(crate) fn outer_names(plan: &LogicalPlan) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for_each_node(plan, |node| {
@@ -58,8 +59,9 @@ pub(crate) fn outer_names(plan: &LogicalPlan) -> BTreeSet<String> {
     names
 }
 
-/// The aliases that a plan gives to anything but a column of the same name. A file that is not opened may have such a name, which
-/// would come first in most clauses.
+/// Returns a plan's aliases, except where a column is aliased to its own name.
+///
+/// An unopened file may have a column of such a name, which would take precedence in most clauses.
 pub(crate) fn aliases(plan: &LogicalPlan) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for_each_expr(plan, |_, expr| {
@@ -85,13 +87,13 @@ impl<'a> NeedCollector<'a> {
         }
     }
 
-    /// A directory without a scan tells only its columns, and so needs all files.
+    /// Returns the needs of all directories. A directory without a scan is used only for its columns, and so needs all files.
     pub(super) fn finish(mut self) -> Needs {
         self.needs.retain(|id, _| !self.wanted_whole.contains(id));
         self.directories.iter().map(|Directory { id, .. }| (id.clone(), self.needs.remove(id).unwrap_or(Need::ALL))).collect()
     }
 
-    /// The directories that a scan may be of, on any search path.
+    /// Returns the directories that a scan may read, under any search path.
     pub(super) fn directories_of(&self, scan: &TableScan) -> Vec<&'a Directory> {
         self.directories.iter().filter(|directory| directory.names.iter().any(|name| scan.table_name.resolved_eq(name))).collect()
     }
@@ -101,7 +103,8 @@ impl<'a> NeedCollector<'a> {
         self.needs.insert(directory.id.clone(), need);
     }
 
-    /// The files that may match a condition on a scan's partition columns. `None` if no predicate can state it.
+    /// Returns the files that may match conditions on a scan's partition columns, or `None` if no predicate can
+    /// express the conditions.
     pub(super) fn matching(&self, scan: &TableScan, conjuncts: impl Iterator<Item = Expr>) -> Option<Need> {
         let table = DFSchema::try_from(scan.source.schema()).ok()?;
         let physical = conjuncts.filter_map(|conjunct| self.state.create_physical_expr(unnormalize_col(conjunct), &table).ok());
@@ -109,8 +112,8 @@ impl<'a> NeedCollector<'a> {
         Some(Need::Files(NeededFiles::Matching([FileFilter::Predicate(predicate.to_bytes())].into())))
     }
 
-    /// Asks for all files where a wider type could change a value, or where the result has a column that these files leave
-    /// untyped.
+    /// Marks a directory as needing all files if a wider type could change a value, or if the result has a column that the open
+    /// files leave untyped.
     pub(super) fn add_type_uses(&mut self, analysed: &LogicalPlan) {
         let TypeUses { by_values, by_result, .. } = self.types;
         let matters = |field: &FieldRef| {
@@ -129,7 +132,7 @@ impl<'a> NeedCollector<'a> {
     }
 
     pub(super) fn add_scans(&mut self, optimised: &LogicalPlan) {
-        // A scan does not take the conditions with subqueries from the filter above it. That filter is visited first.
+        // Conditions with subqueries stay in the filter above a scan. That filter is visited before the scan.
         let mut above = Vec::new();
         for_each_node(optimised, |node| match node {
             LogicalPlan::Filter(filter) => {
@@ -171,7 +174,8 @@ impl<'a> NeedCollector<'a> {
         self.matching(scan, scan.filters.iter().filter_map(|filter| on_partitions(filter, directory))).unwrap_or(Need::ALL)
     }
 
-    /// Adds the scans of a statement whose parameters are open. It only tells its columns, which should be those of its runs.
+    /// Adds the scans of a statement with unbound parameters.
+    /// Such a statement only reports its columns, which should match the columns of its later runs.
     pub(super) fn add_open_scans(&mut self, analysed: &LogicalPlan) {
         let mut scans = Vec::new();
         let mut conditions = Vec::new();
@@ -202,12 +206,13 @@ impl<'a> NeedCollector<'a> {
     }
 }
 
-/// Whether a scan's table has such a column besides its partition columns.
+/// Returns whether a scan's table has a column that satisfies `is_it` and is not a partition column.
 fn has_file_column(scan: &TableScan, directory: &Directory, is_it: &dyn Fn(&FieldRef) -> bool) -> bool {
     scan.source.schema().fields().iter().any(|field| is_it(field) && !directory.partitions.contains(&field.name().to_lowercase()))
 }
 
-/// What a condition implies about partition columns alone. Of `day = 1 AND a > 0 OR day = 2`, that is `day = 1 OR day = 2`.
+/// Returns what a condition implies about the partition columns alone.
+/// For `day = 1 AND a > 0 OR day = 2`, that is `day = 1 OR day = 2`.
 fn on_partitions(condition: &Expr, directory: &Directory) -> Option<Expr> {
     let columns = condition.column_refs();
     if columns.iter().all(|column| directory.partitions.contains(&column.name.to_lowercase())) {
@@ -230,7 +235,7 @@ mod tests {
 
     use super::*;
 
-    /// What scans with these filters and limits need of the table `t`, whose partition column is `day`.
+    /// Returns the files that scans with these filters and limits need of the table `t`, whose partition column is `day`.
     fn need(scans: &[(Option<Expr>, Option<usize>)], by_values: &[&str]) -> Need {
         let schema = Schema::new(["day", "amount"].map(|name| Field::new(name, DataType::Int32, true)).to_vec());
         let directories = [Directory { id: (String::new(), 0), names: vec!["t".into()], partitions: ["day".to_owned()].into() }];

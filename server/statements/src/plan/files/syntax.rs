@@ -1,4 +1,4 @@
-//! What only a statement's syntax tells of the files that it needs.
+//! The facts about a statement's needed files that only its syntax shows, and not its plan.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
@@ -12,7 +12,7 @@ use flightcache_dialect::walk::{visit, visit_expressions_mut};
 use crate::resolve::Syntax;
 
 impl Syntax {
-    /// `None` unless the statement is a query, or explains one.
+    /// Returns the facts about the outermost query, or `None` unless the statement is a query or an `EXPLAIN` of a query.
     pub(super) fn of(parsed: &Parsed) -> Option<Self> {
         let query = query_of(parsed)?;
         let has_limit = query.fetch.is_some()
@@ -35,8 +35,10 @@ impl Syntax {
     }
 }
 
-/// Whether a query needs all files for a reason that its plan does not show. A natural join compares whichever columns its tables
-/// have in common, a pivot keeps all that it does not name, and the name of a type becomes a constant.
+/// Returns whether a query has a word that makes it need all files, for a reason that its plan does not show.
+///
+/// A natural join compares whichever columns its tables have in common, a pivot keeps all columns that it does not name, and
+/// `typeof` turns the name of a type into a constant.
 pub(super) fn has_telling_word(text: &Text) -> bool {
     const WORDS: [&str; 6] = ["natural", "pivot", "unpivot", "typeof", "pg_typeof", "arrow_typeof"];
     let is_telling = |token: &Token| matches!(token, Token::Word(word) if WORDS.iter().any(|telling| word.value.eq_ignore_ascii_case(telling)));
@@ -45,7 +47,8 @@ pub(super) fn has_telling_word(text: &Text) -> bool {
         && text.tokens().ok().is_none_or(|tokens| tokens.iter().any(|token| is_telling(&token.token)))
 }
 
-/// Those of `names` that the texts have more than once, in any letter case. An alias that is written once is never referred to.
+/// Returns the `names` that occur more than once in `texts`, in any letter case.
+/// An alias that occurs only once is never referenced.
 pub(super) fn repeated_words(names: &BTreeSet<String>, texts: &[Text]) -> Vec<String> {
     let mut counts: HashMap<String, usize> = HashMap::new();
     for text in texts.iter().filter(|_| !names.is_empty()) {
@@ -59,8 +62,8 @@ pub(super) fn repeated_words(names: &BTreeSet<String>, texts: &[Text]) -> Vec<St
     names.iter().filter(|name| counts.get(&name.to_lowercase()).is_some_and(|&count| count > 1)).cloned().collect()
 }
 
-/// The conjunction of all `WHERE` clauses, without the tables in its names. It is a guess at the files of a statement that cannot
-/// be planned yet.
+/// Returns the conjunction of all `WHERE` clauses, with unqualified column names.
+/// It serves to guess the files of a statement that cannot be planned yet.
 pub(super) fn where_clauses(parsed: &Parsed) -> Option<String> {
     struct Clauses(Vec<String>);
 

@@ -1,7 +1,7 @@
-//! The columns whose types matter to a statement. A file that it does not open may have a wider type.
+//! Finds the columns whose types matter to a statement. An unopened file may have a wider type for such a column.
 //!
-//! Columns are followed by their bare names, through the plan as it is written. Two columns of one name count as one, which can
-//! only open more files.
+//! Columns are traced by their unqualified names through the plan as written.
+//! Two columns with the same name count as one, which can only cause more files to be opened.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,29 +16,29 @@ use flightcache_engine::plan::{add_printed_columns, add_returned_columns};
 
 use crate::plan::walk::{descend_while, for_each_part};
 
-/// Functions whose text is the same for any type of number or time.
+/// Functions whose text result is the same for any numeric or temporal type of their argument.
 const SAME_TEXT: [&str; 6] = ["get_field", "array_element", "to_char", "strftime", "dayname", "monthname"];
 
-/// Names of columns.
+/// The names of the columns whose types matter to a statement, grouped by the reason.
 pub(crate) struct TypeUses {
-    /// With another type of these, the statement may compute other values: `1 / 2` is not `1.0 / 2`.
+    /// The columns whose types may change the values that the statement computes. For example, `1 / 2` is not `1.0 / 2`.
     pub(super) by_values: BTreeSet<String>,
-    /// With another type of these, its result may have other types.
+    /// The columns whose types may change the types of the result.
     pub(super) by_result: BTreeSet<String>,
-    /// The statement turns these integer columns into text.
+    /// The integer columns that the statement converts to text.
     pub(super) printed: BTreeSet<String>,
 }
 
 impl TypeUses {
-    /// `plan` is not analysed yet, so its casts are the statement's own.
+    /// Collects the type uses of a plan. `plan` must not be analysed yet, so that it has only the casts that the statement wrote.
     pub(crate) fn of(mut plan: &LogicalPlan) -> Result<Self> {
         while let LogicalPlan::Explain(_) | LogicalPlan::Analyze(_) = plan {
             plan = plan.inputs()[0];
         }
-        // For each computed column, those that its type follows from.
+        // Maps each computed column to the columns that determine its type.
         let mut origins: HashMap<String, Vec<String>> = HashMap::new();
         let mut operands = Vec::new();
-        // For each computed column, this has the columns whose values it passes on.
+        // Maps each computed column to the columns whose values it passes on.
         let mut sources: HashMap<String, Vec<String>> = HashMap::new();
         let mut printed = Vec::new();
         plan.apply_with_subqueries_dyn(|node| {
@@ -99,7 +99,7 @@ impl TypeUses {
     }
 }
 
-/// Adds the columns whose types an operation shows through its own operands.
+/// Adds the columns behind the operands of `expr` to `names`, if the operands' types can change the value of `expr`.
 fn add_shown(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
     if shows_types(expr, schema) {
         let _ = expr.apply_children_dyn(|operand| {
@@ -111,7 +111,7 @@ fn add_shown(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
     }
 }
 
-/// Adds the columns that an expression's type follows from.
+/// Adds the columns that determine an expression's type to `names`.
 fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
     descend_while(expr, |expr| {
         match expr {
@@ -130,12 +130,12 @@ fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
     });
 }
 
-/// Whether no other file can widen a type.
+/// Returns whether a type is one that no other file can widen.
 fn is_widest(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Boolean | DataType::Float64)
 }
 
-/// Whether an operation may have another value if its operands have the same values in wider types.
+/// Returns whether an operation's result may change if its operands have the same values in wider types.
 fn shows_types(expr: &Expr, schema: &DFSchema) -> bool {
     use DataType::{Float16, Float32, Float64, Timestamp};
     let result = |is_it: &dyn Fn(&DataType) -> bool| expr.get_type(schema).ok().is_none_or(|data_type| is_it(&data_type));
@@ -166,7 +166,7 @@ fn shows_types(expr: &Expr, schema: &DFSchema) -> bool {
     }
 }
 
-/// Whether a type is such, or has such a field or item.
+/// Returns whether a type satisfies `is_it`, or for a nested type, whether any of its leaf types does.
 pub(super) fn has_leaf(data_type: &DataType, is_it: &dyn Fn(&DataType) -> bool) -> bool {
     match data_type {
         DataType::Struct(fields) => fields.iter().any(|field| has_leaf(field.data_type(), is_it)),

@@ -1,11 +1,11 @@
-//! Operators that are planned once for all constants of a statement's filters.
+//! Generic plans: physical plans that are built once and reused for all constants of a statement's filters.
 //!
-//! 1. `split.rs` takes the comparisons of columns with constants out of a statement's plan. That plan has its views inlined with
-//!    their barriers, and the caller's roles and claims as values. So the rest of it says all that the operators depend on.
-//! 2. If the last runs of that rest were small, it is planned once more as a [`GenericPlan`], in one partition.
-//! 3. Each later run opens its table as usual, and gives that plan a scan of its own files with its own comparisons.
+//! 1. `split.rs` removes the comparisons of columns with constants from a statement's plan. In that plan, views are inlined with
+//!    their barriers, and the caller's roles and claims are values. So the remaining plan, the *rest*, determines the operators.
+//! 2. If the recent runs of the same rest were small, the rest is planned once more as a [`GenericPlan`], in one partition.
+//! 3. Each later run opens its table as usual, and binds the generic plan to a scan with its own files and comparisons.
 //!
-//! Any other run is planned for its values, as is every statement that scans more than once.
+//! Any other run is planned for its specific values, as is every statement with more than one scan.
 //!
 //! Tests: `ci/tests/test_shapes.py`.
 
@@ -33,13 +33,15 @@ use super::sessions::{Spilling, StatementState};
 use super::walk::{for_each_expr, for_each_part};
 use crate::lock;
 
-/// A run is small if its scan returns at most so many rows or states. One thread then needs only milliseconds for the rest.
+/// Maximum number of rows or aggregate states that the scan of a *small* run returns.
+/// One thread then needs only milliseconds for the rest of the plan.
 const MAX_SMALL_ROWS: usize = 32 << 10;
-/// A run is planned for its values if its files are so many times as large as those of any small run.
+/// A run is planned for its specific values if its files are at least this many times as large as those of the largest small run.
 const MAX_GROWTH: u64 = 8;
-/// The cache reads eight row groups of a partition in parallel. A scan gets a partition for so many that its last runs read.
+/// Number of row groups, as read by recent runs, for which a scan gets one partition.
+/// The cache reads eight row groups of a partition in parallel.
 const ROW_GROUPS_PER_PARTITION: u64 = 16;
-/// After a large run, so many small ones are planned for their values.
+/// Number of small runs that are planned for their specific values after a large run.
 const RUNS_AFTER_LARGE: u32 = 8;
 
 pub(super) type GenericPlans = PlanCache<Key, Arc<Mutex<Entry>>>;
@@ -47,7 +49,7 @@ pub(super) type GenericPlans = PlanCache<Key, Arc<Mutex<Entry>>>;
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Key {
     rest: LogicalPlan,
-    /// The equality of literals ignores their time zones.
+    /// The types of the literals in `rest`. They are part of the key because the equality of literals ignores time zones.
     literal_types: Vec<DataType>,
     compared_columns: BTreeSet<usize>,
     urls: Vec<String>,
@@ -59,16 +61,16 @@ pub(super) struct Key {
 pub(super) struct Entry {
     history: History,
     plan: Option<Arc<GenericPlan>>,
-    /// A generic plan was tried, and would be worse than the others or cannot be copied.
+    /// Whether a generic plan was tried and rejected, because it would be worse than a specific plan or cannot be copied.
     is_refused: bool,
 }
 
 #[derive(Clone, Copy, Default)]
 struct History {
-    /// The most bytes that the files of a small run had. It is 0 before the first.
+    /// The largest total file size of a small run, in bytes. It is 0 before the first small run.
     small_bytes: u64,
     runs_to_wait: u32,
-    /// The most row groups that a run has read. That number halves with each later run.
+    /// The largest number of row groups that a run has read. The number is halved with each later run.
     row_groups: u64,
     reads_states: bool,
 }
@@ -88,14 +90,15 @@ impl History {
     }
 }
 
-/// Takes the outcome of a run to later statements of its key. A run that fails or is cancelled drops it, and tells nothing.
+/// Records the outcome of a run in the history of its key.
+/// A run that fails or is cancelled drops the report, and records nothing.
 pub(crate) struct RunReport {
     entry: Arc<Mutex<Entry>>,
     file_bytes: u64,
 }
 
 impl RunReport {
-    /// `plan` has a run's operators, before their files are packed.
+    /// Adds the file size of the only scan in `plan` to the report. `plan` holds a run's operators before their files are packed.
     pub(super) fn of(self, plan: &Arc<dyn ExecutionPlan>) -> Option<Self> {
         Some(Self { file_bytes: OnlyScan::of(plan)?.file_bytes(), ..self })
     }
@@ -113,8 +116,9 @@ impl RunReport {
 }
 
 impl PlannedStatement {
-    /// The operators of a bound plan from its generic plan, if it has one that suits this run. The report is `None` if it can
-    /// never have one.
+    /// Returns the operators for a bound plan from its generic plan, if a generic plan suits this run.
+    ///
+    /// Also returns the run's report, which is `None` if the statement can never have a generic plan.
     pub(super) async fn generic_operators(
         &self,
         plan: &LogicalPlan,
@@ -130,7 +134,7 @@ impl PlannedStatement {
         };
         if generic.is_none() {
             let planned = Box::pin(self.plan_hiding(&split.rest, table, &filters)).await?;
-            // Other values may leave it files to plan with.
+            // The plan has no scan left. Other values may leave files to scan, so the entry is not marked as refused.
             if planned.as_ref().is_some_and(|planned| OnlyScan::of(planned).is_none()) {
                 return Ok((None, report));
             }
@@ -167,7 +171,8 @@ impl PlannedStatement {
         }))
     }
 
-    /// Plans the `rest` of a statement over the rows of `filters`. `None` if that fails for a cause other than its table.
+    /// Plans the `rest` of a statement over the rows that match `filters`.
+    /// Returns `None` if planning fails for a cause other than the table.
     async fn plan_hiding(
         &self,
         rest: &LogicalPlan,

@@ -23,20 +23,23 @@ use crate::plan::comparison::{Comparison, unnamed};
 use crate::plan::key::{may_be_in_constant, volatility};
 use crate::plan::walk::{for_each_expr, has_node, has_part, scanned};
 
-/// A plan of more nodes is not split, which bounds the recursion over it.
+/// Maximum number of nodes in a plan that is split. The limit bounds the recursion over the plan.
 const MAX_NODES: usize = 64;
 
 pub(super) struct Split {
-    /// Its scan has only the table's schema.
+    /// The plan without the comparisons. Its scan holds only the table's schema.
     pub(super) rest: LogicalPlan,
     pub(super) table: Arc<dyn TableProvider>,
     scan: LogicalPlan,
-    /// They are over the columns of `scan`.
+    /// The comparisons, expressed over the columns of `scan`.
     comparisons: Vec<Expr>,
 }
 
 impl Split {
-    /// `None` unless the plan is a chain above one scan, has such a comparison, and has a rest that means the same at any time.
+    /// Splits a plan.
+    ///
+    /// Returns `None` unless the plan is a chain of nodes above one scan, has a comparison that can be pushed to the scan, and
+    /// otherwise calls only immutable functions.
     pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
         use LogicalPlan::{Aggregate, Distinct, Limit, Projection, Sort, SubqueryAlias, Window};
         let mut nodes = 0;
@@ -80,7 +83,8 @@ impl Split {
         columns.filter_map(|column| self.scan.schema().maybe_index_of_column(column)).collect()
     }
 
-    /// The comparisons with their constants computed. `None` if that fails, or leaves one that could fail for some row.
+    /// Returns the comparisons with their constants folded.
+    /// Returns `None` if folding fails, or leaves a comparison that could fail for some row.
     pub(super) fn filters(&self, state: &SessionState) -> Option<Vec<Arc<dyn PhysicalExpr>>> {
         let schema = self.scan.schema();
         let mut filters = Vec::new();
@@ -89,7 +93,7 @@ impl Split {
         if let Some(others) = conjunction(others) {
             let filter = LogicalPlan::Filter(Filter::try_new(others, Arc::new(self.scan.clone())).ok()?);
             let LogicalPlan::Filter(filter) = state.optimizer().optimize(filter, state, |_, _| {}).ok()? else { return None };
-            // They have passed the barriers of granted views.
+            // These comparisons have passed the barriers of granted views, so they must be unable to fail.
             (matches!(*filter.input, LogicalPlan::TableScan(_)) && only_compares(&filter.predicate, schema)).then_some(())?;
             filters.push(filter.predicate);
         }
@@ -99,7 +103,8 @@ impl Split {
     }
 }
 
-/// Whether a condition is likely to differ between runs, and to be left with only comparisons once its constants are computed.
+/// Returns whether a condition is likely to differ between runs, and to consist only of comparisons once its
+/// constants are folded.
 fn is_comparing(condition: &Expr, schema: &DFSchema) -> bool {
     let mut pending = vec![condition];
     while let Some(term) = pending.pop().map(unnamed) {
@@ -147,7 +152,9 @@ fn scanned_column(column: &Column, mut input: &LogicalPlan) -> Option<Expr> {
     }
 }
 
-/// A comparison of the bare column with literals of its type, if that takes no computation. It spares most runs the optimizer.
+/// Rewrites a comparison to one of the bare column with literals of the column's type, if that needs no computation.
+///
+/// This lets most runs skip the optimizer.
 fn in_column_type(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let comparison = Comparison::of(expr, schema)?;
     let column = Expr::Column(comparison.column.clone());
@@ -174,7 +181,8 @@ fn value_of(constant: &Expr) -> Option<ScalarValue> {
     }
 }
 
-/// The same value in a type that orders values alike. Floats have none: the optimizer has to make them canonical.
+/// Converts a value to the type `to`, if that type orders values in the same way.
+/// Returns `None` for floats, which the optimizer has to make canonical.
 fn exactly_as(value: ScalarValue, to: &DataType) -> Option<ScalarValue> {
     let from = value.data_type();
     if from == *to {
@@ -191,7 +199,7 @@ mod tests {
 
     use super::*;
 
-    /// The rest of a statement, and its filters as text.
+    /// Returns the rest of a statement's plan, and its filters as text.
     async fn split(sql: &str) -> Option<(LogicalPlan, String)> {
         let context = SessionContext::new();
         context.sql("CREATE TABLE t (a INT, b INT, s VARCHAR)").await.unwrap();

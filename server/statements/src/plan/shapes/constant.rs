@@ -1,4 +1,4 @@
-//! One constant of a statement, and the literal that analysis makes of it.
+//! A constant of a statement, and its conversion to the literal that analysis would produce.
 //!
 //! Only plain spellings are converted here, and only exactly. For any other value, the statement is analysed.
 
@@ -8,14 +8,17 @@ use datafusion::common::ScalarValue;
 use flightcache_frontend::literals::{is_utc, nanos_of_unit};
 use uuid::Uuid;
 
-/// Times are converted within some 250 years around 1970. Analysis treats those apart that nanoseconds cannot count.
+/// Maximum distance from 1970 of a time that is converted here, in nanoseconds (about 250 years).
+///
+/// Analysis treats times outside the nanosecond range differently.
 const MAX_NANOS: i64 = 8_000_000_000_000_000_000;
 
-/// Constants of one class are analysed alike, so the class is part of a shape.
+/// The class of a constant. Constants of one class are analysed in the same way, so the class is part of a statement's shape.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Class {
     Integer,
-    /// A date or a time. As text it may have a character before its time of day, and an offset.
+    /// A date or a timestamp. For text, `separator` is the character before the time of day, and `offset` is the UTC offset.
+    /// Both may be empty.
     Time {
         separator: String,
         offset: String,
@@ -28,9 +31,9 @@ pub(super) enum Class {
 pub(super) struct Constant {
     /// A parameter's value, or the text of a token.
     pub(super) value: ScalarValue,
-    /// `None` if its value is part of the shape.
+    /// The constant's class, or `None` if the value itself is part of the shape.
     pub(super) class: Option<Class>,
-    /// The type that the statement gives it, in lower case.
+    /// The name of the type to which the statement casts the constant, in lower case.
     pub(super) type_name: Option<&'static str>,
 }
 
@@ -56,7 +59,7 @@ impl Constant {
         Self { class: class.filter(fits_type), value, type_name }
     }
 
-    /// An unusual constant of the same class and type. Each `number` gives another.
+    /// Returns a marker: an unusual constant of the same class and type. Each `number` gives a different marker.
     pub(super) fn marker(&self, number: usize) -> Option<Self> {
         let day = NaiveDate::from_ymd_opt(2101, 3, 15)?.checked_add_days(Days::new(number as u64))?;
         let text = match self.class.as_ref()? {
@@ -73,7 +76,8 @@ impl Constant {
         Some(Self { value: ScalarValue::from(text).cast_to(&self.value.data_type()).ok()?, ..self.clone() })
     }
 
-    /// Whether its comparison with a column of this type is analysed alike for all values of its class.
+    /// Returns whether a comparison with a column of this type is analysed in the same way for all values of the
+    /// constant's class.
     pub(super) fn suits(&self, column: &DataType) -> bool {
         match (&self.class, column) {
             (_, DataType::Dictionary(_, values)) => self.suits(values),
@@ -83,14 +87,16 @@ impl Constant {
         }
     }
 
-    /// Its exact value in a type. `is_in_utc` tells of the session's zone.
+    /// Converts the constant to the type `to`, or returns `None` if no exact conversion is known.
+    /// `is_in_utc` says whether the session's time zone is UTC.
     pub(super) fn literal(&self, to: &DataType, is_in_utc: bool) -> Option<ScalarValue> {
         let text = self.value.try_as_str().flatten();
         match (self.class.as_ref()?, to) {
             (Class::Time { offset, .. }, DataType::Date32 | DataType::Timestamp(..)) => {
                 let own = self.value.data_type();
                 let is_instant = !offset.is_empty() || zone_of(&own).is_some();
-                // Between local times and instants, the offset of one day says nothing of another day's.
+                // Convert between local times and instants only in UTC, because other zones have different offsets
+                // on different days.
                 let keeps_kind = is_instant == zone_of(to).is_some()
                     && self.type_name.is_none_or(|name| is_instant == (name == "timestamptz"));
                 (keeps_kind || is_in_utc && zone_of(to).into_iter().chain(zone_of(&own)).all(is_utc)).then_some(())?;
@@ -127,7 +133,7 @@ fn class_of(text: &str) -> Option<Class> {
     })
 }
 
-/// Splits `2031-04-05`, or a time like `2031-04-05 12:00:00.123456+02:00`, before its offset.
+/// Splits a date like `2031-04-05`, or a timestamp like `2031-04-05 12:00:00.123456+02:00`, into its local part and its offset.
 fn split_time(text: &str) -> Option<(&str, &str)> {
     // Each digit is the greatest that may stand in its place.
     const FORM: &[u8] = b"9999-19-39 29:59:59.999999";

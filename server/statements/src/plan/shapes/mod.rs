@@ -3,9 +3,9 @@
 //! 1. `shape.rs` leaves the constants out of a statement's tokens.
 //! 2. When a shape comes again with other values, it is also analysed with a *marker* for each constant (`constant.rs`).
 //! 3. A constant whose marker is not in a filter's comparison with a column becomes part of the shape, and step 2 repeats.
-//! 4. The markers' plan becomes the shape's *template*, if the real values in its places give the real plan.
-//! 5. A later statement takes the template with its own values. Like any cached plan, that holds only for the same views and
-//!    schemas, and no optimizer has seen it.
+//! 4. The plan with markers becomes the shape's *template*, if replacing the markers by the real values gives the real plan.
+//! 5. A later statement fills the template with its own values. Like any cached plan, a template is valid only for the same
+//!    views and schemas, and is not optimised yet.
 //!
 //! Tests: `ci/tests/test_shapes.py`.
 
@@ -36,22 +36,22 @@ use crate::parse::{Grammar, Statement};
 use crate::request::StatementRequest;
 use crate::resolve::{FileChoice, Syntax};
 
-/// The shapes of the last queries, and their templates.
+/// The shapes of recent queries, and their templates.
 #[derive(Default)]
 pub(super) struct Shapes {
     known: PlanCache<Arc<[u8]>, KnownShape>,
     templates: PlanCache<TemplateKey, Progress>,
 }
 
-/// A shape's syntax, and for each constant whether it may still change.
+/// A shape's syntax, and for each constant whether its value may still vary between statements that share a template.
 type KnownShape = (Syntax, Arc<[bool]>);
 
 #[derive(PartialEq, Eq, Hash)]
 struct TemplateKey {
     shape: Arc<[u8]>,
-    /// The values of the constants that may not change.
+    /// For each constant, its value if that value is part of the key, or `None` if the value may vary.
     fixed: Vec<Option<ScalarValue>>,
-    /// One request may analyse its statement several times, with other columns.
+    /// The stand-in columns. One request may analyse its statement several times, each time with different columns.
     stand_ins: BTreeSet<String>,
     has_samples: bool,
 }
@@ -66,13 +66,13 @@ enum Progress {
 
 struct Template {
     statement: CachedStatement,
-    /// The literals of its markers, each with the position of its constant.
+    /// The literals of the markers in the plan, each with the index of its constant.
     markers: Vec<(ScalarValue, usize)>,
     expects_folder_time: bool,
 }
 
 impl Shapes {
-    /// `None` unless statements of this shape are known to be queries.
+    /// Returns the syntax of a shape, or `None` unless statements of this shape are known to be queries.
     pub(super) fn syntax(&self, shape: &Shape) -> Option<Syntax> {
         Some(self.known.get(&shape.key)?.0)
     }
@@ -88,7 +88,8 @@ pub(super) struct ShapedAnalysis<'a> {
 }
 
 impl ShapedAnalysis<'_> {
-    /// The statement from its template, with its tables opened in `scope`. Otherwise `scope` has resolved no name.
+    /// Builds the statement from its template, and opens its tables in `scope`.
+    /// If the result is `None`, `scope` has resolved no name.
     pub(super) async fn reuse(&self, scope: &mut Arc<StatementScope>) -> Result<Option<CachedStatement>> {
         let key = self.key(scope);
         let Some(Progress::Ready(template)) = scope.planner.shapes.templates.get(&key) else { return Ok(None) };
@@ -106,7 +107,7 @@ impl ShapedAnalysis<'_> {
         Ok(Some(CachedStatement { analysed, ..template.statement.clone() }))
     }
 
-    /// Takes the shape a step towards its template, after its statement was analysed in `scope`.
+    /// Advances the shape one step towards a template, after the statement `real` was analysed in `scope`.
     pub(super) async fn learn(&self, real: &CachedStatement, scope: &Arc<StatementScope>) {
         if !real.is_shared_in(scope) || scope.tables.cache.files().lacks_files() {
             return;
@@ -155,7 +156,7 @@ impl ShapedAnalysis<'_> {
         is_same.then(|| Progress::Ready(Arc::new(template)))
     }
 
-    /// A template's plan with the statement's values. `None` if one has no exact literal there.
+    /// Returns a template's plan with this statement's values, or `None` if a value has no exact literal of its marker's type.
     fn plan_from(&self, template: &Template) -> Option<LogicalPlan> {
         let literals = template.markers.iter().map(|(marker, at)| Some((marker, self.literal(*at, marker)?)));
         let literals: Vec<(&ScalarValue, ScalarValue)> = literals.collect::<Option<_>>()?;
@@ -211,7 +212,7 @@ impl ShapedAnalysis<'_> {
     }
 }
 
-/// The literals that the filters of a plan compare with columns, and that are markers. Each comes with its marker's position.
+/// Returns the markers among the literals that a plan's filters compare with columns, each with its index in `markers`.
 fn find_markers(plan: &LogicalPlan, markers: &[Option<Constant>], is_in_utc: bool) -> Vec<(ScalarValue, usize)> {
     let mut found = Vec::new();
     for_each_node(plan, |node| {

@@ -17,7 +17,7 @@ use crate::parse::EXECUTABLE_COMMENT;
 use crate::plan::key::KeyWriter;
 use crate::request::{Handle, Parameters};
 
-/// A statement with more bytes or constants has no shape.
+/// Maximum bytes of a statement that gets a shape. A statement with more than `MAX_CONSTANTS` constants gets none either.
 const MAX_BYTES: usize = 32 << 10;
 const MAX_CONSTANTS: usize = 256;
 /// A constant may be cast to one of these types, none of which cuts a value silently.
@@ -35,12 +35,12 @@ pub(crate) struct Shape {
     pub(super) key: Arc<[u8]>,
     /// The parameters come first, and then the constants of the text.
     pub(super) constants: Vec<Constant>,
-    /// The positions of the latter among the text's tokens.
+    /// The token index of each constant that comes from the text.
     tokens: Vec<usize>,
 }
 
 impl Shape {
-    /// `None` if no constant can change. `context` is what the session adds to the statement.
+    /// Returns the shape of a statement, or `None` if no constant can vary. `context` is the session's planning context.
     pub(crate) fn of(handle: &Handle, text: &Text, context: &str) -> Option<Self> {
         (handle.encoded_len() <= MAX_BYTES && !handle.sql.contains(EXECUTABLE_COMMENT)).then_some(())?;
         let (names, values): (Vec<String>, Vec<ScalarValue>) = match handle.values().ok()? {
@@ -70,7 +70,7 @@ impl Shape {
                 Token::Placeholder(name) => {
                     let name = if name == "?" { question_marks.next()?.to_string() } else { name.get(1..)?.to_owned() };
                     let parameter = &mut constants[names.iter().position(|known| *known == name)?];
-                    // Each use of a time could give it another type.
+                    // Each use of a date or timestamp parameter could cast it to a different type.
                     parameter.class.take_if(|class| match operand().map(|operand| operand.type_name) {
                         Some(None) => false,
                         Some(name) => {
@@ -82,7 +82,7 @@ impl Shape {
                 }
                 _ => None,
             };
-            // Whether two tokens are apart can matter to the parser.
+            // Whitespace between two tokens can matter to the parser.
             let is_apart = at > 0 && places[at - 1] + 1 < places[at];
             (is_apart, std::mem::discriminant(*token), constant.is_none().then_some(token)).hash(key);
             tokens.extend(constant.is_some().then_some(places[at]));
@@ -93,7 +93,7 @@ impl Shape {
         may_change.then(|| Self { key: bytes.into(), constants, tokens })
     }
 
-    /// The statement that it was made of, with other values for some of its constants. Those must need no escapes.
+    /// Returns the shape's original statement with some constants replaced by `others`. The new values must need no escaping.
     pub(super) fn statement_with(&self, handle: &Handle, text: &Text, others: &[Option<Constant>]) -> Option<Handle> {
         let (of_parameters, of_tokens) = others.split_at(others.len() - self.tokens.len());
         let mut handle = handle.clone();
@@ -119,7 +119,7 @@ fn keyword(token: &Token) -> Keyword {
     if let Token::Word(word) = token { word.keyword } else { Keyword::NoKeyword }
 }
 
-/// For each token, whether it seems to be in the `WHERE` of a query.
+/// Returns for each token whether it appears to be in the `WHERE` clause of a query.
 fn in_where<'a>(tokens: &'a [&Token]) -> impl Iterator<Item = bool> + 'a {
     use Keyword::{FROM, GROUP, HAVING, LIMIT, ORDER, QUALIFY, SELECT, WHERE};
     let mut outer = Vec::new();
