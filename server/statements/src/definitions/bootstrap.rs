@@ -1,9 +1,11 @@
 //! A starting node learns the tables that were created in its cluster, before it is ready.
 //!
-//! 1. It waits until gossip has found the other nodes. If it hears of none for [`ROUNDS_ALONE`] rounds, it is the first.
-//! 2. It merges the history of each node that it sees, ready or not. So nodes that start together do not wait for each other's readiness.
-//! 3. A node of the first release has no history to fetch, but sends its records by itself. The starting node waits until both list the same tables.
-//! 4. Meanwhile it fetches the writes, evictions and refreshes that it has missed (`engine/catch_up.rs`).
+//! 1. The node waits until gossip has found the other nodes. If it hears of none for [`ROUNDS_ALONE`] rounds, it is the first.
+//! 2. The node merges the history of each node that it sees, ready or not. So nodes that start together do not wait for each
+//!    other's readiness.
+//! 3. A node of the first release has no history to fetch, but pushes its records. The starting node waits until both nodes list
+//!    the same tables.
+//! 4. Meanwhile the node fetches the writes, evictions and refreshes that it has missed (`engine/catch_up.rs`).
 //!
 //! Nodes that do not respond delay this by [`FETCH_BOUND`] at most.
 
@@ -20,14 +22,16 @@ use tokio::time::{sleep, timeout};
 use super::replication::{NodeRun, PATIENCE, Replication, is_refusal, node_run};
 use crate::resolve::Names;
 
-/// Running nodes greet their seeds every five rounds, so even a node without seeds hears of them within this many.
+/// Number of gossip rounds after which a node that has heard of no other node assumes that it is alone.
+///
+/// Running nodes contact their seeds every five rounds, so even a node without seeds hears of them in time.
 const ROUNDS_ALONE: u32 = 10;
-/// How much longer than those rounds a node waits for others' tables.
+/// Maximum time that a node waits for the tables of other nodes, in addition to `ROUNDS_ALONE` gossip rounds.
 const FETCH_BOUND: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Replication {
-    /// Returns once this node of a cluster knows the tables of the others, or has waited for them as long as it may.
+    /// Waits until this node has fetched the table definitions of the other nodes, or until a timeout expires.
     pub(crate) async fn bootstrap(&self) {
         let alone = self.engine.cluster().gossip_interval() * ROUNDS_ALONE;
         let mut learned = HashSet::new();
@@ -81,7 +85,7 @@ impl Replication {
         map.nodes().iter().filter(|node| node.id != me && !learned.contains(&node_run(node))).collect()
     }
 
-    /// Returns whether this node knows the tables of another one now.
+    /// Fetches the table definitions of `node`. Returns whether this node now knows all of them.
     async fn learn_from(&self, node: &Node, map: &SlotMap) -> Result<bool> {
         if self.merge_history_of(node, map).await? {
             return Ok(true);
@@ -90,7 +94,7 @@ impl Replication {
         let body = bodies.first().ok_or_else(|| Error::internal("the node listed no tables"))?;
         let theirs = serde_json::from_slice::<SourcesInfo>(body).map_err(|e| Error::invalid(e.to_string()))?.tables;
         let mut ours = Names::new(Arc::clone(&self.tables), Caller::everybody(), BTreeMap::new()).for_scans();
-        // Such a node has no datasets and no views.
+        // A node of the first release has no datasets and no views.
         let views = self.tables.view_names(&Caller::everybody());
         ours.retain(|name, text| !text.starts_with(SCRATCH_ROOT) && !views.contains(name));
         let profile = self.engine.cluster().profile(&node.id);

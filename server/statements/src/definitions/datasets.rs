@@ -10,7 +10,9 @@ use super::Definitions;
 use crate::parse::NameChange;
 
 impl Definitions {
-    /// The dataset that `DROP TABLE name` is about, whether or not it exists. `None` if the statement is one for the registry of names.
+    /// Returns the URL of the dataset that `DROP TABLE name` refers to, whether or not the dataset exists.
+    ///
+    /// Returns `None` if the statement applies to the name registry instead.
     pub(super) fn dataset_to_drop(&self, change: &NameChange, caller: &Caller) -> Option<String> {
         let NameChange::Drop { kind: NameKind::Table, name, .. } = change else { return None };
         self.engine.scratch()?;
@@ -20,7 +22,7 @@ impl Definitions {
         let url = DatasetName::new(name).ok().filter(|_| is_table_name(name, caller))?.url();
         let is_visible = !self.tables.spellings(name, caller).is_empty();
         if self.tables.is_defined(name) {
-            // A caller without any right to the name is refused in the same words as for a free one.
+            // A caller without any right to the name gets the same error as for an unused name.
             return (!is_visible && !caller.may_manage() && !caller.may_write(&url)).then_some(url);
         }
         let found = self.tables.find(name, &caller.unrestricted()).ok().flatten().map(|named| named.text);
@@ -28,12 +30,12 @@ impl Definitions {
         found.or_else(|| (caller.may_write(&url) || !caller.may_manage()).then_some(url))
     }
 
-    /// Returns whether there was such a dataset.
+    /// Deletes a dataset, and returns whether it existed.
     pub(super) async fn drop_dataset(&self, name: &str, url: String, if_exists: bool, caller: &Caller) -> Result<bool> {
         let dataset = DatasetName::from_url(&url)?;
         let scratch = self.engine.scratch().ok_or_else(|| Error::internal("there are no datasets"))?;
         scratch.catch_up().await;
-        // Datasets below this name are no part of the table.
+        // Datasets whose names are nested below this name are not part of the table.
         if scratch.schema_tag(&dataset).is_some() {
             match self.engine.delete(DeleteRequest { url, recursive: false }, caller).await {
                 Err(error) if error.kind == ErrorKind::NotFound => {}

@@ -1,7 +1,8 @@
 //! The views of the configuration file. They are configured names, like its tables, and no statement changes them.
 //!
-//! `CREATE VIEW` learns what a view reads by planning it. A server has to start while its stores are down, so a declared view's
-//! sources come from its syntax. For that it may name only what the file declares, URLs, and the tables of catalogs.
+//! `CREATE VIEW` finds a view's sources by planning the view. A server has to start while its stores are down, so the sources of
+//! a declared view come from its syntax instead. A declared view may therefore name only URLs, the tables of catalogs, and the
+//! tables and views that the file declares.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +21,14 @@ use crate::plan::SessionStates;
 use crate::request::from_datafusion;
 use crate::{CATALOG, SqlConfig};
 
-/// Syntax trees are walked by recursion. Statements have stacks of this size.
+/// Stack size in bytes of the thread that parses views, since syntax trees are walked by recursion.
+/// Statements have the same stack size.
 const STACK_BYTES: usize = 64 << 20;
 
-/// The definitions' texts for views over `config.tables` and over each other. Each view is given as its query and its grants. An
-/// error comes with the name of its view. Makes no request, and blocks.
+/// Returns the definition text of each declared view, by name.
+///
+/// Each view is given as its query and its grants, and may read `config.tables` and the other views.
+/// An error comes with the name of the view that caused it. This function blocks, and makes no request.
 pub fn declare_views(
     config: &SqlConfig,
     views: &BTreeMap<String, (String, Option<Grants>)>,
@@ -65,7 +69,7 @@ fn declare_all(
 
 fn define(name: &str, query: &str, known: &BTreeSet<String>, state: &SessionState) -> Result<ViewDefinition> {
     let no_query = || Error::invalid("a view is defined by a query, such as SELECT");
-    // The query alone comes first, so that an error's position is within it.
+    // Parse the query on its own first, so that an error's position is relative to the query.
     let Statement::Query(parsed) = Statement::parse(query)? else { return Err(no_query()) };
     let Statement::Name(NameChange::Create { definition: Definition::View(mut view), .. }) =
         Statement::parse(&format!("CREATE VIEW {} AS {query}", identifier(name)))?
@@ -98,7 +102,7 @@ fn define(name: &str, query: &str, known: &BTreeSet<String>, state: &SessionStat
     Ok(view)
 }
 
-/// Takes views out, each after those that it reads. Those in or over a cycle stay.
+/// Removes the views from `pending`, and returns them in dependency order. Views that are in a cycle, or depend on one, remain.
 pub(super) fn take_in_order(pending: &mut BTreeMap<String, ViewDefinition>) -> Vec<(String, ViewDefinition)> {
     let mut ordered = Vec::new();
     loop {

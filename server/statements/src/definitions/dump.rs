@@ -1,7 +1,7 @@
 //! The created definitions as a script: tables, then each view with its grants after the views that it reads, then warm rules.
 //!
-//! Statements that need more than the configuration file and the stores come last, since `psql` and released command lines may stop at
-//! the first error. `replay.rs` lets ours go on.
+//! Statements that need more than the configuration file and the stores come last, since `psql` and older command-line clients
+//! may stop at the first error. `replay.rs` lets the current command-line client continue after an error.
 //!
 //! Tests: `ci/tests/test_definitions.py`.
 
@@ -18,18 +18,23 @@ use super::declared_views::take_in_order;
 use crate::catalog::{create_table, identifier, in_parentheses, literal, qualified};
 use crate::parse::locations_comment;
 
-/// A dump is known by this beginning of a line, in every version.
+/// The start of the line that identifies a script as a dump, in every version.
 const TITLE: &str = "-- Flightcache's created definitions.";
 const HEADER: &str = "Replay them with `flightcache sql --file FILE`.\n\
                       -- Scratch datasets, and what the configuration file declares, are not included.";
 const VERSION_LABEL: &str = "Dump version ";
-/// It rises when an older command line would replay a dump wrongly. The dumps of 0.1.3 state none, and are of version 1.
+/// The version of the dump format.
+///
+/// It is raised when an older command-line client would replay a dump wrongly.
+/// Dumps of release 0.1.3 state no version, and are of version 1.
 const VERSION: u64 = 1;
 const DEFERRED: &str =
     "-- The rest needs a scratch dataset, or a table, view or role that no longer exists. Restore those first.";
 const INCOMPLETE: &str = "this may not be all: a full dump needs the right `manage`, and `read` on all that the definitions read";
 
-/// The script with the line ends that the server wrote, if the comments at its top are a dump's. Fails for a newer version.
+/// Returns `script` with the server's original line ends, or `None` if its leading comments are not those of a dump.
+///
+/// Fails if the dump has a newer version than this program reads.
 pub fn as_dump(script: &str) -> Result<Option<String>> {
     let lines = script.split(['\n', '\r']).map(str::trim).take_while(|line| line.is_empty() || line.starts_with("--"));
     let header: Vec<&str> = lines.skip_while(|line| !line.starts_with(TITLE)).collect();
@@ -41,7 +46,7 @@ pub fn as_dump(script: &str) -> Result<Option<String>> {
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
     }
-    // The server ends the title with LF. Whatever has changed that has also changed the line ends within names and strings.
+    // The server ends the title with LF. A tool that changed this line end has also changed those within names and strings.
     let line_end = ["\r\r\n", "\r\n", "\r"].into_iter().find(|end| below_title.starts_with(end));
     Ok(Some(script.replace(line_end.unwrap_or("\n"), "\n")))
 }
@@ -66,7 +71,7 @@ impl Definitions {
         let everybody = caller.unrestricted();
         let mut script = Script::default();
         let mut views = BTreeMap::new();
-        // Other callers are always warned, so that they learn nothing of hidden names.
+        // Callers who are not managers always get the warning, so that they learn nothing about hidden names.
         let mut is_complete = caller.may_manage();
         for name in self.tables.names(&everybody) {
             let Some(named) = self.tables.get(&name, &everybody).filter(|named| named.is_created) else { continue };
@@ -119,7 +124,7 @@ impl Definitions {
         script.add(is_restorable, &format!("CREATE VIEW {spelled}{columns}{dialect}{locations} AS {}", view.query));
         script.restored.extend(is_restorable.then_some(name));
         let Some(grants) = view.grants.as_ref().filter(|_| caller.may_manage()) else { return };
-        // A GRANT must not run without its ALTER VIEW: it would make a role of whoever replays the owner.
+        // A GRANT must not run without its ALTER VIEW. Otherwise a role of the user who replays the dump would become the owner.
         let has_owner = is_restorable && caller.as_owner(&grants.owner).is_some();
         script.add(has_owner, &format!("ALTER VIEW {spelled} OWNER TO {}", identifier(&grants.owner)));
         for role in &grants.readers {

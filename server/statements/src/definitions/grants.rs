@@ -10,7 +10,7 @@ use super::Definitions;
 use crate::parse::GrantChange;
 
 impl Definitions {
-    /// The caller has the right to change names.
+    /// Changes the grants or the owner of a view. The caller's right to change definitions must already have been checked.
     pub(super) async fn change_grants(&self, name: &str, change: GrantChange, caller: &Caller) -> Result<()> {
         // Managing gives no right to read datasets, so it must not let a role of the caller read them through a view.
         let view = self.tables.find(name, caller)?.filter(|view| self.tables.may_read_tables(&view.text, caller));

@@ -36,7 +36,7 @@ pub(crate) fn no_schema(schema: &str) -> CausedError {
         .because(Cause::UnknownSchema)
 }
 
-/// Changes the names of a server.
+/// Applies changes to a server's definitions of tables, views, grants and warm rules.
 pub(crate) struct Definitions {
     engine: Arc<Engine>,
     tables: Arc<TableRegistry>,
@@ -52,15 +52,16 @@ impl Definitions {
         Self { engine, tables, planner, replication, io }
     }
 
-    /// Fails on a server that writes nothing, whatever the request says.
+    /// Fails if the server is read only.
     pub(crate) fn check_writing(&self) -> Result<()> {
         let message =
             "this server is read only; --writable turns on writing to a store, and --scratch-capacity datasets and SQL tables";
         if self.engine.writer().is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
     }
 
-    /// Whether a change could be made. It does no I/O. Names are the same for all, so whoever makes and drops them learns which
-    /// there are.
+    /// Checks that the caller may make a change. Does no I/O.
+    ///
+    /// All users share one namespace, so a caller who may create and drop names can learn which names exist.
     pub(crate) fn check(&self, change: &NameChange, caller: &Caller) -> Result<(), CausedError> {
         if let Some(url) = self.dataset_to_drop(change, caller) {
             return Ok(self.engine.writer().check(&url, caller)?);
@@ -93,7 +94,8 @@ impl Definitions {
         Ok(())
     }
 
-    /// Whether the caller may create and drop a view of this name. A writer may in its schema, unless the view has an owner.
+    /// Checks that the caller may create and drop a view of this name.
+    /// A writer may do so in its own schema, unless the view has an owner.
     fn check_name(&self, name: &str, caller: &Caller) -> Result<()> {
         if let Some((schema, _)) = name.split_once('/') {
             self.check_schema(schema, caller)?;
@@ -109,7 +111,7 @@ impl Definitions {
         }
     }
 
-    /// The refusal does not tell whether the schema exists.
+    /// Checks that the caller may change `schema`. The error does not reveal whether the schema exists.
     fn check_schema(&self, schema: &str, caller: &Caller) -> Result<()> {
         let url = format!("{SCRATCH_ROOT}{schema}/");
         if caller.may_write(&url) {
@@ -121,7 +123,10 @@ impl Definitions {
         Err(caller.denied(&url, &format!("you may not change the schema {schema:?}: that needs the right `write` on {url}")))
     }
 
-    /// Datasets have their own rights, so turning them on takes this right from no role.
+    /// Checks that the caller may manage the definitions of all sources.
+    ///
+    /// The scratch source is left out, because datasets have their own rights, and enabling them must not take this
+    /// right from any role.
     fn check_naming(&self, caller: &Caller) -> Result<()> {
         if !caller.may_manage() {
             let message = "you may not manage this server: grants, views with an owner, and the external tables and views of the \
@@ -133,7 +138,7 @@ impl Definitions {
         )
     }
 
-    /// Makes a change. It is called in the statement's job.
+    /// Checks and applies a change. This method is called in the statement's job.
     pub(crate) async fn change(&self, change: NameChange, caller: &Caller, meter: &ScanMeter) -> Result<(), CausedError> {
         let work = async {
             self.check(&change, caller)?;
@@ -143,7 +148,8 @@ impl Definitions {
             flightcache_guard::exempt_future(self.apply(change, summary, caller)).await
         };
         let mut work = Box::pin(work);
-        // Connections to other nodes must not be made on the job's threads, which the next statement gets.
+        // Enter the I/O runtime.
+        // Connections to other nodes must not be made on the job's threads, which the next statement reuses.
         std::future::poll_fn(|cx| {
             let _entered = self.io.enter();
             work.as_mut().poll(cx)
@@ -159,7 +165,7 @@ impl Definitions {
         refresh.await.map_err(|e| Error::internal(format!("refreshing a table: {e}")))?
     }
 
-    /// Opens a new table, or plans a new view: what it reads has to be there. `None` if there is nothing to do.
+    /// Opens a new table or plans a new view, which checks that its sources exist. Returns `None` if there is nothing to do.
     async fn resolved(
         &self,
         mut change: NameChange,
@@ -167,7 +173,7 @@ impl Definitions {
         meter: &ScanMeter,
     ) -> Result<Option<NameChange>, CausedError> {
         let NameChange::Create { name, definition, if_not_exists, .. } = &mut change else { return Ok(Some(change)) };
-        // The name would hide a dataset that this node does not serve yet.
+        // Otherwise the new name could hide a dataset that this node does not know yet.
         if let Some(scratch) = self.engine.scratch() {
             flightcache_guard::exempt_future(scratch.caught_up()).await?;
         }
@@ -199,7 +205,7 @@ impl Definitions {
         Ok(Some(change))
     }
 
-    /// Whether a writer's view would hide a discovered table, or a manager's name in another letter case.
+    /// Returns whether a writer's view would hide a discovered table, or a manager's name in another letter case.
     async fn would_hide(&self, name: &str, caller: &Caller) -> bool {
         let sources = self.engine.catalog().sources();
         let everybody = caller.unrestricted();
@@ -229,8 +235,8 @@ impl Definitions {
                 let caller = caller.clone();
                 let meter = ScanMeter::charged_to(self.engine.ledger(), &caller);
                 let request = WarmRulesRequest { follow: Some(rule), unfollow: None };
-                // Planning the rule loads footers, which a statement's threads never do. A cancelled statement may still create
-                // it.
+                // Planning the rule loads footers, which a statement's threads never do.
+                // A cancelled statement may still create the rule.
                 let created = self.io.spawn(async move { warmer.act(request, &caller, &meter).await });
                 created.await.map_err(|e| Error::internal(format!("creating a warm rule: {e}")))??;
             }

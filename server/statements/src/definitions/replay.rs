@@ -1,8 +1,9 @@
 //! Decides which statements of a dump may still run after others have failed. The command line runs them.
 //!
-//! The name of a failed definition may now mean a discovered table, or an older view. So nothing may run that uses the name. A view
-//! without its owner must get no grant, which would lend it the rights of whoever replays. What a statement uses comes from its syntax,
-//! as the server reads it: a column or a CTE with a table's name is no use of that table.
+//! The name of a failed definition may now refer to a discovered table, or to an older view. So no statement that uses the name
+//! may run. A view whose owner was not restored must get no grant, which would lend the view the rights of the user who replays
+//! the dump. A statement's dependencies come from its syntax, as the server parses it: a column or a CTE with a table's name is
+//! not a use of that table.
 //!
 //! Tests: also `ci/tests/test_restore.py`.
 
@@ -22,7 +23,7 @@ use crate::catalog::default_scope;
 use crate::parse::{Definition, Grammar, GrantChange, NameChange, Statement, own_name};
 use crate::plan::SessionStates;
 
-/// What a statement restores, and another may need.
+/// A definition or a view's owner, which one statement restores and other statements may need.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Definition(String),
@@ -33,14 +34,16 @@ enum Part {
 #[derive(Debug)]
 pub struct Dependencies {
     restores: Option<Part>,
-    /// `None` for a view whose query cannot be read. It may need anything.
+    /// The parts that the statement needs. `None` for a view whose query cannot be parsed, and which so may need any part.
     needs: Option<Vec<Part>>,
-    /// It is a table at a URL, and so needs no other statement.
+    /// Whether the statement creates a table at a URL, and so needs no other statement.
     pub is_at_url: bool,
 }
 
 impl Dependencies {
-    /// Reads each statement. One of a kind that no dump has gives `None`. Makes no request, and blocks.
+    /// Returns the dependencies of each statement, or `None` for a kind of statement that dumps do not contain.
+    ///
+    /// This function blocks, and makes no request.
     pub fn of_all(config: &SqlConfig, statements: &[&str]) -> Result<Vec<Option<Self>>> {
         on_large_stack(|| {
             let states = SessionStates::new(config, &Arc::default())?;
@@ -75,7 +78,7 @@ impl Dependencies {
     }
 }
 
-/// The table of a definition's text. If that is a URL, no statement restores it.
+/// Returns the table that a definition's text refers to. If the table is given by a URL, no statement restores it.
 fn table_of(text: &str) -> Option<Part> {
     Some(Part::Definition(TableDefinition::parse(split_name(text).0).ok()?.url().to_owned()))
 }
@@ -86,17 +89,17 @@ fn tables_of(view: &ViewDefinition, own: &SessionState, postgres: &SessionState)
     references.iter().filter_map(|reference| own_name(reference).ok()).map(|name| table_of(&name)).collect()
 }
 
-/// Whether each definition and owner so far was restored.
+/// Records for each definition and owner replayed so far whether it was restored.
 #[derive(Debug, Default)]
 pub struct Restored(BTreeMap<Part, bool>);
 
 impl Restored {
-    /// Records a statement. One that was skipped counts as failed.
+    /// Records the outcome of a statement. A skipped statement counts as failed.
     pub fn record(&mut self, statement: &Dependencies, has_run: bool) {
         self.0.extend(statement.restores.clone().map(|part| (part, has_run)));
     }
 
-    /// What keeps a statement from running, in words.
+    /// Describes a failed dependency that keeps `statement` from running, or returns `None` if the statement may run.
     pub fn missing(&self, statement: &Dependencies) -> Option<String> {
         let is_needed = |failed: &Part| {
             let means_it =
@@ -111,7 +114,8 @@ impl Restored {
 }
 
 impl Part {
-    /// What all spellings have in common. Unless it exists as written, a name finds any letter case, and `a.b` finds `a/b`.
+    /// Returns the part with a normalised name.
+    /// Unless a name exists as written, it matches in any letter case, and `a.b` matches `a/b`.
     fn folded(&self) -> Self {
         let fold = |name: &str| name.to_lowercase().replace('.', "/");
         match self {

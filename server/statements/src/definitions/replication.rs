@@ -2,10 +2,11 @@
 //!
 //! One task on each node does this for every other node:
 //!
-//! 1. When it first sees the node, it fetches and merges that node's history. So a node that was away learns of drops before it sends anything.
-//! 2. It sends all its records, and from then on those that changed, until the node has stored them.
+//! 1. When the task first sees a peer, it fetches and merges the peer's history. So a node that was offline learns of drops
+//!    before it sends anything.
+//! 2. The task sends all local records, and from then on the changed records, retrying until the peer has stored them.
 //!
-//! A receiver passes changes on in turn, so they also reach nodes that the first one cannot.
+//! A receiver forwards changes too, so a change also reaches nodes that its origin cannot reach.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,13 +20,13 @@ use flightcache_table::{History, TableRegistry};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
-/// How long a node may take to respond.
+/// Maximum time to wait for a node's response.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// The time until nodes that were not reached are tried again.
+/// The delay before unreachable nodes are retried.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Bytes of names and definitions in one message. Escaped as JSON, they stay within gRPC's 4 MiB.
+/// Maximum bytes of names and definitions in one message. Even when escaped as JSON, a message stays within gRPC's 4 MiB.
 const MESSAGE_BYTES: usize = 512 << 10;
-/// Counted for each record besides, so a message has fewer than the 5,000 that the first release accepts.
+/// Overhead in bytes that is counted for each record. It keeps a message below the 5,000 records that the first release accepts.
 const RECORD_BYTES: usize = 128;
 const SERVERS_AT_A_TIME: usize = 16;
 
@@ -43,7 +44,7 @@ pub(crate) struct Replication {
 }
 
 impl Replication {
-    /// Replicates created and dropped tables, for as long as it is polled.
+    /// Replicates created and dropped tables to the other nodes, for as long as the future is polled.
     pub(crate) async fn run(&self) {
         let cluster = self.engine.cluster();
         let mut version = self.tables.version();
@@ -67,7 +68,7 @@ impl Replication {
                         flightcache_base::log!(debug, node = node.0, cause = %error, "not told of tables");
                         is_replicated = false;
                     }
-                    // It does not take them: one of another version. Its tables are its own.
+                    // The node runs another version, and rejects the records. It keeps its own tables, so do not retry.
                     Err(error) => {
                         flightcache_base::log!(warn, node = node.0, cause = %error, "a server refuses the tables made on others");
                         known.insert(node, now);
@@ -80,7 +81,7 @@ impl Replication {
             }
             let before: Vec<NodeRun> = map.nodes().iter().map(node_run).collect();
             tokio::select! {
-                // The sender lives as long as this does.
+                // This cannot fail, because the sender lives as long as `self`.
                 _ = version.changed() => {}
                 _ = cluster.until(|map| !map.nodes().iter().map(node_run).eq(before.iter().cloned())) => {}
                 () = sleep(PAUSE), if !is_replicated => {}
@@ -88,7 +89,7 @@ impl Replication {
         }
     }
 
-    /// Sends the changes after a version. `since` is `None` for a node that this one meets for the first time.
+    /// Sends `node` the changes after the version `since`, which is `None` at the first contact with that node.
     async fn send_tables(&self, node: &Node, map: &SlotMap, since: Option<u64>) -> Result<()> {
         if since.is_none() {
             self.merge_history_of(node, map).await?;
@@ -114,13 +115,14 @@ impl Replication {
         }
         match self.tables.merge(&history).await {
             Err(error) if is_refusal(&error) => Err(error),
-            // A history that could not be stored applies all the same, and the failure is logged.
+            // A history that could not be stored is still applied in memory, and the failure is logged.
             _ => Ok(has_history),
         }
     }
 
-    /// Answers another node. Records are stored, and the one result is `None`. A request without records asks for this node's history, whose
-    /// parts are the results.
+    /// Handles a replication request from another node.
+    ///
+    /// If the request has records, stores them and returns a single `None`. Otherwise returns this node's history, in parts.
     pub(crate) async fn exchange(&self, request: &TablesRequest, caller: &Caller) -> Result<Vec<Option<History>>> {
         caller.check_server()?;
         if !request.tables.is_empty() {
@@ -135,8 +137,9 @@ impl Replication {
         Ok(parts.into_iter().map(|tables| Some(History { horizon, tables })).collect())
     }
 
-    /// Returns once all other servers know what was made and dropped here so far, or when some of them would have to be waited for too long:
-    /// they hear of it later.
+    /// Waits until all other nodes have received this node's changes so far, or until a timeout expires.
+    ///
+    /// Nodes that were not reached receive the changes later.
     pub(super) async fn wait(&self) {
         if self.engine.cluster().all_zones_map().nodes().len() < 2 {
             return;
@@ -149,7 +152,7 @@ impl Replication {
     }
 }
 
-/// Whether trying again would fail in the same way.
+/// Returns whether a retry would fail in the same way.
 pub(super) fn is_refusal(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported)
 }
@@ -158,7 +161,7 @@ fn request(tables: Vec<NamedTable>) -> Result<Vec<u8>> {
     serde_json::to_vec(&TablesRequest { tables }).map_err(|e| Error::internal(e.to_string()))
 }
 
-/// Splits records into messages, in order. None is empty.
+/// Splits records into non-empty messages, preserving their order.
 fn in_messages(tables: Vec<NamedTable>) -> Vec<Vec<NamedTable>> {
     let mut messages: Vec<Vec<NamedTable>> = Vec::new();
     let mut filled_bytes = 0;

@@ -1,11 +1,12 @@
-//! Whole answers of statements, reused while their tables stay as they are.
+//! The cache of complete statement results, which are reused while their tables are unchanged.
 //!
-//! 1. The statement opens its tables for its caller, as fresh as their sources ask. So a hit obeys what a miss obeys.
-//! 2. Its key is its text, parameters, time zone and time (`plan/key.rs`), what it asks about its caller, what its names stand for, and the snapshots
-//!    and objects that it reads. A granted view adds the same of its own query.
-//! 3. On a miss it runs, and collects its batches while they are few. Statements with the same key wait for it.
+//! 1. The statement opens its tables for its caller, as fresh as their sources require. So a cache hit is subject to the same
+//!    rights and freshness as a miss.
+//! 2. The key consists of the text, parameters, time zone and time (`plan/key.rs`), the values of caller functions, the
+//!    definitions of all names, and the snapshots and objects read. A granted view adds the same parts for its own query.
+//! 3. On a miss the statement runs, and collects its batches while they are small. Statements with the same key wait for it.
 //!
-//! The answers are kept in the cache of `reuse/`. So are the values of subqueries that a key depends on (`subqueries.rs`).
+//! The results are stored in the cache of `reuse/`, as are the values of subqueries that a key depends on (`subqueries.rs`).
 //!
 //! Tests: `server/tests/it/answers.rs`, `ci/tests/test_answers.py`, `ci/tests/test_format_rights.py`.
 
@@ -18,20 +19,20 @@ use flightcache_engine::reuse::{Kept, Publisher, Reuse, compacted};
 use super::Runner;
 use crate::plan::AnswerKey;
 
-/// Larger answers are not kept, whatever the capacity.
+/// Maximum bytes of a cached result, regardless of the cache's capacity.
 const MAX_ANSWER_BYTES: u64 = 1 << 20;
 
-/// The batches of an answer, and what its request asked for until it was complete.
+/// The batches of a cached result, and the demand on the cache that computing the result caused.
 pub(super) struct CachedAnswer {
     pub(super) batches: Vec<RecordBatch>,
     demand: RequestDemand,
 }
 
-/// A cached answer, or else a collector if the answer is to be kept.
+/// A cached result on a hit. On a miss, a collector if the result should be cached.
 type AnswerLookup = Reuse<Kept<CachedAnswer>, Option<AnswerCollector>>;
 
 impl Runner {
-    /// Waits if another statement is computing the same answer.
+    /// Looks up a cached result. Waits if another statement is computing the same result.
     pub(super) async fn look_up(&self, key: Option<AnswerKey>, meter: &Arc<ScanMeter>) -> AnswerLookup {
         let Some(AnswerKey { bytes, urls, objects }) = key else { return Reuse::Compute(None) };
         match self.engine.results().answer_of_lists::<CachedAnswer>(&bytes, urls, objects, meter).await {
@@ -48,23 +49,23 @@ impl Runner {
     }
 }
 
-/// Collects an answer while it is small.
+/// Collects a result for the cache, as long as the result is small enough.
 ///
-/// Other statements may wait for it. So the statement that collects does not wait for its own reader: it runs ahead, and what its
-/// reader has not taken yet waits here.
+/// Other statements may be waiting for the result. So the collecting statement does not wait for its own reader.
+/// The statement runs ahead, and the collector buffers the batches that the reader has not taken yet.
 ///
-/// Dropping it publishes nothing, and lets one of the waiting statements compute the answer.
+/// Dropping the collector publishes nothing, and lets one of the waiting statements compute the result.
 pub(super) struct AnswerCollector {
     publisher: Publisher,
     batches: Vec<RecordBatch>,
-    /// So many of the first batches went to the reader.
+    /// Number of batches that were already sent to the reader.
     sent: usize,
     bytes: u64,
     max_bytes: u64,
 }
 
 impl AnswerCollector {
-    /// Adds a copy of a batch. Returns false, and adds nothing, if the answer cannot be kept with it.
+    /// Adds a copy of a batch. Returns false, and adds nothing, if the result could not be cached with this batch.
     pub(super) fn push(&mut self, batch: &RecordBatch) -> bool {
         let Some((copy, bytes)) = compacted(batch).filter(|(_, bytes)| self.bytes + bytes <= self.max_bytes) else {
             return false;
@@ -74,7 +75,7 @@ impl AnswerCollector {
         true
     }
 
-    /// The next batch that the reader has not got.
+    /// Returns the next batch that was not sent to the reader yet.
     pub(super) fn unsent(&self) -> Option<&RecordBatch> {
         self.batches.get(self.sent)
     }
@@ -83,10 +84,10 @@ impl AnswerCollector {
         self.sent += 1;
     }
 
-    /// The answer is complete, and is published unless it is stale. Returns the batches that the reader has not got.
+    /// Publishes the complete result, unless it is stale. Returns the batches that were not sent to the reader yet.
     pub(super) fn finish(self, meter: &ScanMeter) -> Vec<RecordBatch> {
         let unsent = self.batches[self.sent..].to_vec();
-        // What was served during an outage was not confirmed by the store.
+        // Data that was served during an outage was not confirmed by the store.
         if !meter.snapshot().stale {
             let demand = meter.demand();
             let weight_bytes = self.bytes + demand.weight_bytes();
@@ -95,7 +96,7 @@ impl AnswerCollector {
         unsent
     }
 
-    /// The answer is too large. Returns the batches that the reader has not got.
+    /// Gives up caching a result that is too large. Returns the batches that were not sent to the reader yet.
     pub(super) fn give_up(mut self) -> Vec<RecordBatch> {
         self.publisher.bypass();
         self.batches.split_off(self.sent)

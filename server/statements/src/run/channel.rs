@@ -1,4 +1,4 @@
-//! The way of a statement's answer from its jobs to its reader.
+//! Carries a statement's result from its jobs to its reader.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,25 +13,27 @@ use tokio::sync::{mpsc, oneshot};
 use super::retry::Failure;
 use crate::lock;
 
-/// The channels to a statement's reader, and what has passed them. They outlive the statement's jobs, so jobs use them exempt.
+/// The channels to a statement's reader, and a record of what was sent.
+/// The channels outlive the statement's jobs, so a job uses them within `exempt`.
 pub(super) struct AnswerChannel {
     pub(super) sender: mpsc::Sender<RecordBatch>,
     /// The lock guards the fields only.
     head: Mutex<Head>,
     pub(super) has_sent: AtomicBool,
-    /// The last plan had a join that cannot spill.
+    /// Whether the last plan had a join that cannot spill.
     pub(super) has_hash_join: AtomicBool,
 }
 
 struct Head {
     schema_sender: Option<oneshot::Sender<(SchemaRef, Vec<String>)>>,
     schema: Option<SchemaRef>,
-    /// The last job's batches count as its memory until the reader has left.
+    /// The guard of the last job. The job's batches count as its memory until the reader has left.
     guard: Option<Arc<Guard>>,
 }
 
 impl AnswerChannel {
-    /// `schema_sender` gets the answer's schema and the URLs of its tables, and `sender` its batches.
+    /// Creates the channels.
+    /// `schema_sender` receives the result's schema and the URLs of its tables, and `sender` receives the batches.
     pub(super) fn new(schema_sender: oneshot::Sender<(SchemaRef, Vec<String>)>, sender: mpsc::Sender<RecordBatch>) -> Self {
         let head = Mutex::new(Head { schema_sender: Some(schema_sender), schema: None, guard: None });
         Self { sender, head, has_sent: AtomicBool::new(false), has_hash_join: AtomicBool::new(false) }
@@ -44,14 +46,14 @@ impl AnswerChannel {
                 return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran").into());
             }
             if let Some(sender) = head.schema_sender.take() {
-                // Nobody listens any more: the job is about to be stopped.
+                // Sending fails only if the reader has left, in which case the job is about to be stopped.
                 let _ = sender.send((Arc::clone(schema), urls));
             }
             Ok(())
         })
     }
 
-    /// Sends a cached answer, which needs no job.
+    /// Sends a cached result, which needs no job.
     pub(super) async fn send_cached(&self, answer: &[RecordBatch]) -> Result<()> {
         for batch in answer {
             self.sender.send(batch.clone()).await.map_err(|_| reader_left())?;
@@ -59,17 +61,17 @@ impl AnswerChannel {
         Ok(())
     }
 
-    /// Whether the next batch has to wait for the reader.
+    /// Returns whether the next batch has to wait for the reader.
     pub(super) fn is_full(&self) -> bool {
         self.sender.capacity() == 0
     }
 
-    /// Keeps a job's account open for as long as the reader may hold its batches.
+    /// Keeps a job's memory guard alive for as long as the reader may hold the job's batches.
     pub(super) fn hold(&self, guard: Arc<Guard>) {
         lock(&self.head).guard = Some(guard);
     }
 
-    /// Adds what a stopped job has done to its failure. If it has sent no row, it never will, and its account is let go.
+    /// Adds a stopped job's progress to its failure. If the job has sent no row, also releases the job's memory guard.
     pub(super) fn end_job(&self, failure: Failure) -> Failure {
         let has_sent = self.has_sent.load(Ordering::SeqCst);
         if !has_sent {

@@ -1,13 +1,13 @@
-//! When statements arrived, so that one which takes several requests checks its tables once.
+//! Records when statements arrived, so that a statement that spans several requests revalidates its tables only once.
 //!
-//! | request | its tables are as fresh as their sources ask at |
+//! | request | its tables are as fresh as their sources require at |
 //! |---|---|
 //! | `CreatePreparedStatement` | any time in the last 10 s. It returns no rows |
 //! | `GetFlightInfo` | its arrival |
 //! | the first `DoGet` of that flight on the same node, within 1 s | the arrival of `GetFlightInfo` |
 //! | any other run | its own arrival |
 //!
-//! Only times are kept. Each request resolves its names and checks its rights itself.
+//! Only arrival times are kept. Each request resolves its names and checks its rights itself.
 
 use std::num::NonZeroUsize;
 use std::sync::Mutex;
@@ -20,26 +20,28 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::lock;
 use crate::request::Handle;
 
-/// A request continues the statement of an earlier one if it follows within this time.
+/// Maximum time between a response and the next request for that request to continue the same statement.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 const MAX_AGE_AHEAD: Duration = Duration::from_secs(10);
-/// A statement that is crowded out checks its tables again.
+/// Maximum number of statements whose arrival is remembered. A statement that is evicted revalidates its tables.
 const MAX_STATEMENTS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 
 /// Why a statement is planned without being run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Preparing {
-    /// Its ticket is redeemed next.
+    /// The statement is planned for a flight, whose ticket the client redeems next.
     Flight,
-    /// The client relies on its types.
+    /// The statement is planned to report its types, on which the client relies.
     Description,
-    /// Each of its runs checks its tables and tells its own types. So its prepared types may be some seconds out of date.
+    /// The statement is prepared ahead of its runs.
+    ///
+    /// Each run revalidates the tables and reports its own types, so the prepared types may be a few seconds out of date.
     Ahead,
 }
 
 impl Preparing {
-    /// The time as of which its tables may be opened, if that is before its arrival.
+    /// Returns the time before `arrived_at` as of which tables may be opened, or `None` if they must be fresh at `arrived_at`.
     pub(super) fn earlier_than(self, arrived_at: Instant) -> Option<Instant> {
         arrived_at.checked_sub(MAX_AGE_AHEAD).filter(|_| self == Self::Ahead)
     }
@@ -47,9 +49,10 @@ impl Preparing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Arrival {
-    /// The statement's tables are as fresh as their sources ask at this time.
+    /// The time as of which the statement's tables must be as fresh as their sources require.
     pub(super) checked_since: Instant,
-    /// When its first request arrived. Versions that the store has stated since then need no confirming before its first row.
+    /// The arrival time of the statement's first request.
+    /// Versions that the store has reported since then need no revalidation before the first row is sent.
     pub(super) began_at: Instant,
 }
 
@@ -85,12 +88,12 @@ impl Arrivals {
         awaited.put(key, (Arrival { checked_since: arrived_at, began_at }, Instant::now()));
     }
 
-    /// The arrival of a flight whose ticket is yet to be redeemed.
+    /// Returns the arrival of a flight whose ticket is not redeemed yet.
     pub(super) fn of_flight(&self, handle: &Handle) -> Arrival {
         continued(lock(&self.0).peek(&flight(handle)).copied())
     }
 
-    /// The arrival of a statement that is about to run. A flight counts for one run only.
+    /// Removes and returns the arrival of a statement that is about to run. A flight's arrival applies to one run only.
     pub(super) fn take(&self, handle: &Handle) -> Arrival {
         continued(if handle.id.is_empty() { None } else { lock(&self.0).pop(&flight(handle)) })
     }

@@ -1,8 +1,9 @@
-//! Lets a statement whose reader is idle give up its turn, so that cursors and streams keep no other statement waiting.
+//! Lets a statement with an idle reader release its admission permit, so that cursors and streams block no other statement.
 //!
-//! 1. The reader has asked for nothing for [`IDLE_AFTER`], and its channel is full, so the statement's operators wait.
-//! 2. The statement exchanges its turn for a place among the paused ones. They are limited, as it keeps its memory and threads.
-//! 3. When the reader asks again, it gets no batch until the statement has a turn. So the operators go on waiting until then.
+//! 1. The reader has requested nothing for [`IDLE_AFTER`], and its channel is full, so the statement's operators wait.
+//! 2. The statement exchanges its permit for a permit of the paused queue. That queue is limited, because a paused statement
+//!    keeps its memory and threads.
+//! 3. When the reader continues, it gets no batch until the statement is admitted again. So the operators wait until then.
 //!
 //! Tests: `ci/tests/test_connections.py`.
 
@@ -19,7 +20,7 @@ use crate::request::StatementRequest;
 
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
-/// What a statement's reader and its supervisor know of each other.
+/// The signals between a statement's reader and its supervisor.
 #[derive(Default)]
 pub(super) struct ReaderPace {
     reads: Notify,
@@ -27,14 +28,15 @@ pub(super) struct ReaderPace {
 }
 
 impl ReaderPace {
-    /// Returns when the reader may take a batch. The reader must also watch the supervisor, which may end while it is paused.
+    /// Waits until the reader may take a batch.
+    /// The reader must also watch the supervisor, which may end while the statement is paused.
     pub(super) async fn before_read(&self) {
         self.reads.notify_one();
         // The sender is in `self`, so this cannot fail.
         let _ = self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
     }
 
-    /// Holds a turn whenever the reader is not idle. Dropping the future returns what it holds.
+    /// Holds an admission permit whenever the reader is not idle. Dropping the future releases any permit that it holds.
     pub(super) async fn hold(
         &self,
         mut turn: FairPermit,
@@ -59,7 +61,7 @@ impl ReaderPace {
             self.is_paused.send_replace(true);
             drop(turn);
             self.reads.notified().await;
-            // The statement that has the turn may be idle, and waiting for this place.
+            // Release the paused permit first, because a running statement may be idle and waiting for it.
             drop(place);
             // Only the statement's timeout limits this wait, since a refusal would lose a half-read result.
             turn = supervisor.running.acquire(share, request.caller.limits().statements).await;

@@ -1,4 +1,4 @@
-//! The last step: a statement's turn, its jobs, and its answer.
+//! Step 4: admits a statement, runs its jobs, and sends its result.
 //!
 //! ```text
 //!  supervisor.rs: a turn --> Runner::until_done --attempt--> a job: parse, plan, execution.rs --> channel.rs --> the reader
@@ -46,10 +46,12 @@ use crate::definitions::Definitions;
 use crate::plan::{Planner, concealed_error};
 use crate::stages::Stages;
 
-/// A statement that is about to spill looks so often whether memory was freed, with this pause.
+/// Maximum number of times that a statement polls for freed memory before it retries with spilling.
+/// The polls are `MEMORY_POLL_PAUSE` apart.
 const MAX_MEMORY_POLLS: usize = 500;
 const MEMORY_POLL_PAUSE: Duration = Duration::from_millis(10);
-/// Operators filter the log by this name, so it does not follow the module's path.
+/// The log target for restarts after an object has changed.
+/// Operators filter logs by this name, so it does not follow the module's path.
 const CHANGES_LOG_TARGET: &str = "flightcache_server::catalog::plan::changes";
 
 /// Runs the statements of a server.
@@ -57,7 +59,7 @@ pub(crate) struct Runner {
     engine: Arc<Engine>,
     pub(crate) planner: Arc<Planner>,
     pub(crate) definitions: Definitions,
-    /// `None` where there is one node.
+    /// Distributes statements over the cluster. `None` on a server without a cluster.
     pub(crate) stages: Option<Stages>,
     pub(crate) supervisor: Supervisor,
     pub(crate) running: Arc<StatementRegistry>,
@@ -94,12 +96,13 @@ impl Runner {
         self.runtime_env.memory_pool.reserved()
     }
 
-    /// Opens a table outside a job, with the attempts of a statement that is planned.
+    /// Opens a table outside a job, with the same retries as the planning of a statement.
     pub(crate) async fn until_opened<'a, T: 'a>(&self, open: impl Fn() -> BoxFuture<'a, Result<T>>) -> Result<T> {
         self.until_done(Attempt::default(), |_| open().map_err(|error| Failure::at(Step::Plan, error)).boxed()).await
     }
 
-    /// Makes attempts until one succeeds, or none follows. The job of an attempt has been stopped when `run` returns.
+    /// Runs attempts until one succeeds, or until a failure allows no retry.
+    /// `run` must have stopped the attempt's job when its future completes.
     async fn until_done<'a, T>(
         &self,
         mut attempt: Attempt,
@@ -133,7 +136,7 @@ impl Runner {
         }
     }
 
-    /// Waits until most of what statements hold is free, for a moment: a plan that is dropped frees its memory as its tasks end.
+    /// Waits for a bounded time until half of the reserved memory is free. A dropped plan frees its memory only as its tasks end.
     async fn memory_freed(&self) {
         let held = self.memory_used();
         for _ in 0..MAX_MEMORY_POLLS {

@@ -1,8 +1,11 @@
-//! A statement that only scans, filters and projects, as one partition for each node: clients read them side by side, at the rows' owners.
+//! Splits a statement that only scans, filters and projects into one partition per node.
 //!
-//! A partition's ticket is the statement and a [`Partition`]. Any node can redeem it: it plans the statement for its caller as always, and then
-//! leaves out the row groups of other slots. All partitions have to read the same table, although they are planned at other times and places.
-//! So a ticket names the snapshot of an Iceberg or Delta table, and the objects of any other. Objects that have been added since are left out.
+//! Clients read the partitions in parallel, each from the node that owns its rows.
+//!
+//! A partition's ticket consists of the statement and a [`Partition`]. Any node can redeem the ticket: the node plans the
+//! statement for its caller as usual, and then leaves out the row groups of other slots. All partitions have to read the same
+//! table state, although they are planned at different times and on different nodes. So a ticket names the snapshot of an Iceberg
+//! or Delta table, and the objects of any other table. Objects that have been added since are left out.
 //!
 //! Tests: `ci/tests/test_sql_partitions.py`.
 
@@ -23,7 +26,7 @@ use super::subqueries::SubquerySource;
 use crate::plan::{Asked, Opening, Operators, PlannedStatement, Spilling};
 use crate::request::{Handle, Partition, StatementRequest, from_datafusion};
 
-/// All tickets travel in one message, of which clients take 4 MiB.
+/// Maximum bytes of all tickets of a flight. They are sent in one message, and clients accept messages of up to 4 MiB.
 const MAX_TICKETS_BYTES: usize = 2 << 20;
 
 fn slot_of(object: &str, row_group: u32) -> Slot {
@@ -34,7 +37,7 @@ fn hash_of(object: &TableObject) -> u64 {
     xxh3_64(format!("{}\n{}", object.url, object.version.as_deref().unwrap_or_default()).as_bytes())
 }
 
-/// The plan of a statement, with a scan of a partition's row groups alone.
+/// Restricts the scan in a statement's plan to the row groups of one partition.
 pub(super) fn narrow(
     partition: &Partition,
     planned: &PlannedStatement,
@@ -73,8 +76,10 @@ pub(super) fn narrow(
 }
 
 impl Runner {
-    /// Cuts a query that was prepared to run. Each partition comes with a slot whose owners should be asked for it. There are
-    /// none if the query has to run as a whole, or reads little.
+    /// Splits a query that was prepared to run into partitions.
+    ///
+    /// Each partition comes with a slot, and should be requested from that slot's owners.
+    /// Returns no partitions if the query has to run as a whole, or reads little data.
     pub(crate) async fn partitions(self: &Arc<Self>, listed: StatementRequest) -> Vec<(Handle, Slot)> {
         let Some(min_bytes) = self.supervisor.config.one_node_bytes.filter(|_| self.engine.slot_map().nodes().len() > 1) else {
             return Vec::new();
@@ -87,7 +92,7 @@ impl Runner {
             let planned = runner.planner.plan(&request, &query, opening).await?;
             Ok(runner.cut(&planned, &request.handle, min_bytes).await?)
         };
-        // What is wrong with the query is for its run to report.
+        // Any error in the query is reported when the query runs.
         self.plan_once(&listed, planning.boxed()).await.unwrap_or_default()
     }
 
@@ -132,7 +137,7 @@ impl Runner {
     }
 }
 
-/// Whether each row of the result comes of one row of one table, in no order.
+/// Returns whether each result row derives from one row of one table, in no particular order.
 fn only_scans(planned: &PlannedStatement) -> Result<bool> {
     let visit = |node: &LogicalPlan| {
         let is_by_row = matches!(
@@ -142,7 +147,7 @@ fn only_scans(planned: &PlannedStatement) -> Result<bool> {
         Ok(if is_by_row { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
     };
     let walked = planned.analysed.bind(&planned.scope).and_then(|plan| plan.apply_with_subqueries(visit));
-    // A ticket chooses the time and the snapshot, which the reader of a granted view must not.
+    // A ticket chooses the time and the snapshot, which the reader of a granted view must not be able to do.
     Ok(walked.map_err(|error| from_datafusion(&error))? != TreeNodeRecursion::Stop && planned.scope.granted().is_empty())
 }
 

@@ -1,4 +1,4 @@
-//! Planning a statement without running it, to tell its columns and parameters.
+//! Plans a statement without running it, to report its columns and parameters.
 
 use std::sync::Arc;
 
@@ -17,21 +17,21 @@ use super::retry::{Attempt, Failure, Step};
 use crate::plan::Asked;
 use crate::request::{Handle, StatementRequest};
 
-/// A statement that was looked at, and not run.
+/// A statement that was planned, but not run.
 #[derive(Clone, Debug)]
 pub struct PreparedStatement {
-    /// Answers the statement on any server.
+    /// The handle with which any server can run the statement.
     pub handle: Handle,
-    /// The schema of the answer. It has no fields if the statement answers nothing.
+    /// The schema of the result. It has no fields if the statement returns no rows.
     pub schema: SchemaRef,
-    /// One field a parameter, in order; of type Null where the statement leaves the type open.
+    /// One field for each parameter, in order. A field has the type Null if the statement does not determine its type.
     pub parameters: SchemaRef,
-    /// Running it writes rows.
+    /// Whether running the statement writes rows.
     pub is_write: bool,
 }
 
 impl Runner {
-    /// Prepares a statement. Of a write it only finds out that it is one.
+    /// Prepares a statement. For a write, this only sets `is_write`, and leaves the planning to the writer.
     pub(crate) async fn prepare(
         self: &Arc<Self>,
         mut request: StatementRequest,
@@ -96,13 +96,14 @@ impl Runner {
         match change {
             Asked::Name(change) => self.definitions.check(change, caller),
             Asked::Write => Ok(self.definitions.check_writing()?),
-            // Clients read the session of a flight at once, but that of its stream only at the end, if at all.
+            // Apply the change now.
+            // Clients read the session from a flight's response at once, but from a stream only at its end, if at all.
             Asked::Session(statement) if to_run && caller.session().is_some() => Ok(statement.change_session(caller)?),
             _ => Ok(()),
         }
     }
 
-    /// The columns of a view, or of a table of any catalog.
+    /// Returns the schema of a view, or of a table in any catalog.
     pub(crate) async fn columns_of(&self, name: ResolvedTableReference, caller: &Caller) -> Result<SchemaRef> {
         let listed = StatementRequest::new(Handle::of(format!("DESCRIBE {}", name.table)), caller, &Arc::default());
         let planner = Arc::clone(&self.planner);

@@ -1,6 +1,6 @@
-//! Whether a statement that has failed is attempted again, and how. [`Attempt::next`] decides that, and nothing else does.
+//! Decides whether and how a failed statement is retried. [`Attempt::next`] is the only place that makes this decision.
 //!
-//! Each attempt is a job of its own, and begins with the statement's text. None follows once a row has been sent.
+//! Each attempt runs in its own job, and starts again from the statement's text. There is no retry once a row has been sent.
 
 use std::collections::BTreeSet;
 
@@ -10,24 +10,26 @@ use tokio::time::Instant;
 
 use crate::plan::{Opening, Spilling, may_depend_on_files};
 
-/// Times that a statement starts over because an object was overwritten.
+/// Maximum number of times that a statement restarts because an object was overwritten.
 const MAX_CHANGES: usize = 5;
-/// Times that it starts over because a node failed.
+/// Maximum number of times that a statement restarts because a node failed.
 const MAX_NODE_FAILURES: usize = 3;
-/// Times that it runs again with only operators that spill. At first, what another statement is about to free may be in its way.
-/// The last time it has as few operators as can be, as all of them share the memory: in few partitions, on this node alone.
+/// Maximum number of times that a statement restarts with only operators that can spill.
+///
+/// The first restart may still fail on memory that another statement is about to free.
+/// The last restart runs in few partitions and on this node alone, so that as few operators as possible share the memory.
 const MAX_SPILLS: usize = 3;
 
-/// How a statement is attempted.
+/// The settings of one attempt to run a statement, and the counts of earlier failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Attempt {
-    /// Its tables are as fresh as their sources ask at this time, or else when the attempt begins.
+    /// The time as of which the tables must be as fresh as their sources require. `None` means the start of the attempt.
     fresh_at: Option<Instant>,
-    /// `fresh_at` lies before the statement's arrival, so newer tables may cure what fails.
+    /// Whether `fresh_at` is before the statement's arrival, so that newer tables may fix a failure.
     is_on_older_tables: bool,
-    /// Directories have all their files, whichever the statement needs.
+    /// Whether directories are opened with all their files, regardless of which files the statement needs.
     has_all_files: bool,
-    /// The nodes that it does without.
+    /// The ids of the nodes that the attempt does not use.
     pub(super) excluded_nodes: BTreeSet<String>,
     changes: usize,
     node_failures: usize,
@@ -35,36 +37,36 @@ pub(super) struct Attempt {
     has_exceeded_job_memory: bool,
 }
 
-/// What is known of an attempt that has failed.
+/// The error of a failed attempt, and the facts that decide about a retry.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     pub(super) error: CausedError,
     pub(super) step: Step,
     pub(super) has_sent: bool,
-    /// Its last plan had a join that cannot spill.
+    /// Whether the attempt's last plan had a join that cannot spill.
     pub(super) has_hash_join: bool,
-    /// It read a granted view, so its caller may not see the error.
+    /// Whether the attempt read a granted view, so that the caller may not see the error's details.
     pub(super) is_concealed: bool,
 }
 
-/// Where an attempt has failed.
+/// The step in which an attempt has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It was parsed, it changed a definition, or its job was stopped.
+    /// The attempt failed while parsing or changing a definition, or its job was stopped.
     Other,
     Plan,
     Run(Suspect),
 }
 
-/// What may have failed a statement that ran, besides the statement itself.
+/// The possible cause of a failure during execution, other than the statement itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Suspect {
     Nothing,
     /// The files that a subquery has chosen have other columns than the statement was planned with.
     Files,
-    /// An owner may have broken off its states of an aggregate, which no other node can go on with.
+    /// An owner node may have failed while it sent partial aggregate states, which no other node can resume.
     Owner,
-    /// These nodes ran a part of it, and are lost or failed each other.
+    /// These nodes ran a part of the statement, and were lost or failed to communicate with each other.
     Nodes(Vec<String>),
 }
 
@@ -95,7 +97,7 @@ impl Attempt {
         Self { fresh_at: Some(fresh_at), has_all_files, ..Self::default() }
     }
 
-    /// An attempt on the tables as they were at an earlier time, if there is one.
+    /// Returns a first attempt that accepts tables as they were at the time `earlier`, if that is given.
     pub(super) fn on_older_tables(earlier: Option<Instant>) -> Self {
         Self { fresh_at: earlier, is_on_older_tables: earlier.is_some(), ..Self::default() }
     }
@@ -116,7 +118,7 @@ impl Attempt {
         }
     }
 
-    /// The attempt that follows a failure. `None` ends the statement with that failure.
+    /// Returns the attempt that follows a failure, and the reason for it. `None` ends the statement with that failure.
     ///
     /// Each arm sets a flag or raises a bounded count, so every statement ends.
     pub(super) fn next(&self, failure: &Failure) -> Option<(Self, Reason)> {
@@ -125,13 +127,13 @@ impl Attempt {
         let same = self.clone();
         Some(match step {
             _ if *has_sent => return None,
-            // A refusal is not cached, so it is as new as can be.
+            // A denial is never cached, so newer tables would not change it.
             Step::Plan
                 if self.is_on_older_tables && error.kind != ErrorKind::Denied && (is_changed || may_depend_on_files(error)) =>
             {
                 (Self { fresh_at: None, is_on_older_tables: false, ..same }, Reason::Tables)
             }
-            // A hash join copies its build side without declaring that. No other excess of a job is cured by spilling.
+            // A hash join copies its build side without reserving that memory. Spilling fixes no other excess of a job's memory.
             _ if error.cause == Some(Cause::JobMemory) && *has_hash_join && !self.has_exceeded_job_memory => {
                 (Self { has_exceeded_job_memory: true, spills: self.spills.max(1), ..same }, Reason::Memory)
             }
@@ -168,7 +170,7 @@ mod tests {
         Failure { has_hash_join: true, ..Failure::at(step, Error::new(kind, "").because(cause)) }
     }
 
-    /// The attempts that follow `first` while each has the same failure.
+    /// Returns the attempts that follow `first` if each attempt ends in the same failure.
     fn attempts(first: &Attempt, failure: &Failure) -> Vec<(Attempt, Reason)> {
         std::iter::successors(first.next(failure), |(attempt, _)| attempt.next(failure)).collect()
     }

@@ -1,7 +1,7 @@
-//! Runs the statements about a connection for the doors without transactions, which are all but the `PostgreSQL` port.
+//! Runs session statements for the protocols without transactions, which are all but that of the `PostgreSQL` port.
 //!
-//! A session has its own `TimeZone` and `dialect`, and a connection its `default_transaction_read_only`. Any other setting takes
-//! only the value that it has.
+//! A session has its own `TimeZone` and `dialect`, and a connection has its own `default_transaction_read_only`.
+//! Any other setting accepts only the value that it already has.
 
 use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, Result};
@@ -26,12 +26,12 @@ impl SessionStatement {
         self.change_session(caller)
     }
 
-    /// The part of [`Self::run`] that changes the caller's session.
+    /// Applies the part of [`Self::run`] that changes the caller's session.
     pub(crate) fn change_session(&self, caller: &Caller) -> Result<()> {
         let refused =
             |name| Error::invalid(format!("SET LOCAL cannot change {name}, as there are no transactions: leave out LOCAL"));
         match self.assigned(DIALECT) {
-            // The rest of a script is still written in its dialect.
+            // `RESET ALL` keeps the dialect, because the rest of a script is still written in that dialect.
             _ if *self == Self::Reset(None) => {}
             Some((dialect, false)) => set_option(caller, DIALECT, dialect)?,
             Some((_, true)) => return Err(refused(DIALECT)),
@@ -47,7 +47,8 @@ impl SessionStatement {
         if is_same { Ok(()) } else { Err(refused(TIME_ZONE)) }
     }
 
-    /// The value that the statement gives to a setting, and whether that is local.
+    /// Returns the value that the statement assigns to `setting`, which is `None` for a reset, and whether the
+    /// assignment is `LOCAL`.
     fn assigned(&self, setting: &str) -> Option<(Option<&str>, bool)> {
         let is_it = |name: &str| settings::find(name).is_ok_and(|found| found.name == setting);
         match self {

@@ -1,4 +1,4 @@
-//! One request to run a statement: its supervisor, which waits and computes nothing, and what each of its jobs does.
+//! Runs one statement. A supervisor task only waits, while the statement's jobs do the computing.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,26 +32,26 @@ use crate::plan::{Asked, Query, Spilling};
 use crate::request::{StatementRequest, cancelled};
 use crate::resolve::Snapshots;
 
-/// Batches that wait for the connection.
+/// Maximum number of batches that are buffered for the reader.
 const BATCHES_AHEAD: usize = 2;
 
 /// A running statement. Dropping it stops the work.
 pub struct RunningStatement {
-    /// Of all batches. Without dictionaries, as all that is sent.
+    /// The schema of all batches. Like every schema that the server sends, it has no dictionary types.
     pub schema: SchemaRef,
-    /// The rows.
+    /// The rows of the result.
     pub batches: BoxStream<'static, Result<RecordBatch>>,
-    /// What it reads.
+    /// The URLs of the tables that the statement reads.
     pub urls: Vec<String>,
 }
 
 pub(crate) enum Started {
     Answer(RunningStatement),
-    /// Nothing has been done for it yet.
+    /// The statement is a write, and has not been started yet.
     Write(Box<StatementRequest>),
 }
 
-/// What a statement's supervisor and its jobs share.
+/// The state that a statement's supervisor and its jobs share.
 struct Run {
     runner: Arc<Runner>,
     request: StatementRequest,
@@ -59,11 +59,11 @@ struct Run {
     first: Attempt,
     channel: AnswerChannel,
     pace: ReaderPace,
-    /// The statement has turned out to be a write, which runs outside its jobs.
+    /// Whether the statement has turned out to be a write, which runs outside the statement's jobs.
     is_write: AtomicBool,
 }
 
-/// What became of a statement while it waited for its turn.
+/// The outcome of the work that is done while a statement waits for admission.
 enum BeforeAdmission {
     Done,
     Cached(Kept<CachedAnswer>),
@@ -71,7 +71,7 @@ enum BeforeAdmission {
 }
 
 impl Runner {
-    /// Begins a statement. With `has_all_files`, its columns and types are those of whole tables.
+    /// Starts a statement. With `has_all_files`, columns and types are derived from all files of each table.
     pub(crate) async fn run(self: &Arc<Self>, request: StatementRequest, has_all_files: bool) -> Result<Started> {
         let StatementRequest { handle, caller, meter, .. } = &request;
         let arrival = self.arrivals.take(handle);
@@ -92,7 +92,7 @@ impl Runner {
         });
         let cancellation = known.token.clone();
         let supervised = Arc::clone(&run);
-        // It has a task of its own, since the reader may not come back. A reader that leaves aborts it.
+        // The supervisor has its own task, since the reader may stop polling. Dropping the stream aborts the task.
         let supervisor = async move {
             supervised.runner.supervisor.supervise(&supervised.request.caller, cancellation, supervised.answer().boxed()).await
         };
@@ -139,7 +139,7 @@ impl Run {
         let mut turn = Box::pin(supervisor.turn(Purpose::Statement, request));
         let turn = match futures::poll!(&mut turn) {
             Poll::Ready(turn) => turn?,
-            // A change and a cached answer need no turn. While that is found out, the statement keeps its place in the queue.
+            // A change or a cached result needs no admission. The statement keeps its place in the queue while this is checked.
             Poll::Pending => {
                 let outcome = match supervisor.turn(Purpose::Planning, request).now_or_never() {
                     Some(Ok(_planning)) => {
@@ -164,7 +164,7 @@ impl Run {
         }
     }
 
-    /// The job is stopped when this returns, or is dropped.
+    /// Runs one attempt in a new job. The job is stopped when the future completes or is dropped.
     async fn attempt_in_job(self: &Arc<Self>, attempt: Attempt) -> Result<(), Failure> {
         let ended = {
             let job = Arc::new(self.runner.supervisor.job(Purpose::Statement, &self.request.meter)?);
@@ -188,7 +188,7 @@ impl Run {
         execution.run(planned).boxed().await
     }
 
-    /// Reads the statement. A change is made at once, and leaves no query.
+    /// Parses the statement, and returns its query. A change is applied at once, and a write is only flagged. Both return `None`.
     async fn query(&self) -> Result<Option<(StatementRequest, Query)>> {
         let mut request = self.request.clone();
         let definitions = &self.runner.definitions;
@@ -207,7 +207,9 @@ impl Run {
         Ok(None)
     }
 
-    /// A failure to find the cached answer is for the statement's own run to report.
+    /// Applies a change or finds a cached result, without waiting for admission.
+    ///
+    /// An error in the cache lookup is ignored, since the statement's run reports it.
     async fn before_admission(self: Arc<Self>) -> Result<BeforeAdmission> {
         let runner = &self.runner;
         let Some((request, query)) = self.query().boxed().await? else { return Ok(BeforeAdmission::Done) };
@@ -223,7 +225,7 @@ impl Run {
     }
 }
 
-/// The result of a supervisor that has ended.
+/// Returns the result of a supervisor that has ended.
 fn outcome(supervisor: &mut MaybeDone<EagerTask<Result<()>>>) -> Result<()> {
     let ended = Pin::new(supervisor).take_output().and_then(Result::ok);
     ended.unwrap_or_else(|| Err(guard::stopped("the statement", Stop::Panicked)))

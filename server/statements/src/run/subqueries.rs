@@ -1,8 +1,8 @@
 //! The values of a statement's early subqueries.
 //!
-//! If tables are opened without their objects, the key of an answer needs the statement's operators, and those need these values.
-//! So the values are then cached as an answer of their own, and a cached statement runs no subquery. Their key is the
-//! statement's, with what has been looked up so far.
+//! If tables are opened without their objects, the key of a result depends on the statement's operators, and planning the
+//! operators needs the subqueries' values. These values are then cached as a result of their own, so that a cached statement runs
+//! no subquery. Their key is the statement's key with the table lookups made so far.
 
 use arrow::array::RecordBatch;
 use datafusion::common::{Result, exec_err};
@@ -17,12 +17,12 @@ use super::Runner;
 use super::execution::Execution;
 use crate::plan::{AnswerKey, Operators, PhysicalPlan, PlannedStatement, Spilling, SubqueryValues};
 
-/// Where the values come from.
+/// Supplies the values of early subqueries, from the result cache or by running the subqueries.
 pub(super) struct SubquerySource<'a, 'run> {
     runner: &'a Runner,
-    /// It computes them. `None` while the statement has no turn to run.
+    /// The execution that computes the values. `None` while the statement is not admitted.
     execution: Option<&'a mut Execution<'run>>,
-    /// The statement's own part of its key, if they are cached.
+    /// The statement's own part of the result key, or `None` if the values are not cached.
     statement_key: Option<Vec<u8>>,
 }
 
@@ -35,10 +35,11 @@ impl<'a, 'run> SubquerySource<'a, 'run> {
         Self { runner: execution.runner, execution: Some(execution), statement_key: None }
     }
 
-    /// The key of a statement's answer, unless that is never reused. Also its operators, if the key needed them.
+    /// Returns the key of a statement's result, unless the result is never reused.
+    /// Also returns the operators, if the key needed them.
     ///
-    /// Iceberg and Delta tables, and those with declared columns, are opened without their files. Only planning their scans finds
-    /// those, and checks the caller's rights to them.
+    /// Iceberg and Delta tables, and tables with declared columns, are opened without their files.
+    /// Only planning their scans finds the files, and checks the caller's rights to these files.
     pub(super) async fn answer_key(
         mut self,
         planned: &PlannedStatement,

@@ -1,4 +1,6 @@
-//! Admits statements, gives each a job, and ends it on time. It runs outside the statement's threads, which may never yield.
+//! Admits statements, gives each statement a job, and enforces timeouts.
+//!
+//! The supervisor runs outside a statement's threads, which may never yield.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,20 +24,24 @@ use super::Runner;
 use crate::SqlConfig;
 use crate::request::{StatementRequest, cancelled};
 
-/// A user with so many stopped statements that still compute gets no further one.
+/// Maximum number of a user's statements that were stopped but are still computing.
+/// At this limit, the user's new statements are refused.
 const MAX_STUCK_STATEMENTS: usize = 64;
-/// So many statements, or `sql_statements` if that is more, may wait for idle readers without a turn.
+/// Minimum capacity of the queue of statements that are paused for idle readers.
+/// The capacity is `sql_statements` if that is larger.
 const MIN_PAUSED_STATEMENTS: usize = 32;
-/// Planning is listed once it has taken this long. A client's statement is planned once or twice before it runs, and would come and go.
+/// Time after which a statement that is only planned appears in listings.
+///
+/// A client's statement is planned once or twice before it runs, and would otherwise appear and disappear.
 const LISTED_AFTER: Duration = Duration::from_millis(200);
 
 pub(crate) struct Supervisor {
     pub(crate) config: SqlConfig,
     metrics: Arc<Metrics>,
     pub(super) running: Arc<FairQueue>,
-    /// For statements that are only planned.
+    /// The admission queue for statements that are only planned.
     planning: Arc<FairQueue>,
-    /// For statements whose readers are idle.
+    /// The admission queue for statements that are paused because their readers are idle.
     pub(super) paused: Arc<FairQueue>,
     _allowance: Allowance,
 }
@@ -56,7 +62,7 @@ impl Supervisor {
         }
     }
 
-    /// Waits until a caller's statement may run, or may be planned.
+    /// Waits for a permit to run or to plan a caller's statement. Fails with `ResourceExhausted` after the configured wait.
     pub(super) async fn turn(&self, purpose: Purpose, request: &StatementRequest) -> Result<FairPermit> {
         let share = ScanMeter::as_ref(&request.meter);
         let (queue, what) = if purpose == Purpose::Planning { (&self.planning, "are planned") } else { (&self.running, "run") };
@@ -75,7 +81,7 @@ impl Supervisor {
         caller.limits().timeout.map_or(self.config.timeout, |timeout| timeout.min(self.config.timeout))
     }
 
-    /// A job for a statement that has its turn. Other nodes know its tasks by its id.
+    /// Creates a job for an admitted statement. Other nodes identify the statement's tasks by the job's id.
     pub(super) fn job(&self, purpose: Purpose, meter: &Arc<ScanMeter>) -> Result<Job> {
         if flightcache_guard::stuck_jobs_of(&ScanMeter::as_ref(meter).user) >= MAX_STUCK_STATEMENTS {
             let message =
@@ -95,7 +101,7 @@ impl Supervisor {
         run_on(&self.job(Purpose::Planning, meter)?, task).await
     }
 
-    /// Completes when a statement that begins now is cancelled, or its time is over.
+    /// Returns a future that completes with an error when a statement that begins now is cancelled or times out.
     pub(crate) fn stopped(&self, caller: &Caller, cancellation: CancellationToken) -> BoxFuture<'static, CausedError> {
         let timeout = self.timeout(caller);
         tokio::time::timeout(timeout, cancellation.cancelled_owned())
@@ -103,7 +109,8 @@ impl Supervisor {
             .boxed()
     }
 
-    /// Ends work that waits for turns and jobs when its time is over, or when it is cancelled. That drops its job, which stops.
+    /// Runs `work` until it ends, times out or is cancelled.
+    /// `work` only waits for permits and jobs, and dropping it stops its job.
     pub(super) async fn supervise<T>(
         &self,
         caller: &Caller,
@@ -130,7 +137,7 @@ fn timed_out(timeout: Duration) -> CausedError {
         .because(Cause::Timeout)
 }
 
-/// Runs a statement's task.
+/// Runs a statement's task in `job`. Returns an error if the job is stopped.
 pub(super) async fn run_on<T: Send + 'static, E: From<CausedError> + Send + 'static>(
     job: &Job,
     task: BoxFuture<'static, Result<T, E>>,
@@ -139,7 +146,8 @@ pub(super) async fn run_on<T: Send + 'static, E: From<CausedError> + Send + 'sta
 }
 
 impl Runner {
-    /// Runs the planning of a statement as one job. It is listed as `listed`, and has the limits of a statement that runs.
+    /// Runs the planning `task` in one job, under the limits of a running statement.
+    /// Listings show the task as the statement `listed`.
     pub(crate) async fn plan_once<T: Send + 'static>(
         &self,
         listed: &StatementRequest,
@@ -148,7 +156,7 @@ impl Runner {
         self.supervise_planning(listed, self.supervisor.plan_in_job(&listed.meter, task).boxed()).await
     }
 
-    /// Gives a turn to `planning`, which waits for its jobs.
+    /// Admits and supervises `planning`, a future that only waits for its jobs.
     pub(super) async fn supervise_planning<T: Send>(
         &self,
         listed: &StatementRequest,

@@ -27,11 +27,11 @@ use crate::catalog::reference;
 use crate::request::{Handle, StatementRequest, from_datafusion};
 use crate::{CATALOG, SCHEMA};
 
-/// As for the filter of any other scan.
+/// Maximum bytes of a scan's filter. Scans of tables have the same limit.
 const MAX_FILTER_BYTES: usize = 1 << 20;
 
 impl Runner {
-    /// The schema of a scan of a view.
+    /// Returns the schema of a scan of a view.
     pub(crate) async fn view_scan_schema(
         self: &Arc<Self>,
         scan: &ScanRequest,
@@ -57,7 +57,9 @@ impl Runner {
         Ok(rows)
     }
 
-    /// A view as the action `flightcache.table` describes tables. Clients take its number of rows for exact, so the rows are counted.
+    /// Describes a view in the form in which the action `flightcache.table` describes a table.
+    ///
+    /// Clients treat the number of rows as exact, so this method counts the rows.
     pub(crate) async fn describe_view(
         self: &Arc<Self>,
         request: TableRequest,
@@ -85,7 +87,7 @@ impl Runner {
         }
         let unknown = vec![Statistics::new_unknown(&columns); objects.len()];
         Ok(TableInfo {
-            // The predicate of a view names no fields.
+            // A predicate on a view cannot refer to nested fields.
             predicate_version: CHECKED_VERSION,
             schema: schema::write(&columns),
             objects_total: objects.len() as u64,
@@ -117,10 +119,10 @@ impl Runner {
         let mut sql = format!("SELECT {columns} FROM {} WHERE true", quote_identifier(view));
         if let Some(filter) = &scan.filter {
             check_enclosed(filter)?;
-            // The filter may end in a comment.
+            // The line break is needed because the filter may end in a comment.
             let _ = write!(sql, " AND ({filter}\n)");
         }
-        // A server may skip hints.
+        // Hints are optional for a server, so they are dropped here.
         let predicate = scan.predicate.as_deref().map(Predicate::parse).transpose()?;
         let predicate = predicate.map(|parsed| Arc::new(Predicate { hints: Vec::new(), ..parsed }));
         if let Some(limit) = scan.limit {
@@ -136,7 +138,7 @@ fn has_no_columns(scan: &ScanRequest) -> bool {
     scan.columns.as_ref().is_some_and(Vec::is_empty)
 }
 
-/// The item of a select list that returns the field with this path; `None` if the name is no path.
+/// Returns the select list item for the nested field that `name` refers to, or `None` if `name` is not a field path.
 fn field_as(name: &str, columns: &Fields) -> Option<String> {
     let path = FieldPath::parse(columns, name)?;
     let call = |function: &str, of: &str, key: &str| format!("{function}({of}, '{}')", key.replace('\'', "''"));

@@ -1,6 +1,6 @@
 //! The rows that `COPY` appends to a table are converted to its types, like those of an `INSERT`.
 //!
-//! So a statement can add to the table that it once created, even if its results have other types by now.
+//! A statement can thus append to the table that it once created, even if its result now has other types.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Writer {
         let table = match ScanMeter::charged_to(self.engine.ledger(), caller).paying(Box::pin(columns)).await {
             Ok(table) => table,
             Err(error) if error.kind.is_retryable() => return Err(error.into()),
-            // The writer finds the same, and says what it means for an append.
+            // The writer meets the same error, and reports what it means for an append.
             Err(_) => return Ok((schema, batches)),
         };
         let as_stored = |own: &FieldRef| {
@@ -43,10 +43,10 @@ impl Writer {
         let fields: Vec<FieldRef> = schema.fields().iter().map(as_stored).collect();
         let zone = caller.time_zone()?;
         Ok(converted(batches, Schema::new_with_metadata(fields, schema.metadata().clone()), move |values, field| {
-            // `INSERT` refuses some floats that fit exactly, and any other append takes them.
+            // `INSERT` refuses some floats that fit exactly, but every other kind of append accepts them.
             let exactly =
                 || may_fit(values.data_type(), field.data_type()).then(|| cast_exactly(values, field.data_type()).ok())?;
-            // A float whose statement once returned a decimal is rounded to that, as it was then.
+            // If the statement used to return a decimal and now returns a float, the float is rounded to that decimal type.
             let is_rounded = values.data_type().is_floating() && field.data_type().is_decimal();
             let rounded = || is_rounded.then(|| decimals(values, field.data_type()).ok())?;
             assign(values, field, zone.as_ref()).or_else(|error| exactly().or_else(rounded).ok_or(error))

@@ -1,7 +1,8 @@
 //! Converts the values of an `INSERT` to the type of their column.
 //!
-//! It is a cast, except for the casts that would store something else than was meant: 2.5 as an integer, 7 as a date, a struct's fields by
-//! position. A value is rounded or cut to the precision of a float, a decimal or a time.
+//! The conversion is a cast, except that it refuses casts that would store something other than what was meant: 2.5
+//! as an integer, 7 as a date, or a struct's fields by position. A value is rounded or truncated to the precision
+//! of a float, a decimal or a time.
 
 use std::sync::Arc;
 
@@ -20,12 +21,12 @@ use uuid::Uuid;
 
 use crate::request::from_datafusion;
 
-/// Decimal digits that always survive the way through a double.
+/// Number of significant decimal digits that always survive a round trip through a double.
 const DOUBLE_DIGITS: usize = 15;
-/// From here on, several integers are the same double.
+/// The magnitude (2⁵³) from which several integers map to the same double.
 const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
-/// `zone` is the session's time zone.
+/// Converts `values` to the type of `column`. `zone` is the session's time zone.
 pub(super) fn assign(values: &ArrayRef, column: &Field, zone: Option<&Arc<str>>) -> Result<ArrayRef> {
     let to = column.data_type();
     let in_zone = zone.map_or(Ok(None), |zone| cast_in_zone(values, to, zone)).map_err(|error| from_datafusion(&error))?;
@@ -62,7 +63,7 @@ pub(super) fn assign(values: &ArrayRef, column: &Field, zone: Option<&Arc<str>>)
     })
 }
 
-/// Whether a column takes values of another type, as far as they fit.
+/// Returns whether a column accepts values of the type `from`, provided that each value fits.
 pub(super) fn is_convertible(from: &DataType, column: &Field) -> bool {
     let to = column.data_type();
     from.is_string() && column.extension_type_name() == Some(UUID)
@@ -93,7 +94,7 @@ fn is_assignable(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// Arrow's cast drops a fraction, and makes infinity of what is too large for a float.
+/// Casts between numeric types. Fails where Arrow's cast would drop a fraction, or turn a value that is too large into infinity.
 fn numbers(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let from = values.data_type();
     let doubles = to.is_floating().then(|| nearest_doubles(values)).flatten();
@@ -119,7 +120,8 @@ fn numbers(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     Ok(converted)
 }
 
-/// Converts floats by their shortest digits. Arrow's cast multiplies them, which invents digits at a large scale.
+/// Converts floats to decimals through their shortest text form.
+/// Arrow's cast multiplies instead, which invents digits at a large scale.
 pub(super) fn decimals(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let floats = cast(values, &DataType::Float64)?;
     let texts = floats.as_primitive::<Float64Type>().iter().map(|value| value.map(|value| value.to_string()));
@@ -137,7 +139,7 @@ fn check_digits(values: &ArrayRef, scale: i8) -> Result<(), ArrowError> {
     if floats.as_primitive::<Float64Type>().iter().flatten().any(shows_rounding) { Err(inexact()) } else { Ok(()) }
 }
 
-/// A decimal's precision and scale.
+/// Returns the precision and scale of a decimal type.
 fn decimal(data_type: &DataType) -> Option<(u8, i8)> {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
     match *data_type {
@@ -160,7 +162,7 @@ fn uuids(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     Ok(Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(uuids.into_iter(), 16)?))
 }
 
-/// A value that does not fit is an error, not NULL.
+/// Casts `values`, and fails instead of returning NULL for a value that does not fit.
 fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let converted = cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?;
     if converted.logical_null_count() > values.logical_null_count() {

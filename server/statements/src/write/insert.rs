@@ -1,4 +1,6 @@
-//! The rows of an `INSERT`, with the columns and types of its table. All rows of parameters together make one stream, and so one append.
+//! Converts the rows of an `INSERT` to the columns and types of its table.
+//!
+//! All rows of parameters together make one stream, and so one append.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
@@ -20,16 +22,17 @@ use crate::parse::{Cell, ValueRows};
 use crate::request::{Parameters, from_datafusion};
 use crate::run::slices;
 
-/// What the fixed widths and the constants of one converted batch may come to. A NULL of no bytes may become a wide value.
+/// Maximum bytes of the fixed-width values and the constants in one converted batch.
+/// A NULL that takes no bytes in the input may become a wide value.
 const MAX_FIXED_BYTES: u64 = 16 << 20;
 
 pub(super) struct Insert {
     pub(super) schema: SchemaRef,
-    /// The table's column for each value of a row.
+    /// The index of the table's column for each value of a row.
     positions: Vec<usize>,
-    /// `None` if the rows are those of a query.
+    /// The cells of `VALUES`, or `None` if the rows come from a query.
     values: Option<ValueRows>,
-    /// It gives the rows, or else the expressions among the values.
+    /// The query that returns the rows. If `values` is set, the query computes only the expressions among the values.
     pub(super) query: Option<InnerQuery>,
     /// The session's time zone.
     zone: Option<Arc<str>>,
@@ -60,7 +63,7 @@ impl Insert {
         Ok(insert)
     }
 
-    /// The parameters of its query, and those that stand alone, in the order in which drivers bind them.
+    /// Returns the parameters of the query and those that stand alone in a cell, in the order in which drivers bind them.
     pub(super) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
         let key = |name: &str| (parameter_position(name).unwrap_or(usize::MAX), name.to_owned());
         let mut fields: BTreeMap<_, _> = of_query.fields().iter().map(|field| (key(field.name()), Field::clone(field))).collect();
@@ -76,7 +79,7 @@ impl Insert {
         Ok(Arc::new(Schema::new(fields.into_values().collect::<Vec<_>>())))
     }
 
-    /// The query runs once for each row of parameters. `urls` is set to what it reads.
+    /// Returns the rows to insert. The query runs once for each row of parameters, and `urls` is set to the tables that it reads.
     pub(super) fn batches(self, parameters: Option<Batches>, urls: Arc<OnceLock<Vec<String>>>) -> Batches {
         let mut bindings = match parameters {
             Some(batches) => batches.map_ok(Some).boxed(),
@@ -102,7 +105,7 @@ impl Insert {
         batches.boxed()
     }
 
-    /// The batches for some rows of parameters; for one row if there is a query.
+    /// Returns the rows to insert for the parameter rows `bound`. If there is a query, `bound` has at most one row.
     fn batches_for<'a>(
         &'a self,
         bound: Option<RecordBatch>,
@@ -204,7 +207,7 @@ impl Insert {
     }
 }
 
-/// The values of a query that must have one row of so many columns.
+/// Returns the values of a query's only row. Fails unless the query returns exactly one row of `columns` columns.
 async fn one_row(mut batches: Batches, columns: usize) -> Result<Vec<ArrayRef>> {
     match (batches.try_next().await?, batches.try_next().await?) {
         (Some(row), None) if row.num_rows() == 1 && row.num_columns() == columns => Ok(row.columns().to_vec()),
@@ -212,12 +215,12 @@ async fn one_row(mut batches: Batches, columns: usize) -> Result<Vec<ArrayRef>> 
     }
 }
 
-/// The index of `$1` is 0.
+/// Returns the zero-based index of a positional parameter such as `$1`, or `None` for a named parameter.
 fn parameter_position(name: &str) -> Option<usize> {
     name.get(1..)?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// A parameter for a column of this type is announced like the one in `SELECT CAST(? AS type)`.
+/// Returns the field that is announced for a parameter of this type. It is the same field as in `SELECT CAST(? AS type)`.
 fn announced(data_type: &DataType) -> Result<Field> {
     let select = LogicalPlanBuilder::empty(true).project([cast(placeholder("$1"), data_type.clone())]);
     let bound = select.and_then(LogicalPlanBuilder::build).and_then(|plan| bind(plan, None)).map_err(|e| from_datafusion(&e))?;

@@ -1,6 +1,9 @@
-//! The types in which `COPY` and `CREATE TABLE AS` store `now()` and `TIMESTAMPTZ`: instants in UTC, in microseconds where that loses nothing.
+//! The types in which `COPY` and `CREATE TABLE AS` store `now()` and `TIMESTAMPTZ`.
 //!
-//! Without a session's zone, a query returns them as nanoseconds without a zone. Planning it again with a zone shows which columns they are.
+//! Such values are stored as instants in UTC, in microseconds if that loses no digits.
+//!
+//! If the session has no time zone, a query returns these values as nanoseconds without a zone.
+//! Planning the query again with a zone shows which columns hold instants.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -24,7 +27,7 @@ use crate::plan::{Asked, Opening};
 use crate::request::{Handle, Parameters, StatementRequest, from_datafusion};
 
 impl InnerQuery {
-    /// The types in which the columns of its answer are stored.
+    /// Returns the types in which the columns of the query's result are stored.
     pub(super) async fn stored_types(&self, answer: &Schema, parameters: Option<Parameters>) -> Result<Vec<DataType>> {
         let mut types: Vec<DataType> = answer.fields().iter().map(|field| field.data_type().clone()).collect();
         if !types.iter().any(has_timestamp) {
@@ -32,7 +35,7 @@ impl InnerQuery {
         }
         let has_zone = self.request.caller.time_zone()?.is_some();
         let zoned = match self.zoned_types(parameters).await {
-            // The query has been planned without a zone, and is valid there.
+            // The query is valid without a zone, so an error with a zone leaves its types unchanged.
             Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported) => Vec::new(),
             zoned => zoned?,
         };
@@ -42,7 +45,7 @@ impl InnerQuery {
         Ok(types)
     }
 
-    /// For each column of the answer, its type in a plan with a zone, and whether it may have digits below a microsecond.
+    /// Returns for each result column its type in a plan with a time zone, and whether it may have digits below a microsecond.
     async fn zoned_types(&self, parameters: Option<Parameters>) -> Result<Vec<(DataType, bool)>> {
         let caller = &self.request.caller;
         let zone = caller.time_zone()?.unwrap_or_else(|| DECLARED_INSTANTS.into());
@@ -69,7 +72,7 @@ fn has_timestamp(data_type: &DataType) -> bool {
     leaf_types(data_type).into_iter().any(|leaf| matches!(leaf, DataType::Timestamp(..)))
 }
 
-/// `zoned` is the type that the column has in a plan with a zone.
+/// Returns the type in which a column of the type `returned` is stored. `zoned` is the column's type in a plan with a time zone.
 fn stored_type(returned: &DataType, zoned: &DataType, may_have_nanoseconds: bool, has_zone: bool) -> DataType {
     match (returned, zoned) {
         // With no zone set, a column that has a zone of its own keeps its type.
@@ -89,7 +92,7 @@ fn stored_type(returned: &DataType, zoned: &DataType, may_have_nanoseconds: bool
     }
 }
 
-/// Casts a column to the type in which it is stored. It fails rather than lose a digit.
+/// Casts a column to the type in which it is stored. Fails if the cast would lose a digit.
 pub(super) fn store(column: &ArrayRef, to: &DataType) -> Result<ArrayRef, Error> {
     if column.data_type() == to {
         return Ok(Arc::clone(column));
@@ -102,7 +105,9 @@ pub(super) fn store(column: &ArrayRef, to: &DataType) -> Result<ArrayRef, Error>
     Ok(stored)
 }
 
-/// Follows a column down to what it is computed from. It goes by names alone, so it may find too much.
+/// Returns whether a column may have digits below a microsecond, by tracing it to its sources.
+///
+/// Columns are traced by name alone, so false positives are possible.
 fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
     let mut sources = HashSet::from([column.to_owned()]);
     let stop_if = |is_found| Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
@@ -115,7 +120,7 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
             LogicalPlan::Projection(projection) => wanted.iter().map(|at| &projection.expr[*at]).collect(),
             LogicalPlan::Aggregate(aggregate) => named(aggregate.group_expr.iter().chain(&aggregate.aggr_expr), &sources),
             LogicalPlan::Window(window) => named(window.window_expr.iter(), &sources),
-            // Such as a union, whose inputs have other names.
+            // In other nodes, such as a union, the inputs may have other names, so columns are traced by position.
             _ => {
                 for input in node.inputs().into_iter().filter(|input| input.schema().fields().len() == fields.len()) {
                     sources.extend(wanted.iter().map(|at| input.schema().field(*at).name().clone()));
@@ -152,7 +157,7 @@ fn named<'a>(exprs: impl Iterator<Item = &'a Expr>, names: &HashSet<String>) -> 
     exprs.filter(|expr| matches!(expr, Expr::GroupingSet(_)) || names.contains(&expr.qualified_name().1)).collect()
 }
 
-/// Whether values of a type can give a time digits below a microsecond.
+/// Returns whether values of a type can contribute digits below a microsecond to a timestamp.
 fn is_fine(data_type: &DataType) -> bool {
     leaf_types(data_type).into_iter().any(|leaf| match leaf {
         DataType::Timestamp(unit, _) | DataType::Duration(unit) | DataType::Time32(unit) | DataType::Time64(unit) => {

@@ -5,9 +5,9 @@
 //!                           +-> a query, run as a statement of its own --insert.rs, assign.rs--> batches --> Engine::put
 //! ```
 //!
-//! The put is outside the query's job. So the query has the usual admission, guard and restarts, and none of those can repeat the write: a
-//! query starts over only before its first row. A query that fails, is cancelled or times out ends its batches with an error, which aborts the
-//! put. So does dropping the request.
+//! The put runs outside the query's job. So the query has the usual admission, guard and restarts, and a restart cannot repeat
+//! the write, because a query restarts only before its first row. A query that fails, is cancelled or times out ends its batches
+//! with an error, which aborts the put. Dropping the request also aborts the put.
 
 mod append;
 mod assign;
@@ -46,12 +46,13 @@ use crate::run::{PreparedStatement, Preparing, Runner, RunningStatement};
 const MAX_TICKETS: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not zero");
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
-/// Set once a write has succeeded. A second request waits for the first, and runs only if that failed or was dropped.
+/// A cell that is set once a write has succeeded.
+/// A second request waits for the first, and runs only if the first failed or was dropped.
 type Completion = Arc<OnceCell<()>>;
 
 /// A write whose destination and rights were checked. Nothing is written before [`Sql::write`](crate::Sql::write).
 pub struct PlannedWrite {
-    /// The whole statement.
+    /// The handle of the whole write statement.
     handle: Handle,
     target: Target,
     rows: Rows,
@@ -77,7 +78,7 @@ impl InnerQuery {
     }
 
     async fn run(&self, parameters: Option<Parameters>) -> Result<RunningStatement> {
-        // What is written keeps its columns and types, so they are those of whole tables.
+        // The written table keeps its columns and types, so they are derived from all files of the source tables.
         self.runner.run_query(self.with(parameters), true).await
     }
 }
@@ -93,7 +94,7 @@ pub(crate) struct Writer {
     engine: Arc<Engine>,
     tables: Arc<TableRegistry>,
     runner: Arc<Runner>,
-    /// The tickets of the last writes, by caller and flight. Clients and proxies take `DoGet` for a read, and may send it again.
+    /// The tickets of recent writes, by caller and flight. Clients and proxies treat `DoGet` as a read, and may retry it.
     /// The lock guards map operations only.
     completed: Mutex<LruCache<(String, Vec<u8>), Completion>>,
 }
@@ -114,7 +115,7 @@ impl Writer {
         let parsing = async move { Ok(WriteStatement::parse(&fold_long_values(text))?) };
         let WriteStatement { destination, input } = self.runner.plan_once(&request, parsing.boxed()).await?;
         let mut target = self.target(destination, caller, meter).await?;
-        // Other nodes do not know that a ticket was redeemed here.
+        // Other nodes do not know that a ticket was redeemed here, so the append gets an idempotency token.
         if is_ticket && target.request.mode == PutMode::Append {
             target.request.token = Some(id.to_string());
         }
@@ -133,7 +134,7 @@ impl Writer {
         Ok(PlannedWrite { handle: request.handle, target, rows })
     }
 
-    /// Checks a write and plans its query, to tell its parameters.
+    /// Checks a write and plans its query, to report its parameters.
     pub(crate) async fn prepare(
         &self,
         prepared: PreparedStatement,
@@ -154,7 +155,7 @@ impl Writer {
         Ok(PreparedStatement { parameters, ..prepared })
     }
 
-    /// Runs a write to its end. A ticket that has succeeded here before writes nothing.
+    /// Runs a write to completion. A ticket that has already succeeded on this node writes nothing.
     pub(crate) async fn run(&self, request: StatementRequest) -> Result<RunningStatement> {
         let StatementRequest { handle, caller, meter, .. } = &request;
         let completion = if handle.id.is_empty() {
@@ -184,7 +185,7 @@ impl Writer {
             return Ok((0, Vec::new()));
         }
         let request = StatementRequest::new(handle, caller, meter);
-        // Its queries have the same id, so they are listed with this text and cancelled with it.
+        // The write's inner queries have the same id, so they are listed with the write's text and cancelled with the write.
         let known = self.runner.running.register(&request, Instant::now());
         let bound = || request.handle.parameters.as_ref().map(|bound| stream::iter([bound.row().map_err(Into::into)]).boxed());
         let parameters = parameters.or_else(bound);
@@ -221,7 +222,7 @@ impl Writer {
 
     pub(crate) async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
         caller.transaction().check_change(&target.summary)?;
-        // The writer passes on only the error of the rows, and not its cause.
+        // The writer passes on an error of the input rows without its cause, so the cause is recorded here.
         let of_rows = Arc::new(OnceLock::new());
         let noted = Arc::clone(&of_rows);
         let batches = batches.map_err(move |error: CausedError| {
@@ -243,7 +244,7 @@ impl Writer {
         let meter = ScanMeter::charged_to(self.engine.ledger(), caller);
         match created.filter(|_| error.kind == ErrorKind::InvalidRequest) {
             Some(url) if meter.paying(self.engine.writer().is_taken(&url, caller)).await == Ok(true) => {
-                // Another writer may have been first.
+                // Another writer may have created the table first.
                 if target.if_not_exists { Ok(0) } else { Err(error.because(Cause::AlreadyExists)) }
             }
             _ => Err(error.into()),
@@ -268,7 +269,7 @@ async fn only_row(parameters: Option<Batches>) -> Result<Option<Parameters>> {
     Ok(row)
 }
 
-/// A query's rows as a new table has them. Its columns take NULL, even if the query has none.
+/// Converts a query's rows to the schema of a new table. All columns are nullable, even if the query returns no NULL.
 fn as_table(answer: &Schema, types: Vec<DataType>, batches: Batches) -> (SchemaRef, Batches) {
     let fields = answer.fields().iter().zip(types).map(|(field, data_type)| {
         let mut field = Field::clone(field).with_nullable(true).with_data_type(data_type);
@@ -279,7 +280,7 @@ fn as_table(answer: &Schema, types: Vec<DataType>, batches: Batches) -> (SchemaR
     converted(batches, schema, |column, field| Ok(instants::store(column, field.data_type())?))
 }
 
-/// Batches of another schema. `convert` makes each of their columns for its field.
+/// Converts batches to `schema`, by calling `convert` with each column and its new field.
 fn converted(
     batches: Batches,
     schema: Schema,

@@ -1,6 +1,6 @@
-//! Where a write goes: from a table's name to a URL that the caller may write.
+//! Resolves the destination of a write from a table's name to a URL that the caller may write.
 //!
-//! A caller learns whether a name is taken only after the check of its right to `scratch://NAME`, or if it may read that table.
+//! A caller learns whether a name is taken only if it may write `scratch://NAME`, or may read the table of that name.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub struct Target {
     pub(super) schema: Option<SchemaRef>,
     pub(super) if_not_exists: bool,
     pub(super) partition_by: Vec<String>,
-    /// `IF NOT EXISTS`, and it does.
+    /// Whether the write is skipped, because the statement has `IF NOT EXISTS` and the table exists.
     pub(super) is_skipped: bool,
 }
 
@@ -65,7 +65,8 @@ impl Writer {
         Ok(Target { summary, request, schema, if_not_exists, partition_by, is_skipped: table.is_none() })
     }
 
-    /// The definition's text of the table that a name stands for, or will. `None` if there is nothing to create.
+    /// Returns the definition text of the existing or new table that the destination names.
+    /// Returns `None` if `IF NOT EXISTS` skips the write.
     fn table_to_write(&self, destination: &Destination, caller: &Caller) -> Result<Option<String>, CausedError> {
         let PutRequest { url: name, mode, .. } = &destination.request;
         let everybody = caller.unrestricted();
@@ -114,7 +115,7 @@ impl Writer {
         }
     }
 
-    /// The columns of a table that the caller may write. It needs no right to read them.
+    /// Returns the columns of a table that the caller may write. The caller needs no right to read the table.
     async fn columns_to_write(&self, table: &str, meter: &Arc<ScanMeter>) -> Result<SchemaRef> {
         let open = self.engine.catalog().open_table(table, &Caller::everybody(), meter).await?;
         let url = open.table().definition().url();
@@ -136,7 +137,7 @@ impl Writer {
     }
 }
 
-/// The prefix to which a table's rows are appended. A table's location may lack the closing slash.
+/// Returns the prefix to which a table's rows are appended. The table's location may lack the trailing slash.
 fn directory_of(text: &str) -> Result<String> {
     Ok(format!("{}/", TableDefinition::parse(text)?.url().trim_end_matches('/')))
 }

@@ -21,12 +21,16 @@ use self::pool::StatementPool;
 use self::spill::SpillDirectory;
 use crate::SqlConfig;
 
-/// A sort merges one more spilled file at a time for each of so many bytes of all memory. Unbounded, the first that merges would take what all others
-/// need: TPC-H's query 21 has twenty sorts at once.
+/// Bytes of statement memory for each spill file that a sort may merge at once.
+///
+/// Without this bound, the first sort that merges would take the memory that all other sorts need.
+/// TPC-H's query 21 has twenty concurrent sorts.
 const MERGED_FILE_BYTES: u64 = 32 << 20;
 const MIN_MERGED_FILES: u64 = 4;
 
-/// Memory and disk that all statements share. No statement reads files by it: a store that is empty stands where the local one would.
+/// Creates the runtime environment with the memory pool and the disk manager that all statements share.
+///
+/// An empty in-memory store replaces the local file system, so that no statement can read local files.
 pub(super) fn runtime_env(config: &SqlConfig) -> Result<Arc<RuntimeEnv>> {
     let mode = if config.spill_bytes == 0 {
         DiskManagerMode::Disabled

@@ -15,12 +15,12 @@ use flightcache_guard::{Declared, Guard, exempt};
 
 use crate::lock;
 
-/// The last part of the pool is given out in fair shares only, so that operators which start late can still work.
+/// The last `1 / FAIR_PART` of the pool is granted in fair shares only, so that operators which start late can still work.
 const FAIR_PART: usize = 4;
-/// That part has at least so many bytes. A smaller pool has fair shares from the start.
+/// Minimum bytes of the part of the pool that is granted in fair shares only. A smaller pool has fair shares from the start.
 const MIN_FAIR_BYTES: usize = 256 << 20;
 
-/// Its errors name no other consumer, as that would tell one user of another's statement.
+/// The memory pool of all statements. Its errors name no other consumer, which would reveal one user's statement to another user.
 #[derive(Debug)]
 pub(super) struct StatementPool {
     limit_bytes: usize,
@@ -31,21 +31,21 @@ pub(super) struct StatementPool {
 #[derive(Debug, Default)]
 struct Usage {
     all: Budget,
-    /// Of the users whose roles limit their memory, while they have consumers.
+    /// The budget of each user whose role limits memory. An entry exists while the user has consumers.
     users: HashMap<Arc<str>, Budget>,
-    /// By the consumer's id.
+    /// The job of each consumer, by the consumer's id.
     jobs: HashMap<usize, ConsumerJob>,
 }
 
 #[derive(Debug)]
 struct ConsumerJob {
-    /// The guard stops first those jobs whose memory the pool has not granted.
+    /// The job's count of memory that the pool has granted. The guard first stops the jobs that use memory beyond that.
     declared: Declared,
-    /// The user and their limit, if they have one.
+    /// The job's user and that user's memory limit in bytes, if the user has a limit.
     limited: Option<(Arc<str>, usize)>,
 }
 
-/// What some consumers hold.
+/// The number of consumers in a group, and the bytes that they have reserved.
 #[derive(Debug, Default)]
 struct Budget {
     consumers: usize,
@@ -63,7 +63,7 @@ impl Budget {
         if consumer.can_spill() { &mut self.spillable_bytes } else { &mut self.unspillable_bytes }
     }
 
-    /// Bytes by which a reservation may grow within a limit.
+    /// Returns the bytes by which a reservation may grow within `limit_bytes`.
     fn available_bytes(&self, limit_bytes: usize, reservation: &MemoryReservation) -> usize {
         let free_bytes = limit_bytes.saturating_sub(self.total_bytes());
         if !reservation.consumer().can_spill() {
@@ -71,9 +71,10 @@ impl Budget {
         }
         let share_bytes = limit_bytes.saturating_sub(self.unspillable_bytes) / self.spilling_consumers.max(1);
         let fair_bytes = share_bytes.saturating_sub(reservation.size());
-        // While no more than this is reserved, any reservation may grow.
+        // As long as the total stays within this many bytes, any reservation may grow beyond its share.
         let open_bytes = limit_bytes.saturating_sub((limit_bytes / FAIR_PART).max(MIN_FAIR_BYTES));
-        // Where nobody can exceed its share, a share is never refused: a sort that holds nothing cannot spill to make room.
+        // If no consumer can exceed its share, a share is always granted, because a sort that holds nothing cannot
+        // spill to make room.
         if open_bytes == 0 {
             return fair_bytes;
         }
@@ -82,7 +83,8 @@ impl Budget {
 }
 
 impl Usage {
-    /// Changes the budgets that a consumer counts in.
+    /// Applies `change` to the pool's budget and to the budget of the consumer's user.
+    /// Returns the declared memory of the consumer's job.
     fn change(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut Budget)) -> Option<&Declared> {
         change(&mut self.all);
         let job = self.jobs.get(&consumer.id())?;
@@ -160,7 +162,7 @@ impl MemoryPool for StatementPool {
             return Ok(());
         }
         drop(usage);
-        // Operators spill only if they get this variant, without a context around it.
+        // Operators spill only if they get this error variant, without a context around it.
         resources_err!(
             "Failed to allocate additional {} for {}, which holds {}: {} are available to it in {whose}sql_memory ({})",
             human_readable_size(additional),

@@ -40,7 +40,9 @@ struct OpenFile {
 }
 
 impl SpillDirectory {
-    /// Spills to `configured`, or else to the system's temporary directory. A configured directory is created and tried at once.
+    /// Creates the spill directory at `configured`, or else uses the system's temporary directory.
+    ///
+    /// A configured directory is tested at once by creating a file.
     pub(super) fn new(configured: Option<&Path>, limit_bytes: u64) -> io::Result<Self> {
         if let Some(path) = configured {
             // Another server may be creating the same directory.
