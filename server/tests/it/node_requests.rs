@@ -19,7 +19,7 @@ use parquet::file::properties::WriterProperties;
 
 use crate::cluster::client;
 use crate::peers::ThreeServers;
-use crate::support::{flight, until, values};
+use crate::support::{file, flight, until, values};
 
 const ORDERS: &str = "s3://lake/orders/";
 const FILES: i64 = 4;
@@ -77,6 +77,10 @@ fn top_rows(turn: i64) -> Case {
     ids.sort_unstable_by_key(|&id| -cents(id));
     ids.truncate(10);
     (format!("SELECT id, number FROM '{ORDERS}' WHERE id >= {} ORDER BY cents DESC LIMIT 10", since(turn)), ids)
+}
+
+fn served_rows(server: &Server) -> u64 {
+    server.engine().metrics().served_rows.get()
 }
 
 struct Cluster {
@@ -162,6 +166,7 @@ async fn a_scan_asks_each_owner_once() {
         (format!("SELECT count(*) FROM (SELECT id FROM '{ORDERS}' WHERE cents % 7 = 1 LIMIT 5000)"), vec![5_000]),
         (format!("SELECT id FROM '{ORDERS}' ORDER BY cents LIMIT 3 OFFSET 20"), by_cents[20..23].to_vec()),
         (format!("SELECT id FROM '{ORDERS}' ORDER BY cents * 2 LIMIT 3"), by_cents[..3].to_vec()),
+        (format!("SELECT id FROM '{ORDERS}' ORDER BY cents LIMIT 2000"), by_cents[..2_000].to_vec()),
         (format!("SELECT count(*) FROM (SELECT DISTINCT number FROM '{ORDERS}')"), vec![ROWS]),
     ] {
         let sql = case.0.clone();
@@ -176,6 +181,19 @@ async fn a_scan_asks_each_owner_once() {
     let rows = FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into));
     assert_eq!(values(&rows.try_collect::<Vec<_>>().await.unwrap()), few);
     assert!(cluster.owner_answers() - before <= 2);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_scan_below_a_sort_first_gets_a_bound() {
+    let cluster = Cluster::start("bound-first", |settings| settings).await;
+    cluster.three.store.put("large/0.parquet", file(0, 300_000, 10_000, 1)).await;
+    cluster.three.store.put("large/1.parquet", file(300_000, 300_000, 10_000, 1)).await;
+    let before = cluster.total(served_rows);
+    let sql = "SELECT c0 FROM 's3://lake/large/' ORDER BY c0 DESC LIMIT 2000".to_owned();
+    // The last row group has all of those rows, and statistics then rule the others out.
+    assert!(cluster.requests((sql, (598_000..600_000).rev().collect())).await <= 1);
+    assert!(cluster.total(served_rows) - before <= 10_000 + 2_000);
     cluster.stop().await;
 }
 
@@ -235,7 +253,6 @@ async fn a_clients_datafusion_receives_only_top_rows() {
     let cluster = Cluster::start("client-top", |settings| settings).await;
     let context = SessionContext::new_with_state(with_rules(SessionStateBuilder::new().with_default_features(), None).build());
     context.register_table("orders", cluster.client.table(ORDERS).await.unwrap()).unwrap();
-    let served_rows = |server: &Server| server.engine().metrics().served_rows.get();
     let before = cluster.total(served_rows);
     let (sql, expected) = top_rows(0);
     let batches = context.sql(&sql.replace(&format!("'{ORDERS}'"), "orders")).await.unwrap().collect().await.unwrap();

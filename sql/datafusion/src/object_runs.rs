@@ -8,7 +8,7 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::datasource::listing::PartitionedFile;
-use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileSource as _};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
@@ -48,8 +48,11 @@ pub fn pack(plan: Plan) -> Result<Plan> {
         {
             Some(replace_children_if_necessary(Arc::clone(&plan), vec![scan])?)
         } else if let Some(scan) = in_one_partition(&plan) {
+            // A repartition reads ahead, so a run would send its requests before the sort above has set its filter.
+            let follows_sort =
+                cached_scan(&*scan).is_some_and(|(_, source)| source.order.is_some() && !source.dynamic.is_empty());
             let partitions = Partitioning::RoundRobinBatch(plan.output_partitioning().partition_count());
-            Some(Arc::new(RepartitionExec::try_new(scan, partitions)?) as Plan)
+            Some(if follows_sort { scan } else { Arc::new(RepartitionExec::try_new(scan, partitions)?) })
         } else {
             in_each_partition(&plan)
         };
@@ -67,8 +70,8 @@ fn in_one_partition(plan: &Plan) -> Option<Plan> {
         return None;
     }
     let mut config = config.clone();
-    let files = FileGroup::new(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect());
-    config.file_groups = vec![runs(&files, source, u64::MAX)];
+    let files = source.reorder_files(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect());
+    config.file_groups = vec![runs(&FileGroup::new(files), source, u64::MAX)];
     config.output_ordering.clear();
     Some(DataSourceExec::from_data_source(config))
 }
@@ -78,23 +81,24 @@ fn in_each_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let mut config = config.clone();
     let max_bytes = if config.file_groups.len() > 1 && source.cache.is_in_process() { MAX_RUN_BYTES } else { u64::MAX };
-    config.file_groups = config.file_groups.iter().map(|files| runs(files, source, max_bytes)).collect();
+    // A run is named after its first file, and has no statistics by which it could be reordered later.
+    let ordered = |files: &FileGroup| FileGroup::new(source.reorder_files(files.files().to_vec()));
+    let keeps_order = plan.output_ordering().is_some() || source.order.is_none();
+    let pack =
+        |files: &FileGroup| if keeps_order { runs(files, source, max_bytes) } else { runs(&ordered(files), source, max_bytes) };
+    config.file_groups = config.file_groups.iter().map(pack).collect();
     Some(Arc::new(plan.downcast_ref::<DataSourceExec>()?.clone().with_data_source(Arc::new(config))))
 }
 
-/// Returns false for scans that gain more from deciding object by object what to read, and for scans that return each row's file
-/// or its index there.
+/// Returns false for scans on one node that gain more from deciding object by object what to read, and for scans that return each
+/// row's file or its index there.
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
     let files = config.file_groups.iter().map(FileGroup::len).sum::<usize>();
-    let is_worthwhile = if source.cache.is_in_process() {
-        files >= MIN_FILES
+    let is_worthwhile = !source.cache.is_in_process()
+        || files >= MIN_FILES
             && config.limit.is_none()
             && source.dynamic.is_empty()
-            && (source.join_filters.is_empty() || source.aggregate.is_some())
-    } else {
-        // A scan that follows the order of a sort skips most row groups, as the sort's filter tightens between its requests.
-        source.order.is_none() || source.dynamic.is_empty()
-    };
+            && (source.join_filters.is_empty() || source.aggregate.is_some());
     is_worthwhile && source.routed.is_none() && !names_files(source)
 }
 

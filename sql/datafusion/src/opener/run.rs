@@ -1,17 +1,28 @@
 //! Opens a run of objects, which [`pack`](crate::object_runs::pack) has made, with one request.
+//!
+//! A large run below a sort with a limit is the exception. Without a bound, its request would return all rows. So the run first
+//! reads its most promising row groups, until the sort has set its filter, and then requests the rest with that filter.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use datafusion::common::internal_err;
+use arrow::array::RecordBatch;
+use datafusion::common::{DataFusionError, Result, internal_err};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::FileOpenFuture;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::DynamicFilterTracking;
+use datafusion::physical_expr_common::physical_expr::snapshot_generation;
 use flightcache_proto::ObjectShare;
 use flightcache_proto::action::TableObject;
-use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::{Opener, ScanMetrics, row_groups_of};
 use crate::statistics::FileStatistics;
+
+/// A run of at most this many rows is always read with one request.
+const MAX_UNBOUNDED_ROWS: u64 = 256 << 10;
 
 /// The extension of a file that stands for several files of a plan.
 #[derive(Clone)]
@@ -29,34 +40,89 @@ impl ObjectRun {
         let opener = opener.clone();
         Box::pin(async move {
             let metrics = ScanMetrics::new(&opener.metrics, opener.partition);
-            let mut objects: Vec<ObjectShare> = Vec::new();
-            let mut positions = HashMap::new();
-            let mut rows = 0;
+            let mut left = VecDeque::new();
             let mut has_conditions = false;
             for file in &*files {
                 let Some(object) = file.extension::<Arc<TableObject>>() else {
                     return internal_err!("{}: a file of another table", file.path());
                 };
-                let groups = row_groups_of(file, object);
+                let mut groups = row_groups_of(file, object);
                 let statistics = file.extension::<FileStatistics>().filter(|_| !opener.join_filters.is_empty());
                 let Some(conditions) = opener.join_conditions(statistics.map(FileStatistics::get).as_ref()).await else {
                     metrics.row_groups_ruled_out.add(groups.len());
                     continue;
                 };
                 has_conditions |= !conditions.is_empty();
-                rows += groups.iter().map(|&group| object.row_groups[group as usize].0).sum::<u64>();
-                let at = *positions.entry(Arc::as_ptr(object).addr()).or_insert_with(|| {
-                    objects.push(ObjectShare { url: object.url.clone(), version: object.version.clone(), row_groups: None });
-                    objects.len() - 1
-                });
-                objects[at].row_groups.get_or_insert_default().extend(groups);
-            }
-            if objects.is_empty() {
-                return Ok(futures::stream::empty().boxed());
+                if let Some(order) = opener.order.as_ref().filter(|_| left.is_empty() && !opener.dynamic.is_empty()) {
+                    groups = order.row_groups(&opener.cache, object, groups).await;
+                }
+                left.extend(groups.into_iter().map(|group| (Arc::clone(object), group)));
             }
             // The conditions of one object omit what its statistics prove, so they do not suit the other objects.
             let conditions = if has_conditions { opener.join_conditions(None).await } else { None };
-            opener.request(&opener.table.url, objects, rows, &conditions.unwrap_or_default(), &metrics)
+            let reader = RunReader::new(opener, left, conditions.unwrap_or_default(), metrics);
+            let requests = futures::stream::try_unfold(reader, |mut reader| async move {
+                Ok::<_, DataFusionError>(reader.next()?.map(|batches| (batches, reader)))
+            });
+            Ok(requests.try_flatten().boxed())
         })
     }
+}
+
+/// An object, and the number of one of its row groups.
+type RowGroup = (Arc<TableObject>, u32);
+
+struct RunReader {
+    opener: Opener,
+    left: VecDeque<RowGroup>,
+    join_conditions: Vec<Arc<dyn PhysicalExpr>>,
+    metrics: ScanMetrics,
+    /// Number of row groups in the next request, unless the dynamic filters have been set by then.
+    step: usize,
+    /// The generation of the dynamic filters when the run was opened.
+    first_generation: u64,
+}
+
+impl RunReader {
+    fn new(opener: Opener, left: VecDeque<RowGroup>, join_conditions: Vec<Arc<dyn PhysicalExpr>>, metrics: ScanMetrics) -> Self {
+        let may_change = |filter| matches!(DynamicFilterTracking::classify(filter), DynamicFilterTracking::Watching(_));
+        let awaits_bound = opener.top.is_none()
+            && opener.aggregation.is_none()
+            && opener.dynamic.iter().any(may_change)
+            && left.iter().map(rows_of).sum::<u64>() > MAX_UNBOUNDED_ROWS;
+        let step = if awaits_bound { 1 } else { usize::MAX };
+        Self { first_generation: generation(&opener), opener, left, join_conditions, metrics, step }
+    }
+
+    /// Returns the batches of the next request, or `None` after the last.
+    fn next(&mut self) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>> {
+        if self.left.is_empty() {
+            return Ok(None);
+        }
+        let is_bounded = generation(&self.opener) != self.first_generation;
+        let count = if is_bounded { self.left.len() } else { self.step.min(self.left.len()) };
+        self.step = self.step.saturating_mul(4);
+        let mut objects: Vec<ObjectShare> = Vec::new();
+        let mut positions = HashMap::new();
+        let mut rows = 0;
+        for row_group in self.left.drain(..count) {
+            rows += rows_of(&row_group);
+            let (object, group) = row_group;
+            let at = *positions.entry(Arc::as_ptr(&object).addr()).or_insert_with(|| {
+                objects.push(ObjectShare { url: object.url.clone(), version: object.version.clone(), row_groups: None });
+                objects.len() - 1
+            });
+            objects[at].row_groups.get_or_insert_default().push(group);
+        }
+        self.opener.request(&self.opener.table.url, objects, rows, &self.join_conditions, &self.metrics).map(Some)
+    }
+}
+
+fn rows_of((object, group): &RowGroup) -> u64 {
+    object.row_groups[*group as usize].0
+}
+
+/// Returns a number that changes whenever one of the scan's dynamic filters does.
+fn generation(opener: &Opener) -> u64 {
+    opener.dynamic.iter().map(snapshot_generation).fold(0, u64::wrapping_add)
 }
