@@ -21,7 +21,7 @@ use crate::commands::ShellCommand;
 use crate::completion::Completion;
 use crate::output::{self, Layout, Target};
 use crate::restore;
-use crate::statements::{Step, has_words, split};
+use crate::statements::{Step, has_words, locate_in_script, split};
 use crate::terminal::{print_error, print_exact, print_line, print_note};
 
 /// Words that the interactive shell accepts in place of backslash commands, if they are the whole input.
@@ -74,8 +74,12 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
         // Use a new session, because a dump assumes the default dialect. A view in another dialect states its own.
         return restore::replay(&client.new_session(), &steps, &mut target).await;
     }
-    for step in &steps {
-        if take(client, step, &mut target).await?.is_break() {
+    for (at, step) in steps.iter().enumerate() {
+        let locate = |error: Error| match (step, locate_in_script(&error.message, text, &steps[..=at])) {
+            (Step::Statement(_), Some(message)) => Error { message, ..error },
+            _ => error,
+        };
+        if take(client, step, &mut target).await.map_err(locate)?.is_break() {
             break;
         }
     }

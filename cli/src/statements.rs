@@ -47,6 +47,30 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
     }
 }
 
+/// Rewrites the position in a syntax error of the last of `steps`, so that it counts from the start of their `script`.
+pub(crate) fn locate_in_script(message: &str, script: &str, steps: &[Step]) -> Option<String> {
+    let (before, position) = message.rsplit_once(" at Line: ")?;
+    let (line, rest) = position.split_once(", Column: ")?;
+    let (column, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+    let line: usize = line.parse().ok()?;
+    let column: usize = column.parse().ok()?;
+
+    let (plain, _) = scan(script);
+    let mut start = 0;
+    let mut end = 0;
+    for step in steps {
+        let Step::Statement(statement) = step else { continue };
+        for (number, text) in statement.lines().enumerate() {
+            end += plain[end..].find(text)?;
+            start = if number == 0 { end } else { start };
+            end += text.len();
+        }
+    }
+    let earlier = &plain[..start];
+    let indent = if line == 1 { earlier.rsplit('\n').next()?.chars().count() } else { 0 };
+    Some(format!("{before} at Line: {}, Column: {}{after}", line + earlier.matches('\n').count(), column + indent))
+}
+
 /// Returns the text with normalised whitespace, and the offsets of the semicolons and backslashes outside quotes and comments.
 ///
 /// A lone CR becomes LF, so that every server version sees it as the end of a `--` comment. Byte order marks (from concatenated
@@ -140,6 +164,21 @@ mod tests {
         assert_eq!(parts(script), ["SELECT 'ü;é' AS \"a;b\"", "-- one; two\n/* ; */ SELECT\r\n 'ß', 2", "SELECT 3"]);
         assert_eq!(parts("SELECT 1; SELECT 'open;"), ["SELECT 1", "SELECT 'open;"]);
         assert!(!has_words(" -- nothing\n") && has_words("SELECT 'open"));
+    }
+
+    #[test]
+    fn a_syntax_error_is_located_in_its_script() {
+        for (script, (line, column), expected) in [
+            ("SELECT 1;\nSELECT 1;\nSELEC 3;", (1, 1), "3, Column: 1"),
+            ("SELECT 'ü'; SELEC 3;", (1, 1), "1, Column: 13"),
+            ("SELECT\r\n1;\r\n\\dt\r\n\r\n  -- why\r\nSELECT 1\r\n  FORM t;", (3, 8), "7, Column: 8"),
+            ("SELECT 1;\rSELECT 1;\r  SELECT (;", (1, 9), "3, Column: 11"),
+        ] {
+            let message = format!("syntax error: found: x at Line: {line}, Column: {column}. Hint");
+            let located = locate_in_script(&message, script, &split(script).0);
+            assert_eq!(located.unwrap(), format!("syntax error: found: x at Line: {expected}. Hint"), "{script}");
+        }
+        assert_eq!(locate_in_script("no such table", "SELECT 1;", &split("SELECT 1;").0), None);
     }
 
     #[test]
