@@ -91,6 +91,17 @@ def test_a_url_or_a_setting_has_a_copy_read(lake):
         lake.server.scan(json.dumps({"url": "s3://lake/own/bills/", "exclude": ["a/b"]}))
 
 
+@pytest.mark.parametrize(
+    ("pattern", "is_mistyped"),
+    [(" staging", True), ('"staging"', True), ("{old, staging}", True), ("^staging$", True), ("old|staging", True), ("stag*", False), ("old copy", False)],
+)
+def test_an_exclude_pattern_that_looks_mistyped_is_named(lake, pattern, is_mistyped):
+    lake.put("own/typed", ". staging")
+    lake.table(f"CREATE OR REPLACE EXTERNAL TABLE typed STORED AS PARQUET LOCATION 's3://lake/own/typed/' OPTIONS (exclude '{json.dumps([pattern])}')")
+    named = [json.dumps(pattern) in message for code, message in lake.warnings("SELECT sum(n) FROM typed") if code == "mistyped_exclude"]
+    assert named == [True] * is_mistyped
+
+
 def test_dated_folders_give_a_column_where_the_source_asks(lake):
     lake.put("own/pings", "2026/05/02 2026/05/31 2026/06 late")
     expected = [(1, datetime.datetime(2026, 5, 2)), (2, datetime.datetime(2026, 5, 31)), (4, datetime.datetime(2026, 6, 1)), (8, None)]

@@ -23,8 +23,19 @@ pub struct TableOptions {
 #[derive(Clone, Debug, Default)]
 pub struct NamePatterns {
     globs: Arc<GlobSet>,
+    /// The first pattern that looks like a typing mistake.
+    mistyped: Option<Arc<str>>,
     /// A hash of the patterns, which distinguishes this set of patterns from other sets.
     pub id: u64,
+}
+
+/// Returns whether a pattern, or one of its alternatives in braces, has spaces, quotes or invisible characters around it. A regular
+/// expression and a Windows path count as mistakes too.
+fn looks_mistyped(pattern: &str) -> bool {
+    let is_stray = |c: char| c.is_whitespace() || c.is_control() || "\"'“”‘’\u{feff}\u{200b}".contains(c);
+    let has_stray_end = |text: &str| text.starts_with(is_stray) || text.ends_with(is_stray);
+    let escapes_letter = pattern.split('\\').skip(1).any(|rest| rest.starts_with(char::is_alphanumeric));
+    has_stray_end(pattern) || pattern.contains(", ") || pattern.starts_with('^') || pattern.contains('|') || escapes_letter
 }
 
 impl TableOptions {
@@ -49,6 +60,7 @@ impl NamePatterns {
         if text.len() > MAX_PATTERN_BYTES {
             return Err(format!("exclude: its patterns have more than {MAX_PATTERN_BYTES} bytes"));
         }
+        let mistyped = names.iter().find(|name| looks_mistyped(name)).map(|&name| name.into());
         let mut globs = GlobSet::builder();
         for name in names {
             if name.is_empty() || name.contains(['/', '\n']) || name.contains(',') && !name.contains('{') {
@@ -56,7 +68,13 @@ impl NamePatterns {
             }
             globs.add(GlobBuilder::new(name).case_insensitive(true).build().map_err(|error| format!("exclude: {error}"))?);
         }
-        Ok(Self { globs: Arc::new(globs.build().map_err(|error| format!("exclude: {error}"))?), id: xxh3_64(text.as_bytes()) })
+        let globs = Arc::new(globs.build().map_err(|error| format!("exclude: {error}"))?);
+        Ok(Self { globs, mistyped, id: xxh3_64(text.as_bytes()) })
+    }
+
+    /// Returns a pattern that is valid, but matches no name that people give a folder.
+    pub fn mistyped(&self) -> Option<&str> {
+        self.mistyped.as_deref()
     }
 
     pub fn is_empty(&self) -> bool {

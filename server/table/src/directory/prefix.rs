@@ -24,6 +24,9 @@ use super::listings::{ListingCache, ListingKey};
 use super::tree::{FileRun, Keep, Tree};
 use crate::{LeftOut, PartitionFilter, TableDefinition};
 
+/// The code of the warning about an `exclude` pattern that looks like a typing mistake.
+const MISTYPED_EXCLUDE: &str = "mistyped_exclude";
+
 /// An open directory table. For a small table, the listing `whole` has all files.
 pub(crate) enum ListedDirectory {
     Small { tree: Box<Tree>, whole: CachedFiles, chosen: Arc<Chosen> },
@@ -228,6 +231,11 @@ impl ListedDirectory {
     /// that do not fit the layout.
     pub(super) fn warn(&self, meter: &ScanMeter) {
         warn(self.url(), &self.tree().chosen(), meter);
+        if let Some(pattern) = self.tree().layout.exclude.mistyped() {
+            let advice = "A pattern is a glob for one folder's whole name, and its spaces and quotes count";
+            let message = format!("table {}: the `exclude` pattern {pattern:?} probably matches no folder. {advice}", self.url());
+            meter.warn_of_table(self.url(), MISTYPED_EXCLUDE, self.url(), &message);
+        }
         let mut links = ForeignFiles::default();
         self.tree().listings().iter().for_each(|listed| links.merge(listed.facts.links.clone()));
         let sentences = links.describe_links(self.url()).into_iter().chain(self.left_out().1.describe(self.url()));
