@@ -237,6 +237,21 @@ def test_a_predicate_of_version_3_is_redeemed(store):
     assert found.to_pylist() == [{"id": row["id"]} for row in rows if row["id"] * 3 + row["signed"] < 40]
 
 
+def test_a_ticket_with_options_of_version_1_is_redeemed(store):
+    ticket = flight.Ticket((RELEASED / "options-1/top.ticket").read_bytes())
+    with serving(store) as server:
+        assert sorted(server.client.do_get(ticket).read_all()["id"].to_pylist()) == [2001, 2501]
+
+
+def test_a_notice_of_version_1_invalidates_all_its_objects(store):
+    urls = ["s3://lake/kept.parquet", "s3://lake/gone.parquet"]
+    with serving(store) as server:
+        assert not any(server.scan(url).equals(server.scan("s3://lake/types.parquet")) for url in urls)
+        store.objects |= dict.fromkeys(["kept.parquet", "gone.parquet"], (WIRE / "types.parquet").read_bytes())
+        assert server.act("written", json.loads((RELEASED / "notice-1/changed-objects.json").read_text())) == []
+        assert all(server.scan(url).equals(server.scan("s3://lake/types.parquet")) for url in urls)
+
+
 def test_an_aggregation_of_version_2_is_redeemed(store):
     ticket = flight.Ticket((RELEASED / "aggregation-2/states.ticket").read_bytes())
     with serving(store) as server:

@@ -68,6 +68,15 @@ mod tests {
     use crate::ScanRequest;
 
     #[test]
+    fn the_recorded_options_are_read_and_written() {
+        let recorded = include_bytes!("../../ci/released/options-1/top.ticket");
+        let key = SortKey { column: "id".to_owned(), descending: true, nulls_first: false };
+        let options = ShareOptions::new(Some(TopRequest { keys: vec![key], rows: 2 }), None);
+        assert_eq!(ShareOptions::of_ticket(recorded).unwrap(), Some(options.clone()));
+        assert_eq!(options.encode_with(&Ticket::parse(recorded).unwrap()), recorded);
+    }
+
+    #[test]
     fn options_leave_their_ticket_as_it_is() {
         let ticket = Ticket::Scan(ScanRequest::new("s3://lake/t/"));
         let options = ShareOptions::new(Some(TopRequest { keys: Vec::new(), rows: 3 }), None);
