@@ -246,7 +246,8 @@ pub fn postgres_version() -> String {
 pub fn postgres_time_zone(value: &str) -> Result<Arc<str>> {
     let east = match value.parse::<f64>() {
         Ok(hours) => {
-            format!("{}{}:{:02}", if hours < 0.0 { '-' } else { '+' }, hours.abs().trunc(), (hours.abs().fract() * 60.0).round())
+            let minutes = (hours.abs() * 60.0).round();
+            format!("{}{}:{:02}", if hours < 0.0 { '-' } else { '+' }, (minutes / 60.0).trunc(), minutes % 60.0)
         }
         Err(_) => offset_of_posix_zone(value).unwrap_or_else(|| value.to_owned()),
     };
