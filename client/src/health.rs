@@ -84,8 +84,10 @@ impl PeerHealth {
             let is_same_run = |record: &Record| {
                 record.node.as_ref().is_some_and(|known| known.id == node.id && known.incarnation == node.incarnation)
             };
-            let new = || Record::new(node.clone(), siblings.iter().any(|sibling| sibling.id == node.id));
-            let record = before.remove(&location).filter(is_same_run).unwrap_or_else(new);
+            let is_sibling = siblings.iter().any(|sibling| sibling.id == node.id);
+            let mut record =
+                before.remove(&location).filter(is_same_run).unwrap_or_else(|| Record::new(node.clone(), is_sibling));
+            record.is_sibling = is_sibling;
             records.insert(location, record);
         }
         self.state.publish(&records);
