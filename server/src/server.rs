@@ -37,9 +37,9 @@ use crate::sql::{PLAN_VERSION, Sql};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::record::Recorder;
 
-/// Requests are not larger.
+/// Maximum size of a request, in bytes.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
-/// Nobody is asked who they are before this question.
+/// Maximum size of a health check, in bytes. It is small because health checks need no authentication.
 const MAX_HEALTH_BYTES: usize = 1 << 10;
 /// How often gossip is given the cluster's secrets.
 const KEYS_INTERVAL: Duration = Duration::from_secs(2);

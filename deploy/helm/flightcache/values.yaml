@@ -48,7 +48,7 @@ postgres: false
 
 # Who may do what: docs/guides/security.md.
 access:
-  # Whether anybody is asked who they are. If not, whoever reaches the nodes may read, evict and drain.
+  # Whether the nodes authenticate their callers. If not, whoever reaches the nodes may read, evict and drain.
   enabled: true
   # true where a service mesh encrypts: the nodes then speak no TLS, and need no certificate.
   plaintext: false

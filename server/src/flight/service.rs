@@ -211,7 +211,7 @@ fn scan_of(descriptor: &FlightDescriptor, bytes: Option<&RequestBytes>) -> Resul
 
 /// Returns the caller that the port authenticated for this request.
 fn caller<T>(request: &Request<T>) -> Result<Caller> {
-    request.extensions().get().cloned().ok_or_else(|| Error::internal("nobody was asked who they are"))
+    request.extensions().get().cloned().ok_or_else(|| Error::internal("the request was not authenticated"))
 }
 
 /// Returns the request's memory reservation, if the port made one.

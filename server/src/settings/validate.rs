@@ -87,8 +87,8 @@ impl Settings {
             .chain(self.postgres.map(|addr| ("postgres", addr)));
         match ports.into_iter().find(|(_, addr)| !self.open && !addr.ip().is_loopback()) {
             Some((name, addr)) => Err(Error::invalid(format!(
-                "{name}: others reach {addr}, and nobody would be asked who they are: set [access] in the config file, or pass --open \
-                 to let everybody read, evict and drain"
+                "{name}: others reach {addr}, and the server would not authenticate them: set [access] in the config file, or pass \
+                 --open to let everybody read, evict and drain"
             ))),
             None => Ok(()),
         }
