@@ -1,7 +1,8 @@
-//! Integration: a server in process on a port of its own, the real client over a real socket, and a store that can be told to
-//! count, stall, fail, and change under the reader's feet.
+//! Integration tests, which run a server in process on its own port, and use the real client over a real socket.
+//!
+//! The object store of the tests can count reads, stall, fail, and change objects while they are read.
 
-// The guard on statements needs it.
+// The guard on statements needs this allocator.
 use flightcache_allocator as _;
 
 mod access;

@@ -1,11 +1,13 @@
-//! Compares answers that are printed as tables.
+//! Compares results that are printed as tables.
 
 use arrow::datatypes::Schema;
 
-/// The first rows in which two tables differ. Each line is a row, with `|` before each cell.
+/// Describes the first rows in which two printed tables differ, or returns `None` if the tables agree.
 ///
-/// Floats may differ in their last digits, because those depend on the order in which partitions end. Rounding would not hide that: a
-/// variance of 87.8203125 rounds either way.
+/// Each line is a row, with `|` before each cell.
+///
+/// Floats may differ in their last digits, because these digits depend on the order in which partitions end.
+/// Rounding would not hide the difference: a variance of 87.8203125 rounds either way.
 pub(crate) fn first_difference(schema: &Schema, left: &str, right: &str) -> Option<String> {
     let cells = |line: &str| line.split('|').skip(1).map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
     let is_float = |column: usize| schema.fields().get(column).is_some_and(|field| field.data_type().is_floating());
@@ -21,7 +23,9 @@ pub(crate) fn first_difference(schema: &Schema, left: &str, right: &str) -> Opti
     }
 }
 
-/// Zeros of different signs are not close: no order of a sum changes one into the other.
+/// Returns whether two cells hold floats that differ only in their last digits.
+///
+/// Zeros of different signs are not close, because the order of a sum never changes the sign of a zero.
 fn are_close(left: &str, right: &str) -> bool {
     let (Ok(left), Ok(right)) = (left.parse::<f64>(), right.parse::<f64>()) else { return false };
     let distance = (left - right).abs();

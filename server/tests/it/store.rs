@@ -18,29 +18,29 @@ use object_store::{
 };
 use tokio::sync::Semaphore;
 
-/// What happens to a read.
+/// The outcome that a test's script chooses for a read.
 pub(crate) enum Fate {
     Serve,
-    /// Answered as by a store that went on failing after all retries.
+    /// The read fails as if the store had exhausted all retries.
     Fail,
     /// The body ends early.
     Truncate,
-    /// The object is replaced first.
+    /// The object is overwritten before the read is served.
     Overwrite(Bytes),
-    /// The object is deleted first.
+    /// The object is deleted before the read is served.
     Delete,
-    /// Served once `held` has a permit.
+    /// The read is served once `TestStore::held` has a permit.
     Hold,
 }
 
 type Script = Box<dyn FnMut(&GetOptions, usize) -> Fate + Send>;
 
-/// A store in memory, whose reads are counted and follow a script.
+/// An in-memory object store that records its reads and lets a script choose the outcome of each read.
 pub(crate) struct TestStore {
     inner: InMemory,
     reads: Mutex<Vec<Option<GetRange>>>,
     script: Mutex<Option<Script>>,
-    /// Reads wait for a permit.
+    /// Every read waits for a permit of this semaphore, so a test blocks all reads by removing the permits.
     pub(crate) gate: Semaphore,
     /// Reads whose fate is [`Fate::Hold`] wait for a permit.
     pub(crate) held: Semaphore,
@@ -48,7 +48,7 @@ pub(crate) struct TestStore {
     listed: Arc<Listed>,
 }
 
-/// Listings: all so far, those under way, and the most at a time.
+/// Counters of listings: the total, the number in flight, and the peak number in flight.
 #[derive(Default)]
 struct Listed {
     all: AtomicUsize,
@@ -70,7 +70,7 @@ impl TestStore {
         }
     }
 
-    /// A store that states no versions.
+    /// Creates a store whose reads return no `ETag`.
     pub(crate) fn without_versions() -> Self {
         Self { has_versions: false, ..Self::new() }
     }
@@ -79,28 +79,30 @@ impl TestStore {
         self.inner.put(&Path::from(key), PutPayload::from(bytes.into())).await.unwrap();
     }
 
-    /// Decides the fate of each read from now on; the number counts them from 0.
+    /// Sets the script that decides the fate of each later read, and clears the recorded reads.
+    ///
+    /// The script's second argument is the index of the read among the recorded reads.
     pub(crate) fn script(&self, script: impl FnMut(&GetOptions, usize) -> Fate + Send + 'static) {
         self.reads.lock().unwrap().clear();
         *self.script.lock().unwrap() = Some(Box::new(script));
     }
 
-    /// Reads since the last call.
+    /// Returns the ranges of the recorded reads, and clears the record.
     pub(crate) fn take_reads(&self) -> Vec<Option<GetRange>> {
         std::mem::take(&mut *self.reads.lock().unwrap())
     }
 
-    /// Listings so far.
+    /// Returns the total number of listings.
     pub(crate) fn listings(&self) -> usize {
         self.listed.all.load(Ordering::Relaxed)
     }
 
-    /// The most that were under way at a time.
+    /// Returns the peak number of concurrent listings.
     pub(crate) fn most_listings_at_a_time(&self) -> usize {
         self.listed.most.load(Ordering::Relaxed)
     }
 
-    /// Bytes asked for by ranges.
+    /// Returns the total number of bytes that the bounded ranges among `reads` request.
     pub(crate) fn bytes_of(reads: &[Option<GetRange>]) -> u64 {
         reads.iter().map(|read| if let Some(GetRange::Bounded(Range { start, end })) = read { end - start } else { 0 }).sum()
     }
@@ -130,7 +132,7 @@ impl ObjectStore for TestStore {
         let fate = {
             let mut script = self.script.lock().unwrap();
             let fate = script.as_mut().map_or(Fate::Serve, |script| script(&options, number));
-            // Before anybody reads the old object after the script has said that there is a new one.
+            // Overwrite under the script's lock, so that no read sees the old object after the script has chosen to replace it.
             if let Fate::Overwrite(bytes) = &fate {
                 let put = self.inner.put(location, PutPayload::from(bytes.clone()));
                 drop(put.now_or_never().expect("memory answers at once")?);
@@ -177,7 +179,7 @@ impl ObjectStore for TestStore {
         let begun = futures::stream::once(async move {
             listed.all.fetch_add(1, Ordering::Relaxed);
             listed.most.fetch_max(listed.under_way.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-            // As long as a store takes.
+            // Simulate the latency of a real store, so that concurrent listings overlap.
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             listed.under_way.fetch_sub(1, Ordering::Relaxed);
             objects
@@ -198,7 +200,7 @@ impl ObjectStore for TestStore {
     }
 }
 
-/// For sources.
+/// Returns the store as a trait object, for use in a `SourceRegistry`.
 pub(crate) fn shared(store: &Arc<TestStore>) -> Arc<dyn ObjectStore> {
     Arc::clone(store) as Arc<dyn ObjectStore>
 }

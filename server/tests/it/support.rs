@@ -1,4 +1,4 @@
-//! Servers, files and conditions.
+//! Test fixtures: in-process servers, Parquet files, and ways to wait for a condition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl Cache {
         Self { client, ..cache }
     }
 
-    /// The same, whose client asks for nothing yet.
+    /// Starts a server like `Cache::with`, but the client does not connect until its first request.
     pub(crate) async fn lazily(settings: Settings, store: impl Into<Arc<TestStore>>) -> Self {
         let store = store.into();
         let sources = SourceRegistry::default().with_store("s3://lake/", shared(&store), settings.freshness).unwrap();
@@ -73,39 +73,41 @@ impl Cache {
         assert!(self.server.shutdown().await, "requests were still under way");
     }
 
-    /// One `DoGet` of a ticket, as a plain client sends it: nothing is planned, nothing tried again.
+    /// Sends one `DoGet` as a plain Flight client does, without planning and without retries.
     pub(crate) async fn do_get(&self, ticket: impl Into<Bytes>) -> Result<Vec<RecordBatch>, FlightError> {
         let frames = flight(&self.server).do_get(Ticket { ticket: ticket.into() }).await?.into_inner();
         FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await
     }
 
-    /// The tickets of a scan.
+    /// Plans the scan request `json` with `GetFlightInfo`, and returns the tickets of its endpoints.
     pub(crate) async fn tickets(&self, json: &str) -> Vec<Bytes> {
         let info = flight(&self.server).get_flight_info(FlightDescriptor::new_cmd(json.to_owned())).await;
         info.unwrap().into_inner().endpoint.into_iter().map(|endpoint| endpoint.ticket.unwrap().ticket).collect()
     }
 
-    /// The figures once nothing is in flight any more: the last frame of an answer is freed a moment after its reader has it.
+    /// Waits until no bytes are in flight, and returns the server's statistics.
+    ///
+    /// The wait is needed because the last frame of a response is freed a moment after the client receives it.
     pub(crate) async fn settled(&self) -> Stats {
         let stats = || self.server.engine().stats();
         until("nothing is in flight", || stats().in_flight_bytes + stats().streaming_bytes == 0).await;
         stats()
     }
 
-    /// Waits until so many chunks were encoded since the server began, and nothing is under way.
+    /// Waits until the server has encoded at least `chunks` chunks since its start and nothing is in flight.
     pub(crate) async fn encoded(&self, chunks: u64) -> Stats {
         until("chunks are encoded", || self.server.engine().stats().chunks_encoded >= chunks).await;
         self.settled().await
     }
 
-    /// All values of a column of the scan's answer.
+    /// Scans one `Int64` column of `url`, and returns all its values.
     pub(crate) async fn values(&self, url: &str, column: &str) -> flightcache::Result<Vec<i64>> {
         let batches = self.client.scan(url).columns([column]).send().await?.collect().await?;
         Ok(values(&batches))
     }
 }
 
-/// A plain client, whose requests carry what they are given.
+/// Returns a plain Flight client, which adds no headers to its requests.
 pub(crate) fn flight(server: &Server) -> FlightServiceClient<Channel> {
     FlightServiceClient::new(Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy())
 }
@@ -115,8 +117,9 @@ pub(crate) fn values(batches: &[RecordBatch]) -> Vec<i64> {
     batches.iter().flat_map(column).collect()
 }
 
-/// A Parquet file of `columns` columns `c0`…, `rows` rows in groups of `group_rows`; `c0` counts from `first`, the others hold
-/// noise that does not compress.
+/// Returns a Parquet file with `columns` columns (`c0`, `c1`, …) and `rows` rows, in row groups of `group_rows` rows.
+///
+/// `c0` counts up from `first`. The other columns hold noise that does not compress.
 pub(crate) fn file(first: i64, rows: i64, group_rows: usize, columns: usize) -> Bytes {
     let noise = |column: i64| {
         (0..rows).map(move |row| (row + 1).wrapping_mul(column.wrapping_mul(0x1E37_79B9_7F4A_7C15)).rotate_left(17))
@@ -149,9 +152,9 @@ pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
 
 /// A clock that moves only when the test moves it, however long sockets and other threads take.
 ///
-/// tokio's paused clock alone is not enough: it jumps to the next timer whenever all tasks wait, also if they wait for a socket. It
-/// does not jump while a blocking task runs, so this type keeps one running. It needs a runtime of one thread, and [`until`] waits
-/// forever under it: use [`ManualClock::until`].
+/// tokio's paused clock alone is not enough: it jumps to the next timer whenever all tasks wait, also if they wait for a socket.
+/// It does not jump while a blocking task runs, so this type keeps one running. This type needs a single-threaded runtime, and
+/// [`until`] waits forever under it: use [`ManualClock::until`].
 pub(crate) struct ManualClock {
     /// The blocking task ends when this is dropped.
     hold: std::sync::mpsc::Sender<()>,
@@ -210,7 +213,7 @@ impl ManualClock {
     }
 }
 
-/// The seed of random tests: `PROPTEST_RNG_SEED`, or 0.
+/// Returns the seed of random tests: `PROPTEST_RNG_SEED`, or 0 if it is not set.
 pub(crate) fn seed() -> u64 {
     match Config::default().rng_seed {
         RngSeed::Fixed(seed) => seed,
@@ -218,12 +221,14 @@ pub(crate) fn seed() -> u64 {
     }
 }
 
-/// Draws values from strategies, by [`seed`].
+/// Returns a proptest runner that is seeded with [`seed`].
 pub(crate) fn runner() -> TestRunner {
     TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed()), ..Config::default() })
 }
 
-/// Asks the admin port: a method and a path, lines of headers, a body. Returns the status, the head and the body.
+/// Sends an HTTP request to the admin port, and returns the response's status, lowercased head and body.
+///
+/// `what` is the method and the path, such as `GET /`. Each line of `headers` must end with CRLF.
 pub(crate) async fn ask_admin(server: &Server, what: &str, headers: &str, body: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(server.admin_addr()).await.unwrap();
     let host = if headers.contains("host:") { String::new() } else { format!("host: {}\r\n", server.admin_addr()) };

@@ -1,4 +1,4 @@
-//! An HTTP server on loopback that responds as a test says, and records what it was asked.
+//! An HTTP server on loopback that responds through a test's closure, and records the requests.
 
 use std::sync::{Arc, Mutex};
 
@@ -48,7 +48,7 @@ impl Mock {
         Self { url, asked, _serving: AbortOnDropHandle::new(serving) }
     }
 
-    /// The requests so far whose paths end so.
+    /// Returns the recorded requests whose paths end with `end`.
     pub(super) fn asked(&self, end: &str) -> Vec<Asked> {
         self.asked.lock().unwrap().iter().filter(|asked| asked.path().ends_with(end)).cloned().collect()
     }
@@ -59,12 +59,12 @@ impl Asked {
         self.uri.path()
     }
 
-    /// Empty if there is none.
+    /// Returns the value of a header, or an empty string if the header is absent.
     pub(super) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 
-    /// A field of the query, or of a form in the body. Empty if there is none.
+    /// Returns a field of the query or of a form in the body, or an empty string if the field is absent.
     pub(super) fn field(&self, name: &str) -> String {
         let mut fields = self.query().chain(form_urlencoded::parse(&self.body));
         fields.find(|(key, _)| key == name).map(|(_, value)| value.into_owned()).unwrap_or_default()
@@ -78,7 +78,9 @@ impl Asked {
         serde_json::from_slice(&self.body).unwrap()
     }
 
-    /// Whether it has the Signature Version 4 of the key `id` with the secret `hush`, for a service other than S3.
+    /// Returns whether the request has a valid AWS Signature Version 4 for the key `id` with the secret `hush`.
+    ///
+    /// The path is encoded as services other than S3 require.
     pub(super) fn is_signed_for(&self, region: &str, service: &str) -> bool {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
         let sha256 = |bytes: &[u8]| hex(digest::digest(&digest::SHA256, bytes).as_ref());
@@ -109,7 +111,7 @@ pub(super) fn ok(body: &Value) -> Response {
     Response::new(Body::from(body.to_string()))
 }
 
-/// An error as Iceberg's REST API states it.
+/// Returns an error response in the format of Iceberg's REST API.
 pub(super) fn refused(status: u16, message: &str) -> Response {
     let body = json!({"error": {"message": message, "type": "Refused", "code": status}});
     Response::builder().status(status).body(Body::from(body.to_string())).unwrap()

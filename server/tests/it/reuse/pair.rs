@@ -20,12 +20,14 @@ pub(super) const EVENTS: &str = "s3://lake/events/";
 pub(super) const FILE_ROWS: i64 = 2_000;
 const GROUP_ROWS: usize = 500;
 
-/// NULL in some rows of every other row group.
+/// Returns the amount of an event, which is NULL in some rows of every other row group.
 pub(super) fn amount(id: i64) -> Option<i64> {
     (id % 1_000 >= 500 || id % 11 != 0).then_some(id * 37 % 101)
 }
 
-/// An event each second from 1970 on. Sums of `ratio` round nothing, so they do not depend on the order of the rows.
+/// Returns a Parquet file with one event per second, counted from 1970.
+///
+/// Sums of `ratio` have no rounding error, so they do not depend on the order of the rows.
 pub(super) fn events(first: i64, rows: i64) -> Vec<u8> {
     let ids = || first..first + rows;
     let kinds = [Some("view"), Some("click"), None, Some("a kind too long for a view"), Some("")];
@@ -50,7 +52,7 @@ pub(super) fn parquet<const COLUMNS: usize>(columns: [(&str, ArrayRef); COLUMNS]
     writer.into_inner().unwrap()
 }
 
-/// Sorted rows, without column names.
+/// Formats the rows as sorted lines, without column names.
 pub(super) fn text(batches: &[RecordBatch]) -> String {
     let line = |batch: &RecordBatch, row: usize| {
         let value =
@@ -67,7 +69,7 @@ pub(super) async fn rows_of(client: &Client, sql: &str) -> flightcache::Result<S
     Ok(text(&client.sql(sql).await?.collect().await?))
 }
 
-/// Masks and states that a server has reused, and published.
+/// The numbers of masks and of states that a server has reused and published.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reused([u64; 4]);
 
@@ -83,12 +85,12 @@ impl Reused {
         Self(std::array::from_fn(|at| self.0[at] - before.0[at]))
     }
 
-    /// Reused, and published.
+    /// Returns the numbers of reused and of published masks.
     pub(super) fn masks(self) -> (u64, u64) {
         (self.0[0], self.0[1])
     }
 
-    /// Reused, and published.
+    /// Returns the numbers of reused and of published states.
     pub(super) fn states(self) -> (u64, u64) {
         (self.0[2], self.0[3])
     }
@@ -104,7 +106,7 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// The table `events` has so many files.
+    /// Starts both servers over a table `events` with `files` files.
     pub(super) async fn start(files: i64) -> Self {
         let store = Arc::new(TestStore::new());
         let tables = [("events".to_owned(), EVENTS.to_owned())].into();
@@ -122,7 +124,7 @@ impl Pair {
         self.store.put(&format!("events/{number}.parquet"), events(number * FILE_ROWS, FILE_ROWS)).await;
     }
 
-    /// Runs a statement on both servers as it is, and compares the rows.
+    /// Runs a statement unchanged on both servers, asserts that the rows are equal, and returns what the statement reused.
     pub(super) async fn compare(&self, sql: &str) -> Reused {
         let before = Reused::of(&self.on);
         let (on, off) = tokio::join!(rows_of(&self.client, sql), rows_of(&self.off_client, sql));
@@ -130,7 +132,7 @@ impl Pair {
         Reused::of(&self.on).since(before)
     }
 
-    /// As [`Pair::compare`], for a query that gets a column of its own, so that no whole answer is reused.
+    /// Runs a query like [`Pair::compare`], but adds a unique column, so that no cached result of a whole statement is reused.
     pub(super) async fn ask(&self, sql: &str) -> Reused {
         self.compare(&format!("SELECT *, {} AS run FROM ({sql})", self.runs.fetch_add(1, Ordering::Relaxed))).await
     }
