@@ -1,7 +1,7 @@
 //! Every cause of invalidation against every kind of cached observation, on one node and on three.
 //!
-//! Each case has a folder of its own. The nodes cache it, its files change behind their backs, and then the cause is applied.
-//! Statements are repeated, so that plans, states and answers are cached on top of the observation.
+//! Each case has a folder of its own. The nodes cache the folder, its files change directly in the store, and then the cause is
+//! applied. Statements are repeated, so that plans, aggregate states and results are cached on top of the observation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ const EXPECTED: [(Cause, [Option<i64>; CACHED.len()]); 10] = [
     (Cause::DescribeNow, [NEW, NEW, NEW, NEW]),
 ];
 
-/// Gives a table the greatest value `value`. Only the cached observation of this kind hides that from a node.
+/// Writes files so that the table's greatest value is `value`. Only a cached observation of the kind `cached` hides the change.
 async fn write(store: &TestStore, folder: &str, cached: Cached, value: i64) {
     let name = format!("{}.parquet", if cached == Cached::Version { 1 } else { value });
     let bytes = file(value, 1, 1, 1);
@@ -84,7 +84,7 @@ async fn expect(nodes: &[(Server, Client)], url: &str, value: Option<i64>) {
     }
 }
 
-/// Applies what users ask for at the first node, and the causes that stay local at each node.
+/// Applies a cause: a user's request is sent to the first node only, and a node-local cause is applied at every node.
 async fn apply(cause: Cause, cached: Cached, nodes: &[(Server, Client)], folder: &str, url: &str) {
     let first = &nodes[0].1;
     let object = format!("{folder}/1.parquet");

@@ -16,7 +16,7 @@ use crate::support::{file, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
-/// Rounds as short as loopback allows, and a bound that holds while the machine is busy.
+/// Returns the settings of a cluster node, with fast gossip rounds and a failure detection bound that tolerates a busy machine.
 ///
 /// Each test needs a `name` of its own: gossip for a stopped node may reach a node of another test that got the same port.
 pub(crate) fn node(name: &str, seeds: &[&Server]) -> Settings {
@@ -36,7 +36,7 @@ pub(crate) async fn start(settings: &Settings, store: &Arc<TestStore>) -> Server
     Server::start_with(settings, sources, Arc::new(Metrics::new().unwrap())).await.unwrap()
 }
 
-/// A member that gossips as a node of another version, and serves nothing.
+/// Starts a cluster member that announces `version` in its gossip and serves no requests.
 pub(crate) async fn node_of_version(version: &str, cluster: &str, seed: &Server) -> Cluster {
     let mut profile = Profile::new([]);
     profile.version = version.into();
@@ -64,7 +64,7 @@ pub(crate) async fn client(server: &Server) -> Client {
     Client::connect(&format!("grpc://{}", server.flight_addr())).await.unwrap()
 }
 
-/// Waits until these servers, and no others, own slots, by one map.
+/// Waits until all `servers` share one slot map in which exactly these servers own slots, and returns that map.
 pub(crate) async fn converged(servers: &[&Server]) -> Arc<SlotMap> {
     let mut ids: Vec<_> = servers.iter().map(|server| server.cluster().node_id()).collect();
     ids.sort_unstable();
@@ -82,14 +82,14 @@ pub(crate) async fn converged(servers: &[&Server]) -> Arc<SlotMap> {
 async fn three_servers_share_the_slots_and_hand_them_on() {
     let store = Arc::new(TestStore::new());
     store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
-    // No node is given up for its silence while the test runs: one that is gone has said so.
+    // The detection bound outlasts the test, so a node leaves the map only by announcing its departure.
     let patient = |seeds: &[&Server]| Settings { detection_bound: Duration::from_hours(1), ..node("slots", seeds) };
     let first = start(&patient(&[]), &store).await;
     let second = start(&patient(&[&first]), &store).await;
     let third = start(&patient(&[&first]), &store).await;
     let map = converged(&[&first, &second, &third]).await;
     assert!(map.slots_owned().iter().all(|owned| (4_900..6_000).contains(&owned.preferred)), "{:?}", map.slots_owned());
-    // Each tells the same, over Flight, where it is reached.
+    // Every server returns the same slot map over Flight, and the map has the server's own address.
     for server in [&first, &second, &third] {
         let client = client(server).await;
         assert_eq!(client.slot_map().await.unwrap(), map);
@@ -102,12 +102,13 @@ async fn three_servers_share_the_slots_and_hand_them_on() {
     assert_eq!(metrics.cluster_epoch.get(), map.epoch() as i64);
     assert!(metrics.cluster_view_changes.get() > 0);
 
-    // A scan is answered whole, whoever is asked.
+    // Any server returns all rows of a scan.
     let reader = client(&second).await;
     let batches = reader.scan(URL).columns(["c0"]).send().await.unwrap().collect().await.unwrap();
     assert!(values(&batches).into_iter().eq(0..40_000));
 
-    // Drained by another one, by the beginning of its name; its slots are left to the others, who know from whom they come.
+    // The first server drains the third by a prefix of its id.
+    // The remaining servers take over its slots, and record it as their previous owner.
     let id = third.cluster().node_id().to_owned();
     let drained = client(&first).await.drain(&id[..13]).await.unwrap();
     assert_eq!((&drained.id, drained.state), (&id, NodeState::Draining));
@@ -150,7 +151,7 @@ async fn strangers_gossip_changes_nothing() {
     ] {
         socket.send_to(&message, gossip).unwrap();
     }
-    // An answer that nobody asked for: an empty delta.
+    // An unsolicited gossip response with an empty delta.
     socket.send_to(&[&magic[..], &[0, 2, 0]].concat(), gossip).unwrap();
     let refused = &first.engine().metrics().gossip_refused;
     until("it is refused", || refused.get() > 0).await;

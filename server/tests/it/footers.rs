@@ -1,4 +1,4 @@
-//! Footers that others tell: taken where they are fresh enough, and never fresher than they were where they come from.
+//! Footers from peers: a footer is accepted only if it is fresh enough, and keeps the age that it had at the peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -37,7 +37,7 @@ fn footers_over(disk: &DiskConfig) -> (Arc<FooterCache>, Arc<DiskCache>) {
     (footers, disk)
 }
 
-/// The same, and what it tells of objects that turn out overwritten.
+/// Returns a footer cache, the receiver of its reports of overwritten objects, and its disk cache.
 fn footers_that_tell(disk: &DiskConfig) -> (Arc<FooterCache>, Receiver<OverwrittenObject>, Arc<DiskCache>) {
     let memory = Memory::new(MemoryConfig {
         capacity_bytes: 16 << 20,
@@ -51,7 +51,7 @@ fn footers_that_tell(disk: &DiskConfig) -> (Arc<FooterCache>, Receiver<Overwritt
     (footers, overwritten, disk)
 }
 
-/// A server's footers over a store of one object, and another server that has its footer.
+/// Two footer caches over a store with one object: `here` is under test, and `there` is a peer that has the object's footer.
 struct FooterPair {
     store: Arc<TestStore>,
     object: ObjectRef,
@@ -61,7 +61,7 @@ struct FooterPair {
 }
 
 impl FooterPair {
-    /// The other one has the footer of a file of `rows`.
+    /// Creates the pair, with the footer of a file of `rows` rows already cached at the peer.
     async fn new(freshness: Freshness, rows: i64) -> Self {
         let store = Arc::new(TestStore::new());
         store.put("t.parquet", file(0, rows, 10_000, 4)).await;
@@ -73,7 +73,7 @@ impl FooterPair {
         two
     }
 
-    /// What the other one knows, told after a while and changed on its way.
+    /// Returns the peer's footer after the delay `after`, modified by `change`.
     fn told(&self, after: Duration, change: impl Fn(PeerFooter) -> PeerFooter + Send + 'static) -> PeerFooterFuture {
         self.asked.fetch_add(1, Ordering::Relaxed);
         let (footer, confirmed_at) = self.there.resident_of(URL).unwrap();
@@ -96,7 +96,7 @@ impl FooterPair {
         self.here.get(&self.object, None, of_peers, &Arc::default()).await.unwrap()
     }
 
-    /// Requests to the store since the last time, and to the other server.
+    /// Returns the numbers of requests to the store and to the peer since the last call.
     fn asked(&self) -> (usize, usize) {
         (self.store.take_reads().len(), self.asked.swap(0, Ordering::Relaxed))
     }
@@ -117,7 +117,7 @@ async fn a_footer_that_is_told_says_the_same_as_one_that_was_read() {
     assert!(Arc::ptr_eq(&told.schema.arrow, &read.schema.arrow) || told.schema.arrow == read.schema.arrow);
     assert_eq!((told.version(), told.size, told.rows), (read.version(), read.size, read.rows));
     assert_eq!(told.open().await.unwrap().metadata, read.open().await.unwrap().metadata);
-    // Who was told it tells it on.
+    // A footer that came from a peer can be passed on to further peers.
     let tail = |footer: &PackedFooter| footer.tail().unwrap().pieces().to_vec();
     assert_eq!(tail(&told), tail(&read));
 }
@@ -137,7 +137,7 @@ async fn files_of_one_schema_take_little_each() {
         assert!(Arc::ptr_eq(&opened, &footer.open().await.unwrap()), "who uses it has the same");
         assert_eq!((opened.rows(), opened.schema.fields().len()), (1_000, 100));
     }
-    // 20,000 of them have room in a memory of a few GiB, and most of it is left.
+    // At this size, 20,000 footers take only a small part of a memory of a few GiB.
     assert!(weights[1..].iter().all(|&bytes| bytes < 12 << 10), "{weights:?}");
     assert_eq!(here.usage().0, 20);
 }
@@ -177,7 +177,7 @@ async fn a_footer_that_was_told_is_on_disk_after_a_restart() {
     disk.restored().await;
     let told = after.get(&two.object, None, no_peers, &Arc::default()).await.unwrap();
     assert_eq!((rows(&told), told.is_of_peer, two.asked()), (40_000, true, (0, 1)));
-    // Where it turns out to be wrong, the store is not asked whether it is current.
+    // A peer's footer may be wrong, so after an invalidation it is read from the store again instead of being revalidated.
     after.invalidate(URL);
     let read = after.get(&two.object, None, no_peers, &Arc::default()).await.unwrap();
     assert_eq!((rows(&read), read.is_of_peer, two.asked()), (40_000, false, (1, 0)));
@@ -188,7 +188,7 @@ async fn what_is_of_peer_is_as_old_as_it_was_there() {
     let two = FooterPair::new(Freshness::Ttl(TTL), 40_000).await;
     advance(Duration::from_secs(40)).await;
     two.store.put("t.parquet", file(0, 50_000, 10_000, 4)).await;
-    // Within the bound, which is the other one's.
+    // The old footer is still within the TTL, which counts from the time when the peer read it.
     assert_eq!((rows(&two.get().await), two.asked()), (40_000, (0, 1)));
     advance(Duration::from_secs(19)).await;
     assert_eq!((rows(&two.get().await), two.asked()), (40_000, (0, 0)));
@@ -217,14 +217,14 @@ async fn who_joins_a_question_is_as_strict_as_who_asked_it() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         get().await
     };
-    // For the second it is older than the bound by the time at which it asks.
+    // By the time of the second request, the peer's footer is older than the TTL.
     assert_eq!(tokio::join!(get(), later), (40_000, 50_000));
     assert_eq!(two.asked(), (1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_finds_an_answer_too_old_does_not_wait_for_those_that_do_not() {
-    // Nothing is fresh that was read before it was asked for: all that join the first read have to ask again.
+    // With a TTL of zero, a read that began before a request is too old for it. All requests that join the first read must retry.
     let two = FooterPair::new(Freshness::Ttl(Duration::ZERO), 40_000).await;
     for _ in 0..20 {
         let permits = two.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
@@ -244,14 +244,14 @@ async fn who_finds_an_answer_too_old_does_not_wait_for_those_that_do_not() {
 async fn under_always_nobody_but_the_store_is_asked() {
     let two = FooterPair::new(Freshness::Always, 40_000).await;
     assert_eq!((rows(&two.get().await), two.asked()), (40_000, (1, 0)));
-    // Of a version that somebody else has made sure of, the store need not be asked.
+    // A request for a version that the caller has already confirmed may use a peer's footer without a request to the store.
     let version = two.get().await.version().unwrap().to_string();
     let here = footers();
     two.asked();
     let of_peers = |_: PeerFooterQuery| two.told(Duration::ZERO, |told| told);
     let footer = here.of_version(&two.object, &version, of_peers, &Arc::default()).await.unwrap();
     assert_eq!((rows(&footer), two.asked()), (40_000, (0, 1)));
-    // But it is no answer to others.
+    // A request for the current version must still go to the store.
     advance(Duration::from_secs(1)).await;
     here.get(&two.object, None, of_peers, &Arc::default()).await.unwrap();
     assert_eq!(two.asked(), (1, 0));
@@ -273,7 +273,7 @@ async fn what_was_forgotten_is_not_told_again() {
             advance(Duration::from_secs(1)).await;
             assert_eq!((rows(&two.get().await), two.asked()), (50_000, (1, 1)), "{freshness}");
         }
-        // Of others it is taken, and what was confirmed since.
+        // A peer's footer is accepted if only other objects were invalidated, or if the peer confirmed it after the invalidation.
         let two = FooterPair::new(freshness, 40_000).await;
         two.here.invalidate("s3://lake/another.parquet");
         assert_eq!((rows(&two.get().await), two.asked()), (40_000, (0, 1)), "{freshness}");
@@ -283,7 +283,7 @@ async fn what_was_forgotten_is_not_told_again() {
         two.there.get(&two.object, None, no_peers, &Arc::default()).await.unwrap();
         two.asked();
         assert_eq!((rows(&two.get().await), two.asked()), (40_000, (0, 1)), "{freshness}");
-        // However many were.
+        // An invalidation still holds after thousands of other objects were invalidated.
         advance(Duration::from_secs(1)).await;
         two.here.invalidate(URL);
         for other in 0..5_000 {
@@ -319,7 +319,7 @@ async fn what_a_listing_says_is_current_may_be_told_however_old_it_is() {
     assert_eq!((get(&version).await, two.asked()), (40_000, (0, 0)), "a request goes by its listing, however long it takes");
     let unlisted = two.here.get(&two.object, None, |_| two.told(Duration::ZERO, |told| told), &Arc::default()).await.unwrap();
     assert_eq!((rows(&unlisted), two.asked()), (40_000, (1, 0)), "for others the listing is as old as the bound");
-    // Of another version it is no use.
+    // A peer's footer is not used if the listing names another version.
     two.here.invalidate(URL);
     assert_eq!((get(&Version::ETag("\"another\"".into())).await, two.asked()), (40_000, (1, 1)));
 }
@@ -364,7 +364,8 @@ async fn every_bit_of_a_footer_may_be_wrong() {
             });
             PeerFooter { tail: flipped.collect(), ..told }
         };
-        // It is told or read, or a typed error: that is all that can be said of it here, where nothing tells that it is garbled.
+        // No checksum reveals the flipped bit at this level.
+        // The footer is either accepted, or fails to parse and is read from the store.
         let here = footers();
         let of_peers = |_: PeerFooterQuery| two.told(Duration::ZERO, flip);
         let got = here.get(&two.object, None, of_peers, &Arc::new(ScanMeter::default())).await;

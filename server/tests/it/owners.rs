@@ -1,4 +1,4 @@
-//! Row groups are read at their owners, whoever is asked, and nobody keeps what others own.
+//! Row groups are read at their owners, whichever node receives the request, and no node caches another node's row groups.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::sql::assert_kind;
 use crate::store::TestStore;
 use crate::support::{file, flight, until, values};
 
-/// The answer of one server, asked as plain clients ask.
+/// Scans `URL` at one server as a plain Flight client does. `request` holds further JSON fields of the ticket.
 async fn try_ask(server: &Server, request: &str) -> Result<Vec<RecordBatch>, FlightError> {
     let ticket = Ticket { ticket: format!("{{\"url\": \"{URL}\"{request}}}").into() };
     let frames = flight(server).do_get(ticket).await?.into_inner();
@@ -36,7 +36,7 @@ async fn ask(server: &Server, request: &str) -> Vec<RecordBatch> {
 }
 
 impl ThreeServers {
-    /// Fails if a server keeps what it does not own.
+    /// Asserts that no server caches a row group that it does not own.
     async fn check_owners(&self) {
         for server in &self.servers {
             let map = server.engine().slot_map();
@@ -57,7 +57,7 @@ async fn plain_clients_are_answered_by_the_owners() {
             assert!(values(&ask(server, "").await).into_iter().eq(0..ROWS));
             let filtered = ask(server, r#", "columns": ["c0"], "filter": "c0 % 1000 = 7""#).await;
             assert!(values(&filtered).into_iter().eq((7..ROWS).step_by(1_000)));
-            // Over several row groups, and not to their end.
+            // The limit spans several row groups, and ends in the middle of a row group.
             assert!(values(&ask(server, r#", "limit": 34567"#).await).into_iter().eq(0..34_567));
             let limited = ask(server, r#", "columns": ["c0"], "filter": "c0 >= 95000", "limit": 30000"#).await;
             assert!(values(&limited).into_iter().eq(95_000..125_000));
@@ -71,7 +71,7 @@ async fn plain_clients_are_answered_by_the_owners() {
     }
     assert_eq!(three.sum(|stats| stats.chunks_pulled), 0);
     three.check_owners().await;
-    // Each chunk once, and footers.
+    // The store served each chunk once, plus a footer for each server.
     let size = file(0, ROWS, 10_000, 4).len() as u64;
     assert!(three.sum(|stats| stats.store_bytes) < size + 3 * (64 << 10));
     three.stop().await;
@@ -103,10 +103,10 @@ async fn statements_and_exchanges_read_at_the_owners() {
     three.stop().await;
 }
 
-/// Three nodes hold the table together, and none of them alone.
+/// The table fits in the memory of three nodes together, but not in the memory of one node.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_fits_all_nodes_together_is_read_from_the_store_once() {
-    // Statements run on one node, and on all.
+    // Statements run on one node in the first round, and on all nodes in the second.
     for sql_one_node in [Settings::default().sql_one_node, ByteSize::b(1)] {
         let small = |settings| Settings { capacity: ByteSize::mib(5), sql_one_node, ..settings };
         let three = ThreeServers::start("working-set", small).await;
@@ -137,7 +137,7 @@ async fn rows_of_several_owners_are_bounded_together() {
         format!(r#", "columns": ["c0"], "rows": [{}]"#, rows.join(","))
     };
     assert!(values(&ask(&three.servers[0], &rows(ROWS / 2)).await).into_iter().eq(0..ROWS / 2));
-    // 1.6 MB: what memory may not hold, though it may hold what comes of each owner.
+    // All rows take 1.6 MB, which exceeds the memory, although the rows of each single owner would fit.
     let error = try_ask(&three.servers[0], &rows(ROWS)).await.unwrap_err();
     assert_kind(&error, ErrorKind::ResourceExhausted, "all rows");
     assert!(error.to_string().contains("the rows asked for hold more"), "{error}");
@@ -156,7 +156,7 @@ async fn what_its_owner_does_not_know_is_read_here() {
     let map = converged(&[&server, &sourceless]).await;
     until("both know each other", || [&server, &sourceless].iter().all(|server| server.cluster().has_profiles(2))).await;
     let is_elsewhere = |group: i64| map.owner(Slot::of(URL, Part::RowGroup(group as u32))).id == sourceless.cluster().node_id();
-    // It owns none of them once in a million times.
+    // The chance that the other server owns none of the 20 row groups is about one in a million.
     let row = (0..20).find(|&group| is_elsewhere(group)).unwrap() * 10_000 + 7;
     assert!(values(&ask(&server, "").await).into_iter().eq(0..ROWS));
     assert_eq!(values(&ask(&server, &format!(r#", "rows": [{row}, 3], "columns": ["c0"]"#)).await), [row, 3]);
@@ -164,7 +164,7 @@ async fn what_its_owner_does_not_know_is_read_here() {
     let template = exchange.template(ScanRequest { columns: Some(vec!["c0".into()]), ..ScanRequest::new(URL) }).unwrap();
     assert_eq!(values(&[exchange.rows(&template, vec![row as u64]).await.unwrap()]), [row]);
     drop(exchange);
-    // Whichever of them our client was told of.
+    // Our client works with either server as its seed.
     for seed in [&server, &sourceless] {
         let cache = client(seed).await;
         assert!(values(&cache.scan(URL).send().await.unwrap().collect().await.unwrap()).into_iter().eq(0..ROWS));
@@ -173,7 +173,7 @@ async fn what_its_owner_does_not_know_is_read_here() {
         assert!(cache.evict(URL).await.unwrap().chunks > 0);
     }
     assert_eq!(sourceless.engine().metrics().stage_tasks.get(), 0);
-    // Other clients go where they are sent, and are told when they went there of their own accord.
+    // For other clients, no endpoint names the server without sources, and a direct request to that server fails.
     let descriptor = FlightDescriptor::new_path(vec![URL.to_owned()]);
     let info = flight(&server).get_flight_info(descriptor).await.unwrap().into_inner();
     let there = format!("grpc+tcp://{}", sourceless.flight_addr());
@@ -199,10 +199,10 @@ async fn an_overwritten_object_is_read_of_one_version() {
 async fn what_owners_send_is_accounted_and_given_up_while_its_reader_pauses() {
     let settings = |settings| Settings { capacity: ByteSize::mib(512), reserve: Some(ByteSize::mib(3)), ..settings };
     let three = ThreeServers::start("paused-owners", settings).await;
-    // Row groups of 1.3 MB, and an object that needs little memory.
+    // The first object has row groups of 1.3 MB. The second object needs little memory.
     three.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     three.store.put("small.parquet", file(7, 50_000, 50_000, 1)).await;
-    // Eight row groups are read ahead. Of the first ten, one server owns three at most.
+    // A scan prefetches eight row groups. Pick a server that owns at most three of the first ten, so that most come from peers.
     let map = three.servers[0].engine().slot_map();
     let owner = |group: u32| &map.owner(Slot::of("s3://lake/wide.parquet", Part::RowGroup(group))).id;
     let owned = |server: &&Server| (0..10).filter(|&group| owner(group) == server.cluster().node_id()).count();
@@ -215,7 +215,7 @@ async fn what_owners_send_is_accounted_and_given_up_while_its_reader_pauses() {
     let first = rows.try_next().await.unwrap().unwrap();
     let streaming_bytes = || server.engine().stats().streaming_bytes;
     until("answers of other owners wait for their reader", || streaming_bytes() > 5_000_000).await;
-    // That is more than memory may hold now.
+    // Shrink the memory below the size of the buffered responses.
     let manager = client(server).await;
     manager.set_capacity(1 << 20).await.unwrap();
     let others = get(server, r#"{"url": "s3://lake/small.parquet"}"#.to_owned()).await;

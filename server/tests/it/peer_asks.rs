@@ -1,4 +1,4 @@
-//! What servers of a cluster answer to those who follow a map, and to each other.
+//! How the servers of a cluster respond to clients that route by a slot map, and to their peers.
 
 use arrow::array::RecordBatch;
 use arrow::buffer::Buffer;
@@ -20,7 +20,7 @@ use crate::cluster::client;
 use crate::peers::{ROWS, ThreeServers, URL, whole};
 use crate::support::values;
 
-/// What a `DoGet` with headers is answered, as another server or a client with a map sends it.
+/// Sends a `DoGet` with `headers`, as a peer or a client with a slot map does, and returns the rows or the kind of error.
 async fn get_as(server: &Server, ticket: Vec<u8>, headers: &[(&'static str, String)]) -> Result<Vec<RecordBatch>, ErrorKind> {
     let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
     let mut request = tonic::Request::new(Ticket { ticket: ticket.into() });
@@ -40,7 +40,7 @@ async fn get_as(server: &Server, ticket: Vec<u8>, headers: &[(&'static str, Stri
     Ok(FlightRecordBatchStream::new_from_flight_data(frames).try_collect().await.unwrap())
 }
 
-/// Rows of a column of integers that came as chunk sets.
+/// Decodes the chunk sets in `frames`, which hold one `Int64` column.
 fn read_sets(frames: &[FlightData]) -> Vec<RecordBatch> {
     let (mut batches, mut set) = (Vec::new(), Vec::new());
     for frame in frames {
@@ -56,7 +56,7 @@ fn read_sets(frames: &[FlightData]) -> Vec<RecordBatch> {
     batches
 }
 
-/// The share of one row group.
+/// Returns a share that reads `c0` from the given row groups of one version of the object.
 fn share(version: &str, row_groups: &[u32]) -> Share {
     let object = ObjectShare { url: URL.to_owned(), version: Some(version.to_owned()), row_groups: Some(row_groups.to_vec()) };
     Share {
@@ -85,7 +85,7 @@ async fn what_is_sent_by_an_old_map_is_sent_on() {
         for server in &three.servers {
             let is_owner = map.owner(slot).id == server.cluster().node_id();
             let epoch = |epoch: u64| [(EPOCH_HEADER, epoch.to_string())];
-            // By this very map, by a newer one, or by none, whoever is asked answers.
+            // With the current epoch, a newer epoch or no epoch, every server serves the request.
             for headers in [&epoch(map.epoch())[..], &epoch(map.epoch() + 1), &[]] {
                 let answer = get_as(server, ticket(), headers).await.unwrap();
                 assert!(values(&answer).into_iter().eq(rows.clone()));
@@ -94,7 +94,7 @@ async fn what_is_sent_by_an_old_map_is_sent_on() {
             assert_eq!(older.as_ref().err(), (!is_owner).then_some(&ErrorKind::Moved), "row group {row_group}");
         }
     }
-    // Whole scans belong to nobody.
+    // A whole scan has no owner, so it is served even with an old epoch.
     let scan = flightcache_proto::Ticket::Scan(ScanRequest::new(URL)).encode();
     assert!(get_as(&three.servers[0], scan, &[(EPOCH_HEADER, "1".to_owned())]).await.is_ok());
     three.stop().await;

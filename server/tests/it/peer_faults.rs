@@ -1,6 +1,6 @@
-//! Servers of a cluster that fail each other: whatever a peer does, the answer is right, and what was reserved for it is free again.
+//! Failures of peers: whatever a peer does, the result is correct, and the memory reserved for its response is released.
 //!
-//! The peer is a server of its own, over a store of its own, which the one under test takes for the owner of all slots.
+//! The peer is a separate server with its own store. The engine under test treats the peer as the owner of all slots.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -52,7 +52,7 @@ fn sources(store: &Arc<TestStore>, settings: &Settings) -> SourceRegistry {
     SourceRegistry::default().with_store("s3://lake/", shared(store), settings.freshness).unwrap()
 }
 
-/// An engine under test, to which all slots belong to another node.
+/// An engine under test, whose slot map assigns all slots to another node.
 #[derive(Clone)]
 struct NonOwner {
     engine: Arc<Engine>,
@@ -97,7 +97,7 @@ impl NonOwner {
         self.engine.scanner().execute(plan, Arc::default(), ReadAt::Here).map_ok(|batch| batch.rows).try_collect().await
     }
 
-    /// All rows, right; whatever was asked of the owner ended in `status`, and all came from the store.
+    /// Scans, and asserts that the rows are correct and came from the store, after each load from the owner ended in `status`.
     async fn scan_of_store(&self, status: &str) {
         self.check_is_of_store(values(&self.scan().await.unwrap()), status).await;
     }
@@ -108,7 +108,7 @@ impl NonOwner {
         tokio::spawn(async move { values(&this.scan().await.unwrap()) })
     }
 
-    /// Requests for row groups that ended in `status`.
+    /// Returns the number of requests to the owner for row groups that ended in `status`.
     fn loads(&self, status: &str) -> u64 {
         self.engine.metrics().peer_pulls.with_label_values(&["load", status]).get()
     }
@@ -130,7 +130,7 @@ impl NonOwner {
     }
 }
 
-/// A server that others take for the owner.
+/// A server that the engines under test treat as the owner of all slots.
 struct Owner {
     server: Server,
     store: Arc<TestStore>,
@@ -152,7 +152,7 @@ impl Owner {
         Self { server, store }
     }
 
-    /// From here on it knows the footer, and gets no more of its store until `release`.
+    /// Makes the owner cache the footer, and then blocks its reads from the store until `release` is called.
     async fn hold(&self) {
         drop(self.server.engine().info(URL, &Caller::everybody()).await.unwrap());
         self.store.gate.forget_permits(Semaphore::MAX_PERMITS);
@@ -174,7 +174,7 @@ async fn an_owner_is_asked_before_the_store() {
     assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..ROWS));
     let stats = asking.engine.stats();
     assert_eq!(stats.chunks_pulled, 16);
-    // The data, and a little more: figures, a copy of the schema.
+    // The pulled bytes are the data plus a small overhead for statistics and a copy of the schema.
     let data = 4 * 8 * ROWS as u64;
     assert!((data..data + data / 10).contains(&stats.pulled_bytes), "{} bytes of {data}", stats.pulled_bytes);
     assert_eq!(asking.store.take_reads().len(), 1, "the footer");
@@ -184,7 +184,7 @@ async fn an_owner_is_asked_before_the_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_rows_than_were_asked_for_are_refused() {
-    // Its objects have the same URL and version.
+    // The owner's object has the same URL and version as the local object, but other contents.
     let others = [
         ("more rows in a row group", file(0, 2 * ROWS, 20_000, 4)),
         ("very many rows in a row group", file(0, 40 * ROWS, 400_000, 4)),
@@ -194,7 +194,7 @@ async fn other_rows_than_were_asked_for_are_refused() {
         let owner = Owner::start(object.clone()).await;
         let asking = NonOwner::new(&settings(), owner.uri()).await;
         asking.scan_of_store("internal").await;
-        // It is not read on: at most a window of it came.
+        // The engine stops reading a wrong response, so at most one flow control window arrives for each row group.
         let came = asking.engine.stats().pulled_bytes;
         assert!(came < 4 * (4 << 20), "{what}: {came} bytes came");
         assert!(owner.server.shutdown().await);
@@ -207,7 +207,7 @@ async fn other_rows_than_were_asked_for_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_finds_no_room_is_read_from_the_store() {
-    // As much as loading a row group from the store takes, and not as much again.
+    // The memory is enough to load a row group from the store, but less than twice that.
     let small = Settings { capacity: ByteSize::kib(500), reserve: Some(ByteSize(0)), ..settings() };
     let owner = Owner::start(file(0, ROWS, 10_000, 4)).await;
     let asking = NonOwner::new(&small, owner.uri()).await;
@@ -225,7 +225,8 @@ async fn nobody_waits_for_the_memory_of_another_server() {
     store.put("u.parquet", file(0, 250_000, 250_000, 2)).await;
     let owner = Owner::over(&small, store).await;
     let user = Client::connect(&owner.uri()).await.unwrap();
-    // The larger object second: one that is about as large as the last comes whole with its footer, and takes memory.
+    // Open the larger object second.
+    // An object of about the previous object's size is read whole with its footer, and takes memory.
     user.info(URL).await.unwrap();
     user.info("s3://lake/u.parquet").await.unwrap();
     owner.hold().await;
@@ -233,14 +234,14 @@ async fn nobody_waits_for_the_memory_of_another_server() {
         let scan = user.scan(url);
         tokio::spawn(async move { scan.send().await.unwrap().collect().await.unwrap() })
     };
-    // One load of the owner's users has nearly all of its memory, and another one waits for some.
+    // One load for the owner's own clients holds nearly all of its memory, and a second load waits for memory.
     let stats = || owner.server.engine().stats();
     let first = read("s3://lake/u.parquet");
     until("it loads", || stats().in_flight_bytes > 3_500_000).await;
     let second = read(URL);
     until("a row group is asked for", || stats().chunks_missed >= 6).await;
     let asking = NonOwner::new(&settings(), owner.uri()).await;
-    // Had it waited for the owner's loads, it would have given up with `unavailable`.
+    // If the request had waited for the owner's loads, it would have timed out with `unavailable`.
     asking.scan_of_store("resource_exhausted").await;
     owner.release();
     assert_eq!(values(&first.await.unwrap()).len(), 250_000);
@@ -249,7 +250,7 @@ async fn nobody_waits_for_the_memory_of_another_server() {
     assert!(owner.server.shutdown().await);
 }
 
-/// The same rows as those of [`file`], compressed.
+/// Returns a file with the same rows as [`file`] gives these tests, but compressed.
 fn compressed() -> bytes::Bytes {
     let batches = ParquetRecordBatchReaderBuilder::try_new(file(0, ROWS, 10_000, 4)).unwrap().build().unwrap();
     let batches: Vec<RecordBatch> = batches.map(Result::unwrap).collect();
@@ -264,7 +265,7 @@ fn compressed() -> bytes::Bytes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_footer_that_does_not_fit_the_object_is_read_anew() {
-    // Its object has the same URL and version, and it has nothing to give but the footer.
+    // The owner's object has the same URL and version but another layout. Its store then fails, so it can serve only the footer.
     let owner = Owner::of(node("footer", &[]), compressed()).await;
     drop(owner.server.engine().info(URL, &Caller::everybody()).await.unwrap());
     owner.store.script(|_, _| Fate::Fail);
@@ -274,7 +275,7 @@ async fn a_footer_that_does_not_fit_the_object_is_read_anew() {
     assert_eq!(asks("ok"), 1);
     let suffixes = asking.store.take_reads().into_iter().filter(|read| matches!(read, Some(GetRange::Suffix(_)))).count();
     assert_eq!(suffixes, 1, "the store's own is right");
-    // It is not asked for again.
+    // A second scan does not request the footer again.
     assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..ROWS));
     assert_eq!((asks("ok"), asking.store.take_reads().len()), (1, 0));
     asking.settled().await;
@@ -286,7 +287,7 @@ async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
     let owner = Owner::of(node("wrong-footer", &[]), compressed()).await;
     drop(owner.server.engine().info(URL, &Caller::everybody()).await.unwrap());
     let asking = NonOwner::new(&settings(), owner.uri()).await;
-    // It was planned before that turned out, and reads after it.
+    // This scan is planned before the footer turns out to be wrong, and runs afterwards.
     let late = asking.plan(ScanRequest::new(URL)).await.unwrap();
     let passing = asking.plan(ScanRequest { populate: Populate::Never, ..ScanRequest::new(URL) }).await.unwrap();
     for plan in [passing, late] {
@@ -297,7 +298,7 @@ async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
     assert!(owner.server.shutdown().await);
 }
 
-/// Listens, and says nothing.
+/// Returns a listener that never responds, and its URI.
 async fn mute() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("grpc+tcp://{}", listener.local_addr().unwrap());
@@ -347,7 +348,8 @@ async fn what_would_wait_too_long_for_the_rate_is_read_from_the_store() {
     let slow = Settings { peer_bandwidth: Some(ByteSize::mib(8)), read_ahead: ByteSize::mib(64), ..settings() };
     let asking = NonOwner::of(&slow, owner.uri(), object).await;
     let refused = || asking.engine.metrics().peer_refusals.get();
-    // Row groups of 6.1 MiB at 8 MiB a second: two come in the burst, two wait 0.5 s and 1.3 s, and four would wait more than 2 s.
+    // Row groups have 6.1 MiB and the limit is 8 MiB/s. Two arrive in the initial burst, two wait 0.5 s and 1.3 s, and the other
+    // four are refused, because they would wait more than 2 s.
     let scan = asking.spawn_scan();
     clock.until("the burst has come", || asking.loads("ok") >= 2 && refused() >= 4).await;
     assert_eq!(clock.until_idle(|| asking.loads("ok")).await, 2);
@@ -381,7 +383,7 @@ async fn a_pull_ends_with_the_scan_it_is_for() {
     asking.settled().await;
     until("the owner has given it up", || under_way() == 0).await;
     assert_eq!(asking.engine.metrics().peer_chunks.get() + asking.engine.stats().resident_chunks, 0);
-    // The ways to it are free again.
+    // The cancelled pulls have released their capacity, so the next scan pulls all chunks from the owner.
     owner.release();
     assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..ROWS));
     assert_eq!(asking.engine.stats().chunks_pulled, 16);
@@ -390,11 +392,11 @@ async fn a_pull_ends_with_the_scan_it_is_for() {
 
 #[tokio::test]
 async fn what_is_overwritten_is_stale_no_longer_than_its_bound_whoever_knows_it_not() {
-    // Servers that never hear of each other: two take the third for the owner of all slots, which takes itself for alone. So none
-    // is told what another sees, and what the owner knows is asked for all the same.
+    // The three servers do not gossip. Two treat the third as the owner of all slots, and the third believes that it is alone.
+    // So no server is notified of an overwrite that another detects, but the two still request the owner's footer.
     const TTL: Duration = Duration::from_secs(5);
     let settings = Settings { freshness: Freshness::Ttl(TTL), ..settings() };
-    // The first to read after the bound has to find the new version by itself.
+    // Whichever server reads first after the TTL must detect the new version by itself.
     for first in 0..3 {
         let store = Arc::new(TestStore::new());
         store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
@@ -415,7 +417,7 @@ async fn what_is_overwritten_is_stale_no_longer_than_its_bound_whoever_knows_it_
         assert!(read(0).await.into_iter().eq(0..ROWS), "within the bound the owner's version is taken");
         assert_eq!(known.engine.metrics().peer_pulls.with_label_values(&["footer", "ok"]).get(), 1);
 
-        // The bound counts from when the owner asked the store, not from when the owner was asked.
+        // The TTL counts from the owner's request to the store, not from the peer's request to the owner.
         clock.advance(TTL / 5).await;
         for side in (0..3).map(|turn| (first + turn) % 3) {
             assert!(read(side).await.into_iter().eq(7..ROWS + 7), "side {side} is stale, with side {first} first");
@@ -426,7 +428,7 @@ async fn what_is_overwritten_is_stale_no_longer_than_its_bound_whoever_knows_it_
     }
 }
 
-/// Stands between servers, and sends those that ask for chunks away so many times each.
+/// A proxy in front of the owner that rejects each ticket `times` times with `moved`, and then forwards it.
 struct RedirectingProxy {
     owner: Channel,
     times: usize,

@@ -1,4 +1,4 @@
-//! Chunks that servers of a cluster have of each other, and what they tell each other.
+//! Chunks that the servers of a cluster pull from each other, and the notifications that they exchange.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::support::{Cache, file, settings, until, values};
 
 pub(crate) const URL: &str = "s3://lake/t.parquet";
 pub(crate) const ROWS: i64 = 200_000;
-/// What footers may take, each server its own.
+/// Maximum number of bytes that all servers together read for footers, when each server reads its own copy.
 const FOOTER_BYTES: u64 = 4 * (64 << 10);
 
 pub(crate) struct ThreeServers {
@@ -37,7 +37,7 @@ impl ThreeServers {
     pub(crate) async fn start(name: &str, change: impl Fn(Settings) -> Settings) -> Self {
         let store = Arc::new(TestStore::new());
         store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
-        // Time to hand over, though the machine is busy.
+        // Allow enough time for a handover on a busy machine.
         let node = |seeds: &[&Server]| change(Settings { drain: Duration::from_secs(30), ..node(name, seeds) });
         let first = start(&node(&[]), &store).await;
         let second = start(&node(&[&first]), &store).await;
@@ -46,14 +46,16 @@ impl ThreeServers {
         Self { store, servers: vec![first, second, third] }
     }
 
-    /// A fourth server of the same cluster.
+    /// Starts another server of the same cluster, and waits until all servers share one slot map.
     pub(crate) async fn join(&mut self, name: &str, change: impl Fn(Settings) -> Settings) {
         let fourth = start(&change(node(name, &[&self.servers[0]])), &self.store).await;
         self.servers.push(fourth);
         converged(&self.servers.iter().collect::<Vec<_>>()).await;
     }
 
-    /// How many row groups of the object a server is the preferred owner of: by chance none of them, once in some hundred times.
+    /// Returns the number of the object's row groups whose preferred owner is server `at`.
+    ///
+    /// By chance, the number is 0 once in a few hundred runs.
     fn owned(&self, at: usize) -> u64 {
         let (map, id) = (self.servers[at].engine().slot_map(), self.servers[at].cluster().node_id());
         (0..20).filter(|&group| map.owner(Slot::of(URL, Part::RowGroup(group))).id == id).count() as u64
@@ -77,7 +79,7 @@ impl ThreeServers {
     }
 }
 
-/// An answer of one server, which has to read all of it itself.
+/// Sends `DoGet` to one server with a header that makes the server read all row groups itself.
 pub(crate) async fn get(server: &Server, ticket: String) -> Vec<RecordBatch> {
     let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
     let mut request = tonic::Request::new(Ticket { ticket: ticket.into() });
@@ -86,7 +88,7 @@ pub(crate) async fn get(server: &Server, ticket: String) -> Vec<RecordBatch> {
     FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await.unwrap()
 }
 
-/// All of the object from one server.
+/// Reads the whole object at one server, and returns the values of `c0`.
 pub(crate) async fn whole(server: &Server) -> Vec<i64> {
     values(&get(server, format!("{{\"url\": \"{URL}\"}}")).await)
 }
@@ -106,7 +108,7 @@ async fn a_cold_chunk_is_read_once_whoever_asks() {
     let read = three.sum(|stats| stats.store_bytes);
     assert!(read < size + FOOTER_BYTES, "{read} bytes read of {size}");
     assert!(three.sum(|stats| stats.chunks_pulled) > 0);
-    // Asked again, each has all that it was asked for.
+    // In a second round, each server already has all chunks in its own cache.
     let before = three.sum(|stats| stats.store_bytes + stats.chunks_pulled);
     for rows in futures::future::join_all(three.servers.iter().map(whole)).await {
         assert!(rows.into_iter().eq(0..ROWS));
@@ -138,7 +140,7 @@ async fn a_node_that_joins_has_its_chunks_of_who_had_them() {
     assert!(scan(&reader).await.into_iter().eq(0..ROWS));
     three.store.take_reads();
     three.join("join", change).await;
-    // The old map first, then the new one.
+    // The client routes by the old slot map first, and then by the new map.
     for _ in 0..3 {
         assert!(scan(&reader).await.into_iter().eq(0..ROWS));
     }
@@ -155,7 +157,7 @@ async fn what_moves_twice_is_had_of_who_has_it() {
     let reader = client(&three.servers[0]).await;
     assert!(scan(&reader).await.into_iter().eq(0..ROWS));
     three.store.take_reads();
-    // Nobody asks the first three for anything: whom the slots come from last, has nothing of them.
+    // No scan runs between the joins, so the most recent previous owner of a slot may have none of its chunks.
     for _ in 0..3 {
         three.join("twice", change).await;
     }
@@ -178,7 +180,7 @@ async fn a_node_that_joins_plans_by_footers_of_who_had_them() {
     assert_eq!(expected.len(), 48_000);
     three.store.take_reads();
     three.join("plans", |settings| settings).await;
-    // All of it from the new one, whoever owns it.
+    // Read all objects at the new server, regardless of their owners.
     assert_eq!(values(&get(&three.servers[3], format!("{{\"url\": \"{url}\"}}")).await), expected);
     assert_eq!(three.store.take_reads(), []);
     assert_eq!(three.servers[3].engine().stats().resident_footers, 12);
@@ -216,7 +218,7 @@ async fn who_is_handed_chunks_has_the_footer_of_who_hands_them() {
     let reader = client(&first).await;
     assert!(scan(&reader).await.into_iter().eq(0..ROWS));
     store.take_reads();
-    // It knows nothing of the object, and is not asked for it.
+    // The second server has not seen the object, and receives no request for it before the handover.
     let second = start(&settings(&[&first]), &store).await;
     converged(&[&first, &second]).await;
     reader.drain(first.cluster().node_id()).await.unwrap();
@@ -229,7 +231,7 @@ async fn who_is_handed_chunks_has_the_footer_of_who_hands_them() {
     }
 }
 
-/// Columns of all sorts; the last rests as a dictionary that is no message.
+/// Returns a file with columns of many types. The last column is a dictionary of 200 values of 4,000 bytes each.
 fn sorts() -> bytes::Bytes {
     let rows = 30_000_i64;
     let words = |count: i64| {
@@ -294,7 +296,7 @@ async fn encoded_chunks_come_as_such() {
     let ticket = "{\"url\": \"s3://lake/sorts.parquet\"}".to_owned();
     let expected = alone.do_get(ticket.clone()).await.unwrap();
     let expected = concat_batches(&expected[0].schema(), &expected).unwrap();
-    // The first server uses them again and again.
+    // Repeated reads make the first server encode its chunks.
     let encoded = |at: usize| three.servers[at].engine().stats().chunks_encoded;
     let mut others = three.servers.iter();
     let first = others.next().unwrap();
@@ -308,7 +310,7 @@ async fn encoded_chunks_come_as_such() {
         let answer = get(server, ticket.clone()).await;
         assert_eq!(concat_batches(&answer[0].schema(), &answer).unwrap(), expected);
     }
-    // One node may own all row groups.
+    // Only the sum is checked, because one node may own all row groups.
     assert!(three.sum(|stats| stats.chunks_pulled) > before);
     alone.stop().await;
     three.stop().await;
@@ -346,14 +348,14 @@ async fn evicting_reaches_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_sees_overwritten_all_look_at_again() {
-    // Each would believe what it knows for as long as the test runs.
+    // The TTL outlasts the test, so no server revalidates the object on its own.
     let long = |settings| Settings { freshness: Freshness::Ttl(Duration::from_mins(30)), ..settings };
     let three = ThreeServers::start("renewed", long).await;
     for server in &three.servers {
         assert_eq!(client(server).await.info(URL).await.unwrap()[0].rows, ROWS as u64);
     }
     three.store.put("t.parquet", file(7, ROWS, 10_000, 4)).await;
-    // Its chunks are not there: reading them shows that the object is another one.
+    // The chunks are not cached, so reading them from the store reveals the overwrite.
     assert!(whole(&three.servers[1]).await.into_iter().eq(7..ROWS + 7));
     for server in &three.servers {
         let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
@@ -371,7 +373,7 @@ async fn an_eviction_names_who_was_not_reached_and_is_done_elsewhere() {
     store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
     let first = start(&node("evict-some", &[]), &store).await;
     let second = start(&node("evict-some", &[&first]), &store).await;
-    // Where it says it is, somebody hangs up.
+    // The third server advertises an address at which every connection is closed at once.
     let rude = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("grpc+tcp://{}", rude.local_addr().unwrap());
     let hangs_up = tokio::spawn(async move {
@@ -383,7 +385,7 @@ async fn an_eviction_names_who_was_not_reached_and_is_done_elsewhere() {
     let third = start(&astray, &store).await;
     converged(&[&first, &second, &third]).await;
     for server in [&first, &second] {
-        // What is the third's to load, it does not give: the store does.
+        // The third server is unreachable, so its row groups are read from the store.
         assert!(whole(server).await.into_iter().eq(0..ROWS));
         assert_eq!(server.engine().stats().resident_chunks, 80);
     }
@@ -422,7 +424,7 @@ async fn handing_over_ends_by_its_deadline() {
     store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
     let drain = Duration::from_secs(4);
     let first = start(&Settings { drain, ..node("deadline", &[]) }, &store).await;
-    // It takes connections, and never says anything.
+    // The second server advertises an address that accepts connections and never responds.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("grpc+tcp://{}", mute.local_addr().unwrap());
     converged(&[&first]).await;
@@ -460,10 +462,10 @@ async fn a_version_is_validated_by_who_asks_for_it_and_not_by_who_is_asked() {
     let three = ThreeServers::start("always", |settings| Settings { freshness: Freshness::Always, ..settings }).await;
     let asked = || async { whole(&three.servers[0]).await };
     assert!(asked().await.into_iter().eq(0..ROWS));
-    // A footer at each server, and each row group once.
+    // At most one read for the footer at each server, and one read for each row group.
     let cold = three.store.take_reads().len();
     assert!(cold <= 3 + 20, "{cold} reads");
-    // One look at the object for each request, though most of its chunks are pulled once they are forgotten here.
+    // Each request revalidates the object once, even after a local eviction, when most chunks are pulled from peers.
     assert!(asked().await.into_iter().eq(0..ROWS));
     assert_eq!(three.store.take_reads().len(), 1);
     let passed_on = action::UrlRequest { passed_on: true, ..action::UrlRequest::new(URL) };
@@ -505,12 +507,13 @@ async fn what_servers_ask_of_each_other_is_no_heat() {
 async fn a_pull_ends_when_its_node_is_lost() {
     let store = Arc::new(TestStore::new());
     let first = start(&node("lost", &[]), &store).await;
-    // Where it says it is, somebody listens and says nothing.
+    // The second server advertises an address that accepts connections and never responds.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("grpc+tcp://{}", mute.local_addr().unwrap());
     let second = start(&Settings { advertise: Some(uri), ..node("lost", &[&first]) }, &store).await;
     let map = converged(&[&first, &second]).await;
-    // Each of them owns one of the row groups that a scan begins with. The first one waits for no footer.
+    // Pick an object whose first two row groups have different owners.
+    // The first server owns the footer, so it need not wait for it.
     let is_own = |name: &str, part| map.owner(Slot::of(&format!("s3://lake/{name}"), part)).id == first.cluster().node_id();
     let is_shared =
         |name: &String| is_own(name, Part::Footer) && is_own(name, Part::RowGroup(0)) && !is_own(name, Part::RowGroup(1));
@@ -526,7 +529,7 @@ async fn a_pull_ends_when_its_node_is_lost() {
     let began = tokio::time::Instant::now();
     let (rows, ()) = tokio::join!(get(&first, format!(r#"{{"url": "s3://lake/{name}"}}"#)), lost);
     assert!(values(&rows).into_iter().eq(0..ROWS));
-    // A load may take half a minute to begin.
+    // The pull ended with the node, well before its timeout of half a minute.
     assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
     assert_eq!(engine.stats().chunks_pulled, 0);
     drop(engine);

@@ -1,4 +1,4 @@
-//! Tables that are made and dropped at run time, which all servers of a cluster know.
+//! Tables that are created and dropped at run time are replicated to all servers of a cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ async fn tables_that_are_made_and_dropped_on_one_node_are_so_on_all() {
         }
     };
     let mut asked = clients(&three);
-    // A change is known everywhere when it is answered, unless somebody takes seconds to be told.
+    // A change has reached all servers when its statement returns, unless notifying a server takes seconds.
     let mut prompt = 0;
     let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
     for at in 0..usize::MAX {
@@ -69,7 +69,7 @@ async fn tables_that_are_made_and_dropped_on_one_node_are_so_on_all() {
     soon(&mut asked[2], "t", Some(10)).await;
     sql::ask(&mut asked[1], "DROP TABLE u").await.unwrap();
     soon(&mut asked[2], "u", None).await;
-    // Who made it may go, and who comes later is told.
+    // The table outlives the server that created it, and a server that joins later learns of it.
     drop(asked);
     assert!(three.servers.remove(0).shutdown().await);
     three.join("tables", |settings| settings).await;
@@ -87,13 +87,13 @@ async fn a_table_is_made_though_some_are_not_reached_and_they_hear_of_it() {
     let store = Arc::new(TestStore::new());
     store.put("t.parquet", file(0, 10, 10, 1)).await;
     let first = start(&node("tables-some", &[]), &store).await;
-    // It is reached through a door, which nobody opens yet.
+    // The second server advertises the address of a proxy that does not forward connections yet.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let door = listener.local_addr().unwrap();
     let astray = Settings { advertise: Some(format!("grpc+tcp://{door}")), ..node("tables-some", &[&first]) };
     let second = start(&astray, &store).await;
     converged(&[&first, &second]).await;
-    // It fetches the tables of a node that it meets, and this table is to come later.
+    // A starting node fetches the tables of its peers. Wait for that, so that the table is created afterwards.
     second.ready().await;
     let create = "CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION 's3://lake/t.parquet'";
     sql::ask(&mut sql::client(&first), create).await.unwrap();

@@ -1,4 +1,4 @@
-//! Statements that read much run on all nodes of a cluster, and answer as on one.
+//! Statements that read much data run on all nodes of a cluster, and give the same results as on one node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::sql;
 use crate::store::{Fate, TestStore};
 use crate::support::{file, settings, until, values};
 
-/// Of all kinds that need rows of several nodes together.
+/// Statements with each kind of operator that must combine rows from several nodes.
 const STATEMENTS: [&str; 10] = [
     "SELECT c0 % 1000 AS k, count(*), sum(c1 % 1000003), avg(c0) FROM t GROUP BY 1 ORDER BY 1",
     "SELECT count(DISTINCT c0 % 777), min(c1), max(c1) FROM t",
@@ -41,18 +41,21 @@ const STATEMENTS: [&str; 10] = [
     "SELECT length(repeat(CAST(c0 % 10 AS TEXT) || 'x', 3)) AS n, count(*) FROM t GROUP BY 1 ORDER BY 1",
 ];
 
-/// Sorted answers in order of `c0`, whose nodes have far more of one partition than may wait for another node before anything of the next: as the
-/// file has them, and as they are spread by a few values.
+/// Statements whose results are sorted by `c0`, in the order of the file and after repartitioning by a few values.
+///
+/// Before a node has any row of the next partition, it has far more rows of one partition than it may buffer for another node.
 const SORTED: [&str; 2] = [
     "SELECT * FROM t ORDER BY c0",
     "SELECT c0, c1, c2, c3, row_number() OVER (PARTITION BY c0 / 25000 ORDER BY c0) FROM t ORDER BY c0 / 25000, c0",
 ];
 
-/// Nothing sorts the rows of a partition that has a single value: they would be merged as they come from other nodes.
+/// A statement whose sort key is constant in each partition.
+///
+/// No operator sorts such a partition, so its rows would be merged in the order in which they arrive from other nodes.
 const ONE_VALUE_EACH: &str =
     "SELECT 'a' AS k, a.c1, a.c2 FROM t a JOIN t b ON a.c0 / 100000 = b.c0 UNION ALL SELECT 'b', c1, c0 FROM u ORDER BY k";
 
-/// Of which some part has to see all there is.
+/// Statements in which some operator must see all rows, and so cannot be distributed.
 const UNSPREAD: [&str; 9] = [
     "SELECT count(*) FROM (SELECT c0 FROM t UNION ALL SELECT c0 FROM u UNION SELECT c0 + 1 FROM u)",
     "SELECT k, sum(v) AS s FROM s GROUP BY k ORDER BY k",
@@ -65,7 +68,7 @@ const UNSPREAD: [&str; 9] = [
     "SELECT table_name FROM information_schema.tables ORDER BY 1",
 ];
 
-/// Takes a minute.
+/// A statement that runs for about a minute.
 const ENDLESS: &str = "SELECT a.c0 % 10, count(*) FROM t a JOIN t b ON a.c0 % 100 = b.c0 % 100 AND (a.c1 | b.c1) <> 3 GROUP BY 1";
 
 fn tables(settings: Settings) -> Settings {
@@ -73,7 +76,7 @@ fn tables(settings: Settings) -> Settings {
     Settings { tables: tables.map(|(name, url)| (name.to_owned(), url.to_owned())).into(), ..settings }
 }
 
-/// Says that its rows are sorted by `k`, of which there are several each.
+/// Returns a file whose metadata declares that its rows are sorted by `k`. Each value of `k` has several rows.
 fn sorted_file() -> Vec<u8> {
     let columns = [("k", (0..200_000).map(|row| row / 7).collect::<Int64Array>()), ("v", (0..200_000).collect())];
     let batch = RecordBatch::try_from_iter(columns.map(|(name, values)| (name, Arc::new(values) as ArrayRef))).unwrap();
@@ -85,17 +88,17 @@ fn sorted_file() -> Vec<u8> {
     writer.into_inner().unwrap()
 }
 
-/// Any scan is large, and nodes that were lost are listed for as long as a test runs.
+/// Returns settings under which every scan is large enough to be distributed, and lost nodes stay listed for the whole test.
 fn spreading(settings: Settings) -> Settings {
     Settings { sql_one_node: ByteSize::b(1), detection_bound: Duration::from_mins(10), ..tables(settings) }
 }
 
-/// A statement that is repeated is computed again.
+/// Returns the settings of `spreading` with reuse off, so that a repeated statement is computed again.
 fn computing(settings: Settings) -> Settings {
     Settings { reuse: false, ..spreading(settings) }
 }
 
-/// A cluster in which any scan is large.
+/// Starts a cluster in which every scan is large enough to be distributed.
 async fn spread(name: &str) -> ThreeServers {
     spread_with(name, spreading).await
 }
@@ -108,7 +111,7 @@ async fn spread_with(name: &str, change: impl Fn(Settings) -> Settings) -> Three
     three
 }
 
-/// Until then some are not given tasks.
+/// Waits until each server has the profiles of `nodes` nodes. A node gets no tasks until its profile is known.
 async fn all_know(three: &ThreeServers, nodes: usize) {
     until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(nodes))).await;
 }
@@ -118,7 +121,7 @@ async fn answer(server: &Server, statement: &str) -> flightcache::Result<String>
     Ok(pretty_format_batches(&batches).unwrap().to_string())
 }
 
-/// A statement whose reader has taken one batch, and takes no more than a small window.
+/// Starts a statement and reads one batch. The client then buffers no more than a small flow control window.
 async fn paused(server: &Server, statement: &str) -> (sql::Sql, FlightRecordBatchStream) {
     let mut client = sql::client(server);
     let info = client.execute(statement.to_owned(), None).await.unwrap();
@@ -131,7 +134,7 @@ fn is_idle(server: &Server) -> bool {
     server.engine().metrics().active_scans.get() == 0 && server.sql().memory_used() == 0
 }
 
-/// How many tasks each server has run.
+/// Returns the number of tasks that each server has run.
 fn tasks(three: &ThreeServers) -> Vec<u64> {
     three.servers.iter().map(|server| server.engine().metrics().stage_tasks.get()).collect()
 }
@@ -157,7 +160,7 @@ async fn statements_answer_as_on_one_node() {
     for statement in UNSPREAD {
         assert_eq!(answer(&three.servers[2], statement).await.unwrap(), answer(&alone, statement).await.unwrap(), "{statement}");
     }
-    // Nobody keeps what others own, however it was read.
+    // No node pulled another node's chunks, for any of these statements.
     assert_eq!(three.sum(|stats| stats.chunks_pulled), 0);
     let plan = answer(&three.servers[0], &format!("EXPLAIN {}", STATEMENTS[0])).await.unwrap();
     assert!(plan.contains("Stage 1 ── tasks=3"), "{plan}");
@@ -195,12 +198,12 @@ async fn large_lists_keep_their_elements() {
         let expected = pretty_format_batches(&[batch.project(&columns).unwrap()]).unwrap().to_string();
         assert_eq!(answer(&three.servers[0], statement).await.unwrap(), expected, "{statement}");
     }
-    // Here no operator looks at the rows that arrive.
+    // In these statements, no operator processes the rows that arrive from other nodes.
     for (column, list) in [("l", "| [_, ]"), ("s", "| {l: [_, ]}")] {
         let rows = answer(&three.servers[0], &format!("SELECT {column} FROM 's3://lake/l/'")).await.unwrap();
         assert!((0..30).all(|row| rows.contains(&list.replace('_', &row.to_string()))), "{rows}");
     }
-    // No list crosses a stage here.
+    // This statement sends no list between stages, so it still runs on all nodes.
     let (statement, before) = ("SELECT id % 2 AS k, sum(l[1]) AS n FROM 's3://lake/l/' GROUP BY 1 ORDER BY 1", tasks(&three));
     let sums = answer(&three.servers[0], statement).await.unwrap();
     assert!(sums.contains("| 0 | 210 |") && sums.contains("| 1 | 225 |"), "{sums}");
@@ -211,7 +214,7 @@ async fn large_lists_keep_their_elements() {
 async fn what_all_nodes_read_is_told() {
     let three = spread_with("told", computing).await;
     let sum = "SELECT c0 % 1000 AS k, sum(c1 % 1000003) FROM t GROUP BY 1";
-    // Whoever owns which part, and wherever it is planned.
+    // The statistics cover all nodes, regardless of which node owns a row group and which node plans the statement.
     for server in &three.servers {
         let mut answer = client(server).await.sql(sum).await.unwrap();
         while answer.try_next().await.unwrap().is_some() {}
@@ -223,7 +226,7 @@ async fn what_all_nodes_read_is_told() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_merge_sorted_rows_without_waiting_for_each_other() {
-    // Hardly more than a message may wait between two nodes, of a megabyte in each partition.
+    // With this memory, little more than one message is buffered between two nodes, while each partition has a megabyte.
     let three = spread_with("sorted", |settings| Settings { sql_memory: ByteSize::mib(16), ..spreading(settings) }).await;
     for statement in SORTED {
         let before = tasks(&three);
@@ -267,7 +270,7 @@ async fn a_partition_that_nobody_reads_does_not_block_the_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_nodes_cannot_do_together_one_does() {
     let three = spread("one-for-all").await;
-    // More than one row where one belongs.
+    // The scalar subqueries return more than one row, which is an error.
     for several in ["SELECT c0, (SELECT c0 FROM u) FROM t", "SELECT count(*) FROM t WHERE c0 > (SELECT c0 FROM u WHERE c0 < 2)"] {
         assert!(answer(&three.servers[1], several).await.is_err(), "{several}");
     }
@@ -302,7 +305,7 @@ async fn filters_of_joins_reach_the_scans_of_all_nodes() {
     three.store.put("two/b.parquet", file(100_000, 100_000, 10_000, 2)).await;
     let join = "EXPLAIN ANALYZE SELECT count(*), sum(a.c1 % 1000003) FROM 's3://lake/two/' a JOIN u b ON a.c0 = b.c0";
     let plan = answer(&three.servers[0], join).await.unwrap();
-    // The first 3,000 rows of the first object are wanted. Statistics rule the second one out.
+    // Only the first 3,000 rows of the first object can match. Statistics prune the second object.
     assert!(plan.contains("tasks=3") && plan.contains("rows_pruned=97.00 K"), "{plan}");
     assert!(plan.contains("row_groups_ruled_out=10"), "{plan}");
     three.stop().await;
@@ -316,7 +319,7 @@ async fn readers_that_pause_leave_memory_to_others() {
     for _ in 0..26 {
         readers.push(paused(&three.servers[0], "SELECT * FROM 's3://lake/long.parquet'").await);
     }
-    // Meanwhile all fills up that may wait for the readers.
+    // While these statements run, all buffers of the paused readers fill up.
     for statement in [STATEMENTS[0], STATEMENTS[1], STATEMENTS[9]] {
         within_a_minute(answer(&three.servers[0], statement)).await.unwrap();
     }
@@ -344,7 +347,7 @@ async fn a_statement_survives_a_lost_node() {
     let mut three = spread_with("lost", computing).await;
     let statement = STATEMENTS[2];
     let expected = answer(&three.servers[0], statement).await.unwrap();
-    // As if it had crashed: the others take it for alive, for a while.
+    // Dropping a server simulates a crash: the other servers consider it alive for a while.
     drop(three.servers.pop());
     assert_eq!(answer(&three.servers[0], statement).await.unwrap(), expected);
     assert_eq!(three.servers[0].engine().slot_map().nodes().len(), 3, "it was lost while it was needed");
@@ -353,7 +356,7 @@ async fn a_statement_survives_a_lost_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_gives_up_a_node_that_stands_still() {
-    // The second one's store answers nothing, so its tasks last.
+    // The second server's store never responds, so that server's tasks keep running.
     let (store, silent) = (Arc::new(TestStore::new()), Arc::new(TestStore::new()));
     for store in [&store, &silent] {
         store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
@@ -370,7 +373,7 @@ async fn a_statement_gives_up_a_node_that_stands_still() {
     let (go_on, stopped) = std::sync::mpsc::channel::<()>();
     let stop = async {
         until("it has tasks", || second.engine().metrics().stage_tasks.get() > 0).await;
-        // Its connections stay, and nobody reads them.
+        // Block the second server's only worker thread. Its connections stay open, but are not read.
         runtime.spawn(async move { stopped.recv() });
     };
     let (answered, ()) = tokio::join!(answered, stop);
@@ -384,13 +387,13 @@ async fn a_statement_gives_up_a_node_that_stands_still() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_lost_after_rows_is_named() {
     let three = spread("lost-late").await;
-    // Its runtime is beside the others'.
+    // The fourth server has its own runtime, so that the test can kill it.
     let mortal = Runtime::new().unwrap();
     let settings = spreading(node("lost-late", &[&three.servers[0]]));
     let fourth = tokio::task::block_in_place(|| mortal.block_on(start(&settings, &three.store)));
     converged(&three.servers.iter().chain([&fourth]).collect::<Vec<_>>()).await;
     all_know(&three, 4).await;
-    // Of its part, several times as much as may be on the way.
+    // The fourth server's part of this file is several times as large as the data that may be in flight.
     three.store.put("long.parquet", file(0, 1_600_000, 10_000, 4)).await;
     let all = "SELECT * FROM 's3://lake/long.parquet'";
     let (_client, rows) = paused(&three.servers[0], all).await;
@@ -406,7 +409,7 @@ async fn a_node_that_drains_finishes_its_tasks() {
     let change = |settings| Settings { drain: Duration::from_mins(2), ..spreading(settings) };
     let mut three = spread_with("drained", change).await;
     three.store.put("v.parquet", file(0, 180_000, 10_000, 2)).await;
-    // Rows of the larger side are wanted once all of the smaller one are there. Both are too large to be sent to all nodes.
+    // The join reads its larger side only after all of its smaller side. Both sides are too large to be broadcast.
     let join = "SELECT count(*) FROM 's3://lake/v.parquet' a JOIN t b ON a.c0 = b.c0";
     answer(&three.servers[0], &format!("EXPLAIN {join}")).await.unwrap();
     three.store.script(|_, _| Fate::Hold);
@@ -415,11 +418,11 @@ async fn a_node_that_drains_finishes_its_tasks() {
     until("all have their tasks", || tasks(&three) == [3; 3]).await;
     let drained = three.servers.pop().unwrap();
     let (engine, address) = (Arc::clone(drained.engine()), drained.flight_addr());
-    // A shutdown gives the others a fixed time to hear of it, which a busy machine exceeds.
+    // Start draining early, because a shutdown gives the other nodes a fixed time to learn of it, which a busy machine exceeds.
     drained.cluster().drain();
     // Both other nodes read each side of the join, and the statement's node reads the counts.
     let asked = until("all have asked for its rows", || engine.metrics().stage_reads.get() == 5);
-    // After a minute they would ask anyway.
+    // The timeout is below a minute, after which the other nodes would request the rows anyway.
     tokio::time::timeout(Duration::from_secs(45), asked).await.expect("a node that drains is asked at once");
     let release = async {
         until("it takes no new calls", || std::net::TcpStream::connect(address).is_err()).await;
@@ -439,7 +442,7 @@ async fn errors_keep_their_kind() {
     let kind = async |statement: &str| answer(&three.servers[1], statement).await.unwrap_err().kind;
     assert_eq!(kind("SELECT c0 / (c0 - 7), count(*) FROM t GROUP BY 1").await, ErrorKind::InvalidRequest);
     assert_eq!(kind("SELECT max(repeat('x', c0 * 100000)) FROM t GROUP BY c0 % 10").await, ErrorKind::ResourceExhausted);
-    // Overwritten, and some nodes have heard of it sooner than others.
+    // The object is overwritten, and some nodes learn of that earlier than others.
     for first in 1..4 {
         three.store.put("t.parquet", file(first, 100_000, 10_000, 4)).await;
         client(&three.servers[0]).await.evict("s3://lake/t.parquet").await.unwrap();
@@ -452,7 +455,7 @@ async fn errors_keep_their_kind() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_needs_too_much_memory_fails_its_statement() {
     let three = spread("stage-guard").await;
-    // One row, and so one node, asks for 8 GB. It is another node than the statement's own at least twice.
+    // One row, and so one node, allocates 8 GB. In at least two of the three runs, that node did not receive the statement.
     let statement = "SELECT c0 % 10, max(cardinality(range(0, CASE WHEN c0 = 7 THEN 1000000000 ELSE 1 END + n - n))) \
         FROM (SELECT c0, count(*) AS n FROM t WHERE c0 < 20000 GROUP BY c0) GROUP BY 1";
     for server in &three.servers {

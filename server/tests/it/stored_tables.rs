@@ -40,7 +40,7 @@ fn names(server: &Server) -> Vec<String> {
     server.sql().table_names(&Caller::everybody())
 }
 
-/// The status of `/readyz`, and the health of the whole server and of its Flight service.
+/// Returns the status of `/readyz`, and the gRPC health of the whole server and of its Flight service.
 async fn probes(server: &Server) -> (u16, Vec<ServingStatus>) {
     let mut client = HealthClient::new(Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy());
     let mut health = Vec::new();
@@ -82,7 +82,7 @@ async fn a_node_that_does_not_respond_delays_readiness_but_does_not_prevent_it()
     let store = lake().await;
     let first = start(&node("silent-member", &[]), &store).await;
     create(&first, "t").await;
-    // It gossips, but advertises a port that accepts nothing.
+    // This node gossips, but advertises a port that never responds.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let advertise = Some(format!("grpc+tcp://{}", listener.local_addr().unwrap()));
     let _silent = start(&Settings { advertise, ..node("silent-member", &[&first]) }, &store).await;
@@ -98,7 +98,8 @@ async fn a_node_that_was_away_long_brings_no_dropped_table_back() {
     let store = lake().await;
     let directory = tempfile::tempdir().unwrap();
     let stayed = start(&node("away", &[]), &store).await;
-    // A node that hears nobody for ten rounds takes itself for the first. These rounds are long enough for a busy machine.
+    // A node that hears from no peer for ten rounds assumes that it is the first node.
+    // These rounds are long enough for a busy machine.
     let settings =
         Settings { gossip_interval: Duration::from_millis(400), ..keeping(directory.path(), node("away", &[&stayed])) };
     let away = start(&settings, &store).await;
@@ -110,7 +111,7 @@ async fn a_node_that_was_away_long_brings_no_dropped_table_back() {
     assert!(away.shutdown().await);
 
     run(&stayed, "DROP TABLE long_ago").await;
-    // These evict its tombstone.
+    // These 10,000 newer tombstones evict the tombstone of `long_ago`.
     let at = now_ms() + 60_000;
     let tables = (0..10_000).map(|number| NamedTable { name: format!("gone{number}"), url: None, at: at + number }).collect();
     sql::act(&mut flight(&stayed), action::TABLES, serde_json::to_vec(&TablesRequest { tables }).unwrap()).await.unwrap();
