@@ -1,4 +1,4 @@
-//! Who may do what: one cache before the data of several teams.
+//! Access control on a cache that several teams share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,12 +32,12 @@ use crate::support::{Cache, ask_admin, file, flight, settings, until, values};
 const RISK: &str = "s3://lake/risk/positions.parquet";
 const SALES: &str = "s3://lake/sales/orders.parquet";
 
-/// A cache before two teams' data, and a secret for each of them and for who runs it.
+/// A cache over the data of two teams, with a secret for each team and for two administrative roles.
 struct Shared {
     cache: Cache,
     risk: String,
     sales: String,
-    /// Manages, and reads what `sales` does.
+    /// Secret of a role that may manage the server, but may read only the data of `sales`.
     manager: String,
     operator: String,
 }
@@ -49,7 +49,7 @@ fn role(name: &str, read: &[&str], manage: bool) -> (Role, String) {
     (Role { name: name.into(), read, manage, tokens, ..Role::default() }, secret)
 }
 
-/// The roles of all who have a secret in [`Shared`], and these secrets in the same order.
+/// Returns the roles of [`Shared`], and their secrets in the order of its fields.
 fn roles() -> (AccessSettings, [String; 4]) {
     let (risk_role, risk) = role("risk", &["s3://lake/risk/"], false);
     let (sales_role, sales) = role("sales", &["s3://lake/sales/"], false);
@@ -112,7 +112,7 @@ async fn a_hit_obeys_what_a_miss_obeys() {
     }
     assert_eq!(shared.cache.store.take_reads(), [], "nobody asked the store");
     assert_eq!(read(&risk, "s3://lake/risk/no_such.parquet").await.unwrap_err().kind, ErrorKind::NotFound);
-    // Ways around.
+    // URLs that try to escape the allowed prefix are denied too.
     for url in [
         "s3://lake/sales/../risk/positions.parquet",
         "s3://lake/sales/%2e%2e/risk/positions.parquet",
@@ -138,11 +138,11 @@ async fn who_says_nothing_or_something_else_is_not_let_in() {
     assert_eq!(flight.do_get(twice).await.map(drop).map_err(code), Err(Code::Unauthenticated));
     let error = ConnectOptions::default().token("other").connect(&shared.location()).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Unauthenticated, "{error}");
-    // Whether it is well, it tells anybody.
+    // The health check needs no credentials.
     let channel = Endpoint::from_shared(format!("http://{}", shared.cache.server.flight_addr())).unwrap().connect_lazy();
     let mut health = tonic_health::pb::health_client::HealthClient::new(channel.clone());
     health.check(tonic_health::pb::HealthCheckRequest::default()).await.unwrap();
-    // As other people's clients do it: a password, and then the bearer that comes back.
+    // Third-party clients send a password in the handshake, and then use the bearer token that it returns.
     let mut sql = FlightSqlServiceClient::new(channel);
     sql.handshake("whoever", &shared.sales).await.unwrap();
     assert_eq!(sql.token(), Some(&shared.sales));
@@ -160,7 +160,7 @@ async fn tickets_and_handles_confer_nothing() {
     let of_risk = info.into_inner().endpoint.remove(0).ticket.unwrap();
     let info = flight.get_flight_info(request(FlightDescriptor::new_path(vec![SALES.into()]), &shared.sales)).await.unwrap();
     let of_sales = info.into_inner().endpoint.remove(0).ticket.unwrap();
-    // A share of one's own scan that names somebody else's object.
+    // Forge a ticket: a share of the caller's own scan that names the other team's object.
     let Ticket::Share(mut share) = Ticket::parse(&of_sales.ticket).unwrap() else { panic!("a share") };
     let Ticket::Share(other) = Ticket::parse(&of_risk.ticket).unwrap() else { panic!("a share") };
     share.objects = other.objects;
@@ -260,7 +260,7 @@ async fn who_may_not_manage_does_not() {
     assert_eq!(risk.drain("x").await.unwrap_err().kind, ErrorKind::Denied);
     assert_eq!(change(&risk, create()).await.unwrap_err().kind, ErrorKind::Denied);
     assert_eq!(change(&risk, "drop table positions".into()).await.unwrap_err().kind, ErrorKind::Denied);
-    // Anybody with a role is told how the server does.
+    // Every authenticated caller may read the server's statistics.
     risk.stats().await.unwrap();
     operator.evict(RISK).await.unwrap();
     operator.set_capacity(64 << 20).await.unwrap();
@@ -289,7 +289,7 @@ async fn names_of_tables_are_told_to_nobody_who_may_not_read_them() {
     shared.cache.stop().await;
 }
 
-/// What is behind a symbolic link answers as what is not there.
+/// A path behind a symbolic link gives the same error as a path that does not exist.
 #[tokio::test(flavor = "multi_thread")]
 async fn links_tell_nothing_of_what_is_behind_them() {
     let directory = tempfile::tempdir().unwrap();
@@ -318,7 +318,7 @@ async fn links_tell_nothing_of_what_is_behind_them() {
     assert!(server.shutdown().await);
 }
 
-/// Whatever somebody asks, no answer holds a name that only others may see.
+/// No response contains the URL of an object that the caller may not read.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_tells_of_what_others_have() {
     let shared = Shared::start().await;
@@ -359,7 +359,7 @@ async fn nothing_tells_of_what_others_have() {
     }
     for command in commands {
         match flight.get_flight_info(request(FlightDescriptor::new_cmd(command), secret)).await {
-            // The name that was asked for comes back, and no more.
+            // An error may repeat the requested table name, but must not reveal the table's location.
             Err(status) => seen.push(status.message().to_owned().into()),
             Ok(info) => {
                 let ticket = info.into_inner().endpoint.remove(0).ticket.unwrap();
@@ -377,7 +377,7 @@ async fn nothing_tells_of_what_others_have() {
     shared.cache.stop().await;
 }
 
-/// Rights are those of now: on a stream that goes on, too.
+/// Revoking a token also ends the streams that are already open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_ends_when_its_rights_do() {
     let (mut team, secret) = role("sales", &["s3://lake/sales/"], false);
@@ -423,7 +423,7 @@ async fn the_page_shows_what_its_reader_may_see() {
     let (status, head, _) = ask_admin(server, "GET /", "", "").await;
     assert!(status == 401 && head.contains("www-authenticate: basic"), "{head}");
     assert_eq!(ask_admin(server, "GET /api/figures", own, "").await.0, 401);
-    // As a browser sends it, with any name.
+    // A browser sends the secret as the password of basic authentication. The user name is ignored.
     let with = |secret: &str| format!("{own}authorization: Basic {}\r\n", STANDARD.encode(format!("me:{secret}")));
     assert_eq!(ask_admin(server, "GET /", &with(&shared.sales), "").await.0, 200);
     let figures = async |secret: &str| ask_admin(server, "GET /api/figures", &with(secret), "").await.2;

@@ -1,4 +1,4 @@
-//! Aggregates over tables: states cross instead of rows, and the answers are those over the files themselves.
+//! Aggregate pushdown: the server sends aggregate states instead of rows, and the results equal those of reading the files.
 
 use std::sync::Arc;
 
@@ -25,7 +25,9 @@ use crate::support::Cache;
 
 const ROWS: i64 = 1_500;
 
-/// NULLs in all columns but one; NaN, infinities and zeros of both signs among the floats, whose sums round nothing.
+/// Returns `ROWS` rows of many types, with NULLs in most columns.
+///
+/// The floats include NaN, infinity and zeros of both signs, and are chosen so that their sums have no rounding error.
 fn rows(first: i64) -> RecordBatch {
     let range = || first..first + ROWS;
     let null = |row: i64| row % 7 == 3;
@@ -72,7 +74,7 @@ fn parquet(rows: &RecordBatch) -> Vec<u8> {
     writer.into_inner().unwrap()
 }
 
-/// One table: over the cache with the rule and without it, and over the files.
+/// Three sessions over one table: through the cache with aggregate pushdown, through the cache without it, and over the files.
 struct Sessions {
     cache: Cache,
     ruled: SessionContext,
@@ -96,7 +98,7 @@ impl Sessions {
             cache.store.put(&format!("t/{at}.parquet"), bytes).await;
         }
         let config = || SessionConfig::new().with_target_partitions(partitions);
-        // Statistics of floats leave NaN out, and native scans believe them.
+        // Parquet statistics of floats omit NaN, and a native scan would trust them, so the reference session ignores statistics.
         let unbelieving = config().with_collect_statistics(false).set_bool("datafusion.execution.parquet.pruning", false);
         let ruled = with_rule(config());
         let ours = SessionContext::new_with_config(without_aggregate_dynamic_filters(config()));
@@ -109,7 +111,9 @@ impl Sessions {
         Self { cache, ruled, ours, plain, _files: files }
     }
 
-    /// The plan of a statement, its answer, and that of the files.
+    /// Runs a statement in all three sessions, and asserts that the results agree.
+    ///
+    /// Returns the plan and the result of the session with pushdown. The result is `None` if the statement fails.
     async fn ask(&self, sql: &str) -> (Arc<dyn ExecutionPlan>, Option<String>) {
         let plan = self.ruled.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let ruled = datafusion::physical_plan::collect(Arc::clone(&plan), self.ruled.task_ctx()).await;
@@ -138,7 +142,7 @@ fn shown(plan: &Arc<dyn ExecutionPlan>) -> String {
     displayable(plan.as_ref()).indent(false).to_string()
 }
 
-/// A figure of all scans of a plan.
+/// Returns the sum of the metric `name` over all scans of a plan.
 fn figure(plan: &Arc<dyn ExecutionPlan>, name: &str) -> usize {
     let own = plan.metrics().filter(|_| plan.name() == "DataSourceExec");
     let own = own.and_then(|metrics| {
@@ -163,12 +167,12 @@ async fn states_cross_instead_of_rows() {
     let text = shown(&plan);
     assert!(is_pushed(&plan) && !text.contains("mode=Partial"), "{text}");
     assert!(text.contains("gby=[word, flag]") && text.contains("predicate=day"), "{text}");
-    // For each object, at most its groups.
+    // Each of the 3 objects returns at most one row for each of the 18 groups.
     assert!(figure(&plan, "output_rows") <= 3 * 18, "{}", figure(&plan, "output_rows"));
     assert!(figure(&plan, "bytes_received") < 16_000, "{}", figure(&plan, "bytes_received"));
     let (plan, _) = sessions.ask("SELECT sum(price * small) FROM t WHERE fare > 3 AND small < 5").await;
     assert_eq!(figure(&plan, "output_rows"), 3, "{}", shown(&plan));
-    // One ask for all row groups of an object, however many partitions there are to spread rows over.
+    // One request covers all row groups of an object, and its result is not repartitioned.
     assert!(!shown(&plan).contains("RoundRobin"), "{}", shown(&plan));
     let shown = sessions.ruled.sql("EXPLAIN SELECT sum(small) FROM t").await.unwrap().collect().await.unwrap();
     assert!(sorted(&shown).contains("aggregate=[sum(t.small)]"), "{}", sorted(&shown));
@@ -201,7 +205,7 @@ async fn what_the_cache_cannot_do_alike_stays() {
         let (plan, _) = sessions.ask(sql).await;
         assert!(!is_pushed(&plan), "{}", shown(&plan));
     }
-    // Distinct values of one column are groups, and a filter is an expression like others.
+    // These are pushed down: distinct values of a column become groups, and a `FILTER` clause is an ordinary expression.
     for sql in [
         "SELECT count(DISTINCT small) FROM t",
         "SELECT count(DISTINCT small), count(DISTINCT word) FROM t",
@@ -215,7 +219,7 @@ async fn what_the_cache_cannot_do_alike_stays() {
         let (plan, _) = sessions.ask(sql).await;
         assert!(is_pushed(&plan), "{}", shown(&plan));
     }
-    // What joins learn of the groups is told all the same.
+    // An aggregate is also pushed down when a join filters its groups.
     let (plan, _) = sessions
         .ask("SELECT a.word, a.n FROM (SELECT word, count(*) AS n FROM t GROUP BY word) a JOIN (VALUES ('beta')) b(w) ON a.word = b.w")
         .await;
@@ -267,7 +271,7 @@ async fn one_extreme_hides_no_rows_from_another() {
     sessions.cache.stop().await;
 }
 
-/// More groups than may be held go out in pieces.
+/// When the server cannot hold all groups, it sends partial states in several pieces, and the client merges them.
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_without_number_are_merged_by_who_asked() {
     let long = |row: i64| format!("{row:>400}");
@@ -392,7 +396,7 @@ async fn many_aggregates_are_what_datafusion_makes_of_the_files() {
     compare_aggregates(100).await;
 }
 
-/// Compares so many statements for each of three layouts.
+/// Compares `count` random statements for each of three layouts: one, two and three objects and partitions.
 async fn compare_aggregates(count: usize) {
     let mut runner = crate::support::runner();
     let statements = statements();
@@ -439,7 +443,7 @@ async fn what_a_server_does_not_know_it_refuses() {
         assert!(status.message().contains(message), "{status}");
         assert_eq!(status.code(), expected_code(kind), "{status}");
     }
-    // What would make gigabytes of a batch is not made.
+    // An expression that would expand a batch to gigabytes is refused.
     let square =
         Binary { operator: Operator::Multiply.into(), left: Some(Box::new(column("id"))), right: Some(Box::new(column("id"))) };
     let square = Expression::new(Kind::Binary(Box::new(square)));
@@ -448,7 +452,7 @@ async fn what_a_server_does_not_know_it_refuses() {
     let request = ScanRequest { columns: Some(vec!["id".into(), "text".into()]), ..ask(large) };
     let error = cache.do_get(serde_json::to_vec(&request).unwrap()).await.unwrap_err().to_string();
     assert!(error.contains("size overflow") || error.contains("needs more memory"), "{error}");
-    // And the states of what it knows are an answer like others.
+    // A valid aggregation returns its states as ordinary record batches.
     let states = cache.do_get(serde_json::to_vec(&ask(valid())).unwrap()).await.unwrap();
     assert_eq!(crate::support::values(&states), [ROWS]);
     cache.stop().await;
@@ -458,7 +462,7 @@ fn expected_code(kind: ErrorKind) -> tonic::Code {
     if kind == ErrorKind::InvalidRequest { tonic::Code::InvalidArgument } else { tonic::Code::Unimplemented }
 }
 
-/// `count(id)`.
+/// Returns a valid aggregation, `count(id)`.
 fn valid() -> Aggregation {
     let column = |name: &str| Expression::new(Kind::Column(name.into()));
     let state = arrow::datatypes::Schema::new(vec![arrow::datatypes::Field::new("n", arrow::datatypes::DataType::Int64, true)]);

@@ -1,4 +1,4 @@
-//! Whole answers: when they are reused, and when they must not be.
+//! Caching of whole statement results: when a result is reused, and when it must not be.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,9 @@ use crate::sql::{ask, assert_kind, client, parquet_of, read, text};
 use crate::store::{Fate, TestStore};
 use crate::support::{Cache, file, settings, until, values};
 
-/// The greatest of the numbers 0 to 99 that are below the count of another table. No row group's states say that.
+/// Selects the greatest value of table `a` (0 to 99) that is below the row count of table `b`.
+///
+/// The result cannot be computed from the cached aggregate states of row groups.
 const BELOW_COUNT: &str = "SELECT max(c0) FROM 's3://lake/a/' WHERE c0 < (SELECT count(c1 + 0) FROM 's3://lake/b/')";
 
 async fn lake(settings: Settings, store: TestStore) -> Cache {
@@ -33,7 +35,7 @@ async fn numbers(cache: &Cache, sql: &str) -> Vec<i64> {
     values(&ask(&mut client(&cache.server), sql).await.unwrap())
 }
 
-/// Answers that were published, reused and bypassed.
+/// Returns the numbers of statement results that were published, reused and bypassed, in that order.
 fn counts(cache: &Cache) -> [u64; 3] {
     let metrics = cache.server.engine().metrics();
     [&metrics.results_published, &metrics.results_reused, &metrics.results_bypassed]
@@ -48,7 +50,7 @@ async fn an_answer_is_reused_until_one_of_its_tables_changes() {
     assert_eq!(numbers(&cache, &format!("/* another viewer */ {}", BELOW_COUNT.replace(" FROM", "\n  FROM"))).await, [9]);
     assert_eq!(counts(&cache), [1, 1, 0]);
     assert_eq!(cache.server.engine().metrics().served_rows.get(), served_rows + 1);
-    // The subquery's table gains a file, and then has one overwritten. Then the outer one has.
+    // The subquery's table gains a file, and then one of its files is overwritten. Last, the outer table's file is overwritten.
     for (key, first, rows, expected) in [("b/1.parquet", 0, 5, 14), ("b/0.parquet", 0, 20, 24), ("a/0.parquet", -80, 100, 19)] {
         cache.store.put(key, file(first, rows, 25, 2)).await;
         for _ in 0..2 {
@@ -166,7 +168,7 @@ async fn a_large_answer_arrives_whole_and_is_not_kept() {
     cache.stop().await;
 }
 
-/// A table whose footer is cached, and whose chunks are held back.
+/// Starts a server that has cached the footer of `held.parquet`, and whose store blocks all further reads.
 async fn held_back(settings: Settings) -> Cache {
     let cache = lake(settings, TestStore::new()).await;
     cache.store.put("held.parquet", file(0, 40_000, 2_000, 2)).await;
@@ -182,7 +184,7 @@ async fn viewers_compute_an_answer_once_though_the_first_reads_nothing() {
     let cache = held_back(settings()).await;
     let mut first = client(&cache.server);
     let info = first.execute(ALL_HELD.to_owned(), None).await.unwrap();
-    // The schema comes once the statement runs. Its 20 batches are more than wait for a connection.
+    // The schema arrives once the statement runs. The result has 20 batches, more than the server queues for one connection.
     let unread = first.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
     let viewers = join_all((0..20).map(|_| numbers(&cache, ALL_HELD)));
     let release = async {

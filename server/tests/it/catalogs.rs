@@ -34,13 +34,13 @@ fn lake() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/tests/tables/lake")
 }
 
-/// Settings with the catalog `prod`, which is asked for every request.
+/// Returns settings with the catalog `prod`, which the server consults on every request.
 fn with_catalog(kind: &str, catalog: &Mock, keys: &str) -> Settings {
     let catalog = toml::from_str(&format!("name = 'prod'\nkind = '{kind}'\nuri = '{}'\n{keys}", catalog.url)).unwrap();
     Settings { catalogs: vec![catalog], freshness: Freshness::Always, ..settings() }
 }
 
-/// A server whose store has the Iceberg and the Delta table.
+/// Starts a server whose store holds the Iceberg table and the Delta table.
 async fn start(settings: Settings) -> Cache {
     let cache = Cache::lazily(settings, TestStore::new()).await;
     let lake = lake();
@@ -63,7 +63,7 @@ fn orders() -> Value {
     table_at(&format!("s3://lake/{ICEBERG}"))
 }
 
-/// A REST catalog with the one table `sales.orders`. It ignores `parent`.
+/// Responds as a REST catalog whose only table is `sales.orders`. The `parent` parameter is ignored.
 fn one_table(asked: &Asked) -> Response {
     match asked.path() {
         "/v1/config" => ok(&json!({"defaults": {}, "overrides": {}})),
@@ -78,7 +78,7 @@ async fn rows(client: &Client, table: &str) -> flightcache::Result<usize> {
     Ok(client.scan(table).send().await?.collect().await?.iter().map(RecordBatch::num_rows).sum())
 }
 
-/// The first column of a statement's result.
+/// Runs a statement, and returns the first column of its result as strings.
 async fn texts(client: &Client, statement: &str) -> Vec<String> {
     let batches = client.sql(statement).await.unwrap().collect().await.unwrap();
     batches
@@ -213,7 +213,7 @@ async fn requests_are_signed_and_keep_their_token() {
     cache.stop().await;
 }
 
-/// Serves the files of the lake as S3 does, to the key `fresh` only.
+/// Serves the files of the lake as S3 does, but only to requests signed with the access key `fresh`.
 fn bucket(asked: &Asked) -> Response {
     if !asked.header("authorization").contains("Credential=fresh/") || asked.header("x-amz-security-token") != "session" {
         return refused(403, "wrong key");
@@ -297,7 +297,7 @@ async fn failures_have_their_kind_and_show_no_secret() {
     })
     .await;
     let cache = start(with_catalog("iceberg-rest", &catalog, "token = 'hush'")).await;
-    // A plain request, which no client repeats.
+    // Use a plain Flight request, so that no client retry hides an error.
     let read = async |table: &str| cache.do_get(json!({"url": format!("prod.sales.{table}")}).to_string()).await;
     for table in ["busy", "signed"] {
         assert_eq!(read(table).await.unwrap().iter().map(RecordBatch::num_rows).sum::<usize>(), ICEBERG_ROWS);
@@ -349,7 +349,7 @@ async fn a_table_that_may_not_be_read_is_unknown() {
     cache.stop().await;
 }
 
-/// Glue with one database, whose listings have one entry a page.
+/// Responds as a Glue catalog with tables in the database `sales`. Each page of a listing has one entry.
 fn glue(asked: &Asked) -> Response {
     let failed = |code: &str| Response::builder().status(400).body(Body::from(json!({"__type": code}).to_string())).unwrap();
     let input = asked.json();

@@ -1,4 +1,4 @@
-//! Row groups that travel as they rest: the same values, from the same chunks, under the same bounds.
+//! Row groups that are sent in their cached encoding, as chunk sets: they give the same values as Arrow, within the same limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ async fn start() -> Cache {
     Cache::start().await
 }
 
-/// A table of many types, `rows` long, with NULLs at every level.
+/// Returns a table of many types with `rows` rows, and with NULLs at every level of nesting.
 fn many_types(rows: i64) -> RecordBatch {
     let some = |row: i64, value: String| (row % 7 != 3).then_some(value);
     let ids = || 0..rows;
@@ -88,7 +88,9 @@ fn written(batch: &RecordBatch, properties: WriterProperties) -> Bytes {
     bytes.into()
 }
 
-/// One row group. The first column counts up. The others take three quarters of their 8 bytes a row, as Parquet and encoded.
+/// Returns a Parquet file with one row group, whose first column counts up.
+///
+/// The other columns take about 6 of their 8 bytes per row, both as Parquet and in the cache's encoding.
 pub(crate) fn compressible(rows: i64, columns: usize) -> Bytes {
     let columns = (0..columns).map(|column| {
         let value = |row: i64| if column == 0 { row } else { row.wrapping_mul(0x1E37_79B9_7F4A_7C15) & 0xFFFF_FFFF_FFFF };
@@ -101,7 +103,7 @@ pub(crate) fn compressible(rows: i64, columns: usize) -> Bytes {
     )
 }
 
-/// A scan's rows in one batch, and its figures.
+/// Runs a scan, and returns its rows in one batch together with its statistics.
 async fn read(
     cache: &Cache,
     url: &str,
@@ -118,7 +120,7 @@ async fn read(
     Ok((concat_batches(&stream.schema(), &batches).unwrap(), stream.stats()))
 }
 
-/// The messages of an answer to a client that takes chunks.
+/// Sends a `DoGet` that accepts chunk sets, and returns the raw messages of the response.
 async fn raw(cache: &Cache, json: String) -> tonic::Streaming<FlightData> {
     let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
     let mut request = tonic::Request::new(arrow_flight::Ticket { ticket: json.into() });
@@ -133,7 +135,7 @@ async fn values_and_types_are_those_of_arrow_as_read_and_encoded() {
     cache.store.put("t.parquet", parquet(&table, 40_000)).await;
     let picked: &[&[&str]] = &[&["list", "id"], &["nested", "id"], &["view", "text", "view"], &["money", "fixed", "time"], &[]];
     for columns in std::iter::once(None).chain(picked.iter().copied().map(Some)) {
-        // Cold, as read, and encoded.
+        // The three rounds find the chunks uncached, cached as Parquet, and encoded.
         for _ in 0..3 {
             let (rows, stats) = read(&cache, URL, columns, Transfer::Chunks).await.unwrap();
             let (expected, plain) = read(&cache, URL, columns, Transfer::Arrow).await.unwrap();
@@ -251,12 +253,12 @@ async fn chunks_are_counted_kept_and_asked_for_once() {
     let ask = || read(&cache, URL, Some(&["c0", "c1"]), Transfer::Chunks);
     let together = futures::future::try_join_all((0..8).map(|_| ask())).await.unwrap();
     assert!(together.iter().all(|(rows, _)| values(std::slice::from_ref(rows)).into_iter().eq(0..200_000)));
-    // The footer, and each row group.
+    // One read for the footer, and one for each of the four row groups.
     assert_eq!(cache.store.take_reads().len(), 5, "each chunk was read once");
     let (_, stats) = ask().await.unwrap();
     assert_eq!((stats.chunks_hit, stats.chunks_missed, stats.store_requests, stats.decode_us), (8, 0, 0, 0));
     assert_eq!(cache.settled().await.resident_chunks, 8);
-    // Nothing of this stays.
+    // A scan with `Populate::Never` leaves no chunks in the cache.
     cache.client.evict(URL).await.unwrap();
     let scan = cache.client.scan(URL).columns(["c2"]).populate(Populate::Never).transfer(Transfer::Chunks);
     assert_eq!(scan.send().await.unwrap().collect().await.unwrap().iter().map(RecordBatch::num_rows).sum::<usize>(), 200_000);
@@ -320,7 +322,7 @@ async fn messages_are_bounded_and_make_files_of_their_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_reader_holds_little_until_it_leaves() {
     let cache = start().await;
-    // One row group of 26 MB: more than the connection takes unread.
+    // One row group of 26 MB, which is more than the connection buffers.
     cache.store.put("t.parquet", compressible(1_000_000, 4)).await;
     let mut stream = raw(&cache, format!(r#"{{"url": "{URL}"}}"#)).await;
     let first = stream.try_next().await.unwrap().unwrap();
@@ -329,12 +331,12 @@ async fn a_slow_reader_holds_little_until_it_leaves() {
     let stats = || cache.server.engine().stats();
     until("a message waits", || stats().streaming_bytes > 0).await;
     assert!(stats().streaming_bytes < 4 << 20 && stats().resident_chunks == 4, "{:?}", stats());
-    // What it has not reached may go, and is read again.
+    // Chunks that the reader has not reached can be evicted, and are then read again.
     cache.client.evict(URL).await.unwrap();
     while stream.try_next().await.unwrap().is_some() {}
     until("what was held is free", || stats().streaming_bytes == 0).await;
 
-    // The same of the client's own stream, which reads ahead of its reader, but not far.
+    // The Rust client's stream reads ahead by a bounded amount, and dropping it also frees the server's memory.
     let mut stream = cache.client.scan(URL).transfer(Transfer::Chunks).send().await.unwrap();
     assert!(stream.try_next().await.unwrap().is_some());
     drop(stream);
@@ -346,7 +348,7 @@ async fn a_slow_reader_holds_little_until_it_leaves() {
 async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
     const ROWS: i64 = 130_000;
     let table = compressible(ROWS, 24);
-    // Some columns rest encoded and some as they were read, or all are encoded.
+    // Either half of the columns are cached encoded and half as Parquet, or all columns are cached encoded.
     for encoded in [12, 24] {
         let settings = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(16)), ..settings() };
         let cache = Cache::with(settings, TestStore::new()).await;
@@ -368,7 +370,7 @@ async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
             }
         };
         assert!(part.total_bytes > 8 << 20, "more than a connection takes unread: {part:?}");
-        // All that the reader could still be sent is more than memory holds now.
+        // Shrink the memory below the size of the unsent rest of the chunk set.
         cache.client.set_capacity(1 << 20).await.unwrap();
         assert!(cache.values("s3://lake/u.parquet", "c0").await.unwrap().into_iter().eq(7..50_007));
         cache.client.set_capacity(128 << 20).await.unwrap();
@@ -379,7 +381,7 @@ async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
         let (set, others): (Vec<FlightData>, Vec<FlightData>) = frames.into_iter().partition(|frame| parse(frame).is_some());
         let abandoned = set.iter().filter_map(parse).position(|part| part.is_abandoned);
         assert_eq!(abandoned, Some(set.len() - 1), "the set does not go on");
-        // All of its rows come as Arrow.
+        // All rows of the abandoned chunk set are sent as Arrow instead.
         let rows = FlightRecordBatchStream::new_from_flight_data(futures::stream::iter(others.into_iter().map(Ok)));
         let rows: Vec<RecordBatch> = rows.try_collect().await.unwrap();
         assert!(values(&rows).into_iter().eq(0..ROWS), "{encoded}");
@@ -394,7 +396,7 @@ async fn who_reads_another_version_or_takes_no_large_sets_gets_arrow() {
     let cases =
         [("chunks=1", None, false), (CHUNKS, None, true), (CHUNKS, Some(900_000_u64), true), (CHUNKS, Some(700_000), false)];
     for (at, (accept, max_set_bytes, has_chunks)) in cases.into_iter().enumerate() {
-        // Sets of 800 KB. What is read again would be encoded, and smaller.
+        // Each chunk set is 800 KB. Every case has its own file, because a second read would encode the chunks and shrink them.
         let name = format!("{at}.parquet");
         cache.store.put(&name, file(0, 100_000, 50_000, 2)).await;
         let ticket = format!(r#"{{"url": "s3://lake/{name}"}}"#);
@@ -419,7 +421,7 @@ async fn a_client_that_leaves_stops_the_loads() {
     cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let mut stream = cache.client.scan(URL).transfer(Transfer::Chunks).send().await.unwrap();
     let first = tokio::spawn(async move { stream.try_next().await.map(|batch| batch.is_some()) });
-    // Row groups are read ahead, side by side.
+    // The server prefetches several row groups concurrently.
     until("several loads are under way", || cache.server.engine().stats().in_flight_bytes > 3 * 160_000).await;
     first.abort();
     until("the loads are gone", || cache.server.engine().stats().in_flight_bytes == 0).await;

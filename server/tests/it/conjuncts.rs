@@ -1,4 +1,4 @@
-//! Conjuncts of a filter: those that statistics prove are not read, and the others match the same rows in every form of a chunk.
+//! Conjuncts of a filter: a conjunct that statistics prove loads no chunk, and the others match the same rows in every encoding.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ async fn matching(cache: &Cache, url: &str, filter: &str) -> Vec<i64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proven_conjunct_loads_no_chunk() {
     let cache = Cache::start().await;
-    // Each filter with the row groups that it does not rule out, and the chunks that are loaded for it.
+    // Each case is a filter, the number of row groups that it does not prune, and the number of chunks loaded to evaluate it.
     let cases = [
         ("n >= 0", 3, 0),
         ("n > 0", 3, 1),
@@ -102,7 +102,7 @@ async fn conjuncts_match_the_same_rows_as_pages_as_pieces_and_in_converted_colum
     });
     cache.store.put("wide/a.parquet", parquet(&RecordBatch::try_from_iter_with_nullable(widened).unwrap())).await;
     cache.store.put("wide/t.parquet", parquet(&table)).await;
-    // Each filter, and one without a guard that means the same.
+    // Each case is a filter and, if one of its conjuncts guards another against an error, an equivalent filter for the reference.
     let cases = [
         ("m > 10 AND m <= 500 AND m <> 77 AND m >= 20", None),
         ("m < 5000000000 AND m > 11990", None),
@@ -133,7 +133,7 @@ async fn conjuncts_match_the_same_rows_as_pages_as_pieces_and_in_converted_colum
         for _ in 0..2 {
             let _: Vec<_> = cache.client.warm(&ScanRequest::new(url)).await.unwrap().try_collect().await.unwrap();
         }
-        // Those of `m`, `gap`, `word` and `text` are among them.
+        // Wait for all but two columns to be encoded. They include `m`, `gap`, `word` and `text`.
         crate::support::until("chunks are encoded", || {
             let stats = cache.server.engine().stats();
             stats.chunks_encoded >= encoded + (table.num_columns() as u64 - 2) * GROUPS

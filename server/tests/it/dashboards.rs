@@ -1,4 +1,5 @@
-//! The aggregates of dashboards reach the scan, on one node and in stages, and answer as plain `DataFusion` does over the same rows.
+//! Typical dashboard aggregates are pushed into the scan, on one node and in stages, and give the same results
+//! as plain `DataFusion`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,10 +25,10 @@ use crate::store::TestStore;
 use crate::support::{settings, until};
 
 const FILE_ROWS: i64 = 4_000;
-/// An hour before summer time begins in Berlin.
+/// Unix time of the first event in seconds: an hour before summer time begins in Berlin.
 const FIRST_SECOND: i64 = 1_774_742_400;
 
-/// An event every other second. Sums of `latency` round nothing.
+/// Returns one event for each id, two seconds apart. Sums of `latency` have no rounding error.
 fn events(ids: Range<i64>) -> RecordBatch {
     let rows = || ids.clone();
     let text = |words: &'static [&'static str], step: i64| -> ArrayRef {
@@ -54,7 +55,9 @@ fn events(ids: Range<i64>) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, array)| (name, array, true))).unwrap()
 }
 
-/// Shop 3 is there twice, one has no id, shop 40 has no events, and the events of shops 10 and 11 have no shop.
+/// Returns the table of shops, with the edge cases of a join.
+///
+/// Shop 3 occurs twice, one shop has no id, shop 40 has no events, and shops 10 and 11 have events but are missing here.
 fn shops() -> RecordBatch {
     let ids: Vec<Option<i64>> = (0..10).chain([3, 40]).map(Some).chain([None]).collect();
     let region = |at: usize| (at != 4).then_some(["north", "south", "west"][at % 3]);
@@ -79,7 +82,7 @@ fn tables(settings: Settings) -> Settings {
     Settings { tables: tables.into(), ..settings }
 }
 
-/// A server's SQL, and plain `DataFusion` over the same rows.
+/// The two sides of a comparison: a server's SQL, and plain `DataFusion` over the same rows.
 struct Sides {
     ours: Client,
     plain: SessionContext,
@@ -88,7 +91,7 @@ struct Sides {
 impl Sides {
     async fn new(server: &Server, store: &TestStore) -> Self {
         let mut state = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)).state();
-        // For averages of decimals with the server's places.
+        // The checked functions give averages of decimals the same scale as on the server.
         flightcache_datafusion::checked::register(&mut state).unwrap();
         let plain = SessionContext::from(state);
         let files = vec![events(0..FILE_ROWS), events(FILE_ROWS..2 * FILE_ROWS)];
@@ -101,7 +104,7 @@ impl Sides {
         Self { ours: client(server).await, plain }
     }
 
-    /// Compares the answers, in order if the statement has one, and returns the physical plan.
+    /// Asserts that both sides give the same result, in order if the statement sorts it, and returns the server's physical plan.
     async fn plan_of_checked(&self, statement: &str) -> String {
         let lines = |batches: &[RecordBatch]| {
             let text = pretty_format_batches(batches).unwrap().to_string();
@@ -202,7 +205,7 @@ const BELOW_JOINS: [&str; 20] = [
     "SELECT extract(hour FROM at AT TIME ZONE 'Europe/Berlin'), tier, count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1, 2",
     "SELECT to_timestamp(floor(extract(epoch FROM at) / 900) * 900), count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
     "SELECT to_unixtime(at) / 900 * 900, max(price) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
-    // Shop 11, which the join removes, has no items: the key is computed above it.
+    // The events of shop 11, which the join removes, have 0 items. The division must therefore be computed above the join.
     "SELECT region, 6 / items, count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1, 2",
 ];
 
@@ -233,12 +236,12 @@ async fn what_would_fail_differ_or_not_reduce_stays_above() {
         "SELECT region, sum(6 / items) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
         "SELECT sum(6 / items) FROM events WHERE regexp_like(CAST(shop AS TEXT), '^[0-9]$')",
         "SELECT region, sum(items * tier) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
-        // The row of NULLs for a shop without events counts.
+        // The row of NULLs that the outer join adds for a shop without events contributes to the sum.
         "SELECT s.id, sum(coalesce(items, 5)) FROM shops s LEFT JOIN events ON shop = s.id GROUP BY 1",
         "SELECT region, sum(price) FROM events e JOIN shops s ON e.id = s.id GROUP BY 1",
         "SELECT count(*) FROM events JOIN shops s ON shop = s.id AND random() < 2 + status + tier",
         "SELECT count(*) FROM (SELECT DISTINCT id FROM events LIMIT 3)",
-        // In one partition, the two steps of an aggregate are combined.
+        // With one partition, the partial and the final step of an aggregate are combined into one.
         "SELECT round(approx_percentile_cont(0.9) WITHIN GROUP (ORDER BY latency DESC) / 10) FROM (SELECT * FROM sorted LIMIT 3999)",
         "SELECT at, count(*) FROM sorted GROUP BY 1 ORDER BY 1 LIMIT 3",
     ];

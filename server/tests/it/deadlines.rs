@@ -12,7 +12,7 @@ use crate::support::{Cache, ManualClock, file, flight, until};
 const URL: &str = "s3://lake/t.parquet";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tonic's client stops watching the timeout once it has the response's headers.
+/// Returns a request with `grpc-timeout`. Tonic's client stops enforcing the timeout once it has the response's headers.
 fn with_timeout<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(TIMEOUT);
@@ -32,7 +32,7 @@ async fn final_code(mut stream: Streaming<FlightData>) -> Code {
 #[tokio::test]
 async fn streams_end_at_their_deadline_and_free_their_work() {
     let cache = Cache::start().await;
-    // 16 MB, which is more than a client takes without reading.
+    // The file has 16 MB, which is more than the connection buffers for a client that does not read.
     cache.store.put("t.parquet", file(0, 1_000_000, 100_000, 2)).await;
     let scan = Ticket::new(format!("{{\"url\": \"{URL}\"}}"));
     let statement = CommandStatementQuery { query: format!("SELECT * FROM '{URL}'"), transaction_id: None };

@@ -1,4 +1,4 @@
-//! Local disks: what was read before a restart is not read again, unless it changed or was forgotten.
+//! The disk cache: data read before a restart is not read from the store again, unless it changed or was invalidated.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -26,12 +26,14 @@ async fn start(disk: &Path, freshness: Freshness, capacity: ByteSize, store: &Ar
     Cache::with(settings, Arc::clone(store)).await
 }
 
-/// Waits until the index has so many records. A server restores it in the background, and reads the store meanwhile.
+/// Waits until the disk's index has `records` records.
+///
+/// A server restores the index in the background, and reads from the store in the meantime.
 async fn restored(cache: &Cache, records: u64) {
     until("the disk's index is restored", || cache.server.engine().stats().disk_records == records).await;
 }
 
-/// Reads all columns, and checks the one that is known.
+/// Reads all columns, and asserts that `c0` holds the `ROWS` values that begin at `first`.
 async fn read(cache: &Cache, first: i64) {
     let batches = cache.client.scan("s3://lake/").send().await.unwrap().collect().await.unwrap();
     let mut values = values(&batches);
@@ -39,13 +41,13 @@ async fn read(cache: &Cache, first: i64) {
     assert!(values.into_iter().eq(first..first + ROWS));
 }
 
-/// Loads all of the object, and decodes none of it.
+/// Loads the whole object into the cache without decoding it.
 async fn warm(cache: &Cache) {
     let done: Vec<_> = cache.client.warm(&ScanRequest::new(URL)).await.unwrap().try_collect().await.unwrap();
     assert!(!done.is_empty());
 }
 
-/// What the next server would find.
+/// Returns the number of records that a server would restore from the directory `disk`.
 async fn records_on(disk: &Path) -> u64 {
     let memory = Memory::new(MemoryConfig {
         capacity_bytes: 16 << 20,
@@ -70,7 +72,7 @@ async fn after_a_restart_the_store_is_asked_for_no_data() {
         read(&before, 0).await;
         before.stop().await;
 
-        // Memory for a fraction of it.
+        // The restarted server has memory for only a fraction of the object.
         let after = start(disk.path(), freshness, ByteSize::mib(1), &store).await;
         restored(&after, 1 + 4 * 6).await;
         store.take_reads();
@@ -80,7 +82,7 @@ async fn after_a_restart_the_store_is_asked_for_no_data() {
         let (stats, reads) = (after.settled().await, store.take_reads().len());
         assert_eq!(stats.store_bytes, 0, "{freshness}");
         assert!(stats.chunks_from_disk >= 24 && stats.disk_records >= 25, "{stats:?}");
-        // Under `always`, each plan asks whether the object changed.
+        // Under `always`, each plan checks with the store whether the object changed.
         assert_eq!(reads == 0, freshness == Freshness::Immutable, "{reads} reads");
         after.stop().await;
     }
@@ -98,7 +100,7 @@ async fn what_was_overwritten_meanwhile_is_read_anew() {
     let after = start(disk.path(), Freshness::Always, ByteSize::mib(64), &store).await;
     restored(&after, 1 + 4 * 2).await;
     read(&after, 7).await;
-    // While it runs, too.
+    // An overwrite is also detected while the server runs.
     store.put("t.parquet", file(9, ROWS, 50_000, 2)).await;
     read(&after, 9).await;
     after.stop().await;
@@ -120,7 +122,7 @@ async fn what_was_evicted_does_not_return() {
 
     let between = start(disk.path(), Freshness::Immutable, ByteSize::mib(64), &store).await;
     read(&between, 0).await;
-    // An immutable object was replaced all the same: this is how its operator has that seen.
+    // The object is overwritten although its source is immutable. An eviction is how the operator makes that change visible.
     store.put("t.parquet", file(7, ROWS, 50_000, 2)).await;
     between.client.evict(URL).await.unwrap();
     assert_eq!(between.server.engine().stats().disk_records, 0);
@@ -149,7 +151,7 @@ async fn what_was_deleted_meanwhile_is_not_found() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_loaded_while_it_is_evicted_stays_neither_in_memory_nor_on_disk() {
     let (store, disk) = (Arc::new(TestStore::new()), tempfile::tempdir().unwrap());
-    // One row group: what is read after the object was evicted may stay.
+    // The file has only one row group, because a row group whose load starts after the eviction may be cached.
     store.put("t.parquet", file(0, ROWS, ROWS as usize, 2)).await;
     let cache = start(disk.path(), Freshness::Immutable, ByteSize::mib(64), &store).await;
     let is_data = |range: Option<&GetRange>| matches!(range, Some(GetRange::Bounded(_)));
@@ -167,18 +169,18 @@ async fn what_is_loaded_while_it_is_evicted_stays_neither_in_memory_nor_on_disk(
 
 #[test]
 fn what_is_encoded_after_it_left_memory_is_written_to_disk() {
-    // One thread for all encoding, which the test keeps busy.
+    // The runtime has one blocking thread for all encoding, and the test keeps that thread busy.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).max_blocking_threads(1).enable_all().build();
     runtime.unwrap().block_on(async {
         let (store, disk) = (Arc::new(TestStore::new()), tempfile::tempdir().unwrap());
-        // One chunk of 400 KB, whose numbers count up: encoded, it takes little.
+        // The file has one chunk of 400 KB. Its numbers count up, so the chunk is small once encoded.
         store.put("t.parquet", file(0, 50_000, 50_000, 1)).await;
         let before = start(disk.path(), Freshness::Immutable, ByteSize::mib(64), &store).await;
         warm(&before).await;
         before.settled().await;
         let (release, busy) = mpsc::channel::<()>();
         let blocked = tokio::task::spawn_blocking(move || busy.recv());
-        // The second request has it encoded.
+        // The second request triggers the encoding of the chunk.
         warm(&before).await;
         let stats = || before.server.engine().stats();
         until("it is being encoded", || stats().in_flight_bytes > 0).await;
@@ -205,7 +207,7 @@ async fn what_the_write_limit_held_up_is_written_at_the_end_the_hottest_first() 
     for key in ["a.parquet", "b.parquet", "c.parquet"] {
         store.put(key, file(0, 10_000, 10_000, 1)).await;
     }
-    // Footers use it up, and are written all the same.
+    // The footers exhaust the write limit, but are written regardless.
     let limited = Settings { disk: vec![disk.path().to_owned()], disk_write_limit: "1B".parse().unwrap(), ..settings() };
     let before = Cache::with(limited.clone(), Arc::clone(&store)).await;
     let [a, b, c] = urls;
@@ -238,7 +240,7 @@ async fn what_the_write_limit_holds_up_is_written_when_it_is_used_later() {
     let (store, disk) = (Arc::new(TestStore::new()), tempfile::tempdir().unwrap());
     store.put("large.parquet", file(0, 700_000, 700_000, 1)).await;
     store.put("t.parquet", file(0, 50_000, 50_000, 1)).await;
-    // 5 MB at once, which one chunk uses up.
+    // The limit allows a burst of 5 MB, which the chunk of `large.parquet` exhausts.
     let (disk, disk_write_limit) = (vec![disk.path().to_owned()], "500kB".parse().unwrap());
     let cache = Cache::with(Settings { disk, disk_write_limit, ..settings() }, store).await;
     cache.values("s3://lake/large.parquet", "c0").await.unwrap();

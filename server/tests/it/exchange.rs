@@ -38,7 +38,7 @@ fn column(batch: &RecordBatch) -> Vec<i64> {
     values(std::slice::from_ref(batch))
 }
 
-/// A stream as a client writes it by hand.
+/// An exchange stream whose messages the test writes and parses itself, without the Rust client.
 struct Raw {
     requests: mpsc::Sender<FlightData>,
     answers: Streaming<FlightData>,
@@ -164,7 +164,7 @@ async fn the_same_as_a_scan_of_the_rows() {
             assert_eq!(batch.num_rows(), rows.len());
         }
     }
-    // Filters and limits are kept, row by row.
+    // A template's filter and limit also apply to reads by row number.
     let narrow = ScanRequest { filter: Some("c0 > 10".into()), limit: Some(2), ..ScanRequest::new(URL) };
     let narrow = exchange.template(narrow).unwrap();
     let batch = exchange.rows(&narrow, vec![5, 11, 12, 13]).await.unwrap();
@@ -239,12 +239,12 @@ async fn the_first_request_gives_a_stream_of_json_its_schema() {
         r#""open": [{"template": 1, "scan": {"url": "s3://lake/cold.parquet", "columns": ["c0"]}}],
            "rows": [{"template": 1, "tags": [1], "rows": [4]}]"#,
         r#""scans": [{"tag": 1, "scan": {"url": "s3://lake/cold.parquet", "columns": ["c0"], "limit": 1}}]"#,
-        // These rows have to be read as a scan.
+        // The first template has a filter, so its rows must be read by a scan.
         r#""open": [{"template": 1, "scan": {"url": "s3://lake/cold.parquet", "columns": ["c0"], "filter": "c0 >= 0"}},
                     {"template": 2, "scan": {"url": "s3://lake/t.parquet", "columns": ["c1"]}}],
            "rows": [{"template": 1, "tags": [1], "rows": [4]}, {"template": 2, "tags": [3], "rows": [4]}]"#,
     ];
-    // It is read last: what is asked for beside it and after it is resident.
+    // The first request's data is loaded last, because the requests beside it and after it find their data cached.
     for (first, is_cancelled, others) in [(first[0], false, 1), (first[1], false, 1), (first[1], true, 0), (first[2], false, 2)] {
         cache.client.evict("s3://lake/cold.parquet").await.unwrap();
         let permits = cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
@@ -286,7 +286,7 @@ async fn a_future_that_is_dropped_gives_its_scan_up() {
     cache.store.gate.add_permits(permits);
     assert_eq!(exchange.scan(ScanRequest::new(URL)).await.unwrap().batches.len(), 1);
     cache.settled().await;
-    // So does a client that vanishes.
+    // A client that disconnects also cancels its scan.
     cache.client.evict(URL).await.unwrap();
     let permits = cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let raw = Raw::open(&cache, ExchangeFormat::Protobuf).await;
@@ -309,7 +309,7 @@ async fn a_reader_that_stalls_stops_the_work() {
     let asked = 400_u64;
     let requests = raw.requests.clone();
     let form = raw.form;
-    // 400 messages, of which each is answered by half a MiB.
+    // Send 400 messages, each of which has a response of half a MiB.
     let asking = tokio::spawn(async move {
         for i in 0..asked {
             let (tags, rows): (Vec<u64>, Vec<u64>) = ((i * 64..(i + 1) * 64).collect(), (0..8_192).collect());
@@ -404,7 +404,7 @@ async fn an_object_overwritten_while_it_is_read_is_read_anew() {
     let template = template(&exchange, URL, &["c0"]);
     exchange.rows(&template, vec![5]).await.unwrap();
     cache.store.script(|_, number| if number == 0 { Fate::Overwrite(file(100, 400_000, 100_000, 2)) } else { Fate::Serve });
-    // One version: what was resident of the old one is not mixed with the new one.
+    // All rows come from one version: cached chunks of the old version are not mixed with the new version.
     let rows = exchange.rows(&template, vec![5, 399_999]).await.unwrap();
     assert_eq!(column(&rows), [105, 400_099]);
     drop((exchange, template));
@@ -436,7 +436,7 @@ async fn what_is_malformed_ends_the_stream() {
     let json = serde_json::json!({"rows": [{"template": 1, "tags": too_many, "rows": too_many}]}).to_string();
     let raw = Raw::begin(&cache, ExchangeFormat::Json, first(ExchangeFormat::Json).with_app_metadata(json)).await;
     assert_eq!(raw.end().await.code(), Code::InvalidArgument);
-    // The rest of the connection, and of the server, goes on.
+    // The server still serves other requests.
     assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 1_000);
     cache.stop().await;
 }
@@ -462,7 +462,7 @@ async fn requests_written_by_hand_are_answered() {
         let mut done = 0;
         let mut is_other_schema_asked = false;
         while done < 7 {
-            // The first answer decides which schema a stream has that knows one.
+            // A JSON stream has a single schema, which its first response sets. Request a different schema only after that.
             if done == 6 && !is_other_schema_asked {
                 raw.ask(r#"{"scans": [{"tag": 13, "scan": {"url": "s3://lake/t.parquet", "columns": ["c1"]}}]}"#).await;
                 is_other_schema_asked = true;
@@ -489,7 +489,7 @@ async fn requests_written_by_hand_are_answered() {
             (&[3, 4][..], &[][..], &[5][..], &[0, 1, 2][..])
         );
         assert_eq!((failed[&10], failed[&12]), (ErrorKind::InvalidRequest, ErrorKind::InvalidRequest));
-        // Plain Flight clients know one schema a stream.
+        // Plain Flight clients support only one schema per stream, so a JSON stream refuses the second schema.
         assert_eq!(failed.contains_key(&13), form == ExchangeFormat::Json);
         assert_eq!(schemas.len(), if form == ExchangeFormat::Json { 1 } else { 2 });
         raw.ask(r#"{"rows": [{"template": 1, "tags": [14], "rows": [1]}]}"#).await;
@@ -518,7 +518,7 @@ async fn a_stream_that_breaks_is_opened_anew() {
         async move { exchange.rows(&template, vec![5]).await }
     });
     until("it waits for the store", || !cache.store.take_reads().is_empty()).await;
-    // What is under way is answered before a server goes.
+    // A server responds to the requests in flight before it shuts down.
     let store = Arc::clone(&cache.store);
     let stopping = tokio::spawn(cache.stop());
     until("the server goes", || !path.exists()).await;
@@ -572,7 +572,7 @@ async fn reads_of_many_columns_are_joined_as_far_as_is_good() {
     cache.store.put("wide.parquet", file(0, 5_000, 1_000, 60)).await;
     for form in [ExchangeFormat::Json, ExchangeFormat::Protobuf] {
         let mut raw = Raw::open(&cache, form).await;
-        // More than is read together, which is not known before there is a plan.
+        // These are more rows than the server reads in one batch, which it only finds out once it has a plan.
         let (tags, rows): (Vec<u64>, Vec<u64>) = ((0..64).collect(), (0..64 * 60).map(|i| i * 7_919 % 5_000).collect());
         let open = serde_json::json!([{"template": 1, "scan": {"url": "s3://lake/wide.parquet"}}]);
         let reads = serde_json::json!([{"template": 1, "tags": tags, "counts": vec![60; 64], "rows": rows}]);
@@ -598,7 +598,7 @@ async fn reads_of_many_columns_are_joined_as_far_as_is_good() {
     cache.stop().await;
 }
 
-/// A Parquet file of these columns without dictionaries, or with them.
+/// Returns a Parquet file of `columns`, with dictionary encoding if `dictionaries` is set.
 fn parquet_of(columns: Vec<(&str, ArrayRef)>, group_rows: usize, dictionaries: bool) -> Bytes {
     let batch = RecordBatch::try_from_iter(columns).unwrap();
     let properties = WriterProperties::builder()
@@ -615,7 +615,7 @@ fn parquet_of(columns: Vec<(&str, ArrayRef)>, group_rows: usize, dictionaries: b
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_value_that_is_asked_for_often_takes_no_more_than_there_is() {
-    // Rows of 100 bytes on the average, of which one holds 1 MiB; and a value of 1 MiB that rests in a dictionary.
+    // Rows average 100 bytes, but one row holds 1 MiB. In the last case, the value of 1 MiB is cached in a dictionary.
     let long = "x".repeat(1 << 20);
     let text = |row: usize| if row == 77 { long.clone() } else { format!("row {row}") };
     let texts = || (0..10_000).map(text);
@@ -633,7 +633,7 @@ async fn a_long_value_that_is_asked_for_often_takes_no_more_than_there_is() {
         let exchange = cache.client.exchange().await.unwrap();
         let template = template(&exchange, URL, &["s"]);
         exchange.rows(&template, vec![5]).await.unwrap();
-        // Of one message, so that they are joined: 60 MiB, which the server may not hold.
+        // The reads are sent in one message, so the server joins them. Together they are about 60 MiB, more than it may hold.
         let reads = (0..60).map(|read| exchange.rows(&template, vec![if read % 10 == 9 { 5_000 } else { 77 }]));
         for (read, rows) in try_join_all(reads).await.expect(what).into_iter().enumerate() {
             let row = if read % 10 == 9 { 5_000 } else { 77 };
@@ -644,7 +644,7 @@ async fn a_long_value_that_is_asked_for_often_takes_no_more_than_there_is() {
     }
 }
 
-/// Each row as a list of one.
+/// Wraps each value in a list of one element.
 fn list_of(values: &ArrayRef) -> ArrayRef {
     let field = Arc::new(Field::new("item", values.data_type().clone(), true));
     let lengths = OffsetBuffer::from_lengths(std::iter::repeat_n(1, values.len()));
@@ -653,7 +653,7 @@ fn list_of(values: &ArrayRef) -> ArrayRef {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_views_take_what_they_show() {
-    // Ten row groups of 2 MB, of which memory holds a few.
+    // The file has ten row groups of 2 MB, and the memory holds only a few of them.
     let views: ArrayRef = Arc::new(StringViewArray::from_iter_values((0..20_000).map(|row| format!("{row:01000}"))));
     for (what, column) in [("views", Arc::clone(&views)), ("lists of views", list_of(&views))] {
         let memory = Settings { capacity: ByteSize::mib(4), reserve: Some(ByteSize::mib(12)), ..settings() };
@@ -665,7 +665,7 @@ async fn rows_of_views_take_what_they_show() {
         assert_eq!(scan.collect().await.expect(what)[0].column(0), &expected, "{what}");
         let exchange = cache.client.exchange().await.unwrap();
         let template = template(&exchange, URL, &["s"]);
-        // The first plan is made of one read.
+        // This first read makes the server plan the template.
         exchange.rows(&template, vec![0]).await.unwrap();
         assert_eq!(exchange.rows(&template, rows).await.expect(what).column(0), &expected, "{what}");
         assert_eq!(cache.server.engine().stats().scans, 1, "{what}: only the scan");
@@ -674,7 +674,7 @@ async fn rows_of_views_take_what_they_show() {
     }
 }
 
-/// One task asks and drops, so that all of it is in one message.
+/// A single task sends and drops the requests, so the client would put them all into one message if it did not split them.
 #[tokio::test]
 async fn no_message_is_more_than_the_server_takes() {
     let cache = Cache::start().await;
@@ -687,7 +687,7 @@ async fn no_message_is_more_than_the_server_takes() {
         cache.server.engine().metrics().requests.with_label_values(&["do_exchange", kind]).get()
     };
 
-    // 6 MB of row numbers: it is refused, and nobody else is.
+    // A request with 6 MB of row numbers is refused, and the requests beside it succeed.
     let far: Vec<u64> = (0..1_000_000).map(|row| (1 << 40) + row).collect();
     let long = ScanRequest { filter: Some(format!("c0 = {}", "1".repeat(5 << 20))), ..ScanRequest::new(URL) };
     let (refused, scan, read) =
@@ -700,12 +700,12 @@ async fn no_message_is_more_than_the_server_takes() {
     assert_eq!(refused.unwrap_err().kind, ErrorKind::InvalidRequest);
     assert_eq!(column(&read.unwrap()), [7]);
 
-    // 6 MB of them in requests that are small enough.
+    // The same 6 MB of row numbers succeed when they are spread over smaller requests.
     let many: Vec<u64> = (0..80_000).map(|row| 20_000 + row).collect();
     let reads = try_join_all((0..25).map(|_| exchange.rows(&template, many.clone()))).await.unwrap();
     assert!(reads.iter().all(|read| column(read).into_iter().eq(20_000..100_000)));
 
-    // More than 4,096 of them, and as many that are given up.
+    // Queue more than 4,096 reads, and then as many scans that are cancelled.
     exchange.set_max_batch(1 << 20);
     let reads = try_join_all((0..6_000).map(|row| exchange.rows(&template, vec![row]))).await.unwrap();
     assert!(reads.iter().flat_map(column).eq(0..6_000));
@@ -714,7 +714,7 @@ async fn no_message_is_more_than_the_server_takes() {
     drop(scans);
     assert_eq!(column(&exchange.rows(&template, vec![8]).await.unwrap()), [8]);
 
-    // More templates than may be open.
+    // Use more templates than a stream may have open.
     let templates: Vec<_> = (0..5_000).map(|_| exchange.template(template.scan().clone()).unwrap()).collect();
     let read = join_all(templates.iter().map(|template| exchange.rows(template, vec![9]))).await;
     let kinds = read.iter().map(|read| read.as_ref().map_or_else(|e| Some(e.kind), |_| None));
@@ -736,10 +736,10 @@ async fn scans_of_a_reader_that_stalls_keep_no_cores_from_others() {
     }
     let mut raw = Raw::open(&cache, ExchangeFormat::Protobuf).await;
     let scan = |tag: u64| serde_json::json!({"tag": tag, "scan": {"url": format!("s3://lake/{tag}.parquet")}});
-    // The first answer gives the stream its schema. Only then do scans run side by side.
+    // The first response sets the stream's schema. Scans run concurrently only after that.
     raw.ask(r#"{"scans": [{"tag": 99, "scan": {"url": "s3://lake/0.parquet", "limit": 1}}]}"#).await;
     raw.next().await;
-    // All of them queue for a core. The first that gets one fills the client's window.
+    // All scans queue for a CPU permit. The first scan that gets a permit fills the client's flow control window.
     let engine = cache.server.engine();
     cache.settled().await;
     let busy = engine.cpu().acquire_many(engine.cpu().available_permits() as u32).await.unwrap();

@@ -13,7 +13,7 @@ const URL: &str = "s3://lake/t.parquet";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overwrite_between_footer_and_data_gives_the_new_version_whole() {
-    // Same size, other values: only the version tells them apart.
+    // The files have the same size and different values, so only the version distinguishes them.
     let (old, new) = (file(0, 60_000, 10_000, 2), file(1_000_000, 60_000, 10_000, 2));
     assert_eq!(old.len(), new.len());
     for nth in 0..4 {
@@ -29,7 +29,8 @@ async fn an_overwrite_between_footer_and_data_gives_the_new_version_whole() {
             _ => Fate::Serve,
         });
         match cache.do_get(format!(r#"{{"url": "{URL}", "columns": ["c0"]}}"#)).await {
-            // Rows of the old version may have left before the overwrite was met: then it is an error, never a mixture.
+            // Rows of the old version may have been sent before the overwrite was detected.
+            // The scan then fails rather than mix versions.
             Err(error) => {
                 let FlightError::Tonic(status) = error else { panic!("{error}") };
                 assert_eq!(status.code(), tonic::Code::Aborted, "{status}");

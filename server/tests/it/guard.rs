@@ -1,4 +1,4 @@
-//! The guard on statements and on the expressions of scans. Its limit is the process's, and each test has a process of its own.
+//! The guard on statements and on the expressions of scans. Its limit is process-wide, and each test runs in its own process.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use futures::TryStreamExt as _;
 use crate::sql::{Lake, ask, assert_kind, read, text};
 use crate::support::{settings, until};
 
-/// Compiles a pattern for each row, for minutes in one call.
+/// A filter that compiles a regular expression for each row, so that a single call takes minutes.
 const BUSY_FILTER: &str = r"regexp_like(CAST(id AS VARCHAR), CAST(id AS VARCHAR) || '\w{20}')";
 
-/// Takes hours to plan.
+/// Returns `depth` nested calls of `coalesce`, an expression that takes hours to plan at a large depth.
 fn nested(depth: usize) -> String {
     (0..depth).fold("nullif(id, 1)".to_owned(), |inner, _| format!("coalesce({inner}, nullif(id, 2))"))
 }
@@ -42,7 +42,8 @@ async fn all_ends(lake: Lake) {
 async fn what_allocates_too_much_is_stopped_wherever_it_runs() {
     let lake = lake_with(Settings { sql_memory: ByteSize::mib(16), ..settings() }).await;
     let statements = [
-        // While it is planned, in its first task, in a spawned one, in a scan's filter, and in a scan's aggregate.
+        // The statements allocate during planning, in the first task, in a spawned task, in a scan's filter,
+        // and in a scan's aggregate.
         "SELECT length(repeat('x', 2000000000))",
         "SELECT repeat('x', value * 1000000000) FROM range(1, 2)",
         "SELECT max(cardinality(range(0, n * 100000))) FROM (SELECT count(*) AS n FROM trips GROUP BY zone)",
@@ -97,7 +98,8 @@ async fn planning_is_listed_and_cancelled_while_others_go_on() {
     let statement = format!("SELECT {} FROM trips", nested(22));
     let mut planning = Vec::new();
     for _ in 0..3 {
-        // The optimiser runs in the second request. A slow first one would be listed too, and could end before it is cancelled.
+        // The optimiser runs in the second request, `DoGet`.
+        // Await the first request here: if slow, it would be listed too, and could end before it is cancelled.
         let mut client = lake.client();
         let info = client.execute(statement.clone(), None).await.unwrap();
         planning.push(tokio::spawn(async move { read(&mut client, info).await }));
@@ -151,7 +153,7 @@ async fn a_busy_filter_holds_up_no_other_scan_and_ends_with_its_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn levenshtein_is_computed_in_slices_or_refused() {
     let lake = Lake::start().await;
-    // The distance between n and 2,400 equal letters is their difference. Each slice has two rows.
+    // The distance between strings of n and of 2,400 equal letters is the difference of their lengths. Each slice has two rows.
     let sliced = "SELECT string_agg(CAST(levenshtein(repeat('a', 2400 + value), repeat('a', 2400)) AS VARCHAR), '' ORDER BY value) \
         FROM range(0, 3)";
     assert!(text(&mut lake.client(), sliced).await.contains("| 012 "));

@@ -1,4 +1,4 @@
-//! Input made to harm: files, filters, tickets. A typed error, and the server goes on.
+//! Malicious files, filters and tickets: each gives a typed error, and the server keeps serving.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::support::{Cache, file};
 
 const URL: &str = "s3://lake/t.parquet";
 
-/// The file with its footer changed.
+/// Returns the Parquet file `bytes` with its footer rewritten by `forge`.
 fn forged(bytes: &Bytes, forge: impl FnOnce(ParquetMetaData) -> ParquetMetaData) -> Bytes {
     let metadata = forge(ParquetMetaDataReader::new().parse_and_finish(bytes).unwrap());
     let footer_bytes = u32::from_le_bytes(bytes[bytes.len() - 8..bytes.len() - 4].try_into().unwrap()) as usize;
@@ -36,7 +36,7 @@ async fn is_refused(bytes: Bytes) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_footer_of_two_thousand_million_row_groups() {
-    // Field 4, the row groups: a list of structures that states 2^31 - 1 of them.
+    // Thrift field 4, the row groups, is a list of structs that claims to have 2^31 - 1 elements.
     let footer =
         [0x15, 0x02, 0x19, 0x1c, 0x48, 0x01, b'r', 0x15, 0x00, 0x00, 0x16, 0x00, 0x19, 0xfc, 0xff, 0xff, 0xff, 0xff, 0x07, 0x00];
     let len = u32::try_from(footer.len()).unwrap().to_le_bytes();

@@ -13,7 +13,9 @@ use parquet::arrow::ArrowWriter;
 use crate::sql::{ask, client, trips};
 use crate::support::{Cache, values};
 
-/// More keys than `DataFusion` lists, spread over the whole table, so that their bounds remove nothing.
+/// Number of join keys, which is more than `DataFusion` puts into an `IN` list.
+///
+/// The keys are spread over the whole table, so that their minimum and maximum prune nothing.
 const KEYS: i32 = 400;
 const STEP: i32 = 100;
 

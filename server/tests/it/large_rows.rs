@@ -1,4 +1,4 @@
-//! A row above the bound on frames travels in a message of its own, by every route, up to the limit on rows.
+//! A row that exceeds the frame size limit is sent in a message of its own, on every read path, up to the row size limit.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ fn roomy(settings: Settings) -> Settings {
     Settings { capacity: ByteSize::gib(1), ..settings }
 }
 
-/// Texts of 100 bytes, and one of `bytes` bytes whose blocks of 1 KiB all differ.
+/// Returns strings of 100 bytes, except for row `LARGE`, which has `bytes` bytes in blocks of 1 KiB that all differ.
 fn texts(rows: usize, bytes: usize) -> Vec<Option<String>> {
     let large = || (0..bytes >> 10).map(|block| format!("{block:08}").repeat(128)).collect();
     (0..rows).map(|row| (row % 50 != 3).then(|| if row == LARGE { large() } else { format!("{row:0100}") })).collect()
@@ -66,7 +66,7 @@ async fn serve(rows: &RecordBatch, compression: Compression) -> Cache {
     cache
 }
 
-/// Compares values in the types that were written, and prints none of them.
+/// Asserts that `batches`, cast to the written types, equal `expected`. A failure does not print the large values.
 fn assert_rows(batches: &[RecordBatch], expected: &RecordBatch, route: &str) {
     let found = concat_batches(batches[0].schema_ref(), batches).unwrap();
     assert_eq!(found.num_columns(), expected.num_columns(), "{route}");
@@ -76,7 +76,9 @@ fn assert_rows(batches: &[RecordBatch], expected: &RecordBatch, route: &str) {
     }
 }
 
-/// `DoGet` by a plain gRPC client that accepts large messages. Only a message of one row may exceed the bound on frames.
+/// Sends `DoGet` as a plain gRPC client that accepts large messages.
+///
+/// Asserts that only messages of a single row exceed the frame size limit.
 async fn plain(server: &Server, options: &str) -> Vec<RecordBatch> {
     let ticket = Ticket { ticket: format!(r#"{{"url": "{URL}"{options}}}"#).into() };
     let response = flight(server).max_decoding_message_size(MAX_MESSAGE_BYTES).do_get(ticket).await.unwrap();
@@ -152,7 +154,7 @@ async fn a_value_of_64_mib_arrives() {
     let rows = table(Arc::new(StringArray::from(texts(ROWS, 64 << 20))));
     let cache = serve(&rows, Compression::SNAPPY).await;
     check_routes(&cache.server, &rows).await;
-    // Alone in its row group, it is more than a chunk set may hold in a mean row.
+    // When the large row is alone in its row group, the mean row size exceeds what a chunk set allows.
     let alone = rows.slice(LARGE, 1);
     cache.store.put("alone.parquet", parquet(&alone, Compression::SNAPPY, 1)).await;
     let scan = cache.client.scan("s3://lake/alone.parquet").transfer(Transfer::Chunks);
@@ -162,7 +164,8 @@ async fn a_value_of_64_mib_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_rows_pass_between_servers() {
-    // The large row exceeds the window of a stream and what a partial aggregate keeps. A table of few rows is not cut into stages.
+    // The large row exceeds a stream's flow control window and the memory of a partial aggregate.
+    // The table has many rows, because a statement over few rows is not split into stages.
     let rows = table(Arc::new(StringArray::from(texts(40_000, 40 << 20))));
     for (name, sql_one_node) in [("large-rows-owners", ByteSize::gib(1)), ("large-rows-stages", ByteSize::b(1))] {
         let three = ThreeServers::start(name, |settings| Settings { sql_one_node, ..roomy(settings) }).await;

@@ -18,7 +18,7 @@ fn small(capacity: ByteSize, reserve: ByteSize) -> Settings {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounted_bytes_stay_bounded_under_churn() {
-    // 20 objects of 3.2 MB decoded, a tenth of which fits.
+    // The 20 objects have 3.2 MB each when decoded, and a tenth of the total fits in the cache.
     let cache = Cache::with(small(ByteSize::mib(6), ByteSize::mib(24)), TestStore::new()).await;
     for i in 0..20 {
         cache.store.put(&format!("t{i}.parquet"), file(i * 1_000_000, 100_000, 25_000, 4)).await;
@@ -30,7 +30,7 @@ async fn accounted_bytes_stay_bounded_under_churn() {
             let stats = engine.stats();
             highest.0 = highest.0.max(stats.resident_bytes);
             highest.1 = highest.1.max(stats.resident_bytes + stats.in_flight_bytes + stats.streaming_bytes);
-            // What a reader takes is counted a moment before room is made for it.
+            // The total has some slack, because a reader's bytes are counted a moment before room is made for them.
             assert!(highest.0 <= 6 << 20 && highest.1 <= 34 << 20, "{highest:?}");
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
@@ -57,7 +57,7 @@ async fn accounted_bytes_stay_bounded_under_churn() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_load_takes_little_more_than_its_compressed_bytes() {
-    // 3.2 MB, for which there is hardly room, or as much as anybody could want.
+    // The file has 3.2 MB. The first capacity barely holds it, and the second is ample.
     for capacity in [ByteSize::kb(3_500), ByteSize::mib(64)] {
         let cache = Cache::with(small(capacity, ByteSize(0)), TestStore::new()).await;
         cache.store.put("t.parquet", file(0, 200_000, 200_000, 2)).await;
@@ -70,7 +70,7 @@ async fn a_load_takes_little_more_than_its_compressed_bytes() {
         let watching = async {
             let in_flight = || cache.server.engine().stats().in_flight_bytes;
             until("it loads", || in_flight() > 0).await;
-            // All that it may take is reserved before it reads.
+            // A load reserves all the memory that it may need before it reads.
             let reserved = in_flight();
             cache.store.gate.add_permits(1_000);
             reserved
@@ -84,7 +84,7 @@ async fn a_load_takes_little_more_than_its_compressed_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_group_larger_than_memory_streams_through() {
-    // 1.6 MB: one column of it can be kept, and both only while they are read.
+    // The row group has 1.6 MB. One column fits in the cache, and both fit only with the reserve, while they are read.
     let cache = Cache::with(small(ByteSize::mib(1), ByteSize::mib(1)), TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;
     assert!(cache.values("s3://lake/t.parquet", "c0").await.unwrap().into_iter().eq(0..100_000));
@@ -101,7 +101,7 @@ async fn a_row_group_larger_than_memory_streams_through() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn row_groups_wait_for_memory_in_the_order_of_their_scan() {
-    // Each row group fits, no two do: 3.2 MB, of 5.2.
+    // A row group takes 3.2 MB of the 5.2 MB of memory, so only one row group fits at a time.
     let settings = Settings { memory_wait: std::time::Duration::from_hours(1), ..small(ByteSize::mib(2), ByteSize::mib(3)) };
     let cache = Cache::with(settings, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 1_000_000, 100_000, 4)).await;
@@ -115,7 +115,7 @@ async fn row_groups_wait_for_memory_in_the_order_of_their_scan() {
     cache.stop().await;
 }
 
-/// MiB that are read of a file of 61 MiB for a reader that takes one batch, once the server can go no further.
+/// Returns how many MiB of a 61 MiB file the server reads from the store before it blocks on a reader that takes one batch.
 async fn mib_read_for_a_stalled_reader(settings: Settings) -> u64 {
     let mut clock = ManualClock::stop();
     let cache = Cache::with(settings, TestStore::new()).await;
@@ -125,7 +125,7 @@ async fn mib_read_for_a_stalled_reader(settings: Settings) -> u64 {
     let read = || cache.server.engine().stats().store_bytes;
     let stalled_at = clock.until_idle(read).await;
     clock.resume();
-    // Only the reader held the scan back.
+    // Check that only the reader held the scan back: the server reads more once the reader continues.
     while read() == stalled_at {
         assert!(stream.try_next().await.unwrap().is_some(), "all {stalled_at} bytes were read for a reader that stalls");
     }
@@ -137,7 +137,7 @@ async fn mib_read_for_a_stalled_reader(settings: Settings) -> u64 {
 
 #[tokio::test]
 async fn a_stalled_reader_holds_little_and_lets_go() {
-    // A stream's window of 16 MiB is full. Beyond it: what the server may hold, and what the reader's channel buffers.
+    // The server fills the stream's window of 16 MiB. The rest is what the server may hold and what the reader's channel buffers.
     let read = mib_read_for_a_stalled_reader(small(ByteSize::mib(8), ByteSize::mib(16))).await;
     assert!((16..52).contains(&read), "{read} MiB");
 }
@@ -184,7 +184,7 @@ async fn a_scan_larger_than_memory_spares_what_two_requests_used() {
 
 #[test]
 fn scans_that_nobody_reads_keep_no_thread_from_others() {
-    // As many threads as there are scans that stall.
+    // There are only as many blocking threads as stalled scans.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).max_blocking_threads(2).enable_all().build();
     let scanning = async {
         // A row group of 28 MB, which memory can hold twice.
@@ -225,7 +225,7 @@ async fn a_slow_reader_holds_few_row_groups_of_what_is_evicted() {
         assert!(stream.message().await.unwrap().is_some());
     }
     cache.client.evict("s3://lake/t.parquet").await.unwrap();
-    // Two messages, of one row group each, the one that is cut into messages, and two that are ready.
+    // At most five row groups are held: two in messages, one that is being split into messages, and two that are ready.
     let streaming = || cache.server.engine().stats().streaming_bytes;
     until("what is held is counted", || streaming() > 0).await;
     assert!(streaming() <= 5 * 810_000, "{}", streaming());

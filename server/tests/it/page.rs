@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::store::TestStore;
 use crate::support::{Cache, ask_admin, file, settings, until};
 
-/// As the page itself asks.
+/// The header that the page sends with its own API requests.
 const OWN: &str = "x-flightcache-page: 1\r\n";
 const URL: &str = "s3://lake/t.parquet";
 
@@ -40,13 +40,13 @@ async fn no_other_website_reads_or_changes_anything() {
         // A form or an image of another website cannot send the header.
         assert_eq!(status(what, "", body).await, 403, "{what}");
         assert_eq!(status(what, &format!("{own}origin: http://attacker.example\r\n"), body).await, 403, "{what}");
-        // Its name was made to lead here.
+        // DNS rebinding: the other website's host name resolves to this server.
         assert_eq!(status(what, &format!("{foreign_name}{OWN}"), body).await, 403, "{what}");
         assert_eq!(status(&what.replace("POST", "OPTIONS").replace("GET", "OPTIONS"), &own, "").await, 405, "{what}");
     }
     assert_eq!(status("GET /", &foreign_name, "").await, 403);
     assert_eq!(status("GET /metrics", &foreign_name, "").await, 403);
-    // Browsers write names in lower case.
+    // Browsers send host names in lower case.
     assert_eq!(status("GET /", "host: cache-0.example:50052\r\n", "").await, 200);
     for changing in ["GET /api/sql", "GET /api/cancel"] {
         assert_eq!(status(changing, &own, "").await, 405, "{changing}");
@@ -58,7 +58,7 @@ async fn no_other_website_reads_or_changes_anything() {
     assert!(head.lines().any(|line| line == policy), "{head}");
     let same_origin = format!("{own}origin: http://{}\r\n", cache.server.admin_addr());
     assert_eq!(ask_admin(&cache.server, "POST /api/sql", &same_origin, &statement).await.0, 200);
-    // Probes learn nothing, and may ask by any name.
+    // The health probe reveals nothing, so it is allowed under any host name.
     assert_eq!(ask_admin(&cache.server, "GET /healthz", &foreign_name, "").await.0, 200);
     cache.stop().await;
 }
@@ -91,7 +91,7 @@ async fn it_shows_what_the_cache_did() {
 async fn a_wide_object_hides_no_other() {
     let cache = cache().await;
     let wide = "s3://lake/wide.parquet";
-    // 40 columns, of which each has more row groups than the other object's.
+    // The wide object has 40 columns, each with more row groups than the other object has.
     cache.store.put("wide.parquet", file(0, 4, 1, 40)).await;
     cache.values(URL, "c0").await.unwrap();
     cache.client.scan(wide).send().await.unwrap().collect().await.unwrap();

@@ -1,4 +1,4 @@
-//! Readers that take some of an answer and stop: others get what memory they need, and who reads on gets the rest.
+//! Readers that pause in the middle of a response: other requests still get memory, and a reader that resumes gets the rest.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn url(at: i64) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sixty_four_of_them_keep_nobody_waiting() {
-    // 3.2 MB each, 205 MB together.
+    // The objects have 3.2 MB each, and 205 MB together.
     let small = Settings { capacity: ByteSize::mib(16), reserve: Some(ByteSize::mib(16)), ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
     for at in 0..65 {
@@ -56,7 +56,7 @@ async fn sixty_four_of_them_keep_nobody_waiting() {
 async fn who_loses_partly_encoded_row_groups_reads_the_right_rows() {
     let small = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(12)), ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
-    // Seven row groups of 6.4 MB. The client holds four of them at most.
+    // The file has seven row groups of 6.4 MB, of which the client buffers at most four.
     cache.store.put("0.parquet", file(0, 560_000, 80_000, 10)).await;
     cache.store.put("1.parquet", file(1, 1_000_000, 1_000_000, 1)).await;
     for _ in 0..2 {
@@ -67,7 +67,7 @@ async fn who_loses_partly_encoded_row_groups_reads_the_right_rows() {
     let client = ConnectOptions::default().unread_bytes(64 << 10).connect(&location).await.unwrap();
     let mut stream = client.scan(url(0)).in_one_request().transfer(Transfer::Chunks).send().await.unwrap();
     let first = stream.try_next().await.unwrap().unwrap();
-    // A row group still fits, as one may be loaded at any time. Beside the 8 MB of the other reader it does not.
+    // One row group must still fit, because a load may start at any time. It does not fit beside the other reader's 8 MB.
     cache.client.set_capacity(1 << 20).await.unwrap();
     assert!(cache.values(&url(1), "c0").await.unwrap().into_iter().eq(1..1_000_001));
     cache.client.set_capacity(128 << 20).await.unwrap();
@@ -87,7 +87,7 @@ async fn who_pauses_within_single_rows_keeps_nobody_waiting() {
     let memory_wait = Duration::from_secs(10);
     let small = Settings { capacity: ByteSize::mib(4), reserve: Some(ByteSize::mib(8)), memory_wait, ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
-    // 6.4 MB of rows, and a chunk of 8 MB: there is no room for both.
+    // The first request returns 6.4 MB of rows, and the second needs a chunk of 8 MB. The memory cannot hold both.
     cache.store.put("0.parquet", file(0, ROWS, 25_000, 4)).await;
     cache.store.put("1.parquet", file(1, 1_000_000, 1_000_000, 1)).await;
     let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
@@ -111,7 +111,7 @@ async fn who_takes_nothing_for_long_is_ended() {
     let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
     let ticket = arrow_flight::Ticket { ticket: format!("{{\"url\": \"{}\"}}", url(0)).into() };
     let mut stream = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
-    // The server watches a reader from its second message on, so a third one could come too late.
+    // The reader timeout applies from the second message on, so a read of a third message could already be too late.
     for _ in 0..2 {
         assert!(stream.message().await.unwrap().is_some());
     }
@@ -141,7 +141,7 @@ async fn what_is_resident_is_read_while_loads_wait_for_memory() {
         cache.client.info(&url(at)).await.unwrap();
         assert!(cache.values("s3://lake/hot.parquet", "c0").await.unwrap().into_iter().eq(7..1_007));
     }
-    // One load holds all memory, another waits for it.
+    // One load holds all memory, and a second load waits for memory.
     cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let load = |at: i64| {
         let scan = cache.client.scan(url(at)).columns(["c0", "c1"]);

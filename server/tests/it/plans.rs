@@ -1,4 +1,4 @@
-//! Plans that are kept: they hold as long as what they were made of, and no longer.
+//! Cached scan plans: a plan is reused exactly as long as its inputs are unchanged.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ async fn the_same_ticket_has_the_same_plan_until_the_object_is_another() {
         assert!(!Arc::ptr_eq(&second, &plan(&cache, &request).await), "{request:?}");
         cache.store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
     }
-    // Another object joins the prefix.
+    // A new object appears under the prefix.
     let request = ScanRequest::new("s3://lake/");
     assert_eq!(plan(&cache, &request).await.exact_rows(), Some(40_000));
     cache.store.put("u.parquet", file(0, 5, 5, 2)).await;
@@ -100,7 +100,7 @@ async fn a_plan_is_not_made_where_its_request_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plans_take_what_their_filters_take() {
-    // Room for many plans, and for none of a MiB.
+    // The capacity has room for many small plans, but not for a plan of 1 MiB.
     let small = Settings { capacity: bytesize::ByteSize::kib(900), freshness: Freshness::Immutable, ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 400, 100, 2)).await;
@@ -110,7 +110,8 @@ async fn plans_take_what_their_filters_take() {
     };
     let short = plan(&cache, &among(10, 3)).await;
     assert!(Arc::ptr_eq(&short, &plan(&cache, &among(10, 3)).await));
-    // Of 1,000 literals each, in as many bytes as filters may have.
+    // These filters have 1,000 literals each.
+    // They are within the length limit of filters, but their plans are too large to be cached.
     for first in 10..12 {
         let long = plan(&cache, &among(first, 1_000)).await;
         assert!(!Arc::ptr_eq(&long, &plan(&cache, &among(first, 1_000)).await));
@@ -128,14 +129,14 @@ async fn a_limited_scan_of_many_objects_opens_few_of_them() {
     let scan = || cache.client.scan("s3://lake/many/").columns(["c0"]);
     let first = values(&scan().limit(15).send().await.unwrap().collect().await.unwrap());
     assert_eq!(first, (0..15).collect::<Vec<_>>());
-    // As many as are read side by side, and data of two.
+    // The bound allows for the footers that are read concurrently, and for the data of two objects.
     let reads = cache.store.take_reads().len();
     assert!(reads <= 64 + 32 + 2 * 8, "{reads} reads");
-    // Whatever has a filter may match in any of them.
+    // A scan with a filter may match in any object, so it opens all objects.
     let last = values(&scan().filter("c0 >= 5995").limit(15).send().await.unwrap().collect().await.unwrap());
     assert_eq!(last, (5_995..6_000).collect::<Vec<_>>());
     assert_eq!(cache.server.engine().stats().resident_footers, 600);
-    // The second scan of a prefix asks for nothing that is there.
+    // A later scan of the prefix finds everything cached, and sends no read to the store.
     cache.store.take_reads();
     assert_eq!(values(&scan().filter("c0 < 5").send().await.unwrap().collect().await.unwrap()), [0, 1, 2, 3, 4]);
     assert_eq!(cache.store.take_reads(), []);
@@ -150,7 +151,7 @@ async fn planning_many_objects_leaves_others_the_thread() {
     }
     let request = |filter: &str| ScanRequest { filter: Some(filter.to_owned()), ..ScanRequest::new("s3://lake/many/") };
     plan(&cache, &request("c0 < 5")).await;
-    // All footers are there now.
+    // All footers are cached now, so planning is pending only when it yields.
     let (other, mut turns) = (request("c0 < 6"), 0);
     {
         let mut planning = std::pin::pin!(plan(&cache, &other));
@@ -192,7 +193,7 @@ async fn overwritten_versions_leave_memory_when_the_new_one_is_seen() {
     cache.stop().await;
 }
 
-/// A file whose Bloom filter takes more than 200 kB.
+/// Returns a file whose Bloom filter takes more than 200 kB.
 fn file_with_bloom_filter() -> Bytes {
     let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..200_000));
     let batch = RecordBatch::try_from_iter([("c0", numbers)]).unwrap();
@@ -298,7 +299,7 @@ async fn plans_take_no_room_from_chunks() {
     let cache = start().await;
     cache.client.set_capacity(1 << 20).await.unwrap();
     cache.values(URL, "c0").await.unwrap();
-    // Twice the capacity, together.
+    // Together, these plans take twice the capacity.
     for value in 0..200 {
         let request = filtered(&format!("c0 < {value}"));
         assert!(Arc::ptr_eq(&plan(&cache, &request).await, &plan(&cache, &request).await));

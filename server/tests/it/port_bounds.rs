@@ -1,4 +1,4 @@
-//! What clients may have a server hold before it answers: connections, and bytes of requests.
+//! Limits on what clients can make a server hold before it responds: connections, and bytes of requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use crate::store::TestStore;
 use crate::support::{Cache, file, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
-/// HTTP/2's preface, and settings that change none.
+/// The HTTP/2 connection preface, followed by an empty `SETTINGS` frame.
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 async fn connect(cache: &Cache) -> TcpStream {
@@ -35,7 +35,7 @@ async fn who_does_not_speak_http2_in_time_is_dropped() {
     let bounds = Settings { connections: 8, handshake_timeout: Duration::from_secs(1), ..settings() };
     let cache = Cache::with(bounds, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 10, 10, 1)).await;
-    // Three times as many as there may be.
+    // Open three times as many connections as the limit allows.
     let mut silent = Vec::new();
     for said in [&b""[..], &HELLO[..1], &HELLO[..20]].into_iter().cycle().take(24) {
         let mut stream = connect(&cache).await;
@@ -44,7 +44,7 @@ async fn who_does_not_speak_http2_in_time_is_dropped() {
     }
     let dropped = join_all(silent.iter_mut().map(async |stream| {
         let mut said = Vec::new();
-        // Closed, or reset where something was not read.
+        // The server closes the connection, or resets it if it has unread input.
         let _ = stream.read_to_end(&mut said).await;
     }));
     tokio::time::timeout(Duration::from_secs(30), dropped).await.expect("all are dropped");
@@ -66,7 +66,7 @@ async fn connections_beyond_the_bound_wait_for_others_to_end() {
         stream.write_all(HELLO).await.unwrap();
         greeted.push(stream);
     }
-    // The server's settings come first.
+    // The server's first message on an accepted connection is its `SETTINGS` frame.
     let mut answer = [0; 9];
     for stream in &mut greeted[..5 - before as usize] {
         stream.read_exact(&mut answer).await.unwrap();
@@ -107,7 +107,9 @@ async fn the_admin_port_serves_so_many_at_a_time_and_waits_so_long() {
     cache.stop().await;
 }
 
-/// Sends `bytes` of a longer message, then nothing until `leave` is gone; the status, if there is one.
+/// Sends `bytes` bytes of a longer message, and then stalls until the sender of `leave` is dropped.
+///
+/// Returns the gRPC status code, if the server sends one.
 async fn send_part(mut channel: Channel, path: &'static str, bytes: usize, mut leave: watch::Receiver<()>) -> Option<i32> {
     let mut head = BytesMut::new();
     head.put_u8(0);
@@ -145,7 +147,7 @@ async fn unfinished_requests_take_bounded_memory_and_leave_room_for_small_ones()
     ] {
         let refused = Arc::new(AtomicUsize::new(0));
         let (stay, leave) = watch::channel(());
-        // 24 requests of 600 KiB over 12 connections, of which memory holds less than 8.
+        // Send 24 requests of 600 KiB over 12 connections. The request memory holds fewer than 8 of these requests.
         let requests: Vec<_> = (0..24)
             .scan(None, |last: &mut Option<Channel>, at| {
                 let endpoint = || Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
@@ -164,7 +166,7 @@ async fn unfinished_requests_take_bounded_memory_and_leave_room_for_small_ones()
             .collect();
         until("what is too much is refused", || refused.load(Ordering::Relaxed) >= 16).await;
         assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 10, "{path}");
-        // Whoever leaves gives it back.
+        // A client that disconnects releases the memory of its request.
         drop(stay);
         for request in requests {
             request.await.unwrap();
@@ -205,7 +207,7 @@ async fn templates_take_bounded_memory() {
     cache.stop().await;
 }
 
-/// Each read has a copy of what its template says, but only while it runs: all of them together would be three times what there is.
+/// Each read copies its template's request, but only while it runs. All copies at once would take three times the request memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_reads_by_a_long_template_take_little() {
     let bounds = Settings { request_memory: ByteSize::mib(4), ..settings() };

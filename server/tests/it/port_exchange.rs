@@ -1,4 +1,4 @@
-//! Exchanges whose templates say more than columns, and whose objects differ in what they say of themselves.
+//! Exchanges whose templates have more than a projection, and whose objects differ in their schemas or metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ async fn row_reads_obey_their_templates_expressions() {
     let template = exchange.template(scan).unwrap();
     assert_eq!(values(&[exchange.rows(&template, rows).await.unwrap()]), expected);
 
-    // Scans refuse rows and an aggregation together.
+    // A request with both row numbers and an aggregation is refused, as it is for scans.
     let aggregation = Aggregation { version: aggregation::VERSION, ..Aggregation::default() }.to_bytes();
     let states = exchange.template(ScanRequest { aggregation: Some(aggregation), ..ScanRequest::new(URL) }).unwrap();
     let refused = exchange.rows(&states, vec![1]).await;
@@ -46,7 +46,7 @@ async fn row_reads_obey_their_templates_expressions() {
     cache.stop().await;
 }
 
-/// A file of one row, whose schema has metadata of its own at every level.
+/// Returns a file of one row whose schema has metadata, unique to `number`, at every level.
 fn tagged(number: i64) -> Vec<u8> {
     let tag = || [("written".to_owned(), format!("at {number}"))].into();
     let inner: Fields = vec![Field::new("x", DataType::Int64, false).with_metadata(tag())].into();
@@ -109,7 +109,7 @@ async fn a_stream_goes_on_when_it_has_had_all_numbers_of_schemas() {
         }
     };
     tokio::time::timeout(Duration::from_mins(2), requests).await.expect("the stream stands still");
-    // One whose number has another schema by now, and one that still has its own.
+    // The schema number of file 3 has been reused for another schema by now. File 1,000 still has its schema number.
     for number in [3, 1_000] {
         let answer = exchange.scan(ScanRequest::new(format!("s3://lake/{number}.parquet"))).await.unwrap();
         assert_eq!(answer.batches[0].schema().field(0).name(), &format!("c{number}"));

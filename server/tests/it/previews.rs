@@ -1,4 +1,4 @@
-//! The first rows of row groups that are not resident: read alone where no more are wanted.
+//! Previews: a scan that needs only the first rows of an uncached row group reads only the first pages.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::support::{Cache, file, settings, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
-/// One row group of many types, whose values do not compress.
+/// Returns the rows of one row group, with many types and with values that do not compress.
 fn table(rows: i64) -> RecordBatch {
     let noise = |row: i64| row.wrapping_mul(0x1E37_79B9_7F4A_7C15).rotate_left(17);
     let texts: ArrayRef =
@@ -58,11 +58,12 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
     const ROWS: i64 = 800_000;
     let table = table(ROWS);
     let usual = || WriterProperties::builder().set_max_row_group_row_count(None);
-    // How many percent of the object may be read.
+    // Each case has writer properties, and the maximum percentage of the object that may be read.
     let writers = [
         (usual(), 50),
         (usual().set_writer_version(WriterVersion::PARQUET_2_0), 50),
-        // Pages are twice as long as estimated, so each column is read a second time, four times as far. A third time would read all of it.
+        // Pages are twice as long as estimated, so each column is read again with a range four times as long.
+        // A third read would fetch the whole column.
         (
             usual().set_dictionary_enabled(false).set_data_page_size_limit(2 << 20).set_data_page_row_count_limit(ROWS as usize),
             75,
@@ -82,21 +83,22 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
             assert_eq!(first(10).await, table.slice(0, 10));
             let read = TestStore::bytes_of(&cache.store.take_reads());
             assert!(read < size * percent / 100, "{read} of {size} bytes");
-            // They are there now, also for those who want a few more.
+            // The preview is cached now, and also serves slightly larger limits.
             for limit in [10, 1, 100, 0] {
                 assert_eq!(first(limit).await, table.slice(0, limit as usize));
             }
             assert_eq!(cache.store.take_reads(), []);
-            // Only columns that are little more than their first pages are said to be resident. Pages go with the others.
+            // Only columns that are little longer than their first pages are reported as resident.
+            // An eviction also removes previews.
             let infos = cache.server.engine().info(URL, &Caller::everybody()).await.unwrap();
-            // Their bytes in memory would depend on whether they have been encoded yet.
+            // Compare compressed bytes, because the bytes in memory depend on whether the columns have been encoded yet.
             let columns = infos.try_collect::<Vec<_>>().await.unwrap().remove(0).columns;
             let whole: u64 = columns.iter().filter(|it| it.resident_chunks > 0).map(|it| it.compressed_bytes).sum();
             assert!(whole < size / 10, "{columns:?}");
             cache.client.evict(URL).await.unwrap();
             assert_eq!(cache.settled().await.resident_bytes, 0);
         }
-        // Whoever wants more has the row group loaded, and that serves the next who wants little.
+        // A scan without a limit loads the whole chunk, which then serves later scans with a small limit.
         assert_eq!(cache.values(URL, "id").await.unwrap(), (0..ROWS).collect::<Vec<_>>());
         cache.store.take_reads();
         let batches = cache.client.scan(URL).columns(["id"]).limit(5).send().await.unwrap().collect().await.unwrap();
@@ -117,7 +119,9 @@ async fn a_row_group_of_few_pages_is_read_once() {
     cache.stop().await;
 }
 
-/// Rows that refer to two long values of a dictionary, beside noise. The footer does not state how long values are.
+/// Returns rows that refer to two long dictionary values, beside a column of noise, and their Parquet file.
+///
+/// The footer does not state the decoded size of the values.
 fn long_values(rows: usize) -> (RecordBatch, Bytes) {
     let long = ["a", "b"].map(|letter| letter.repeat(512 << 10));
     let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..rows).map(|row| &long[row % 2])));
@@ -139,7 +143,7 @@ fn long_values(rows: usize) -> (RecordBatch, Bytes) {
         |column: &ColumnChunkMetaData| column.clone().into_builder().set_unencoded_byte_array_data_bytes(None).build().unwrap();
     let columns = group.columns().iter().map(without_size).collect();
     let metadata = metadata.add_row_group(group.into_builder().set_column_metadata(columns).build().unwrap()).build();
-    // Behind the old footer, which nobody reads.
+    // Append the new footer after the old footer, which readers then ignore.
     let mut file = file.to_vec();
     ParquetMetaDataWriter::new(&mut file, &metadata).finish().unwrap();
     (table, file.into())
@@ -161,7 +165,7 @@ async fn previews_of_long_values_have_fewer_rows() {
         limited(5).await;
         let resident = cache.settled().await.resident_bytes;
         assert!(resident < 32 << 20, "{resident} bytes of previews");
-        // More than there are in the preview of the long values, and no more than previews usually have.
+        // This limit exceeds the preview of the long values, but is within the usual number of rows of a preview.
         limited(100).await;
         cache.client.evict(URL).await.unwrap();
     }

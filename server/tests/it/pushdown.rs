@@ -24,7 +24,9 @@ const URL: &str = "s3://lake/t.parquet";
 /// Fails on rows with NaN or infinity. SQL leaves open whether it is evaluated on rows that the rest of a filter excludes.
 const FALLIBLE: &str = "cast(f AS bigint) = 3 AND f > 3 AND f < 4";
 
-/// Nulls everywhere; NaN of both signs, infinities and zeros of both signs among the floats; a sorted key.
+/// Returns a table with a sorted key, and with NULLs in most columns.
+///
+/// The floats include NaN, infinities and zeros, each with both signs.
 fn table() -> RecordBatch {
     let null = |row: i64| row % 7 == 3;
     let maybe = |row: i64, value: i64| (!null(row)).then_some(value);
@@ -59,7 +61,8 @@ fn table() -> RecordBatch {
     let lists =
         ListArray::from_iter_primitive::<Int64Type, _, _>((0..ROWS).map(|row| Some((0..row % 4).map(Some).collect::<Vec<_>>())));
     let codes: DictionaryArray<Int32Type> = (0..ROWS).map(|row| (!null(row)).then(|| words[(row / 100 % 5) as usize])).collect();
-    // `get_field` shows what lies under a NULL, which a file does not keep.
+    // The fields of a NULL struct are NULL too, because `get_field` exposes the values under a NULL, which
+    // Parquet does not store.
     let is_point = |row: i64| row % 5 != 2;
     let x: ArrayRef = Arc::new((0..ROWS).map(|row| maybe(row, row % 11).filter(|_| is_point(row))).collect::<Int64Array>());
     let y = (0..ROWS).map(|row| is_point(row).then(|| words[(row % 5) as usize]));
@@ -92,7 +95,8 @@ fn filters() -> impl Strategy<Value = String> {
         literal("text", vec!["'row 7'", "'row 2999'", "'row'", "'s'"]),
         literal("price", vec!["0", "12.34", "29.99", "100"]),
         literal("day", vec!["DATE '2023-12-09'", "DATE '2024-06-01'", "DATE '2030-01-01'"]),
-        // Without offsets: plain DataFusion, the oracle, takes even a literal with one for a local time of the column's zone.
+        // The literals have no offsets, because plain DataFusion, the oracle, treats even a literal with an offset as a local
+        // time in the column's zone.
         literal("at", vec!["TIMESTAMP '1970-01-01T10:00:00'", "TIMESTAMP '1970-01-02T19:00:00'"]),
     ];
     let comparison = (side.clone(), op, any::<bool>()).prop_map(|((column, value), op, swapped)| {
@@ -153,7 +157,9 @@ fn filters() -> impl Strategy<Value = String> {
     })
 }
 
-/// The filter's rows by `DataFusion`, or its error. A filter in text has our corrections. One of a user's own session has not.
+/// Returns the ids of the rows that `DataFusion` selects with `filter`, or its error.
+///
+/// `is_corrected` applies our corrections to `DataFusion`. A scan's SQL filter has them, but a user's own session does not.
 async fn oracle(table: &RecordBatch, filter: &str, is_corrected: bool) -> Result<Vec<i64>, String> {
     let corrected = || flightcache_pipeline::session(Profile::Filter, SessionConfig::new(), Arc::default()).unwrap().into();
     let context: SessionContext = if is_corrected { corrected() } else { SessionContext::new() };
@@ -189,7 +195,7 @@ async fn compare_filters(cases: usize) {
         let filter = filters.new_tree(&mut runner).unwrap().current();
         let expected = oracle(&table, &filter, true).await;
         let scan = || cache.client.scan(URL).filter(&filter).columns(["id"]);
-        // Cold, so that chunks which pruning passes over are not there by chance; then from the cache, with a limit.
+        // Scan with an empty cache first, so that pruned chunks are not cached by chance. Then scan from the cache, with a limit.
         cache.client.evict(URL).await.unwrap();
         let cold = async { scan().send().await?.collect().await }.await;
         match (&expected, &cold) {
@@ -207,7 +213,7 @@ async fn compare_filters(cases: usize) {
                 // Row reads prune nothing.
                 let all = scan().rows(0..ROWS as u64).send().await.unwrap().collect().await.unwrap();
                 assert_eq!(&crate::support::values(&all), expected, "case {case}, by rows: {filter}");
-                // As a predicate, or left to the reader.
+                // Through a `DataFusion` table, the filter is either pushed down as a predicate or evaluated by the client.
                 let plan =
                     ours.sql(&format!("SELECT id FROM t WHERE {filter}")).await.unwrap().create_physical_plan().await.unwrap();
                 pushed += usize::from(!displayable(plan.as_ref()).indent(false).to_string().contains("FilterExec"));
@@ -215,7 +221,8 @@ async fn compare_filters(cases: usize) {
                 ids.sort_unstable();
                 assert_eq!(Ok(ids), oracle(&table, &filter, false).await, "case {case}, from a table: {filter}");
             }
-            // Overflows, divisions by zero and the like: where rows are skipped the cache may see none of them.
+            // The oracle failed, for example on an overflow or a division by zero.
+            // The cache may skip the offending rows and succeed.
             (Err(_), _) => {}
             (Ok(_), Err(error)) => panic!("case {case}: {filter}: {error}"),
         }
@@ -232,7 +239,7 @@ async fn whole_rows_come_back_as_they_were() {
     cache.store.put("t.parquet", parquet(&table)).await;
     for _ in 0..2 {
         let batches = cache.client.scan(URL).send().await.unwrap().collect().await.unwrap();
-        // Dictionaries are announced, and sent, as what they stand for.
+        // Dictionary columns are announced and sent as their value types.
         let plain: Vec<_> = table
             .columns()
             .iter()

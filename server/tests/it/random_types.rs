@@ -1,5 +1,6 @@
-//! Random predicates over random types: a table of the cache, and native Parquet that is read through it by rule, give the rows that
-//! `DataFusion` finds among all rows of the same Parquet.
+//! Random predicates over random types, compared with `DataFusion` filtering all rows of the same Parquet file.
+//!
+//! The cache is read in two ways: as a table of its own, and as a native Parquet table that the optimizer rule reroutes.
 
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ impl Random {
         values[self.below(values.len())].clone()
     }
 
-    /// Small ones mostly, so that values meet; of the type's range all the same.
+    /// Returns an integer in `least..=greatest`. Most results are small, so that equal values are common.
     fn integer(&mut self, least: i64, greatest: i64) -> i64 {
         match self.below(12) {
             0 => self.of(&[least, greatest, 0]),
@@ -72,7 +73,7 @@ impl Random {
         if self.one_in(3) {
             text += self.of(&words);
         }
-        // Writers cut statistics of long values short.
+        // Some values are long, because writers truncate the statistics of long values.
         if self.one_in(9) { text.repeat(40) } else { text }
     }
 
@@ -177,7 +178,8 @@ impl Random {
         }
     }
 
-    /// A row number, then columns of random types. Some are sorted, so that statistics rule row groups out.
+    /// Returns a table with a row number and columns of random types.
+    /// Some columns are sorted, so that statistics prune row groups.
     fn table(&mut self) -> RecordBatch {
         let ids: ArrayRef = Arc::new((0..ROWS as i64).collect::<Int64Array>());
         let mut columns = vec![("id".to_owned(), ids, true)];
@@ -190,7 +192,7 @@ impl Random {
         RecordBatch::try_from_iter_with_nullable(columns).unwrap()
     }
 
-    /// A value of a column, or one it may have.
+    /// Returns either a value from `column` or a random value of its type.
     fn literal(&mut self, column: &ArrayRef) -> ScalarValue {
         if self.one_in(2) {
             self.value(column.data_type())
@@ -280,7 +282,7 @@ fn parquet(table: &RecordBatch) -> Bytes {
     writer.into_inner().unwrap().into()
 }
 
-/// The rows that pass, and what was planned.
+/// Returns the sorted ids of the rows that pass `filter`, and the printed physical plan.
 async fn ask(context: &SessionContext, filter: &Expr) -> (Result<Vec<i64>, String>, String) {
     let mut shown = String::new();
     let asked = async {
@@ -297,7 +299,7 @@ async fn ask(context: &SessionContext, filter: &Expr) -> (Result<Vec<i64>, Strin
     (ids, shown)
 }
 
-/// `PROPTEST_RNG_SEED` draws others.
+/// Set `PROPTEST_RNG_SEED` to draw other cases.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_predicates_over_random_types_select_what_datafusion_selects() {
     let (mut asked, mut failed, mut selected, mut pushed) = (0, 0, 0, 0);
@@ -315,7 +317,7 @@ async fn random_predicates_over_random_types_select_what_datafusion_selects() {
         let ruled = SessionContext::new_with_state(ruled.build());
         ruled.register_object_store(&url::Url::parse("s3://lake").unwrap(), shared(&cache.store));
         ruled.register_parquet("t", "s3://lake/t.parquet", ParquetReadOptions::default()).await.unwrap();
-        // Rows in memory: native scans that prune leave out NaN, which writers keep out of statistics.
+        // The oracle filters rows in memory, because a native scan may prune rows with NaN, which writers omit from statistics.
         let native = SessionContext::new_with_state(state().build());
         native.register_object_store(&url::Url::parse("s3://lake").unwrap(), shared(&cache.store));
         let rows =
@@ -335,7 +337,7 @@ async fn random_predicates_over_random_types_select_what_datafusion_selects() {
                         assert!(row.is_none(), "{}\n{}", what(), row.unwrap_or_default());
                     }
                     (Ok(_), Err(error)) => panic!("{error}\n{}", what()),
-                    // Where rows are skipped, those that nothing can be made of may be among them.
+                    // The oracle failed on some rows, which the cache may have skipped.
                     (Err(_), _) => failed += 1,
                 }
                 asked += 1;

@@ -18,14 +18,14 @@ use crate::support::{Cache, file, settings, until};
 const T: &str = "s3://lake/t.parquet";
 const U: &str = "s3://lake/u.parquet";
 
-/// A server that records, and the directory its trace is in.
+/// Starts a server that records a trace, and returns it with the directory of the trace.
 async fn recording(settings: Settings, store: TestStore) -> (Cache, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let record = Some(directory.path().join("trace.jsonl"));
     (Cache::with(Settings { record, ..settings }, store).await, directory)
 }
 
-/// Stops the server and reads what it wrote. Nothing may have been dropped.
+/// Stops the server, asserts that it dropped no record, and returns its trace.
 async fn recorded(cache: Cache, directory: &Path) -> Trace {
     let engine = Arc::clone(cache.server.engine());
     cache.stop().await;
@@ -60,7 +60,7 @@ async fn a_trace_says_what_clients_read() {
         let scan = cache.client.scan(T).columns(["c2", "c0"]);
         assert_eq!(scan.send().await.unwrap().collect().await.unwrap().iter().map(RecordBatch::num_rows).sum::<usize>(), 40_000);
     };
-    // Statistics cannot decide this one.
+    // Statistics cannot prune row groups for this filter.
     let filtered = || async {
         let scan = cache.client.scan(U).filter("c0 % 40000 = 10077").columns(["c1"]);
         assert_eq!(scan.send().await.unwrap().collect().await.unwrap()[0].num_rows(), 1);
@@ -94,7 +94,7 @@ async fn a_trace_says_what_clients_read() {
     let with_masks = expected(&[masked(0), (1, &["c0", "c1"], 1, &[true; 2]), masked(2), masked(3)]);
     assert_eq!(of(U), [point, with_masks], "a reused mask stands for the chunks of its filter");
 
-    // What an unbounded cache would have done is what this one did.
+    // A simulated cache of unlimited size has the same hits as the real cache had.
     let rates = simulate(&trace, &mut Lru::new(u64::MAX));
     let hits = trace.accesses.iter().flat_map(|access| access.hit.as_deref().unwrap()).filter(|hit| **hit).count() as u64;
     assert_eq!((rates.requests, rates.item_hits), (7, hits));
@@ -117,7 +117,7 @@ async fn row_reads_warming_and_reads_that_leave_nothing_are_requests() {
     let never = expected(&[(0, &["c1"], 10_000, &[false]), (1, both, 5_000, &[false; 2])]);
     let [first, second, rows, warm] = &requests(&trace)[..] else { panic!("four requests") };
     assert_eq!([first, second], [&never, &never]);
-    // Row groups of these are looked up side by side.
+    // The row groups of these two requests are looked up concurrently, so their order varies.
     let sorted = |lines: &Lines| {
         let mut lines = lines.clone();
         lines.sort();
@@ -154,7 +154,7 @@ async fn a_scan_that_is_left_is_recorded_as_far_as_it_went() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_never_resident_is_a_miss() {
-    // A chunk of 1.6 MB: more than may stay, and less than may be there.
+    // The chunk has 1.6 MB, which exceeds the capacity but fits in the capacity plus the reserve.
     let one = ByteSize::mib(1);
     let (banded, directory) = recording(Settings { capacity: one, reserve: Some(one), ..settings() }, TestStore::new()).await;
     banded.store.put("t.parquet", file(0, 200_000, 200_000, 1)).await;

@@ -18,7 +18,7 @@ use prost::Message as _;
 
 const WIRE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/5792b31/wire");
 
-/// The rows that were served, read directly from their file.
+/// Returns the rows that the released server served, read directly from their file.
 fn expected() -> RecordBatch {
     let file = File::open(Path::new(WIRE).join("types.parquet")).unwrap();
     let reader = ParquetRecordBatchReaderBuilder::try_new(file).unwrap().build().unwrap();

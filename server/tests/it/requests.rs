@@ -1,4 +1,4 @@
-//! How often the store is asked.
+//! The number and size of the requests that reach the object store.
 
 use arrow::array::{Array as _, RecordBatch};
 use flightcache::{ConnectOptions, Transfer};
@@ -15,7 +15,7 @@ const URL: &str = "s3://lake/t.parquet";
 async fn two_hundred_clients_of_a_cold_object_cost_what_one_costs() {
     let cache = Cache::start().await;
     cache.store.put("t.parquet", file(0, 40_000, 10_000, 4)).await;
-    // In another directory, so that neither knows what the other was like.
+    // The copy is in another directory, so that the size of one object does not affect how the other is read.
     cache.store.put("one/t.parquet", file(0, 40_000, 10_000, 4)).await;
     cache.values("s3://lake/one/t.parquet", "c0").await.unwrap();
     let alone = cache.store.take_reads().len();
@@ -51,8 +51,8 @@ async fn small_objects_are_read_whole_once_their_directory_is_known() {
         cache.values(&url, "c0").await.unwrap();
         reads.push(cache.store.take_reads().len());
     }
-    // The footer and four row groups; all at once; the large one's tail and its row groups. Small objects are expected until
-    // as many large ones have been read.
+    // 5 reads are the footer and four row groups, 1 read is the whole object, and 61 reads are the large object's tail and its
+    // row groups. The server expects small objects until it has read as many large objects as small ones.
     assert_eq!(reads, [5, 1, 61, 1, 61, 61, 5]);
     let values = cache.values("s3://lake/b.parquet", "c3").await.unwrap();
     assert_eq!((values.len(), cache.store.take_reads().len()), (40_000, 4), "what came whole is not kept beyond its first use");
@@ -80,11 +80,11 @@ async fn one_request_answers_what_two_do() {
     cache.stop().await;
 }
 
-/// Whether the first column's numbers lie in memory that is not Arrow's own: in what the connection read.
+/// Returns whether the first column's values still lie in the connection's receive buffer, rather than in an Arrow allocation.
 fn is_shared(batch: RecordBatch) -> bool {
     let buffer = batch.column(0).to_data().buffers()[0].clone();
     drop(batch);
-    // Nobody else holds it and it begins where its memory does: only memory of another kind cannot be changed now.
+    // The buffer has one reference and no offset, so `into_mutable` fails only if Arrow did not allocate the memory.
     assert_eq!((buffer.strong_count(), buffer.ptr_offset()), (1, 0));
     buffer.into_mutable().is_err()
 }
@@ -92,7 +92,7 @@ fn is_shared(batch: RecordBatch) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn most_of_a_large_answer_is_not_copied_by_the_client() {
     let cache = Cache::start().await;
-    // Batches of a MiB, a message each.
+    // Each batch has 1 MiB and is sent as one message.
     cache.store.put("t.parquet", file(0, 245_760, 245_760, 16)).await;
     let shared = async |scan: flightcache::ScanBuilder| {
         let mut stream = scan.transfer(Transfer::Arrow).in_one_request().send().await.unwrap();
@@ -102,8 +102,8 @@ async fn most_of_a_large_answer_is_not_copied_by_the_client() {
         }
         shared
     };
-    // A message at a window's edge comes in two frames and is copied. Behind a slow reader every message is there, so the
-    // window holds the whole answer.
+    // A message that crosses the end of the flow control window arrives in two frames and is copied.
+    // With a slow reader, that happens to every message, so this client's window holds the whole response.
     let location = format!("grpc://{}", cache.server.flight_addr());
     let client = ConnectOptions::default().unread_bytes(64 << 20).connect(&location).await.unwrap();
     let whole = shared(client.scan(URL)).await;
@@ -144,7 +144,7 @@ async fn a_point_filter_on_a_sorted_column_reads_one_row_group() {
 async fn columns_of_row_groups_without_a_match_are_not_read() {
     let cache = Cache::start().await;
     cache.store.put("t.parquet", file(0, 100_000, 10_000, 4)).await;
-    // Statistics cannot decide this one.
+    // Statistics cannot prune row groups for this filter.
     let scan = cache.client.scan(URL).filter("c0 % 100000 = 77").columns(["c1", "c2", "c3"]);
     let mut stream = scan.send().await.unwrap();
     let mut rows = 0;

@@ -1,4 +1,4 @@
-//! Native Parquet tables, read through the cache by rule: the same answers as without it.
+//! Native Parquet tables that an optimizer rule reroutes through the cache give the same results as without the rule.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ fn written(batch: &RecordBatch) -> Bytes {
     writer.into_inner().unwrap().into()
 }
 
-/// The same store, read natively with the rule and without it.
+/// Two sessions with native Parquet tables over the same store: one with the reroute rule, and one without it.
 struct Sessions {
     cache: Cache,
     ruled: SessionContext,
@@ -80,7 +80,7 @@ impl Sessions {
         self.ruled.sql(sql).await.unwrap().create_physical_plan().await.unwrap()
     }
 
-    /// The plan of a statement, whose answer is that without the rule.
+    /// Asserts that a statement has the same result with and without the rule, and returns its printed plan with the rule.
     async fn ask(&self, sql: &str) -> String {
         let plan = self.plan(sql).await;
         let shown = displayable(plan.as_ref()).indent(false).to_string();
@@ -132,7 +132,7 @@ async fn listing_tables_go_through_the_cache() {
     }
 }
 
-/// Three rows of `id`, an INT96 `at` with digits below a microsecond, and an INTERVAL `span`.
+/// Returns a file with three rows of `id`, an INT96 `at` with digits below a microsecond, and an INTERVAL `span`.
 fn legacy_types() -> Vec<u8> {
     let schema = "message m { required int64 id; required int96 at; required fixed_len_byte_array(12) span (INTERVAL); }";
     let mut writer =
@@ -207,7 +207,7 @@ async fn files_that_drifted_are_adapted_as_natively() {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
         sessions.cache.store.put(key, written(&RecordBatch::try_from_iter_with_nullable(columns).unwrap())).await;
     }
-    // What a directory is called is no column of a file, even where the table has one of that name.
+    // The directory name `k=7` must not become a value of the table's column `k`, which is not a partition column.
     let fields = [("id", DataType::Int64), ("name", DataType::Utf8View), ("more", DataType::Float64), ("k", DataType::Int64)];
     let schema = Schema::new(fields.map(|(name, data_type)| Field::new(name, data_type, true)).to_vec());
     sessions.register("d", "s3://lake/d/", ParquetReadOptions::default().schema(&schema)).await;
@@ -226,7 +226,7 @@ async fn files_that_drifted_are_adapted_as_natively() {
     sessions.cache.stop().await;
 }
 
-/// Of rows of files that have no column `more`, it is 7.
+/// An expression adapter that substitutes 7 for the column `more` in files that lack the column.
 #[derive(Debug)]
 struct Sevens {
     rest: Arc<dyn PhysicalExprAdapter>,
@@ -257,7 +257,7 @@ impl PhysicalExprAdapter for Sevens {
 #[tokio::test(flavor = "multi_thread")]
 async fn adapters_of_a_table_are_asked_as_natively() {
     let config = config(2).set_bool("datafusion.execution.parquet.pushdown_filters", true);
-    // Native scans take a column to be NULL, before they ask an adapter, where statistics say that it is.
+    // Statistics are off, because a native scan replaces a column that they show to be NULL before it calls the adapter.
     let sessions = Sessions::open(config.set_bool("datafusion.execution.collect_statistics", false)).await;
     let wide = |range: std::ops::Range<i64>| Arc::new(range.collect::<Int64Array>()) as ArrayRef;
     for (key, columns) in
@@ -294,14 +294,14 @@ async fn one_version_is_read_or_none() {
     sessions.cache.store.put("t.parquet", trips(0, 3_000)).await;
     sessions.register("t", "s3://lake/t.parquet", ParquetReadOptions::default()).await;
     sessions.ask("SELECT sum(id), max(fare) FROM t").await;
-    // Planned, then overwritten by as many bytes.
+    // Plan the statement, and then overwrite the object with a file of the same size.
     let plan = sessions.plan("SELECT sum(id) FROM t WHERE zone > 0").await;
     sessions.cache.store.put("t.parquet", trips(1_000, 3_000)).await;
     sessions.cache.client.evict("s3://lake/").await.unwrap();
     let error = datafusion::physical_plan::collect(plan, sessions.ruled.task_ctx()).await.unwrap_err();
     let datafusion::common::DataFusionError::External(source) = error.find_root() else { panic!("{error}") };
     assert_eq!(source.downcast_ref::<flightcache::Error>().map(|error| error.kind), Some(ErrorKind::Changed), "{error}");
-    // The next plan is of what is there now, whatever the server still knows.
+    // A new plan reads the current version, even if the server has cached an older version.
     sessions.ask("SELECT sum(id), max(fare) FROM t").await;
     sessions.cache.store.put("t.parquet", trips(7_000, 2_000)).await;
     sessions.ask("SELECT sum(id), max(fare) FROM t WHERE zone > 0").await;

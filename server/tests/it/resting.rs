@@ -1,4 +1,4 @@
-//! What chunks rest as: as they were read, and encoded once a second request uses them.
+//! The cached form of chunks: Parquet as it was read, and encoded once a second request uses the chunk.
 
 use bytesize::ByteSize;
 use flightcache::ScanRequest;
@@ -11,7 +11,7 @@ use crate::support::{Cache, file, settings, values};
 
 const URL: &str = "s3://lake/t.parquet";
 const ROWS: i64 = 200_000;
-/// Of one column.
+/// Decoded size of one column, in bytes.
 const COLUMN_BYTES: u64 = ROWS as u64 * 8;
 
 async fn start(capacity: ByteSize) -> Cache {
@@ -41,7 +41,7 @@ async fn answers_are_the_same_before_and_after_encoding_and_the_store_is_asked_o
         let picked = cache.client.scan(URL).columns(["c0"]).rows([3, 199_999, 3, 100_000]).send().await.unwrap();
         assert_eq!(values(&picked.collect().await.unwrap()), [3, 199_999, 3, 100_000]);
     }
-    // The footer, and a range of each row group.
+    // One read for the footer, and one for each of the four row groups.
     assert_eq!(cache.store.take_reads().len(), 5);
     let stats = cache.settled().await;
     assert!(stats.resident_encoded_bytes > 0 && stats.resident_parquet_bytes + stats.resident_arrow_bytes == 0, "{stats:?}");
@@ -65,7 +65,7 @@ async fn many_readers_share_one_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_barely_fits_stays_whatever_it_unfolds_into() {
-    // Its four columns fit beside what they are encoded to and what a reader takes at a time, and not once more as Arrow.
+    // The four columns fit together with their encoded form and a reader's batches, but not with a further copy as Arrow.
     let small = Settings { capacity: ByteSize(COLUMN_BYTES * 11), reserve: Some(ByteSize(0)), ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, ROWS, ROWS as usize, 4)).await;
@@ -88,7 +88,7 @@ async fn what_is_overwritten_is_encoded_anew() {
     }
     cache.encoded(4).await;
     cache.store.put("t.parquet", file(5, ROWS, 50_000, 4)).await;
-    // What is asked anew is of the new version.
+    // Reading an uncached column reveals the new version.
     assert_eq!(cache.values(URL, "c1").await.unwrap().len() as i64, ROWS);
     for _ in 0..2 {
         assert_eq!(cache.values(URL, "c0").await.unwrap()[0], 5);
@@ -100,7 +100,7 @@ async fn what_is_overwritten_is_encoded_anew() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_warmed_is_read_without_the_store() {
-    // 3.2 MB; arrays beside that would be too much.
+    // The file has 3.2 MB. The memory has no room for decoded arrays in addition.
     let memory = Settings { capacity: ByteSize::mib(4), reserve: Some(ByteSize::mib(1)), ..settings() };
     let cache = Cache::with(memory, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 200_000, 200_000, 2)).await;

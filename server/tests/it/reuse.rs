@@ -1,4 +1,4 @@
-//! Masks and states that are kept by row group: what is reused, within which memory, and for whom.
+//! Filter masks and aggregate states that are cached per row group: what is reused, within which memory, and for which users.
 
 mod faults;
 mod pair;
@@ -36,11 +36,11 @@ async fn a_sliding_window_computes_only_its_edges_and_new_files() {
             window(from, to)
         )
     };
-    // Row groups have 500 rows, a second apart.
+    // Each row group has 500 rows, which are one second apart.
     assert_eq!(pair.ask(&panel(130, 5_870)).await.states(), (0, 12));
     assert_eq!(pair.ask(&panel(140, 5_880)).await.states(), (10, 2));
     pair.append(3).await;
-    // Row groups 1 and 15 are edges now, and 11 no longer is.
+    // Row groups 1 and 15 are now at the edges of the window, and row group 11 is now fully inside it.
     assert_eq!(pair.ask(&panel(610, 7_990)).await.states(), (9, 6));
     let before = pair.on.engine().stats();
     assert_eq!(pair.ask(&panel(1_000, 7_500)).await.states(), (13, 0));
@@ -92,7 +92,7 @@ async fn all_doors_share_results_and_show_it() {
     assert_eq!(scan().await, (expected, 3));
     assert_eq!(pair.ask(&format!("SELECT kind, ratio FROM events WHERE {filter}")).await.masks(), (3, 0));
 
-    // A sum that wraps around has other states than the server's.
+    // Register the checked functions, because `DataFusion`'s wrapping sum would not share states with the server's sum.
     let mut state = with_rules(SessionStateBuilder::new().with_default_features(), None).build();
     flightcache_datafusion::checked::register(&mut state).unwrap();
     let session = SessionContext::new_with_state(state);
@@ -266,7 +266,7 @@ async fn users_share_results_and_a_hit_needs_the_right_to_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_keeps_results_at_the_owners_whichever_node_is_asked() {
-    // The first node runs a statement by itself, and the others on all nodes.
+    // The first node runs its statements alone. The other nodes distribute their statements over all nodes.
     let change = |settings: Settings| {
         let sql_one_node = if settings.seeds.is_empty() { ByteSize::gib(1) } else { ByteSize(0) };
         Settings { sql_one_node, ..settings }

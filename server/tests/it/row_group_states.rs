@@ -1,4 +1,5 @@
-//! States that leave a row group before its end, and states of many row groups that are merged before they are sent.
+//! Aggregate states that are sent before their row group is finished, and states of many row groups that are
+//! merged before sending.
 
 use arrow::array::{AsArray as _, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
@@ -8,7 +9,7 @@ use flightcache_proto::predicate::{Expression, Kind};
 
 use crate::support::{Cache, file, values};
 
-/// The states of `SELECT c0, count(c0) GROUP BY c0`.
+/// Returns the aggregate states of `SELECT c0, count(c0) GROUP BY c0`.
 async fn counts(cache: &Cache, url: &str) -> Vec<RecordBatch> {
     let column = |name: &str| Expression::new(Kind::Column(name.into()));
     let state = Schema::new(["key", "count"].map(|name| Field::new(name, DataType::Int64, true)).to_vec());
@@ -32,7 +33,9 @@ fn assert_counts(states: &[RecordBatch], keys: i64, count: i64) {
     assert!(states.iter().flat_map(|batch| batch.column(1).as_primitive::<Int64Type>()).all(|found| found == Some(count)));
 }
 
-/// Each row group has more groups than are held, so its task ends and another goes on. Such states are not reused.
+/// Each row group has more groups than a task may hold, so the task sends its states and a new task continues.
+///
+/// Such partial states are not reused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_group_of_many_groups_is_sent_in_parts() {
     let cache = Cache::start().await;
@@ -49,7 +52,7 @@ async fn few_groups_of_many_row_groups_are_sent_once() {
     for object in 0..12 {
         cache.store.put(&format!("t/{object}.parquet"), file(0, 90, 30, 1)).await;
     }
-    // Computed, then reused.
+    // The states are computed in the first round, and reused in the second.
     for _ in 0..2 {
         assert_counts(&counts(&cache, "s3://lake/t/").await, 90, 12);
     }

@@ -40,7 +40,7 @@ use crate::support::{Cache, file, settings, until};
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 const ANOTHER: &str = "00-aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-bbbbbbbbbbbbbbbb-00";
 
-/// Keeps what servers export, with the headers.
+/// A mock OpenTelemetry collector that records the export requests of servers, with their headers.
 struct Collector {
     url: String,
     received: Arc<Mutex<Vec<(HeaderMap, Bytes)>>>,
@@ -52,7 +52,7 @@ impl Collector {
         Self::with(None).await
     }
 
-    /// The same within TLS, if it is told how.
+    /// Starts a collector, which serves over TLS if `tls` is given.
     async fn with(tls: Option<TlsAcceptor>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -76,7 +76,7 @@ impl Collector {
         Self { url, received, _serving: AbortOnDropHandle::new(tokio::spawn(serving)) }
     }
 
-    /// All spans so far, each with the instance of its server.
+    /// Returns all spans received so far, each with the instance id of its server.
     fn spans(&self) -> Vec<(String, Span)> {
         let received = self.received.lock().unwrap().clone();
         let requests = received.into_iter().map(|(_, bytes)| ExportRequest::decode(bytes).unwrap());
@@ -89,7 +89,7 @@ impl Collector {
     }
 }
 
-/// Takes a request for `Export`: a message behind the five bytes that gRPC puts before it.
+/// Handles an `Export` request: records its headers and its message, without the five bytes of gRPC's message prefix.
 async fn take(
     request: Request<Incoming>,
     keep: Arc<Mutex<Vec<(HeaderMap, Bytes)>>>,
@@ -116,13 +116,13 @@ fn number(span: &Span, key: &str) -> i64 {
     if let Some(Value::Number(number)) = value(&span.attributes, key) { *number } else { 0 }
 }
 
-/// The ids of a `traceparent`, as spans have them.
+/// Returns the trace id and the span id of a `traceparent`, as the bytes that exported spans hold.
 fn ids(traceparent: &str) -> (Vec<u8>, Vec<u8>) {
     let span: SpanContext = traceparent.parse().unwrap();
     (span.trace_id.get().to_be_bytes().to_vec(), span.span_id.get().to_be_bytes().to_vec())
 }
 
-/// The answer to a scan, as a plain client asks for it.
+/// Runs a scan as a plain Flight client that sends a `traceparent` and a bearer token.
 async fn get(server: &Server, scan: &str) -> Vec<RecordBatch> {
     let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
     let mut request = tonic::Request::new(Ticket { ticket: scan.to_owned().into() });
@@ -145,7 +145,7 @@ async fn a_scan_over_two_servers_is_one_trace() {
     assert_eq!(rows as i64, ROWS / 2);
 
     let (trace_id, caller) = ids(TRACEPARENT);
-    // What a server did for the sake of a span.
+    // Returns the children of the span `parent` that `server` exported.
     let below = |parent: &[u8], server: &Server| {
         let spans = collector.spans().into_iter().filter(|(instance, _)| *instance == server.cluster().node_id());
         let spans = spans.map(|(_, span)| span).filter(|span| span.parent_span_id == parent && span.trace_id == trace_id);
@@ -160,7 +160,7 @@ async fn a_scan_over_two_servers_is_one_trace() {
         assert_eq!(text(&whole.attributes, key), Some(expected));
     }
     assert_eq!(number(&whole, "flightcache.rows"), ROWS / 2);
-    // What the other one owns, it was asked for: some of twenty row groups.
+    // The row groups that the other server owns, some of the twenty, were forwarded to it.
     let passed_on = asked.engine().metrics().owner_answers.get() as usize;
     let parts = || below(&whole.span_id, &other).into_iter().filter(|span| span.name == "DoGet").collect::<Vec<_>>();
     until("its answers have ended", || passed_on > 0 && parts().len() == passed_on).await;
@@ -171,7 +171,7 @@ async fn a_scan_over_two_servers_is_one_trace() {
     );
     assert!(parts().iter().all(|part| part.kind == SERVER));
 
-    // Each server tells of what it did for the sake of that.
+    // Each server exports the stages of its requests as child spans.
     for (requests, server) in [(vec![whole.clone()], &asked), (parts(), &other)] {
         let stages = |name: &str| {
             let spans = requests.iter().flat_map(|request| below(&request.span_id, server));
@@ -199,7 +199,7 @@ async fn whoever_asks_decides_what_is_traced() {
     let cache = Cache::with(settings, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 1_000, 500, 2)).await;
     let statement = format!("SELECT max(c0) FROM '{URL}'");
-    // Neither whom the ratio leaves out, nor who does not want it.
+    // Neither a request that the sampling ratio excludes, nor a request whose `traceparent` is unsampled, is traced.
     for client in [cache.client.clone(), cache.client.within(ANOTHER.parse().unwrap())] {
         client.scan(URL).send().await.unwrap().collect().await.unwrap();
         client.sql(&statement).await.unwrap().collect().await.unwrap();
@@ -224,7 +224,7 @@ async fn whoever_asks_decides_what_is_traced() {
     let both = ["DoGet", "GetFlightInfo"].map(|name| (name.to_owned(), caller.clone()));
     assert_eq!(told("flightcache.url", URL), both);
     assert_eq!(told("flightcache.sql", &statement), both);
-    // What is wrong with a request is no fault of the server.
+    // A client's error does not mark the server's span as failed.
     assert_eq!(told("flightcache.status", "not_found"), both[1..]);
     assert!(requests().iter().all(|span| span.status.is_none()));
     drop(traced);

@@ -1,4 +1,4 @@
-//! Flight SQL: arrow-rs's own client, value by value against plain `DataFusion` over the same rows.
+//! Flight SQL through the client of arrow-rs, compared value by value with plain `DataFusion` over the same rows.
 
 use std::sync::Arc;
 
@@ -38,7 +38,9 @@ pub(crate) type Sql = FlightSqlServiceClient<Channel>;
 
 const ROWS: i64 = 40_000;
 
-/// Trips in two objects, of several row groups each, with NULL, NaN and dates; zones in a third.
+/// A cache over a table of trips and a table of zones.
+///
+/// The trips are in two objects of several row groups each, and include NULL, NaN and dates. The zones are in a third object.
 pub(crate) struct Lake {
     pub(crate) cache: Cache,
     directory: tempfile::TempDir,
@@ -98,8 +100,9 @@ impl Lake {
         client(&self.cache.server)
     }
 
-    /// `DataFusion`'s answer over the rows themselves: statistics, which leave NaN out, would have it answer another question.
-    /// `{trips}` and `{zones}` stand for the tables.
+    /// Returns the result of plain `DataFusion` over the rows in memory. `{trips}` and `{zones}` stand for the tables.
+    ///
+    /// A native Parquet scan could give a wrong result, because it trusts statistics, which omit NaN.
     async fn plain(&self, sql: &str) -> RecordBatch {
         let config = SessionConfig::new().set_bool("datafusion.sql_parser.map_string_types_to_utf8view", false);
         let context = SessionContext::new_with_config(config);
@@ -115,7 +118,7 @@ impl Lake {
         let answer = context.sql(&sql.replace("{trips}", "trips").replace("{zones}", "zones")).await.unwrap();
         let logical = Arc::new(answer.schema().as_arrow().clone());
         let batches = answer.collect().await.unwrap();
-        // Types settle only in the analysis, after the logical plan's.
+        // Prefer the schema of the batches, because the analyzer may change the types of the logical plan.
         let schema = batches.first().map_or(logical, RecordBatch::schema);
         concat_batches(&schema, &batches).unwrap()
     }
@@ -150,7 +153,7 @@ pub(crate) async fn text(client: &mut Sql, sql: &str) -> String {
     pretty_format_batches(&ask(client, sql).await.unwrap()).unwrap().to_string()
 }
 
-/// The kind the server gave an error.
+/// Returns the error kind that the server attached to an error.
 fn kind(error: &FlightError) -> Option<String> {
     match error {
         FlightError::Tonic(status) => Some(status.metadata().get(ERROR_KIND_METADATA)?.to_str().ok()?.to_owned()),
@@ -164,7 +167,9 @@ pub(crate) fn assert_kind(error: &FlightError, expected: ErrorKind, sql: &str) {
     assert!(kind.contains(expected.as_str()), "{sql}: {error:?}");
 }
 
-/// The same rows, NaN equal to NaN; the types as well. Names of computed columns tell their tables'.
+/// Asserts that two results have the same types and rows, treating NaN as equal to NaN.
+///
+/// Column names are ignored, because the name of a computed column contains the name of its table.
 fn assert_same(ours: &[RecordBatch], plain: &RecordBatch, sql: &str) {
     let types = |batch: &RecordBatch| -> Vec<DataType> {
         batch.schema().fields().iter().map(|field| field.data_type().clone()).collect()
@@ -240,7 +245,7 @@ async fn what_footers_tell_needs_no_data() {
     let mut client = lake.client();
     ask(&mut client, "SELECT count(*), min(id), max(day) FROM trips").await.unwrap();
     assert_eq!(lake.cache.server.engine().stats().chunks_missed, 0, "data was read for what statistics tell");
-    // NaN is greater than all numbers, and in no statistics.
+    // Statistics cannot give this maximum: NaN is greater than all numbers, and statistics omit it.
     ask(&mut client, "SELECT max(fare) FROM trips").await.unwrap();
     assert!(lake.cache.server.engine().stats().chunks_missed > 0);
     lake.stop().await;
@@ -255,7 +260,7 @@ async fn explain_shows_what_was_pushed_down_and_what_it_took() {
     assert!(plan.contains("FilterExec: _canonical(random())"), "{plan}");
     let analyze = "EXPLAIN ANALYZE SELECT sum(fare) FROM trips WHERE id < 3000";
     let cold = text(&mut client, analyze).await;
-    // Of the object that may have such rows; the other one is left out of the plan.
+    // The counts cover only the object that may have matching rows. The other object is pruned from the plan.
     assert!(
         cold.contains("chunks_missed=2") && cold.contains("row_groups_pruned=4") && cold.contains("aggregate=[sum("),
         "{cold}"
@@ -453,7 +458,7 @@ async fn answers_of_all_types_arrive() {
     lake.stop().await;
 }
 
-/// What the calls below go through.
+/// Returns a plain Flight client of the lake's server.
 pub(crate) fn flight(lake: &Lake) -> FlightServiceClient<Channel> {
     FlightServiceClient::new(Endpoint::from_shared(format!("http://{}", lake.cache.server.flight_addr())).unwrap().connect_lazy())
 }
@@ -529,7 +534,9 @@ async fn session_options_are_taken_if_they_hold_anyway() {
     lake.stop().await;
 }
 
-/// The calls of the JDBC driver, in its order: a statement is prepared, its schema tells whether it asks or changes something.
+/// Replays the calls of the JDBC driver in their order.
+///
+/// The driver prepares every statement, and infers from the schema whether the statement is a query or an update.
 #[tokio::test(flavor = "multi_thread")]
 async fn jdbc_is_answered() {
     let lake = Lake::start().await;

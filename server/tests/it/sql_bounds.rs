@@ -1,4 +1,5 @@
-//! Flight SQL: what a statement may take, which versions it reads, and what is left of it when its reader goes.
+//! Flight SQL: the resource limits of a statement, the object versions that it reads, and its cleanup when the
+//! reader disconnects.
 
 use arrow::array::{AsArray as _, RecordBatch};
 use arrow::compute::concat_batches;
@@ -21,7 +22,7 @@ async fn a_reader_that_leaves_stops_the_work_and_frees_its_memory() {
     let lake = Lake::start().await;
     lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     let mut client = lake.client();
-    // Sorted whole before the first row goes, and too much for the buffers on the way.
+    // The sort finishes before the first row is sent, and the result is larger than the connection's buffers.
     let info = client.execute("SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3".to_owned(), None).await.unwrap();
     let mut stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
     assert!(stream.try_next().await.unwrap().is_some());
@@ -45,7 +46,7 @@ async fn memory_and_disk_are_bounded() {
         ..settings()
     })
     .await;
-    // One row group, of which every batch is a slice.
+    // The file has one row group, so every batch is a slice of the same arrays.
     lake.cache.store.put("wide.parquet", file(0, 400_000, 400_000, 8)).await;
     let none =
         Lake::with(Settings { sql_memory: bytesize::ByteSize::mib(1), sql_spill: bytesize::ByteSize::b(0), ..settings() }).await;
@@ -89,7 +90,7 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
 async fn only_the_join_that_will_not_fit_spills_and_the_statement_runs_once() {
     let lake = Lake::with(Settings { sql_memory: bytesize::ByteSize::mib(12), ..settings() }).await;
     lake.cache.store.put("wide.parquet", file(0, 200_000, 20_000, 8)).await;
-    // The planner expects nearly all rows to pass. Few do, so the sorts are never short of memory.
+    // The planner expects nearly all rows to pass the filter. Few rows do, so the sorts never run out of memory.
     let statement = "WITH few AS (SELECT * FROM 's3://lake/wide.parquet' WHERE greatest(c0, 2000) <> c0) \
         SELECT count(*), max(greatest(a.c2, a.c3, a.c4, a.c5, a.c6, a.c7) - greatest(b.c2, b.c3, b.c4, b.c5, b.c6, b.c7)) \
         FROM few a JOIN few b ON a.c1 = b.c1 JOIN 's3://lake/zones.parquet' z ON z.zone = (a.c0 + b.c0) % 50";
@@ -109,7 +110,7 @@ async fn only_the_join_that_will_not_fit_spills_and_the_statement_runs_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_try_takes_small_batches() {
-    // A sort needs room for a batch twice, which is a MiB of these rows unless batches are small.
+    // A sort needs memory for two copies of a batch. For these rows, the two copies take 1 MiB unless the batches are small.
     let few = Lake::with(Settings { sql_memory: bytesize::ByteSize::kb(900), ..settings() }).await;
     let enough = Lake::with(settings()).await;
     let sort = "SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3";
@@ -125,7 +126,7 @@ async fn the_last_try_takes_small_batches() {
     enough.stop().await;
 }
 
-/// Takes minutes.
+/// A statement that runs for minutes.
 const ENDLESS: &str =
     "SELECT count(*) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c0 % 10 = b.c0 % 10 AND a.c1 <> b.c2";
 
@@ -174,7 +175,7 @@ async fn joins_without_a_match_are_ended_while_they_compare_rows() {
 async fn a_statement_ends_in_time() {
     let lake = Lake::with(Settings { sql_timeout: std::time::Duration::from_millis(300), ..settings() }).await;
     lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
-    // This one makes no batch for hours, and runs in the statement's own task.
+    // This statement produces no batch for hours, and runs in the statement's own task.
     let without_match =
         "SELECT a.c0, b.c0 FROM 's3://lake/wide.parquet' a FULL JOIN 's3://lake/wide.parquet' b ON (a.c1 | b.c2) = 7";
     for statement in [ENDLESS, without_match] {
@@ -186,7 +187,7 @@ async fn a_statement_ends_in_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overwritten_object_is_read_anew() {
-    // The cache believes what it knows, until a read shows that it is wrong.
+    // The cache trusts its cached version until a read from the store reveals the overwrite.
     let lake = Lake::with(Settings { freshness: Freshness::Immutable, ..settings() }).await;
     let mut client = lake.client();
     let sum = "SELECT sum(zone) AS s FROM 's3://lake/trips/a.parquet'";
@@ -213,10 +214,10 @@ async fn a_prefix_is_read_anew_as_well() {
 #[tokio::test(flavor = "multi_thread")]
 async fn so_many_statements_run_at_a_time() {
     let memory_wait = std::time::Duration::from_secs(2);
-    // A reused answer would need no turn.
+    // Reuse is off, because a reused result bypasses admission.
     let lake = Lake::with(Settings { sql_statements: 1, memory_wait, reuse: false, ..settings() }).await;
     let mut client = lake.client();
-    // It has to compute, as a statement that waits for its reader gives up its turn.
+    // The statement must keep computing, because a statement that waits for its reader releases its admission permit.
     let endless = "SELECT max(value % 7) FROM generate_series(1, 1000000000000)";
     let info = client.execute(endless.to_owned(), None).await.unwrap();
     let stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
@@ -225,7 +226,7 @@ async fn so_many_statements_run_at_a_time() {
     drop(stream);
     assert_eq!(ask(&mut lake.client(), count).await.unwrap()[0].num_rows(), 1, "the next runs once there is room");
 
-    // One that is cancelled makes room as well, though its reader is there and reads nothing.
+    // A cancelled statement also releases its permit, even while its reader stays connected without reading.
     let info = client.execute(endless.to_owned(), None).await.unwrap();
     let stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
     let cancel = CancelFlightInfoRequest { info: Some(info) }.encode_to_vec();
@@ -233,7 +234,7 @@ async fn so_many_statements_run_at_a_time() {
     assert_eq!(ask(&mut lake.client(), count).await.unwrap()[0].num_rows(), 1);
     drop(stream);
 
-    // As many are planned at a time, beside those that run.
+    // The same limit applies separately to the statements that are being planned.
     let permits = lake.cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let (mut one, mut other) = (lake.client(), lake.client());
     let sum = "SELECT sum(id) FROM 's3://lake/trips/'";

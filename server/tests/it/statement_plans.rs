@@ -1,4 +1,5 @@
-//! What statements share of their planning: analysed plans, and descriptions of tables. And how few requests a scan of many files makes.
+//! Planning work that statements share (analysed plans and table descriptions), and the number of requests of a
+//! scan of many files.
 
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ async fn the_same_text_is_planned_anew_for_another_schema() {
 #[tokio::test(flavor = "multi_thread")]
 async fn statistics_follow_each_file_that_comes_or_changes() {
     let cache = without_reuse(Freshness::Always).await;
-    // Statistics answer the first, and rule out files for the second.
+    // Statistics give the result of the first statement, and prune files for the second.
     let statements = ["SELECT max(c0) FROM 's3://lake/t/'", "SELECT count(c1 + 0) FROM 's3://lake/t/' WHERE c0 >= 15"];
     for (key, first, expected) in
         [("b", 10, [19, 5]), ("a", 0, [19, 5]), ("c", 20, [29, 15]), ("a", 50, [59, 25]), ("b", 0, [59, 20])]
@@ -65,7 +66,7 @@ async fn many_files_are_read_in_few_requests() {
     let before = plans();
     let sum = "SELECT sum(c0 * part) FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975";
     assert_eq!(numbers(&cache, sum).await, [ids().sum::<i64>()]);
-    // Two look-ups of the table, and a run or two for each partition.
+    // The bound allows for two lookups of the table, and for one or two runs of files in each partition.
     let partitions = std::thread::available_parallelism().unwrap().get() as u64;
     assert!(plans() - before <= 3 + partitions, "{} plans", plans() - before);
     let rows = "SELECT c0 FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975 AND part = 1 ORDER BY c0";

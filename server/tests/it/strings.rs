@@ -1,4 +1,4 @@
-//! Strings of few different words take few bytes on their way to our client, and are what was announced to all readers.
+//! Strings with few distinct values are sent compactly to our client, and all readers get the announced types.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::support::Cache;
 const URL: &str = "s3://lake/t.parquet";
 const GROUP_ROWS: usize = 40_000;
 
-/// Each row group has other words; in the third there are too many for a dictionary.
+/// Returns the word of a row. Each row group has different words, and the third has too many for a dictionary.
 fn word(row: usize) -> Option<String> {
     let group = row / GROUP_ROWS;
     let word = if group == 2 { format!("{row}") } else { format!("{group}{}", "-word".repeat(row % 7)) };
@@ -34,7 +34,7 @@ fn table() -> RecordBatch {
 }
 
 fn parquet(table: &RecordBatch) -> Bytes {
-    // Small enough for the third row group to give its dictionary up.
+    // The dictionary limit is small enough for the third row group to fall back to plain encoding.
     let properties = WriterProperties::builder()
         .set_max_row_group_row_count(Some(GROUP_ROWS))
         .set_dictionary_page_size_limit(64 << 10)
@@ -64,7 +64,7 @@ async fn values_are_the_same_and_fewer_bytes_come() {
             assert_eq!(schema.fields(), expected.schema().fields());
             assert_eq!(concat_batches(&schema, &read).unwrap().columns(), expected.columns(), "{columns:?}");
             if columns.len() > 1 {
-                // Others get what was announced.
+                // Plain Flight clients receive the announced types.
                 let json = format!(r#"{{"url": "{URL}", "columns": {columns:?}}}"#);
                 let plain = cache.do_get(json).await.unwrap();
                 assert_eq!(concat_batches(&schema, &plain).unwrap().columns(), expected.columns(), "{columns:?}");

@@ -13,7 +13,7 @@ use crate::sql;
 use crate::store::TestStore;
 use crate::support::{Cache, file, flight, settings, values};
 
-/// `s3://lake/N.parquet` has one row, with the value N.
+/// Starts a server with the given tables. A table `(name, N)` is `s3://lake/N.parquet`, which has one row with the value N.
 async fn configured(tables: &[(&str, i64)]) -> Cache {
     let store = Arc::new(TestStore::new());
     for value in 1..=3 {

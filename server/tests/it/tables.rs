@@ -1,4 +1,4 @@
-//! Tables in `DataFusion`: the same answers as over the files themselves, in plans as good, and little crosses the wire.
+//! Cached tables in `DataFusion`: the results equal those over the files, the plans are as good, and little data is transferred.
 
 use std::sync::Arc;
 
@@ -19,7 +19,9 @@ use parquet::file::properties::WriterProperties;
 
 use crate::support::{Cache, file};
 
-/// A column of numbers and one of words, of row groups of 10, each of which is said to be sorted by numbers, then words.
+/// Returns a file with a column of numbers and a column of words, in row groups of 10 rows.
+///
+/// The metadata of each row group declares that it is sorted by number, then by word.
 fn said_to_be_sorted(rows: impl IntoIterator<Item = (i64, &'static str)>) -> Bytes {
     let (numbers, words): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
     let numbers: ArrayRef = Arc::new(Int64Array::from(numbers));
@@ -38,18 +40,18 @@ async fn objects_that_say_how_they_are_sorted_are_not_sorted_again() {
     let sessions = Sessions::open().await;
     let word = |at: i64| ["a", "b", "c"][at as usize % 3];
     let cases = [
-        // Two objects, one after the other.
+        // The values of the second object follow those of the first.
         (
             "follow",
             vec![said_to_be_sorted((0..40).map(|at| (at, word(at)))), said_to_be_sorted((40..70).map(|at| (at, word(at))))],
             true,
             true,
         ),
-        // A row group begins with the number that the one before ends with: by words they are not sorted then.
+        // A row group begins with the last number of the previous row group, so the file is sorted by number but not by word.
         ("touch", vec![said_to_be_sorted((0..30).map(|at| (at / 7, if at / 10 % 2 == 0 { "x" } else { "a" })))], true, false),
-        // What each row group says is so, but they do not follow one another.
+        // Each row group is sorted as declared, but the ranges of the row groups overlap.
         ("overlap", vec![said_to_be_sorted((0..40).map(|at| (at % 10, "a")))], false, false),
-        // Objects that are sorted, but not by the same.
+        // Both objects are sorted, but in different orders.
         (
             "other",
             vec![
@@ -92,7 +94,9 @@ async fn objects_that_say_how_they_are_sorted_are_not_sorted_again() {
     sessions.cache.stop().await;
 }
 
-/// Two sessions over the same tables: `t` of two objects in directories of a partition column, `small` of one.
+/// Two sessions over the same tables: `ours` reads through the cache, and `plain` reads the files.
+///
+/// The table `t` has three objects, partitioned by `month`. The table `zones` has one object.
 struct Sessions {
     cache: Cache,
     ours: SessionContext,
@@ -153,7 +157,8 @@ impl Sessions {
         Self { cache, ours, plain, files }
     }
 
-    /// The plan and the answer of a statement through the cache, which has to be that over the files.
+    /// Runs a statement through the cache, asserts that the result equals that over the files, and returns the
+    /// plan and the result.
     async fn ask(&self, sql: &str) -> (Arc<dyn ExecutionPlan>, String) {
         let plan = self.ours.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let ours = datafusion::physical_plan::collect(Arc::clone(&plan), self.ours.task_ctx()).await.unwrap();
@@ -167,7 +172,7 @@ impl Sessions {
         displayable(plan.as_ref()).indent(false).to_string()
     }
 
-    /// A figure of all scans of a plan.
+    /// Returns the sum of the metric `name` over all scans of a plan.
     fn figure(plan: &Arc<dyn ExecutionPlan>, name: &str) -> usize {
         let own = plan.metrics().filter(|_| plan.name() == "DataSourceExec");
         let own = own.and_then(|metrics| {
@@ -217,7 +222,7 @@ async fn statistics_answer_without_a_scan() {
     let (plan, answer) = sessions.ask("SELECT count(*), min(id), max(id), min(month), max(month) FROM t").await;
     assert!(answer.contains("10500"), "{answer}");
     assert!(!Sessions::shown(&plan).contains("DataSourceExec"), "{}", Sessions::shown(&plan));
-    // What writers may have cut short is read.
+    // The statistics of this column may be inexact, so its minimum needs a scan.
     let (plan, _) = sessions.ask("SELECT min(fare) FROM t").await;
     assert!(Sessions::shown(&plan).contains("DataSourceExec"), "{}", Sessions::shown(&plan));
     sessions.cache.stop().await;
@@ -230,7 +235,7 @@ async fn filters_move_into_the_scan_and_row_groups_are_left_out() {
     assert!(!Sessions::shown(&plan).contains("FilterExec"), "{}", Sessions::shown(&plan));
     assert_eq!(Sessions::figure(&plan, "output_rows"), 1);
     assert_eq!(Sessions::figure(&plan, "row_groups"), 1, "{}", Sessions::shown(&plan));
-    // What cannot be said is evaluated here, the rest there.
+    // The client evaluates the conjunct that cannot be pushed down, and the server evaluates the other conjunct.
     let (plan, _) = sessions.ask("SELECT fare FROM t WHERE regexp_like(payer, 'h+$') AND id < 300").await;
     assert!(Sessions::shown(&plan).contains("FilterExec: payer"), "{}", Sessions::shown(&plan));
     assert_eq!(Sessions::figure(&plan, "output_rows"), 300);
@@ -243,10 +248,10 @@ async fn joins_and_top_k_send_what_they_learn() {
     let (plan, _) =
         sessions.ask("SELECT name, count(*) FROM t JOIN zones ON t.zone = zones.zone WHERE name < 'zone 11' GROUP BY name").await;
     let matching = (0..10_500_i64).filter(|row| [100, 101, 110].contains(&(row * 7919 % 263))).count();
-    // Those that match, and the three of the other side.
+    // The scans return only the matching trips and the few rows of the other side.
     let crossed = Sessions::figure(&plan, "output_rows");
     assert!(crossed <= matching + 20, "{crossed} rows for {matching}: {}", Sessions::shown(&plan));
-    // The join is of the kind that native Parquet gets.
+    // The join has the same mode as over native Parquet.
     let native = sessions
         .plain
         .sql("SELECT name, count(*) FROM t JOIN zones ON t.zone = zones.zone WHERE name < 'zone 11' GROUP BY name")
@@ -256,7 +261,7 @@ async fn joins_and_top_k_send_what_they_learn() {
         plan.lines().find(|line| line.contains("HashJoinExec")).map(|line| line.split(',').next().unwrap().trim().to_owned())
     };
     assert_eq!(mode(&Sessions::shown(&plan)), mode(&Sessions::shown(&native)));
-    // The best so far is known after the first row groups: most of the others are left out.
+    // The top rows are known after the first row groups, so most other row groups are skipped.
     let (plan, _) = sessions.ask("SELECT id, payer FROM t ORDER BY id LIMIT 5").await;
     let read = Sessions::figure(&plan, "row_groups");
     assert!(read <= 5, "{read} row groups of 11: {}", Sessions::shown(&plan));
@@ -282,7 +287,7 @@ async fn objects_that_statistics_rule_out_are_not_asked_for() {
         }
         assert_eq!(asked() - before == 0, objects.is_empty(), "{sql}");
     }
-    // What dynamic filters rule out is not asked for either: the other object's row groups, once the first has been read.
+    // Dynamic filters also save requests: once the first object has been read, they prune the row groups of the other object.
     let config = SessionConfig::new().with_target_partitions(1);
     let one = SessionContext::new_with_config(config);
     one.register_table("t", sessions.cache.client.table("s3://lake/t/").await.unwrap()).unwrap();
@@ -299,18 +304,18 @@ async fn each_query_reads_one_version_of_each_object() {
     let sessions = Sessions::open().await;
     let count = "SELECT count(*), max(fare) FROM t";
     sessions.ask(count).await;
-    // Planned, then overwritten.
+    // Plan the statement, and then overwrite one of its objects.
     let plan = sessions.ours.sql("SELECT sum(id) FROM t").await.unwrap().create_physical_plan().await.unwrap();
     sessions.cache.store.put("t/month=1/a.parquet", trips(20_000, 400)).await;
     sessions.cache.client.evict("s3://lake/").await.unwrap();
     let error = datafusion::physical_plan::collect(plan, sessions.ours.task_ctx()).await.unwrap_err();
     let datafusion::common::DataFusionError::External(source) = error.find_root() else { panic!("{error}") };
     assert_eq!(source.downcast_ref::<flightcache::Error>().map(|error| error.kind), Some(ErrorKind::Changed), "{error}");
-    // The next query sees what is there now.
+    // The next query reads the new version.
     let now = sessions.ours.sql("SELECT count(*), min(id) FROM t").await.unwrap().collect().await.unwrap();
     assert!(sorted(&now, false).contains("5900"), "{}", sorted(&now, false));
     assert_eq!(now[0].column(1).null_count(), 0);
-    // Another schema is another table.
+    // A registered table fails once its object has a different schema.
     sessions.cache.store.put("zones.parquet", trips(0, 10)).await;
     sessions.cache.client.evict("s3://lake/").await.unwrap();
     let error = sessions.ours.sql("SELECT * FROM zones").await.unwrap().collect().await.unwrap_err();
@@ -335,7 +340,7 @@ async fn objects_of_one_table_may_lack_columns_and_order_them_otherwise() {
         ("d/1.parquet", vec![("id", ids(0..3)), ("name", names(&["a", "b", "c"]))]),
         ("d/2.parquet", vec![("id", ids(3..5))]),
         ("d/3.parquet", vec![("name", names(&["f"])), ("id", ids(5..6))]),
-        // What a writer makes of a column without any value.
+        // Writers give the type `Null` to a column without any values.
         ("d/4.parquet", vec![("name", nulls(2)), ("id", ids(6..8))]),
         ("e/1.parquet", vec![("id", ids(0..2)), ("name", nulls(2)), ("none", nulls(2))]),
         ("e/2.parquet", vec![("name", names(&["a"])), ("id", ids(2..3)), ("none", nulls(1))]),
@@ -370,7 +375,6 @@ async fn objects_of_one_table_may_lack_columns_and_order_them_otherwise() {
     cache.stop().await;
 }
 
-/// Without a declared schema `DataFusion`'s listing table has none for such files; with one it is told what they are to be cast to.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_of_many_objects_and_columns_are_told_in_several_messages() {
     let cache = Cache::start().await;
@@ -388,7 +392,7 @@ async fn tables_of_many_objects_and_columns_are_told_in_several_messages() {
         ("SELECT count(*), min(c0), max(c0) FROM wide", "| 600 | 0 | 599 |"),
         ("SELECT count(*), min(c0), sum(c0) FROM wide WHERE c0 > 14 AND c0 < 595", "| 580 | 15 | 176610 |"),
     ] {
-        // The server's own engine reads it whole.
+        // The server's own SQL engine reads the whole description too.
         let theirs = cache.client.sql(sql.replace("wide", "'s3://lake/wide/'")).await.unwrap().collect().await.unwrap();
         for batches in [context.sql(sql).await.unwrap().collect().await.unwrap(), theirs] {
             let shown = pretty_format_batches(&batches).unwrap().to_string();
@@ -398,6 +402,7 @@ async fn tables_of_many_objects_and_columns_are_told_in_several_messages() {
     cache.stop().await;
 }
 
+/// `DataFusion`'s listing table cannot infer a schema for such files. It needs a declared schema to cast them to.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_of_other_widths_are_one_table() {
     let cache = Cache::start().await;
@@ -425,7 +430,7 @@ async fn what_may_be_first_is_read_first() {
     let sessions = Sessions::open().await;
     let (plan, _) = sessions.ask("SELECT id, payer FROM t ORDER BY id DESC LIMIT 5").await;
     assert!(Sessions::shown(&plan).contains("read=id DESC"), "{}", Sessions::shown(&plan));
-    // Each partition begins with the last row group of the best object there is, and finds nothing better after it.
+    // Each partition begins with the last row group of the most promising object, and finds no better rows after that.
     let read = Sessions::figure(&plan, "row_groups");
     assert!(read <= 4, "{read} row groups of 11: {}", Sessions::shown(&plan));
     sessions.ask("SELECT id, fare FROM t ORDER BY fare DESC NULLS LAST, id LIMIT 9").await;

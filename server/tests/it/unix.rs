@@ -31,7 +31,7 @@ async fn refused(settings: &Settings) -> flightcache::Error {
 async fn scans_go_over_the_socket_alone() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cache.sock");
-    // What the slot map says leads nowhere: who follows it fails.
+    // The slot map advertises an unreachable address, so a client that follows the map fails.
     let settings = Settings { advertise: Some("grpc://127.0.0.1:1".to_owned()), ..over(&path) };
     let store = TestStore::new();
     store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
@@ -66,7 +66,7 @@ async fn a_scan_under_way_outlives_the_socket() {
     let cache = Cache::with(patient, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 2_000_000, 100_000, 2)).await;
     let client = Client::connect(&format!("grpc+unix://{}", path.display())).await.unwrap();
-    // In one request: shares that are to be asked for later would find the server gone.
+    // Scan in one request, because shares that are requested later would find the server gone.
     let mut scan = client.scan(URL).columns(["c0"]).in_one_request().send().await.unwrap();
     let first = scan.try_next().await.unwrap().unwrap();
     let stopping = tokio::spawn(cache.stop());
@@ -86,7 +86,7 @@ async fn who_connects_and_says_nothing_keeps_no_server() {
     let cache = Cache::with(patient, TestStore::new()).await;
     let mute_outside = tokio::net::TcpStream::connect(cache.server.flight_addr()).await.unwrap();
     let mute_here = tokio::net::UnixStream::connect(&path).await.unwrap();
-    // They are taken in turn: by the time that this one is answered, so were those.
+    // Connections are accepted in order, so a response on a new connection shows that the silent connections were accepted.
     for location in [format!("grpc://{}", cache.server.flight_addr()), format!("grpc+unix://{}", path.display())] {
         Client::connect(&location).await.unwrap().stats().await.unwrap();
     }
@@ -123,7 +123,7 @@ async fn what_has_taken_the_sockets_place_is_left_alone() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cache.sock");
     let cache = Cache::with(over(&path), TestStore::new()).await;
-    // Keeps the inode from being used again.
+    // Rename the socket instead of deleting it, so that the new file cannot reuse its inode.
     std::fs::rename(&path, directory.path().join("moved")).unwrap();
     std::fs::write(&path, "of somebody else").unwrap();
     cache.stop().await;

@@ -1,5 +1,6 @@
-//! The faults that caches of results are known for. Each test asks similar things in turn, and compares every answer with reuse off.
-//! Deleted rows and swapped names need a table format: `ci/tests/test_reuse.py` has them.
+//! Typical bugs of result caches. Each test runs similar queries in turn, and compares every result with that of reuse off.
+//!
+//! Deleted rows and swapped names need a table format, so `ci/tests/test_reuse.py` tests them.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::pair::{EVENTS, FILE_ROWS, Pair, Reused, events, parquet, rows_of};
 use crate::store::Fate;
 use crate::support::until;
 
-/// Asks each query twice. The first time finds no states of the others, and the second finds its own.
+/// Runs each query twice, and asserts that the first run reuses no states of other queries, and the second run reuses its own.
 async fn each_has_its_own_states(pair: &Pair, queries: impl IntoIterator<Item = String>) {
     for sql in queries {
         assert_eq!(pair.ask(&sql).await.states().0, 0, "{sql}");
@@ -93,7 +94,8 @@ async fn constants_outside_the_file_and_conversions_are_part_of_the_key() {
         let columns = format!("(amount {amount}, missing BIGINT) PARTITIONED BY (month {month})");
         pair.compare(&format!("CREATE EXTERNAL TABLE {name} {columns} STORED AS PARQUET LOCATION 's3://lake/sales/'")).await;
     }
-    // Over the one file, the key is a partition value as a number or as text, or is NULL. `amount` is converted or not.
+    // All cases read the same file. The key is a partition value as a number or as text, or is NULL.
+    // The last case converts `amount`.
     let cases = [("numbers", "month"), ("texts", "month"), ("numbers", "missing"), ("doubles", "month")];
     each_has_its_own_states(&pair, cases.map(|(table, key)| format!("SELECT {key}, sum(amount / 2) FROM {table} GROUP BY 1")))
         .await;
@@ -125,7 +127,7 @@ async fn time_zones_are_part_of_the_key() {
     for zone in zones.iter().cycle().take(6) {
         pair.ask(&format!("SELECT id FROM events WHERE date_part('minute', at AT TIME ZONE '{zone}') = 5")).await;
     }
-    // The table gives the same file's column another zone.
+    // This table reads the same column of the same file without a time zone.
     pair.compare(&format!("CREATE EXTERNAL TABLE naive (at TIMESTAMP(6)) STORED AS PARQUET LOCATION '{EVENTS}'")).await;
     let by_hour = |table: &str| format!("SELECT date_trunc('hour', at), max(at) FROM {table} GROUP BY 1");
     each_has_its_own_states(&pair, ["events", "naive"].map(by_hour)).await;
@@ -156,7 +158,7 @@ async fn volatile_functions_leave_nothing() {
         assert_eq!(answers.len(), 3, "{sql}");
     }
     for _ in 0..3 {
-        // A server may refuse it as well.
+        // The server may also refuse a volatile filter.
         if let Ok(stream) = pair.client.scan(EVENTS).filter("random() * id < 500").send().await {
             drop(stream.collect().await);
         }
@@ -168,7 +170,7 @@ async fn volatile_functions_leave_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_and_failed_statements_leave_nothing_and_block_nobody() {
     let pair = Pair::start(0).await;
-    // Too long to come with its footer.
+    // The file is too large to be read together with its footer.
     pair.store.put("t.parquet", crate::support::file(0, 100_000, 100_000, 2)).await;
     pair.ask("SELECT sum(c1 % 2) FROM 's3://lake/t.parquet'").await;
     let before = Reused::of(&pair.on);
@@ -199,7 +201,7 @@ async fn an_error_in_rows_that_a_join_removes_fails_no_later_run() {
     pair.store
         .put("sales.parquet", parquet([("shop", Arc::new((0..2_000).map(|row| row * 7 % 100).collect::<Int64Array>()))]))
         .await;
-    // Shop 0 is not open. The open ones are few enough for their keys to reach the scan.
+    // Shop 0, which would divide by zero, is not open. The open shops are few enough for their keys to be pushed into the scan.
     for per_shop in [
         "SELECT shop, sum(100 / shop) AS total FROM 's3://lake/sales.parquet' GROUP BY shop",
         "SELECT shop, count(*) AS total FROM 's3://lake/sales.parquet' WHERE 100 % shop = 1 GROUP BY shop",

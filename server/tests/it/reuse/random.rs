@@ -1,4 +1,4 @@
-//! Reuse on against off, over random statements while files are appended, overwritten and deleted.
+//! Compares reuse on with reuse off, over random statements while files are appended, overwritten and deleted.
 
 use object_store::path::Path;
 use rand::rngs::StdRng;
@@ -11,7 +11,7 @@ use crate::store::shared;
 use crate::support::seed;
 
 const STEPS: usize = 30;
-/// Files overlap in time, as with late rows.
+/// Range of the files' start times, in seconds. It is small enough for files to overlap in time, as they do with late rows.
 const SECONDS: i64 = 4_000;
 
 const CONJUNCTS: [&str; 10] = [
@@ -39,7 +39,7 @@ const AGGREGATES: [&str; 9] = [
     "sum(id) FILTER (WHERE kind = 'view')",
 ];
 
-/// A statement with `{filter}` in place of its filter.
+/// Returns a random statement with the placeholder `{filter}` for its filter.
 fn panel(random: &mut StdRng) -> String {
     let key = KEYS.choose(random).unwrap();
     let aggregates = AGGREGATES.choose_multiple(random, 2).copied().collect::<Vec<_>>().join(", ");
