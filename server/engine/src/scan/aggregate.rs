@@ -1,11 +1,11 @@
-//! Partial aggregates over the rows of a scan. Their states are the response, and the client merges them.
+//! Partial aggregates over the rows of a scan. The response holds their states, and the client merges them.
 //!
-//! 1. Each owner aggregates its own units, except those whose states this node has copied (`copies.rs`).
-//! 2. A unit's states come from the cache of results, or a task computes them (`unit.rs`). Several tasks run ahead of the reader.
-//! 3. Few states are merged with those of other units, and sent at the end. Many states, and states that take more memory than they may
-//!    (`memory.rs`), are sent at once. So a group may have several.
+//! 1. Each owner aggregates its own units, except the units whose states this node has copied (`copies.rs`).
+//! 2. A unit's states come from the result cache, or a task computes them (`unit.rs`). Several tasks run ahead of the reader.
+//! 3. Small batches of states are merged with the states of other units, and sent at the end. Large batches, and states that
+//!    exceed their memory limit (`memory.rs`), are sent at once. So a group may appear several times in the response.
 //!
-//! No task waits for the reader: one that has states to send ends, and another goes on with the rest of its row group.
+//! No task waits for the reader: a task that has states to send ends, and a new task continues with the rest of its row group.
 
 mod memory;
 mod unit;
@@ -35,13 +35,14 @@ use super::unit_reader::{CurrentRun, FinerStates, UnitReader};
 use super::{Batch, ReadAt, Scanner};
 use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, of_expression, task_panicked};
 
-/// Rows of a batch of the response.
+/// Maximum number of rows in a batch of the response.
 const BATCH_ROWS: usize = 8 << 10;
-/// Larger batches of states are not merged here: that would hold up the task that answers.
+/// Maximum number of rows in a batch of states that is merged here. Merging more would delay the task that sends the response.
 const MAX_MERGED_ROWS: usize = 32 << 10;
 
 impl Scanner {
-    /// The states of a scan's aggregate, of its owners each for its rows; in no order. Dropping the stream stops the work.
+    /// Returns the states of a scan's aggregate, in no order. Each owner aggregates its own rows. Dropping the stream stops the
+    /// work.
     pub(super) fn states(
         self: &Arc<Self>,
         plan: &Arc<ScanPlan>,
@@ -104,7 +105,7 @@ impl Scanner {
     }
 }
 
-/// What is left of an aggregate on this server.
+/// The remaining work of an aggregate on this server.
 struct Driver {
     run: Arc<Run>,
     queue: VecDeque<Unit>,
@@ -140,10 +141,10 @@ impl Driver {
         }
     }
 
-    /// The next states; `None` after the last.
+    /// Returns the next batch of states, or `None` after the last batch.
     async fn next(&mut self) -> Result<Option<Batch>> {
         loop {
-            // Cached states may be ready to send without any task, so starting units stops at those.
+            // Cached states may be ready to send without any task, so no unit is started while too many batches are ready.
             if self.running.len() < self.max_ahead
                 && self.ready.len() <= self.max_ahead
                 && let Some(unit) = self.queue.pop_front()
@@ -239,7 +240,7 @@ impl Driver {
     }
 }
 
-/// The error of the rows, or of the aggregation over them.
+/// Returns the scan error that caused `error`, or else converts `error` to an error of the aggregation.
 fn failed(url: &str, error: &DataFusionError) -> CausedError {
     let of_rows = sources(error).find_map(|source| source.downcast_ref::<Error>());
     of_rows.map_or_else(|| of_expression(error).about(&format!("{url}: aggregating")), |error| error.clone().into())

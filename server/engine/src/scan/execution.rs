@@ -1,6 +1,6 @@
-//! Running a plan. If an object turns out overwritten or deleted, the scan is planned again:
+//! Runs a plan. If an object turns out to be overwritten or deleted, the scan is planned again:
 //!
-//! - all of it, on a new listing, if nothing was sent yet;
+//! - entirely, on a new listing, if nothing was sent yet;
 //! - from that object on, if only rows of earlier objects were sent.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::{AnswerPart, Delivery, ReadAt, ScanEvent, Scanner};
 use crate::plan::{ObjectPlan, ScanPlan, versions};
 use crate::restart;
 
-/// The parts of an answer, each with the index of its object. That is 0 where rows do not come object by object.
+/// The parts of a response, each with the index of its object. The index is 0 if the rows do not come object by object.
 type Parts = BoxStream<'static, (usize, Result<ScanEvent>)>;
 
 struct Execution {
@@ -25,19 +25,19 @@ struct Execution {
     meter: Arc<ScanMeter>,
     delivery: Delivery,
     read_at: ReadAt,
-    /// The parts that are left, or the object at which they failed.
+    /// The remaining parts, or the index of the object at which the scan failed.
     parts: Result<Parts, usize>,
     /// The objects that were finished by earlier plans.
     finished: Vec<ObjectPlan>,
     /// The object of this plan whose rows were sent last.
     sent_of: Option<usize>,
-    /// Rows that the limit still allows.
+    /// Number of rows that the limit still allows.
     left: Option<u64>,
 }
 
 impl Scanner {
-    /// As [`Scanner::execute`], for a client that may take column chunks as well, in sets of up to so many bytes.
-    /// Its batches may be slices of cached arrays.
+    /// Like [`Scanner::execute`], for a client that also accepts chunk sets of at most `max_set_bytes`. The batches may be slices
+    /// of cached arrays.
     pub fn answer(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -81,7 +81,7 @@ impl Scanner {
                 run.meter.rows.fetch_add(rows, Ordering::Relaxed);
                 run.left = run.left.map(|left| left.saturating_sub(rows));
                 yield part;
-                // Its rows come again, and are counted again.
+                // The rows of an abandoned chunk set are sent again as batches, and are counted again then.
                 if is_abandoned.is_some_and(|is_abandoned| is_abandoned.load(Ordering::Relaxed)) {
                     run.meter.rows.fetch_sub(rows, Ordering::Relaxed);
                 }
@@ -89,7 +89,7 @@ impl Scanner {
         }
     }
 
-    /// One run of a plan. It ends with its first error.
+    /// Runs a plan once. The stream ends with its first error.
     fn parts(self: &Arc<Self>, plan: &Arc<ScanPlan>, meter: &Arc<ScanMeter>, delivery: Delivery, read_at: ReadAt) -> Parts {
         let plan = Arc::clone(plan);
         let meter = Arc::clone(meter);
@@ -118,7 +118,7 @@ impl Execution {
 
     fn may_restart(&self) -> bool {
         let Err(failed) = self.parts else { return false };
-        // A ticket's row groups are those of one version.
+        // The row groups that a ticket names belong to one version of the object, so only whole objects can be planned again.
         self.sent_of.is_none_or(|sent| sent < failed) && self.plan.objects.get(failed).is_some_and(|object| object.whole)
     }
 

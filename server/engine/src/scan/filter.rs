@@ -35,12 +35,13 @@ use crate::guard;
 use crate::plan::{Conjunct, panicked};
 use crate::store::{PinnedChunk, RowGroupRef};
 
-/// Filters whose chunks take no more than this are evaluated on the async thread.
+/// Maximum total bytes of the chunks of a filter that is evaluated on the async thread.
 const MAX_INLINE_BYTES: usize = 256 << 10;
-/// So are comparisons of encoded chunks with up to so many values in all, which take about a millisecond.
+/// Maximum total number of encoded values that cheap comparisons process on the async thread. That takes about a millisecond.
 const MAX_INLINE_VALUES: usize = 2 << 20;
 
-/// The page index leaves few rows if they are no more than this part of the row group.
+/// The rows that remain after pruning by the page index count as few if they are at most the row group's rows divided by this
+/// number.
 const FEW_ROWS_SHARE: usize = 8;
 
 /// The values of a column of the table in one row group.
@@ -59,7 +60,8 @@ pub(super) struct Unfiltered {
 }
 
 impl Scanner {
-    /// The rows of a row group for which all conjuncts are true, among those that are `live`. Hints that remove few rows may be skipped.
+    /// Returns a mask of the `live` rows of a row group for which all conjuncts are true. Hints that remove few rows may be
+    /// skipped.
     pub(super) async fn matching(
         &self,
         conjuncts: &[Arc<Conjunct>],
@@ -75,7 +77,7 @@ impl Scanner {
         Ok(found)
     }
 
-    /// Begins a filter with the `live` rows that the page index and the indexes of chunks leave.
+    /// Starts a filter with the `live` rows that neither the page index nor the chunk indexes rule out.
     pub(super) async fn unfiltered(
         &self,
         conjuncts: &[Arc<Conjunct>],
@@ -83,7 +85,8 @@ impl Scanner {
         mut live: Option<BooleanBuffer>,
         group: &RowGroupRef,
     ) -> Result<Unfiltered> {
-        // Where the index leaves few pages, some row of them is likely to match. So the answer's pages are read at once too.
+        // If the page index leaves few pages, some row in them is likely to match. So the output columns' pages are read at the
+        // same time.
         let mut later = Vec::new();
         if let Some(rows) = self.rows_by_page_index(unit, conjuncts, group).await? {
             live = Some(live.map_or_else(|| rows.clone(), |live| &live & &rows));
@@ -96,7 +99,8 @@ impl Scanner {
         Ok(Unfiltered { conjuncts: conjuncts.to_vec(), rows, later })
     }
 
-    /// Takes as many rows off `rest` as memory has room for, usually all. Returns those that match, as a mask of the row group.
+    /// Filters as many rows of `rest` as fit in memory, usually all, and removes them from `rest`. Returns the matching rows as a
+    /// mask of the row group.
     pub(super) async fn next_matching(
         &self,
         rest: &mut Unfiltered,
@@ -135,7 +139,7 @@ impl Scanner {
             flightcache_guard::exempt(|| of_group.meter.stage("filter", started, &figures));
             matching
         };
-        // Such a filter may never end, so it takes neither an async thread nor a permit that other scans wait for.
+        // An open-ended filter may never finish, so it takes neither an async thread nor a permit that other scans wait for.
         let (found, searches) = if is_open_ended {
             guard::offload(&group.meter, "the filter", evaluate).await
         } else if is_quick {
@@ -157,7 +161,7 @@ impl Scanner {
     }
 }
 
-/// A selection as a mask of all `rows` of its row group.
+/// Converts a selection to a mask over all `rows` of its row group.
 fn mask_of(selection: &Selection, rows: usize) -> BooleanBuffer {
     let range = selection.range();
     let mut mask = BooleanBufferBuilder::new(rows);

@@ -1,6 +1,6 @@
-//! Work that no request waits for. It runs while no scan does, so it slows none.
+//! Background work that no request waits for. It starts only while the server is idle, so that it does not slow down scans.
 //!
-//! A piece of work that has begun runs to its end, so it must be short. A panic ends only its own task.
+//! Work that has started runs to its end, so it must be short. A panic ends only its own task.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,19 +9,20 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// The server is idle once no scan has begun a unit for so long. The statements of one click follow each other more closely.
+/// The server is idle once no scan has started a unit for this long. The statements of one dashboard refresh follow each other
+/// more closely.
 const QUIET: Duration = Duration::from_millis(50);
-/// Work that finds no idle time within this is dropped, …
+/// Maximum time that work waits for the server to become idle before the work is dropped.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// … and so is work beyond this many pieces.
+/// Maximum number of waiting or running tasks. Further work is dropped.
 const MAX_WAITING: usize = 8 << 10;
 
 pub(super) struct IdleWork {
-    /// The units that scans have begun, and their number when the server was last found idle.
+    /// Number of units that scans have started. `idle_at` holds this number as it was when the server was last found idle.
     units: AtomicU64,
     idle_at: AtomicU64,
     waiting: Arc<Semaphore>,
-    /// A holder waits for idle time, and then works.
+    /// One permit per core. A task holds its permit while it waits for idle time and while it works.
     cores: Semaphore,
 }
 

@@ -1,11 +1,14 @@
-//! Indexes that arise from look-ups. Each is a cached result of one chunk, with its values in the table's type.
+//! Indexes that are built in response to repeated look-ups. Each index is a cached result for one chunk, with values in the
+//! table's type.
 //!
 //! 1. A search by `=` or `IN` that keeps few rows credits its chunk with the work that an index would have saved.
-//! 2. Once the credit equals the cost of an index, a task builds one from the whole chunk, if that is in memory. It has deleted
-//!    rows too, so all snapshots share it.
-//! 3. A scan drops the units that an index rules out, before it opens any. In the others, its filter sees only the candidates.
+//! 2. Once the credit equals the cost of an index, a task builds an index from the whole chunk, if the chunk is in memory. The
+//!    index includes deleted rows, so all snapshots share it.
+//! 3. A scan drops the units that an index rules out, before it opens any unit. In the other units, the filter sees only the
+//!    candidates.
 //!
-//! No request waits for a build. One that fails or panics is recorded as bypassed, and is not tried again while that is cached.
+//! No request waits for a build. A build that fails or panics is recorded as bypassed, and is not retried while that record is
+//! cached.
 //!
 //! Tests: `ci/tests/test_indexes.py`.
 
@@ -32,14 +35,15 @@ use crate::store::{Demand, RowGroupRef};
 /// The costs of building an index and of searching text, where searching the same number of integers costs 1.
 const BUILD_COST: usize = 64;
 const TEXT_COST: usize = 4;
-/// An index saves most of a search of integers if at most one row in so many matches. Text may have [`TEXT_COST`] times as many.
+/// An index saves most of a search of integers if at most one row in this many matches. Text may have [`TEXT_COST`] times as many
+/// matches.
 const ROWS_PER_MATCH: usize = 1 << 10;
-/// Candidates are few if they are at most this part of their chunk.
+/// Candidates count as few if they are at most the chunk's rows divided by this number.
 const FEW_CANDIDATES_SHARE: usize = 8;
-/// So many chunks have a credit, and so many builds wait for their turn.
+/// Maximum number of chunks whose credit is tracked. `MAX_WAITING` is the maximum number of queued builds.
 const MAX_CREDITS: usize = 64 << 10;
 const MAX_WAITING: usize = 4 << 10;
-/// A build decodes about so many bytes at a time.
+/// Approximate number of bytes that a build decodes at a time.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Decides when indexes are built.
@@ -47,7 +51,7 @@ pub(super) struct IndexBuilds {
     /// Credits by the hash of the index's key. The lock guards map operations only.
     credits: Mutex<LruCache<u64, usize>>,
     waiting: Arc<Semaphore>,
-    /// One build runs at a time, and holds this across its awaits.
+    /// A single permit, which the running build holds across its awaits.
     turn: Arc<Semaphore>,
 }
 
@@ -57,7 +61,7 @@ impl IndexBuilds {
         Self { credits, waiting: Arc::new(Semaphore::new(MAX_WAITING)), turn: Arc::new(Semaphore::new(1)) }
     }
 
-    /// Adds to a credit. Returns whether it now pays for a build, and then clears it.
+    /// Adds `saved` to a chunk's credit. If the credit now pays for a build, clears the credit and returns `true`.
     fn credit(&self, key: u64, saved: usize) -> bool {
         let mut credits = self.credits.lock().unwrap_or_else(PoisonError::into_inner);
         let credit = credits.pop(&key).unwrap_or(0) + saved;
@@ -75,22 +79,22 @@ pub(super) struct Search {
     pub(super) matched: usize,
 }
 
-/// The work that an index would have saved a search in a chunk of so many `rows`.
+/// Returns the work that an index would have saved a search in a chunk of `rows` rows.
 fn saved_work(data_type: &DataType, rows: usize, tested: usize, matched: usize) -> usize {
     let cost = if is_integer_like(data_type) { 1 } else { TEXT_COST };
     let is_worthwhile = (ROWS_PER_MATCH..=ChunkIndex::MAX_ROWS).contains(&rows)
         && tested >= rows / 2
         && matched * ROWS_PER_MATCH <= tested * cost
-        // An index of distinct values does not tell where they are.
+        // An index of a chunk whose values are all distinct does not store their positions.
         && matched != 1;
     if is_worthwhile { cost } else { 0 }
 }
 
 pub(super) struct KeptIndex {
     pub(super) index: ChunkIndex,
-    /// Searching the chunk would take these reads from the store.
+    /// The reads from the object store that searching the chunk would take.
     pub(super) demand: Demand,
-    /// It counts the bytes of all indexes.
+    /// The gauge of the total bytes of all indexes.
     gauge: IntGauge,
 }
 
@@ -110,8 +114,8 @@ impl Drop for KeptIndex {
     }
 }
 
-/// The conjuncts that an index may answer, with their values. They cannot fail, so a filter evaluates them first
-/// without an index too.
+/// Returns the conjuncts that an index may answer, each with the values that it seeks. These conjuncts cannot fail, so a filter
+/// evaluates them first even without an index.
 fn lookups(conjuncts: &[Arc<Conjunct>]) -> impl Iterator<Item = (&Conjunct, &SoughtValues)> {
     conjuncts.iter().filter(|it| !it.shape().can_fail()).filter_map(|conjunct| Some((&**conjunct, conjunct.sought()?)))
 }
@@ -140,21 +144,21 @@ impl ObjectLookups<'_> {
         self.keys.iter().any(|(own, sought)| own.digest() == key.digest() && index.rules_out(sought))
     }
 
-    /// Whether a scan would read no chunk of a row group.
+    /// Returns whether an index rules out a row group, so that a scan would read none of its chunks.
     pub(crate) fn rule_out(&self, row_group: u32) -> bool {
         self.ruling_out(row_group, 0).is_some()
     }
 }
 
 impl PlannedUnit<'_> {
-    /// Whether an index has left an earlier unit of its plan few rows to test.
+    /// Returns whether an index has left few rows to test in an earlier unit of the same plan.
     pub(super) fn has_few_candidates(self) -> bool {
         self.conjuncts().any(|conjunct| !conjunct.is_hint() && conjunct.has_few_candidates.load(Ordering::Relaxed))
     }
 }
 
 impl UnitReader {
-    /// The plan's units that no index rules out. It counts the others.
+    /// Returns the plan's units that no index rules out, and counts the other units as pruned.
     pub(super) fn possible_units(&self) -> Vec<Unit> {
         let Self { scanner, plan, meter, .. } = self;
         let mut units = Vec::new();
@@ -196,7 +200,7 @@ impl Scanner {
         }
     }
 
-    /// The `live` rows of a unit, less those that indexes know not to match.
+    /// Returns the `live` rows of a unit without the rows that indexes rule out.
     pub(super) fn rows_by_indexes(
         &self,
         conjuncts: &[Arc<Conjunct>],
@@ -217,7 +221,7 @@ impl Scanner {
         live
     }
 
-    /// Credits a chunk with a search, and has its index built once that pays.
+    /// Credits a chunk with a search, and starts to build the chunk's index once the credit pays for it.
     pub(super) fn note_search(&self, unit: PlannedUnit<'_>, group: &RowGroupRef, search: &Search) {
         let &[column] = search.conjunct.columns() else { return };
         let saved = saved_work(unit.plan.table.field(column).data_type(), group.rows(), search.tested, search.matched);
@@ -242,7 +246,8 @@ impl Scanner {
         let RowGroupRef { footer, row_group, request, .. } = group.clone();
         tokio::spawn(async move {
             let _held = (place, turn.acquire().await);
-            // The publisher comes before the chunk, so an erasure either finds the one or has removed the other.
+            // The publisher is acquired before the chunk, so a concurrent erasure either finds the publisher or has already
+            // removed the chunk.
             let Reuse::Compute(publisher) = results.look_up::<KeptIndex>(&key, request).await else { return };
             let Some(chunk) = store.whole_in_memory(&footer, row_group, column).filter(|_| publisher.is_wanted()) else { return };
             let _entries = store.memory().charge(8 * chunk.rows() as u64);
@@ -266,7 +271,7 @@ impl Scanner {
     }
 }
 
-/// `None` if a value cannot be read, or cannot be converted to the table's type.
+/// Builds the index of a chunk. Returns `None` if a value cannot be read or converted to the table's type.
 fn build(chunk: &Chunk, stored_as: &DataType, source: &ColumnSource) -> Option<ChunkIndex> {
     let mut rest = Selection::all(chunk.rows());
     let step_rows = (STEP_BYTES / chunk.row_bytes().max(1)).max(1) as usize;
@@ -282,7 +287,7 @@ fn build(chunk: &Chunk, stored_as: &DataType, source: &ColumnSource) -> Option<C
 mod tests {
     use super::*;
 
-    /// The number of equal searches after which an index is built.
+    /// Returns the number of equal searches after which an index is built.
     fn searches(data_type: &DataType, rows: usize, tested: usize, matched: usize) -> Option<usize> {
         let builds = IndexBuilds::new();
         (1..1_000).find(|_| builds.credit(7, saved_work(data_type, rows, tested, matched)))

@@ -58,7 +58,7 @@ use crate::plan::{Catalog, ScanPlan, Unit};
 use crate::reuse::ResultCache;
 use crate::store::{ChunkSet, Store};
 
-/// A batch of an answer.
+/// A record batch of a response.
 pub struct Batch {
     /// The rows, of the announced schema.
     pub rows: RecordBatch,
@@ -66,20 +66,21 @@ pub struct Batch {
     pub held: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-/// A part of an answer.
+/// A part of a response.
 pub enum AnswerPart {
-    /// Rows.
+    /// A batch of decoded rows.
     Batch(Batch),
     /// Column chunks in the form in which they are cached. The client decodes them.
     Chunks(ChunkSet),
 }
 
-/// What the reader of a scan takes, beside batches in memory of their own.
+/// The forms of output that the reader of a scan accepts, in addition to batches that own their memory.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delivery {
-    /// Bytes of the largest set of column chunks; 0 if it takes none.
+    /// Maximum size of a chunk set in bytes, or 0 if the reader accepts no chunk sets.
     max_set_bytes: u64,
-    /// Slices of cached arrays. They suit a reader that sends each batch and drops it, and not one that keeps batches.
+    /// Whether the reader accepts slices of cached arrays. Slices suit a reader that sends each batch and drops it, but not a
+    /// reader that keeps batches.
     takes_slices: bool,
     /// Whether a [`ScanEvent::Unit`] precedes the rows of each unit.
     reports_units: bool,
@@ -97,13 +98,13 @@ enum ScanEvent {
 /// Where row groups are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadAt {
-    /// On this server, which whoever asks has chosen for them.
+    /// On this server, which the caller has chosen for these row groups.
     Here,
     /// On a server that owns their slot.
     Owners,
 }
 
-/// Reads what plans say, from a store.
+/// Executes scan plans against a chunk store.
 pub struct Scanner {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
@@ -120,7 +121,7 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// Reads up to `read_ahead_bytes` of compressed row groups ahead of each reader.
+    /// Creates a scanner that reads up to `read_ahead_bytes` of compressed row groups ahead of each reader.
     pub fn new(
         catalog: &Arc<Catalog>,
         store: &Arc<Store>,
@@ -150,18 +151,18 @@ impl Scanner {
         Batch { rows, held: Some(Arc::new(held)) }
     }
 
-    /// What writes the access trace, if anything does.
+    /// Returns the recorder of the access trace, if tracing is on.
     pub fn recorder(&self) -> Option<&Arc<Recorder>> {
         self.recorder.as_ref()
     }
 
-    /// The number of a new request, and its record in the access trace, if there is a trace.
+    /// Returns the number of a new request, and the request's record in the access trace if tracing is on.
     pub(crate) fn next_request(&self) -> (u64, Option<Arc<RequestRecord>>) {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         (number, self.recorder.as_ref().map(|recorder| recorder.request(number)))
     }
 
-    /// The batches of a scan, in order. Dropping the stream stops the work.
+    /// Returns the batches of a scan, in order. Dropping the stream stops the work.
     pub fn execute(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -171,7 +172,7 @@ impl Scanner {
         self.execute_caused(plan, meter, read_at).err_into()
     }
 
-    /// Like [`Scanner::execute`], with the cause of an error.
+    /// Like [`Scanner::execute`], but errors keep their cause.
     #[doc(hidden)]
     pub fn execute_caused(
         self: &Arc<Self>,

@@ -7,12 +7,13 @@ use arrow::array::ArrayRef;
 use flightcache_piece::{Chunk, PIECE_ROWS, Piece, Selection};
 use flightcache_tiers::memory::Memory;
 
-/// The slices of one batch keep at most so many bytes in memory.
+/// Maximum number of bytes that the slices of one batch may keep in memory.
 const MAX_HELD_BYTES: u64 = 32 << 20;
-/// Slices are handed out while readers hold at most this part of the memory's reserve.
+/// Slices are handed out only while all readers together hold at most the memory's reserve divided by this number.
 const RESERVE_SHARE: u64 = 2;
 
-/// The rows of a batch that begins and ends within one piece: `rows` at most. Unchanged if no chunk has pieces to slice.
+/// Rounds a batch size of `rows` down so that no batch crosses a piece boundary. Returns `rows` unchanged if no chunk has pieces
+/// to slice.
 pub(super) fn aligned_batch_rows<'a>(mut chunks: impl Iterator<Item = &'a Chunk>, rows: usize) -> usize {
     let has_array = |chunk: &Chunk| match chunk {
         Chunk::Pieces(pieces) => pieces.as_slice().iter().any(|piece| matches!(piece, Piece::Arrow(_))),
@@ -21,7 +22,8 @@ pub(super) fn aligned_batch_rows<'a>(mut chunks: impl Iterator<Item = &'a Chunk>
     if chunks.any(has_array) { 1 << rows.clamp(1, PIECE_ROWS).ilog2() } else { rows }
 }
 
-/// For each chunk, its `rows` as a slice, if they lie in one array. The caller accounts for all bytes that the slices hold.
+/// Returns the `rows` of each chunk as a slice, if they lie in one array. The caller must account for all bytes that the slices
+/// hold.
 pub(super) fn piece_slices<'a>(
     chunks: impl Iterator<Item = &'a Chunk>,
     rows: &Selection,
@@ -55,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    /// Two pieces of 1,000 rows and 8,000 bytes each, which hold their row numbers.
+    /// Returns two pieces of 1,000 rows and 8,000 bytes each, which hold their row numbers.
     fn chunk() -> Chunk {
         let piece = |start: i64| Piece::Arrow(Arc::new(Int64Array::from_iter_values(start..start + 1_000)));
         Chunk::Pieces([piece(0), piece(1_000)].into_iter().collect())

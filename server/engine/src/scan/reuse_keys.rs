@@ -1,4 +1,4 @@
-//! What determines the mask and the states of one row group.
+//! The cache keys of a row group's results, which contain everything that determines its mask and its states.
 //!
 //! | part of the key | why |
 //! |---|---|
@@ -30,19 +30,19 @@ pub(crate) struct PlannedUnit<'a> {
 }
 
 impl<'a> PlannedUnit<'a> {
-    /// The conjuncts that have to be evaluated here, each with its position in the filter.
+    /// Returns the conjuncts that the row group's statistics do not prove, each with its position in the filter.
     pub(super) fn numbered_conjuncts(self) -> impl DoubleEndedIterator<Item = (usize, &'a Arc<Conjunct>)> {
         let proven = self.row_group.proven;
         let conjuncts = self.plan.predicate.as_deref().map_or(&[][..], Predicate::conjuncts);
         conjuncts.iter().enumerate().filter(move |(at, _)| *at >= u64::BITS as usize || (proven >> at) & 1 == 0)
     }
 
-    /// The conjuncts that have to be evaluated here.
+    /// Returns the conjuncts that the row group's statistics do not prove, and that must therefore be evaluated.
     pub(crate) fn conjuncts(self) -> impl Iterator<Item = &'a Arc<Conjunct>> {
         self.numbered_conjuncts().map(|(_, conjunct)| conjunct)
     }
 
-    /// The same without the hints.
+    /// Returns the conjuncts that must be evaluated, without the hints.
     pub(super) fn exact_conjuncts(self) -> Vec<Arc<Conjunct>> {
         self.conjuncts().filter(|conjunct| !conjunct.is_hint()).cloned().collect()
     }
@@ -51,30 +51,33 @@ impl<'a> PlannedUnit<'a> {
         self.conjuncts().any(|conjunct| conjunct.is_hint())
     }
 
-    /// Its hints, as bits like those of [`RowGroupPlan::proven`].
+    /// Returns the unit's hints as a bit mask, numbered like [`RowGroupPlan::proven`].
     pub(super) fn hints(self) -> u64 {
         let hints = self.numbered_conjuncts().filter(|(_, conjunct)| conjunct.is_hint());
         hints.filter_map(|(at, _)| 1_u64.checked_shl(at as u32)).sum()
     }
 
-    /// For each row, whether it is still in the table; `None` if all are.
+    /// Returns a mask of the rows that are not deleted, or `None` if no row is deleted.
     pub(super) fn live(self) -> Option<BooleanBuffer> {
         let RowGroupPlan { first_row, file_rows, rows, .. } = *self.row_group;
         self.object.deleted.as_ref().filter(|_| rows < file_rows).map(|deleted| deleted.live(first_row..first_row + file_rows))
     }
 
-    /// The key of the rows that match the conjuncts with a canonical form; `None` if there is no such conjunct, or the object has no version.
+    /// Returns the key of the mask of the conjuncts that have a canonical form. Returns `None` if there is no such conjunct, or
+    /// if the object has no version.
     pub(super) fn mask_key(self) -> Option<ResultKey> {
         self.conjuncts().find(|conjunct| conjunct.canonical().is_some())?;
         self.key(ResultKind::Mask, KeyWriter::default())
     }
 
-    /// The key of the states over the rows that match the filter without its hints; `None` if anything else has no canonical form.
+    /// Returns the key of the states over the rows that match the filter without its hints. Returns `None` if the aggregate or an
+    /// exact conjunct has no canonical form.
     pub(super) fn states_key(self) -> Option<ResultKey> {
         self.states_key_of(self.aggregate_digest()?, self.plan.output.iter().map(|&column| self.source(column)), 0)
     }
 
-    /// The same for any aggregate over columns with these sources, and without the conjuncts in the bits of `left_out`.
+    /// Like `states_key`, for any aggregate over columns with these `sources`. Ignores the conjuncts whose bits are set in
+    /// `left_out`.
     pub(super) fn states_key_of(
         self,
         aggregate: &Digest,
@@ -91,7 +94,7 @@ impl<'a> PlannedUnit<'a> {
         digests(self.plan).aggregate.as_ref()
     }
 
-    /// The key of a computed column's values in all rows. With a `request`, it is a key of that request's own.
+    /// Returns the key of a computed column's values in all rows. If `request` is given, the key is private to that request.
     pub(super) fn values_key(self, column: usize, request: Option<u64>) -> Option<ResultKey> {
         // The column's conversion names its calls and their types.
         let mut key = self.with_sources(&Digest::default(), &[column])?;
@@ -99,7 +102,7 @@ impl<'a> PlannedUnit<'a> {
         Some(ResultKey::of_row_group(ResultKind::Values, self.object.footer.id.as_ref()?, self.row_group.number, &key))
     }
 
-    /// The key of a column's index. `None` unless the column is read from the file, and is not computed.
+    /// Returns the key of a column's index, or `None` if the column is computed or is not read from the file.
     pub(super) fn index_key(self, column: usize) -> Option<ResultKey> {
         let source = &self.object.columns[column];
         source.file_column().filter(|_| !source.is_computed())?;
@@ -108,13 +111,13 @@ impl<'a> PlannedUnit<'a> {
         Some(ResultKey::of_row_group(ResultKind::Index, self.object.footer.id.as_ref()?, self.row_group.number, &key))
     }
 
-    /// The key of the first rows by `columns`, of those that match the filter without its hints.
+    /// Returns the key of the top rows by `columns`, among the rows that match the filter without its hints.
     pub(super) fn top_key(self, order: &Digest, columns: &[usize]) -> Option<ResultKey> {
         self.conjuncts().all(|conjunct| conjunct.is_hint() || conjunct.canonical().is_some()).then_some(())?;
         self.key(ResultKind::TopRows, self.with_sources(order, columns)?)
     }
 
-    /// Completes a key with the rows that the result is of.
+    /// Completes a key with what selects the result's rows: the object, the row group, the conjuncts and the deleted rows.
     fn key(self, kind: ResultKind, mut key: KeyWriter) -> Option<ResultKey> {
         let object = self.object.footer.id.as_ref()?;
         let digests = &digests(self.plan).conjuncts;
@@ -128,7 +131,7 @@ impl<'a> PlannedUnit<'a> {
             key.part(conjunct);
         }
         if let Some(live) = self.live() {
-            // Deletes are mostly few, so only the words that have one are written.
+            // Usually few rows are deleted, so only the words that contain a deleted row are written.
             let words = live.bit_chunks();
             for (at, word) in words.iter_padded().enumerate().filter(|(_, word)| *word != u64::MAX) {
                 key.number(at as u64);
@@ -138,12 +141,12 @@ impl<'a> PlannedUnit<'a> {
         Some(ResultKey::of_row_group(kind, object, self.row_group.number, &key))
     }
 
-    /// An expression's digest, and where the table's `columns` that it reads are in this file.
+    /// Returns a key part with an expression's digest and the sources, in this file, of the table `columns` that it reads.
     fn with_sources(self, expression: &Digest, columns: &[usize]) -> Option<KeyWriter> {
         written(expression, columns.iter().map(|&column| self.source(column)))
     }
 
-    /// Where a column of the table is in this file.
+    /// Returns a key part that describes how a table column is read from this file.
     pub(super) fn source(self, column: usize) -> Option<KeyWriter> {
         let mut key = KeyWriter::default();
         let source = &self.object.columns[column];

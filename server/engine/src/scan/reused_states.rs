@@ -1,13 +1,14 @@
-//! The states of a partial aggregate, kept by row group.
+//! The states of a partial aggregate, cached by row group.
 //!
-//! Kept states never depend on a hint. The planner checks a hint again, so a scan may ignore it. But ignoring a selective hint is dear if
-//! there are many groups. So a scan with hints goes in steps:
+//! Cached states never depend on a hint. The planner checks a hint again, so a scan may ignore it. But ignoring a selective hint
+//! is expensive if there are many groups. So a scan with hints proceeds in steps:
 //!
-//! 1. The first time, it applies its hints, and keeps nothing. If many rows fell into few groups, it notes the key.
-//! 2. With a noted key, it ignores its hints, and publishes the states.
-//! 3. Later scans reuse them, whatever their hints.
+//! 1. The first time, the scan applies its hints and caches nothing. If many rows fell into few groups, it records the key.
+//! 2. If the key is recorded, the scan ignores its hints and publishes the states.
+//! 3. Later scans reuse the states, whatever their hints.
 //!
-//! Example: events are summed by country below a join with some countries. The states of all countries are kept, and the join drops the others.
+//! Example: events are summed by country below a join with some countries. The states of all countries are cached, and the join
+//! drops the other countries.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,13 +28,14 @@ use crate::plan::ScanPlan;
 use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, compacted};
 use crate::store::{Demand, RowGroupRef, Tally};
 
-/// States are kept if there is at most one for so many rows of the row group: merging more takes about as long as computing them, …
+/// Minimum number of rows of the row group per state for the states to be cached. Merging more states takes about as long as
+/// computing them.
 pub(super) const ROWS_PER_STATE: usize = 8;
-/// … or if there are no more than this.
+/// Number of states that may be cached regardless of the number of rows in the row group.
 pub(super) const FEW_STATES: usize = 1_024;
-/// Wider states may be more, since a filter leaves few of them to merge.
+/// Minimum number of rows per state for wider states. They may be more numerous, because a filter leaves few of them to merge.
 const ROWS_PER_WIDER_STATE: usize = 3;
-/// Hints are ignored only for states of which there is at most one for so many rows.
+/// Minimum number of rows per state for a scan to ignore its hints.
 const HINTED_ROWS_PER_STATE: usize = 16;
 
 /// All states of one row group.
@@ -41,17 +43,17 @@ pub(super) type States = Vec<RecordBatch>;
 
 /// The states of one row group, as they are cached.
 pub(super) struct KeptStates {
-    /// Their strings may be packed.
+    /// The batches of states. Their strings may be packed.
     pub(super) states: States,
-    /// Computing them would take these reads from the store.
+    /// The reads from the object store that computing the states would take.
     pub(super) demand: Demand,
     /// The chunks that were aggregated, each with its column of the file.
     pub(super) chunks: Vec<(usize, Range<u64>)>,
 }
 
 impl KeptStates {
-    /// Returns the cache's entry for states that share no buffer with anything else, and its size in bytes. Each batch comes with
-    /// its own size.
+    /// Returns the cache entry for states, and its size in bytes. The states must share no buffer with anything else, and
+    /// `weights` holds the size of each batch.
     pub(super) fn new((states, weights): (States, Vec<u64>), demand: Demand, chunks: Vec<(usize, Range<u64>)>) -> (Self, u64) {
         let weight_bytes = weights.iter().sum::<u64>() + demand.weight_bytes() + size_of_val(&*chunks) as u64;
         (Self { states, demand, chunks }, weight_bytes)
@@ -77,30 +79,30 @@ pub(super) struct StatesPublisher {
 enum Step {
     /// Hints are applied, and nothing is kept.
     Unwanted,
-    /// Hints are applied. The states only tell whether a later scan should keep its own.
+    /// Hints are applied. The states are not cached, and only show whether a later scan should cache its states.
     Trial { key: ResultKey, selected_rows: usize },
-    /// Hints are ignored.
+    /// Hints are ignored, and the states are published.
     Publish(Publisher),
 }
 
 impl StatesPublisher {
-    /// Makes it the publisher of the wider states of a row group with so many rows. Those may be more, and their strings are
-    /// packed.
+    /// Configures the publisher for the wider states of a row group with `rows` rows. It then accepts more states, and packs
+    /// their strings.
     pub(super) fn for_wider_states(self, rows: usize) -> Self {
         Self { packs: true, max_rows: self.max_rows.max(rows / ROWS_PER_WIDER_STATE), ..self }
     }
 
-    /// Whether it needs the states of this row group by themselves.
+    /// Returns whether the publisher needs this row group's states separately from the states of other row groups.
     pub(super) fn is_wanted(&self) -> bool {
         !matches!(self.step, Step::Unwanted)
     }
 
-    /// States of more rows are bypassed.
+    /// Returns the maximum number of rows of states that can be cached.
     pub(super) fn max_rows(&self) -> usize {
         self.max_rows
     }
 
-    /// Whether [`Scanner::rows_to_aggregate`] selects rows without the scan's hints.
+    /// Returns whether [`Scanner::rows_to_aggregate`] selects rows without the scan's hints.
     pub(super) fn ignores_hints(&self) -> bool {
         matches!(self.step, Step::Publish(_))
     }
@@ -136,12 +138,12 @@ impl StatesPublisher {
 }
 
 impl Scanner {
-    /// Whether the states of a unit are cached, and a scan would use them. Counts as no use.
+    /// Returns whether the states of a unit are cached and a scan would use them. Does not count as a cache access.
     pub(crate) fn has_states(&self, unit: PlannedUnit<'_>) -> bool {
         unit.plan.aggregate.is_some() && !unit.has_hints() && self.states_key(unit).is_some_and(|key| self.results.contains(&key))
     }
 
-    /// The states of a unit, if they are cached. Counts the row group then.
+    /// Returns the states of a unit if they are cached, and then counts the row group as read.
     pub(super) fn cached_states(
         &self,
         unit: PlannedUnit<'_>,
@@ -152,12 +154,13 @@ impl Scanner {
         Some((self.reuse(unit, &kept, meter)?, kept))
     }
 
-    /// The bytes that the cached states of a unit take.
+    /// Returns the size in bytes of a unit's cached states, or 0 if there are none.
     pub(super) fn states_bytes(&self, unit: PlannedUnit<'_>) -> u64 {
         self.states_key(unit).and_then(|key| self.results.weight_bytes(&key)).unwrap_or(0)
     }
 
-    /// The states of a row group that another request has computed or is computing, or the publisher for the caller's own.
+    /// Returns the states of a row group if another request has computed them or is computing them. Otherwise returns a publisher
+    /// for the states that the caller computes.
     pub(super) async fn reused_states(
         &self,
         plan: &ScanPlan,
@@ -201,7 +204,7 @@ impl Scanner {
         }
     }
 
-    /// The rows whose states `publisher` takes. Counts the row group.
+    /// Selects the rows whose states `publisher` expects, and counts the row group as read.
     pub(super) async fn rows_to_aggregate(
         &self,
         plan: &ScanPlan,
@@ -223,7 +226,8 @@ impl Scanner {
         self.results.is_on().then(|| unit.states_key()).flatten()
     }
 
-    /// Cached states under the names of the unit's plan; `None` if the unit's hints promise to leave far fewer.
+    /// Returns cached states with the column names of the unit's plan, or `None` if the unit's hints are likely to leave far
+    /// fewer states.
     fn reuse(&self, unit: PlannedUnit<'_>, kept: &Kept<KeptStates>, meter: &ScanMeter) -> Option<States> {
         let schema = unit.plan.answer_schema();
         let renamed = |batch: &RecordBatch| {
@@ -245,7 +249,7 @@ impl Scanner {
     }
 }
 
-/// Whether states that ignore a unit's hints are few enough to be better than its rows.
+/// Returns whether states that ignore a unit's hints are few enough to be cheaper than aggregating the unit's rows.
 pub(super) fn suits_hints(unit: PlannedUnit<'_>, states: &[RecordBatch]) -> bool {
     !unit.has_hints() || count_rows(states) <= unit.row_group.rows as usize / HINTED_ROWS_PER_STATE
 }

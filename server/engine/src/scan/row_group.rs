@@ -30,24 +30,25 @@ use super::{Batch, Delivery, PlannedUnit, Scanner, record_batch};
 use crate::plan::{ScanPlan, panicked};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
-/// Batches have about so many bytes as Arrow. Measured to be the fastest on the wire.
+/// Target size of a batch, in bytes of Arrow data. This size was measured to be the fastest on the wire.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;
-/// The same for chunks that are Parquet pages, which several threads decode.
+/// Target size of a batch in bytes if the chunks are Parquet pages, which several threads decode.
 const TARGET_DECODED_BYTES: u64 = 4 << 20;
-/// The rows of a batch are a multiple of this, …
+/// The number of rows in a batch is a multiple of this, unless the batch would exceed `MAX_STEP_BYTES`.
 const STEP_ROWS: u64 = 8_192;
-/// … unless so many are estimated to take more than this. A reader that pauses keeps its batch.
+/// Maximum estimated size of a batch in bytes. It is small because a reader that pauses keeps its batch.
 const MAX_STEP_BYTES: u64 = 4 << 20;
 const MAX_BATCH_ROWS: u64 = 128 * STEP_ROWS;
-/// Row groups of fewer bytes as Arrow are sent as batches even if the client takes chunks: that is not slower.
+/// Minimum Arrow size in bytes of a row group that is sent as chunks. Smaller row groups are no slower as batches.
 const MIN_SET_BYTES: u64 = 256 << 10;
-/// So are those whose pieces save less than an eighth.
+/// Pieces are sent as chunks only if they save at least their Arrow size divided by this number.
 const MIN_SAVED_SHARE: u64 = 8;
-/// Parquet pages that save less are left to the client to decode only up to this size. It cannot begin before it has all of them.
+/// Maximum bytes of Parquet pages that are sent as chunks although they save less than that. The client cannot start decoding
+/// before it has all pages.
 const MAX_UNSHRUNK_BYTES: u64 = 8 << 20;
 
 impl RowGroupRef {
-    /// The values of a table's column in some of its rows, given how to `read` a column of the file. Errors name the column.
+    /// Returns `rows` values of a table column, calling `read` to read a file column. Errors name the column.
     pub(super) fn values(
         &self,
         source: &ColumnSource,
@@ -63,16 +64,16 @@ impl RowGroupRef {
 pub(super) enum OpenRowGroup {
     /// No row matches.
     NoMatch,
-    /// Rows, some at a time.
+    /// The selected rows, which are decoded a batch at a time.
     Rows(Box<RowGroupRows>),
     /// All rows, as column chunks in the form in which they are cached.
     Chunks(Box<RowGroupSets>),
 }
 
-/// The selected rows of a row group that were not answered yet.
+/// The selected rows of a row group that were not sent yet.
 ///
-/// Between two batches, the decoders and their chunks are a lease. If the reader pauses and others need the memory, the lease is taken away.
-/// The next batch then begins with loading the chunks again, for the rows that are left.
+/// Between two batches, the decoders and their chunks are held in a lease. If the reader pauses and other requests need the
+/// memory, the lease is revoked. The next batch then loads the chunks again, for the remaining rows.
 pub(super) struct RowGroupRows {
     scanner: Arc<Scanner>,
     plan: Arc<ScanPlan>,
@@ -80,7 +81,7 @@ pub(super) struct RowGroupRows {
     object: usize,
     group: RowGroupRef,
     rest: Selected,
-    /// How many of them the open readers have.
+    /// Number of the remaining rows that the open readers cover.
     window_rows: usize,
     batch_rows: usize,
     takes_slices: bool,
@@ -95,7 +96,7 @@ pub(super) struct RowGroupSets {
 }
 
 impl RowGroupSets {
-    /// The next set of chunks; `None` if there is none left, or if the rest has to be sent as batches.
+    /// Returns the next chunk set, or `None` if no set is left or the remaining rows must be sent as batches.
     pub(super) fn next(&mut self) -> Option<ChunkSet> {
         let mut sets = self.lease.take()?;
         let set = sets.next()?;
@@ -103,18 +104,18 @@ impl RowGroupSets {
         Some(set)
     }
 
-    /// So many rows were sent, as a set.
+    /// Records that `rows` rows were sent as a chunk set.
     pub(super) fn sent(&mut self, rows: usize) {
         let _sent = self.rest.rest.rows.split_front(rows);
     }
 
-    /// The last set was not sent in full. Its rows and all later ones come as batches.
+    /// Records that the last set was not sent in full. Its rows and all later rows are then sent as batches.
     pub(super) fn abandon(&mut self) {
         self.lease.take();
     }
 }
 
-/// What is leased between two batches.
+/// The decoder state that is held in a lease between two batches.
 enum DecodeState {
     /// The next batch is decoded when the reader asks for it.
     Idle(ColumnReaders),
@@ -122,14 +123,14 @@ enum DecodeState {
     Decoding(AbortOnDropHandle<Result<(Vec<ArrayRef>, ColumnReaders)>>),
 }
 
-/// A reader of each file column of the answer.
+/// The readers of the file columns that the output needs.
 struct ColumnReaders {
-    /// Each with the file column that its errors name.
+    /// The readers, each with the file column that its errors name.
     readers: Vec<(usize, ColumnReader)>,
-    /// The source of each column of the answer, and the index of its reader.
+    /// For each output column, its source and the index of its reader.
     sources: Vec<(ColumnSource, Option<usize>)>,
     held: Arc<Vec<PinnedChunk>>,
-    /// Some chunk is Parquet pages, which take long to decode.
+    /// Whether any chunk consists of Parquet pages, which are slow to decode.
     is_slow: bool,
 }
 
@@ -146,7 +147,7 @@ impl Scanner {
         self.open_selected(plan, object, group, selected, delivery).await
     }
 
-    /// Loads the answer's columns for some rows of a row group.
+    /// Loads the output columns for the selected rows of a row group.
     pub(super) async fn open_selected(
         self: Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -254,7 +255,7 @@ impl RowGroupRows {
         rest.split_front(self.batch_rows.min(self.window_rows))
     }
 
-    /// Leases the readers until the next batch. If decoding takes long, it begins now.
+    /// Puts the readers in the lease until the next batch. If decoding is slow, starts to decode the next batch now.
     fn put(&self, columns: ColumnReaders) {
         let between = if columns.is_slow {
             let (store, group, next) = (Arc::clone(&self.scanner.store), self.group.clone(), self.next_rows());
@@ -265,7 +266,7 @@ impl RowGroupRows {
         self.lease.put(between);
     }
 
-    /// The next rows; `None` after the last.
+    /// Returns the next batch, or `None` after the last batch.
     pub(super) async fn next_batch(&mut self) -> Result<Option<Batch>, CausedError> {
         if self.rest.rows.is_empty() && !self.rest.is_finished() {
             let unit = PlannedUnit::find(&self.plan, self.object, &self.group)?;
@@ -310,7 +311,7 @@ impl RowGroupRows {
         Ok(Some(Batch { rows: record_batch(&self.plan.schema, output, rows)?, held: Some(held) }))
     }
 
-    /// A table's metadata may require a column that its files have as nullable.
+    /// Fails if a required column has NULLs. A table's metadata may require a column that its files declare as nullable.
     fn check_required(&self, output: &[ArrayRef]) -> Result<()> {
         let mut columns = self.plan.schema.fields().iter().zip(output).zip(self.sources());
         let Some(((field, _), source)) = columns.find(|((field, array), _)| !field.is_nullable() && array.null_count() > 0)
@@ -322,7 +323,7 @@ impl RowGroupRows {
         Err(self.group.column_error(source.file_column().unwrap_or_default(), &rules.lacks_values(field)))
     }
 
-    /// Decodes the next rows: here if that is quick, and beside the async threads otherwise.
+    /// Decodes the next rows, on this thread if that is quick and on blocking threads otherwise.
     async fn read(&self, columns: ColumnReaders) -> Result<(Vec<ArrayRef>, ColumnReaders)> {
         let next = self.next_rows();
         if columns.is_slow {
@@ -340,7 +341,7 @@ impl RowGroupRows {
         Ok((arrays, ColumnReaders { readers, sources, held, is_slow }))
     }
 
-    /// For each file column, its `rows` as a slice of a cached array, if they need not be read.
+    /// Returns the `rows` of each file column as a slice of a cached array, or `None` for a column that must be decoded.
     fn slices(&self, columns: &ColumnReaders, rows: &Selection) -> Vec<Option<ArrayRef>> {
         if !self.takes_slices {
             return vec![None; columns.readers.len()];
@@ -352,7 +353,8 @@ impl RowGroupRows {
         slices
     }
 
-    /// The rest of the current pieces as one batch, if all of it is sent as it is cached. That holds no more memory than a shorter batch.
+    /// Returns the rest of the current pieces as one batch, if all columns can be sent as slices of cached arrays. That batch
+    /// holds no more memory than a shorter batch.
     fn whole_pieces(&self, columns: &ColumnReaders) -> Option<Vec<ArrayRef>> {
         let is_as_cached = self.takes_slices
             && self.plan.request.compression.is_none()
@@ -366,7 +368,8 @@ impl RowGroupRows {
     }
 }
 
-/// Chunks are checksummed and put together, which batches are not. That pays if it saves bytes, or saves this server decoding Parquet.
+/// Returns whether sending chunks is faster than sending batches. Chunks must be checksummed and assembled, which pays off only
+/// if they are smaller or spare this server decoding Parquet.
 fn is_faster_as_chunks(chunks: &[PinnedChunk]) -> bool {
     let plain_bytes =
         chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add);

@@ -1,14 +1,15 @@
-//! Single rows, by row number.
+//! Reads single rows by row number.
 //!
-//! Numbers count the live rows of the plan's objects, one object after the other.
+//! Row numbers count the live rows of the plan's objects, one object after the other.
 //!
 //! 1. The row numbers are sorted, and repeats are dropped: 7, 2, 7 becomes 2, 7.
-//! 2. The rows of each row group are picked from its chunks, without decoding the others.
-//! 3. Batches are put together in the requested order: row 7, row 2, row 7.
-//! 4. Between two batches, the rows are a lease. If it was taken away while the reader paused, rows are picked again, from the next one on: no more
-//!    than were sent since the last time. So the work grows with the rows that are sent, however often that happens.
+//! 2. The rows of each row group are picked from its chunks, without decoding the other rows.
+//! 3. Batches are assembled in the requested order: row 7, row 2, row 7.
+//! 4. Between two batches, the picked rows are held in a lease. If the lease is revoked while the reader pauses, the next rows
+//!    are picked again, but no more than were sent since the last pick. So the work is proportional to the rows sent, however
+//!    often the lease is revoked.
 //!
-//! An exchange has many small reads of one object. They are joined to one read, with one plan and one look-up of each chunk.
+//! An exchange makes many small reads of one object. They are joined into one read, with one plan and one look-up of each chunk.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,51 +34,52 @@ use super::{Batch, ReadAt, Scanner, record_batch as batch};
 use crate::plan::{Footer, ScanPlan, fixed_bytes, panicked};
 use crate::store::{PinnedChunk, RowGroupRef, WantedRows};
 
-/// Row groups that rows are picked from at a time.
+/// Maximum number of row groups from which rows are picked concurrently.
 const ROW_GROUPS_AT_A_TIME: usize = 4;
-/// Requests that other owners are sent at a time.
+/// Maximum number of concurrent requests to other owners.
 const OWNER_READS_AT_A_TIME: usize = 32;
-/// The distinct rows of an answer may take this.
+/// Maximum total bytes of the distinct rows of a response.
 const MAX_ANSWER_BYTES: u64 = 256 << 20;
-/// A batch may take this, even if it repeats a long row many times.
+/// Maximum size of a batch in bytes, even if the batch repeats a long row many times.
 const MAX_BATCH_BYTES: u64 = 8 << 20;
 const MAX_BATCH_ROWS: u64 = 8_192;
-/// No more values than this are picked on the async thread: more would keep it busy for too long.
+/// Maximum number of values that are picked on the async thread. More values would block it for too long.
 const MAX_INLINE_VALUES: usize = 16 << 10;
 
-/// Rows of joined reads.
+/// Maximum total number of rows in reads that are joined.
 const MAX_JOINED_ROWS: u64 = 4_096;
-/// Values of joined reads, and their bytes as the footer estimates them.
+/// Maximum total number of values in reads that are joined. `MAX_JOINED_BYTES` limits their size, as estimated from the footer.
 const MAX_JOINED_VALUES: u64 = 64 << 10;
 const MAX_JOINED_BYTES: u64 = 512 << 10;
 
-/// The distinct rows of an answer, and the order in which they were requested.
+/// The distinct rows of a response, and the order in which they were requested.
 struct DistinctRows {
-    /// The columns `read`, with the rows of each row group together.
+    /// The values of the columns in `read`, with the rows of each row group together.
     distinct: RecordBatch,
     /// Columns of the table that were read, ascending.
     read: Vec<usize>,
-    /// For each row of the answer, its index in `distinct`; `None` if the answer is `distinct` itself.
+    /// For each row of the response, its index in `distinct`. `None` if the response is `distinct` itself.
     places: Option<Vec<u64>>,
-    /// Rows of a batch. They stay within `MAX_BATCH_BYTES` even if all are as long as the longest.
+    /// Number of rows per batch. A batch stays within `MAX_BATCH_BYTES` even if all its rows are as long as the longest row.
     step: usize,
     charge: Charge,
 }
 
-/// Reads rows of the same columns of the same object, over and over. Uses the last plan again, as long as the catalog keeps that.
+/// Reads rows of the same columns of the same object repeatedly. Reuses the last plan for as long as the catalog caches it.
 pub struct RowReader {
     request: ScanRequest,
     last: Mutex<Option<LastPlan>>,
 }
 
-/// The last plan of a [`RowReader`]. There may be thousands of readers, and a plan takes much more than a request.
+/// Weak references to the last plan of a [`RowReader`]. There may be thousands of readers, and a plan takes much more memory than
+/// a request.
 struct LastPlan {
     footer: Weak<Footer>,
     plan: Weak<ScanPlan>,
     rows_at_a_time: usize,
 }
 
-/// What rows are read by.
+/// The footer and the plan with which rows are read.
 struct RowReadPlan {
     footer: Arc<Footer>,
     plan: Arc<ScanPlan>,
@@ -89,7 +91,7 @@ pub struct PickedRows {
     pub rows: RecordBatch,
     /// How many rows belong to each read; an error if the read names a row that the object does not have.
     pub counts: Vec<Result<u32>>,
-    /// Accounts the memory that the rows take.
+    /// Accounts for the memory that the rows take.
     pub held: Charge,
 }
 
@@ -102,22 +104,22 @@ struct LocatedRows<'a> {
     first_row: u64,
     row_group: u32,
     offsets: Vec<u32>,
-    /// Their numbers in the request, which do not count deleted rows.
+    /// The rows' numbers in the request, which do not count deleted rows.
     numbers: &'a [u64],
 }
 
 impl RowReader {
-    /// A reader of the columns and the object that a request names. Nothing is planned yet.
+    /// Creates a reader of the object and the columns that `request` names. Nothing is planned yet.
     pub fn new(request: ScanRequest) -> Self {
         Self { request, last: Mutex::default() }
     }
 
-    /// The request that all reads have in common.
+    /// Returns the request that all reads have in common.
     pub fn request(&self) -> &ScanRequest {
         &self.request
     }
 
-    /// Rows that reads should be joined up to. A single read of more rows is better run as a scan.
+    /// Returns the maximum number of rows to join into one read. A single read of more rows should run as a scan.
     pub fn rows_at_a_time(&self) -> usize {
         self.last().as_ref().map_or(MAX_JOINED_ROWS as usize, |last| last.rows_at_a_time)
     }
@@ -132,7 +134,7 @@ impl RowReader {
         Some(RowReadPlan { footer: footer.upgrade()?, plan: plan.upgrade()? })
     }
 
-    /// Whether reads may be joined. They may not if anything else than row numbers decides which rows are answered.
+    /// Returns whether reads may be joined, which requires that row numbers alone decide which rows are returned.
     fn is_plain(&self) -> bool {
         let ScanRequest { filter, predicate, aggregation, limit, .. } = &self.request;
         filter.is_none() && predicate.is_none() && aggregation.is_none() && limit.is_none()
@@ -148,12 +150,12 @@ impl LastPlan {
 }
 
 impl DistinctRows {
-    /// The number of rows of the answer, repeats included.
+    /// Returns the number of rows in the response, including repeats.
     fn rows(&self) -> usize {
         self.places.as_ref().map_or(self.distinct.num_rows(), Vec::len)
     }
 
-    /// The next rows of the answer from row `at` on, which is advanced. Rows that do not match the filter are left out.
+    /// Returns the next batch of the response from row `at` on, and advances `at`. Omits the rows that do not match the filter.
     fn next_batch(&self, plan: &ScanPlan, at: &mut usize) -> Result<RecordBatch> {
         let failed = |e: ArrowError| Error::internal(format!("{}: row read: {e}", plan.request.url));
         let start = *at;
@@ -178,7 +180,7 @@ impl DistinctRows {
     }
 }
 
-/// An upper bound on the bytes of an array's longest value.
+/// Returns an upper bound on the size in bytes of an array's longest value.
 fn longest_value_bytes(array: &ArrayRef) -> u64 {
     let longest = |offsets: &mut dyn Iterator<Item = u64>| offsets.max().unwrap_or(0) + 8;
     match array.data_type() {
@@ -194,7 +196,7 @@ fn longest_value_bytes(array: &ArrayRef) -> u64 {
 }
 
 impl Scanner {
-    /// The rows whose numbers a plan's request names.
+    /// Returns the rows whose numbers are listed in the plan's request.
     pub(super) fn rows(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -209,7 +211,7 @@ impl Scanner {
             let lease = scanner.store.memory().lease();
             let mut left = plan.request.limit.unwrap_or(u64::MAX);
             loop {
-                // `answer` has the first of `rows`. Those before `at` were sent.
+                // `answer` holds the first `picked` of `rows`. The rows before `at` were sent.
                 let (picked, mut at) = (answer.rows(), 0);
                 let mut kept = Some(answer);
                 while let Some(answer) = kept.take() {
@@ -227,7 +229,8 @@ impl Scanner {
                         // All that was picked is in this batch.
                         yield Batch { rows: batch, held: Some(Arc::new(answer)) };
                     } else {
-                        // The batch itself may share the memory of all rows: it goes before the reader can pause.
+                        // The batch may share the memory of all picked rows, so it is copied and dropped before the reader can
+                        // pause.
                         let own = scanner.own_rows(batch)?;
                         lease.put(answer);
                         yield own;
@@ -238,14 +241,14 @@ impl Scanner {
                 if left == 0 || rows.is_empty() {
                     break;
                 }
-                // Who got to the end of what was picked may get further.
+                // If the reader consumed all picked rows, twice as many are picked next.
                 let next = rows.len().min(if at == picked { 2 * at } else { at });
                 answer = scanner.answer_rows(&plan, &rows[..next], &meter, (request, None), read_at).await?;
             }
         }
     }
 
-    /// The same rows in memory that holds nothing else.
+    /// Copies `rows` into buffers that hold nothing else.
     fn own_rows(&self, rows: RecordBatch) -> Result<Batch> {
         let (schema, columns, count) = rows.into_parts();
         let columns: Vec<ArrayRef> = columns.into_iter().map(compact).collect();
@@ -253,10 +256,10 @@ impl Scanner {
         Ok(Batch { rows: batch(&schema, columns, count)?, held: Some(Arc::new(held)) })
     }
 
-    /// Reads the rows of many reads together. `counts` says how many of `rows` belong to each read.
+    /// Performs many row reads as one. `counts` holds how many of `rows` belong to each read.
     ///
-    /// Returns `None` if the reads have to be run as scans, one by one: they have a filter or a limit, are of several objects, are too large, go
-    /// into the access trace, or met an overwrite.
+    /// Returns `None` if the reads must run one by one as scans: they have a filter or a limit, span several objects, are too
+    /// large, are recorded in the access trace, or found the object overwritten.
     pub async fn read_rows(
         self: &Arc<Self>,
         reads: &RowReader,
@@ -280,7 +283,8 @@ impl Scanner {
         read.await.or_else(|error| if error.kind == ErrorKind::Changed { Ok(None) } else { Err(error) })
     }
 
-    /// The last plan if its footer is still current, or a new one; `None` if the URL names several objects.
+    /// Returns the last plan if its footer is still current, and a new plan otherwise. Returns `None` if the URL names several
+    /// objects.
     async fn planned(
         self: &Arc<Self>,
         reads: &RowReader,
@@ -346,7 +350,7 @@ impl Scanner {
         }
         let located = self.locate(plan, &sorted, meter).await?;
         let (here, elsewhere) = by_owner(located, |rows| self.owner_of(&plan.objects[rows.object], rows.row_group, read_at));
-        // What other owners pick comes behind what is picked here.
+        // The rows that other owners pick follow the rows that are picked here.
         let distinct: Vec<u64> =
             here.iter().chain(elsewhere.iter().flat_map(|(_, rows)| rows)).flat_map(|rows| rows.numbers).copied().collect();
         let answer_bytes = AtomicU64::new(0);
@@ -357,7 +361,7 @@ impl Scanner {
         let units = plan.units().take(if elsewhere.is_empty() { 0 } else { usize::MAX });
         let units: HashMap<_, _> = units.map(|unit| ((unit.object, unit.row_group), unit)).collect();
         for (owner, located) in &elsewhere {
-            // An owner is asked for one object at a time, as nodes of earlier releases number no more.
+            // Each request to an owner covers one object, because nodes of earlier releases cannot number rows across objects.
             for located in located.chunk_by(|a, b| a.object == b.object) {
                 let units: Vec<_> =
                     located.iter().filter_map(|rows| units.get(&(rows.object, rows.row_group))).copied().collect();
@@ -376,7 +380,7 @@ impl Scanner {
         for LocatedRows { object, footer, row_group, offsets, numbers, .. } in here {
             let object = &plan.objects[object];
             let record = record.map(|record| record.row_group(&object.footer.traced(row_group)));
-            // The trace tells how many rows of the answer are of this row group. With a filter, that is not known.
+            // The trace records how many rows of the response come from this row group. With a filter, that number is not known.
             if let Some(record) = record.as_ref().filter(|_| plan.predicate.is_none()) {
                 let limit = plan.request.limit.unwrap_or(u64::MAX).min(rows.len() as u64) as usize;
                 record.rows(rows[..limit].iter().filter(|row| numbers.binary_search(row).is_ok()).count() as u64);
@@ -398,7 +402,7 @@ impl Scanner {
         let places = (distinct != rows).then(|| {
             let mut known: Vec<(u64, u64)> = distinct.iter().copied().zip(0..).collect();
             known.sort_unstable();
-            // It has every row that was requested.
+            // `known` contains every requested row.
             rows.iter().map(|row| known[known.partition_point(|(known, _)| known < row)].1).collect()
         });
         let longest = all.columns().iter().map(longest_value_bytes).sum::<u64>().max(1);
@@ -430,7 +434,7 @@ impl Scanner {
         Ok(located)
     }
 
-    /// Adds rows that were picked to those of the same answer, and refuses what is too much together.
+    /// Adds `picked_bytes` to the size of a response, and fails if the total exceeds the limit.
     fn count_answer_bytes(&self, url: &str, answer_bytes: &AtomicU64, picked_bytes: usize) -> Result<()> {
         let bytes = answer_bytes.fetch_add(picked_bytes as u64, Ordering::Relaxed) + picked_bytes as u64;
         if bytes <= MAX_ANSWER_BYTES.min(self.store.memory().limit_bytes()) {
@@ -480,7 +484,7 @@ impl Scanner {
         Ok(picked)
     }
 
-    /// Decodes rows of the chunks of those columns of `read` that are in the file.
+    /// Decodes the rows at `offsets`. `chunks` has one chunk for each column of `read` that is stored in the file.
     async fn pick_from(
         &self,
         chunks: Vec<PinnedChunk>,
@@ -514,7 +518,7 @@ impl Scanner {
     }
 }
 
-/// The rows of all reads whose rows the object has. The counts of the other reads become errors.
+/// Returns the row numbers of the reads whose rows all exist in the object. Replaces the counts of the other reads with errors.
 fn retain_there(counts: &mut [Result<u32>], rows: &[u64], total: u64, url: &str) -> Vec<u64> {
     let mut there = Vec::with_capacity(rows.len());
     let mut left = rows;

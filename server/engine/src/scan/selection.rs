@@ -1,14 +1,15 @@
-//! The rows of a row group that a scan reads: those that are not deleted, and match. Masks are reused where they can be.
+//! Selects the rows of a row group that are not deleted and match the filter, reusing cached masks where possible.
 //!
-//! A mask is of the conjuncts that have a canonical form. Hints of joins and top-k, and volatile conjuncts, are evaluated on top of it.
+//! A mask covers the conjuncts that have a canonical form. Hints of joins and top-k, and volatile conjuncts, are evaluated on top
+//! of the mask.
 //!
 //! | the scan | its mask is published |
 //! |---|---|
-//! | has only such conjuncts, and neither an aggregate nor a limit | at once: it is there anyway |
-//! | has others | when it is asked for again. It is extra work, since a selective hint would leave few rows to evaluate |
-//! | has an aggregate or a limit | when it is asked for again. A repeated aggregate finds its states, and needs no mask |
-//! | has an index that leaves few rows | never. Testing those is as quick |
-//! | has a filter whose columns do not fit memory | never. Each window is filtered just before it is read |
+//! | has only such conjuncts, and neither an aggregate nor a limit | at once, since it is computed anyway |
+//! | has other conjuncts | on the second request. It is extra work, since a selective hint would leave few rows to evaluate |
+//! | has an aggregate or a limit | on the second request. A repeated aggregate finds its states, and needs no mask |
+//! | has an index that leaves few rows | never. Testing those rows is as quick |
+//! | has a filter whose columns do not fit in memory | never. Each window is filtered just before it is read |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,13 +27,13 @@ use crate::plan::{Conjunct, ScanPlan};
 use crate::reuse::{Kept, Mask, Publisher, ResultKind, Reuse};
 use crate::store::{Demand, RowGroupRef};
 
-/// A mask, and what its computation asked for.
+/// A cached mask, with the reads that computing it took.
 type KeptMask = (Mask, Demand);
 
 /// The rows of a row group that are left to read.
 pub(super) struct Selected {
     pub(super) rows: Selection,
-    /// The rows behind them, if the filter is evaluated a window at a time.
+    /// The later rows that are not filtered yet, if the filter is evaluated a window at a time.
     unfiltered: Option<Unfiltered>,
 }
 
@@ -47,7 +48,7 @@ impl Selected {
 }
 
 impl<'a> PlannedUnit<'a> {
-    /// The unit that `group` is, of the plan's object with this index.
+    /// Finds the unit of `group` in the plan's object with the index `object`.
     pub(super) fn find(plan: &'a ScanPlan, object: usize, group: &RowGroupRef) -> Result<Self> {
         let object = &plan.objects[object];
         let planned = &object.row_groups;
@@ -60,13 +61,13 @@ impl<'a> PlannedUnit<'a> {
 }
 
 impl Scanner {
-    /// The rows of a row group that are not deleted and match the plan's filter. Counts the row group.
+    /// Returns the rows of a row group that are not deleted and match the plan's filter. Counts the row group as read.
     pub(super) async fn selected_rows(&self, plan: &ScanPlan, object: usize, group: &RowGroupRef) -> Result<Selected> {
         let unit = PlannedUnit::find(plan, object, group)?;
         self.rows_matching(unit, unit.conjuncts().cloned().collect(), group).await
     }
 
-    /// The rows that match `conjuncts`: the unit's own, with or without its hints.
+    /// Returns the rows that match `conjuncts`, which must be the unit's own conjuncts, with or without its hints.
     pub(super) async fn rows_matching(
         &self,
         unit: PlannedUnit<'_>,
@@ -100,7 +101,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// The cached mask of a unit, if it says that no row matches. The unit is counted then, and need not be opened.
+    /// Returns the cached mask of a unit if the mask is empty. The unit is then counted as pruned, and need not be opened.
     pub(super) fn empty_mask(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> Option<Kept<KeptMask>> {
         let key = self.results.is_on().then(|| unit.mask_key()).flatten()?;
         let mask = self.results.get::<KeptMask>(&key, request).filter(|mask| mask.0.is_empty())?;
@@ -141,7 +142,8 @@ impl Scanner {
                 publisher.publish((mask, demand), weight_bytes);
                 self.narrowed(bits, &others, unit, group).await
             }
-            // A conjunct may fail on rows that the others rule out. Then the scan succeeds without reuse, and so it must with it.
+            // A conjunct may fail on rows that the other conjuncts rule out. The scan then succeeds without reuse, so it must
+            // succeed with reuse too.
             Err(error) if error.kind == ErrorKind::InvalidRequest && !others.is_empty() => {
                 publisher.bypass();
                 self.matching(conjuncts, unit, unit.live(), group).await
@@ -150,7 +152,7 @@ impl Scanner {
         }
     }
 
-    /// The rows of `bits` that match further conjuncts.
+    /// Returns the rows of `bits` that also match `conjuncts`.
     async fn narrowed(
         &self,
         bits: BooleanBuffer,
@@ -171,8 +173,9 @@ impl Scanner {
         }
     }
 
-    /// Treats the first reuse of a result as the second use of the chunks that it was computed from: those of its filter, and of `columns`.
-    /// Otherwise they would stay Parquet pages, which a window's edge or another query would have to decode, and never reach the disk.
+    /// Treats the first reuse of a result as the second use of the chunks that it was computed from: the filter's columns and
+    /// `columns`. Otherwise these chunks would never reach the disk, and would stay Parquet pages that other queries have to
+    /// decode.
     pub(super) fn settle_inputs(&self, unit: PlannedUnit<'_>, columns: &[usize]) {
         let keyed = unit.conjuncts().filter(|conjunct| conjunct.canonical().is_some());
         let columns: Vec<usize> = keyed.flat_map(|conjunct| conjunct.columns()).chain(columns).copied().collect();

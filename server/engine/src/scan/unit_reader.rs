@@ -16,15 +16,16 @@ use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
 use crate::store::{Demand, RowGroupRef, Run};
 
-/// Units that one scan opens ahead of its reader.
+/// Maximum number of units that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;
-/// One scan reads ahead at most an eighth of the memory.
+/// One scan reads ahead at most the memory limit divided by this number.
 const AHEAD_SHARE: u64 = 8;
 
-/// The run of the unit that began last, with its object and its places among that object's planned row groups, counted from the end.
+/// The run of the most recently started unit, with its object and its positions among that object's planned row groups, counted
+/// from the end.
 pub(super) type CurrentRun = Option<(usize, Range<usize>, Arc<Run>)>;
 
-/// The layouts from which a plan's states follow. They are looked up when the first unit misses its own states.
+/// The layouts from which a plan's states can be derived. They are looked up when a unit first misses its own states.
 pub(super) type FinerStates = Option<Vec<(Arc<Published>, Rollup)>>;
 
 /// A unit's line in the trace and its run. Both are assigned in the order in which units are read, before its task begins.
@@ -49,17 +50,17 @@ impl UnitReader {
         Self { scanner, plan, meter, request, record }
     }
 
-    /// A reader of another plan, for the same request.
+    /// Returns a reader of another plan for the same request.
     pub(super) fn over(&self, plan: Arc<ScanPlan>) -> Self {
         Self { plan, ..self.clone() }
     }
 
-    /// The same, for work that goes on after the request.
+    /// Returns a copy without the request's meter and trace record, for work that outlives the request.
     pub(super) fn detached(&self) -> Self {
         Self { meter: Arc::default(), record: None, ..self.clone() }
     }
 
-    /// How many units may be open at a time.
+    /// Returns the maximum number of units that may be open at a time.
     pub(super) fn max_ahead(&self) -> usize {
         let bytes = self.plan.row_groups().map(|group| group.compressed_bytes).fold(0, u64::saturating_add);
         let mean_bytes = bytes / (self.plan.row_groups().count() as u64).max(1);
@@ -120,19 +121,19 @@ impl UnitReader {
         self.scanner.catalog.invalidate_after(error, &self.plan.objects[unit.object].footer)
     }
 
-    /// Whether the states of any unit can be kept.
+    /// Returns whether the plan's states can be cached at all.
     pub(super) fn reuses_states(&self) -> bool {
         self.scanner.results.is_on() && self.plan.aggregate.as_ref().is_some_and(|aggregate| aggregate.canonical().is_some())
     }
 
-    /// The states of a unit, if they are cached. Needs neither its footer nor a task.
+    /// Returns the states of a unit if they are cached. Needs neither the unit's footer nor a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
         let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
         self.count_unopened(unit, &kept.demand);
         Some(states)
     }
 
-    /// The same, if they follow from the cached states of a similar statement.
+    /// Returns the states of a unit if they can be derived from the cached states of a similar statement.
     pub(super) fn derived_states(&self, unit: Unit, finer: &mut FinerStates) -> Option<Vec<RecordBatch>> {
         let finer =
             finer.get_or_insert_with(|| if self.reuses_states() { self.scanner.layouts.serving(&self.plan) } else { Vec::new() });
@@ -141,7 +142,7 @@ impl UnitReader {
         Some(derived.states)
     }
 
-    /// Whether a unit is known to have no matching row. Needs neither its footer nor a task.
+    /// Returns whether a cached mask shows that a unit has no matching row. Needs neither the unit's footer nor a task.
     pub(super) fn skips(&self, unit: Unit) -> bool {
         let mask = self.scanner.empty_mask(self.planned(unit), self.request, &self.meter);
         mask.inspect(|mask| self.count_unopened(unit, &mask.1)).is_some()

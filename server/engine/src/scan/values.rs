@@ -32,11 +32,11 @@ use crate::store::{PinnedChunk, RowGroupRef};
 
 const AT_ONCE_SHARE: usize = 2;
 const REPEATED_SHARE: usize = 128;
-/// A step decodes about so many bytes of text.
+/// Approximate number of bytes of text that are decoded at a time.
 const STEP_BYTES: u64 = 4 << 20;
-/// Values that are not published end a window once they take so many bytes.
+/// Size in bytes at which computed values that are not published end a window.
 const WINDOW_BYTES: usize = 16 << 20;
-/// Long runs of rows that are not selected share one array of so many NULLs.
+/// Length of the array of NULLs that long runs of unselected rows share.
 const GAP_ROWS: usize = 8 << 10;
 
 /// The chunks of some columns of a table.
@@ -44,14 +44,14 @@ pub(super) struct Loaded {
     pub(super) chunks: Vec<PinnedChunk>,
     /// For each chunk, the file column that its errors name, and its type.
     pub(super) stored_as: Vec<(usize, DataType)>,
-    /// For each column, its source, and the index of the chunk that this reads.
+    /// For each column, its source and the index of the chunk that the source reads.
     pub(super) columns: Vec<(ColumnSource, Option<usize>)>,
-    /// The chunks have so many of the first selected rows.
+    /// Number of selected rows, counted from the first, that the chunks cover.
     pub(super) rows: usize,
 }
 
 impl Loaded {
-    /// `chunks` are those of `files`, which ascend.
+    /// Wraps `chunks`, which must belong to the file columns `files`, in ascending order.
     pub(super) fn of_files(group: &RowGroupRef, files: &[usize], chunks: Vec<PinnedChunk>, rows: usize) -> Self {
         let stored_as = files.iter().map(|&file| (file, group.footer.field(file).data_type().clone())).collect();
         Self { chunks, stored_as, columns: Vec::new(), rows }
@@ -64,7 +64,8 @@ impl Loaded {
 }
 
 impl Scanner {
-    /// Loads table columns, as [`Store::chunks_of_rows`](crate::store::Store::chunks_of_rows) does file columns.
+    /// Loads the chunks of table columns, as [`Store::chunks_of_rows`](crate::store::Store::chunks_of_rows) does for file
+    /// columns.
     pub(super) async fn load(
         &self,
         unit: PlannedUnit<'_>,
@@ -109,7 +110,8 @@ impl Scanner {
         Ok(loaded)
     }
 
-    /// A computed column's values in all rows, if they are cached or worth caching for a request that needs so many `rows`.
+    /// Returns a computed column's values for all rows, if they are cached or are worth caching for a request that needs `rows`
+    /// rows.
     async fn shared_values(&self, unit: PlannedUnit<'_>, group: &RowGroupRef, column: usize, rows: usize) -> Option<PieceList> {
         let key = self.results.is_on().then(|| unit.values_key(column, None))??;
         let file = unit.object.columns[column].file_column()?;
@@ -140,7 +142,7 @@ impl Scanner {
             Reuse::Compute(publisher) if publisher.is_wanted() => {
                 let calls = vec![(unit.object.columns[column].clone(), unit.plan.table.field(column).data_type().clone())];
                 let (store, group, max_bytes) = (Arc::clone(&self.store), group.clone(), self.results.max_result_bytes());
-                // Others wait for the publisher, so it must not depend on a reader that may pause.
+                // Other requests wait for the publisher, so the computation must not depend on a reader that may pause.
                 let publish = eager_task::spawn(async move {
                     let texts = [file].into_iter().zip(store.chunks(&group, &[file]).await.ok()?).collect();
                     Computation { rows: Selection::all(group.rows()), group, texts, calls }.publish(publisher, max_bytes).await
@@ -152,10 +154,10 @@ impl Scanner {
     }
 }
 
-/// Some computed columns in some rows.
+/// The work of evaluating computed columns on selected rows.
 struct Computation {
     group: RowGroupRef,
-    /// By file column. It has those that the calls read.
+    /// The chunks that the calls read, by file column.
     texts: BTreeMap<usize, PinnedChunk>,
     /// The source and the type of each column.
     calls: Vec<(ColumnSource, DataType)>,
@@ -163,7 +165,7 @@ struct Computation {
 }
 
 impl Computation {
-    /// Publishes the values of its one column, unless they are too large or some row fails.
+    /// Computes and publishes the values of the only column, unless they are too large or some row fails.
     async fn publish(self, publisher: Publisher, max_bytes: u64) -> Option<PieceList> {
         let meter = Arc::clone(&self.group.meter);
         let all_rows = self.rows.len();
@@ -189,7 +191,7 @@ impl Computation {
         let mut readers = BTreeMap::new();
         for (&file, chunk) in &texts {
             let data_type = group.footer.field(file).data_type();
-            // A dictionary has the values of hidden rows too.
+            // A dictionary also contains the values of rows that a granted view hides, so it is not used for such a view.
             let has_codes = chunk.is_dictionary() && *data_type == DataType::Utf8 && !group.meter.is_concealed();
             let codes = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
             let reader = ColumnReader::open(chunk, &rows, step, if has_codes { &codes } else { data_type });

@@ -1,13 +1,13 @@
-//! The memory that groups and their states take, counted for one response and for all.
+//! Memory accounting for groups and their states, per response and across all responses.
 //!
 //! Nothing waits for this memory and nothing fails for lack of it: states that take too much are sent early.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes that the groups of one response may take.
+/// Maximum number of bytes that the groups of one response may take.
 const MAX_BYTES: usize = 32 << 20;
-/// Bytes that one table of groups may take even if others take all that there is.
+/// Bytes that one table of groups may always take, even if the other limits are exceeded.
 const MIN_BYTES: usize = 2 << 20;
 /// Bytes that the groups of all responses may take together, apart from the `MIN_BYTES` of each table.
 const ALL_BYTES: usize = 128 << 20;
@@ -19,7 +19,7 @@ pub(super) struct ResponseMemory {
     own: Arc<AtomicUsize>,
 }
 
-/// The bytes of one table of groups. They are counted until it is dropped.
+/// The bytes that one table of groups takes. They are counted until this value is dropped.
 pub(super) struct Share {
     memory: ResponseMemory,
     bytes: usize,
@@ -43,7 +43,7 @@ impl Share {
         self.memory.all.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// Whether its states have to be sent now.
+    /// Returns whether the table exceeds a memory limit, so that its states must be sent now.
     pub(super) fn is_too_large(&self) -> bool {
         let ResponseMemory { all, own } = &self.memory;
         self.bytes > MIN_BYTES && (own.load(Ordering::Relaxed) > MAX_BYTES || all.load(Ordering::Relaxed) > ALL_BYTES)

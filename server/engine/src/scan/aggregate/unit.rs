@@ -1,9 +1,10 @@
 //! The task that aggregates one row group.
 //!
-//! If the row group's states may be reused, it has an aggregator to itself. Otherwise it borrows one that has the groups of earlier row groups,
-//! and gives it back. An error, a panic or an abort drops the aggregator, and the response fails or is gone.
+//! If the row group's states may be reused, the task has an aggregator to itself. Otherwise the task borrows an aggregator that
+//! holds the groups of earlier row groups, and returns it afterwards. An error, a panic or an abort drops the aggregator, but
+//! then the response has failed or was dropped too.
 //!
-//! The task never waits for the reader. When it has states to send it ends, and leaves its chunks in a lease.
+//! The task never waits for the reader. When it has states to send, it ends and leaves its chunks in a lease.
 
 use std::sync::atomic::{AtomicIsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -31,47 +32,49 @@ use crate::scan::unit_reader::{BegunUnit, UnitReader};
 use crate::scan::values::Loaded;
 use crate::store::{PinnedChunk, RowGroupRef};
 
-/// Encoded chunks are aggregated on the async threads, which other tasks get after this time.
+/// Time after which a task that aggregates encoded chunks yields its async thread to other tasks.
 const ASYNC_SLICE: Duration = Duration::from_millis(1);
-/// Parquet pages are decoded and aggregated on blocking threads. Other work gets the core after this time.
+/// Time after which a blocking thread that decodes and aggregates Parquet pages yields its core to other work.
 const BLOCKING_SLICE: Duration = Duration::from_millis(5);
-/// Groups that no later row is likely to join are sent at the end of a row group if there are so many, …
+/// Number of complete groups, which no later row is likely to join, at which the states are sent at the end of a row group.
 const COMPLETE_GROUPS: usize = 4 << 10;
-/// … and within one if there are so many.
+/// Number of complete groups at which the states are sent in the middle of a row group.
 const MAX_COMPLETE_GROUPS: usize = 128 << 10;
-/// Once so many more row groups had too many states to keep than had few enough, the others are not tried.
+/// A scan stops trying to cache states once the row groups with too many states outnumber the cacheable row groups by this
+/// number.
 pub(in crate::scan) const MAX_EXCESS_BYPASSES: isize = 3;
-/// A row group with so many times the states that may be kept counts as all of those: each further try would fill a large table for nothing.
+/// A row group with more than this multiple of the cacheable number of states counts as `MAX_EXCESS_BYPASSES` bypasses, because
+/// each further attempt would fill a large table for nothing.
 const HOPELESS_STATES: usize = 2;
 
 static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
-/// What the tasks of one response share.
+/// The state that the tasks of one response share.
 pub(super) struct Run {
     pub(super) reader: UnitReader,
     pub(super) aggregate: Arc<Aggregate>,
     pub(super) memory: ResponseMemory,
-    /// Locked only to push or pop.
+    /// The aggregators that no task is using. The lock is held only to push or pop.
     idle: Mutex<Vec<Table>>,
-    /// Limits the tasks that compute, and so the number of aggregators, to the cores. A holder waits for nothing but a core.
-    /// A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
+    /// Limits the number of computing tasks, and so of aggregators, to the number of cores. A permit's holder waits only for a
+    /// core. A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
     computing: Arc<Semaphore>,
     excess_bypasses: Arc<AtomicIsize>,
 }
 
-/// An aggregator, and the count of its memory.
+/// An aggregator with its memory accounting.
 pub(super) struct Table {
     pub(super) aggregator: Aggregator,
-    /// It has seen rows since it last emitted.
+    /// Whether the aggregator has seen rows since it last emitted its states.
     pub(super) has_rows: bool,
     memory: Share,
 }
 
-/// What a task has achieved.
+/// The result of an aggregation task.
 pub(super) enum Progress {
     /// The row group is finished. These are its states, unless they stayed in an idle aggregator.
     Mergeable(Vec<RecordBatch>),
-    /// States to send as they are, and the rows that are left.
+    /// States to send without merging, and the rows of the row group that remain.
     Emitted { states: RecordBatch, memory: Share, rest: Option<Box<Rest>> },
 }
 
@@ -89,11 +92,11 @@ struct OpenChunks {
     _pinned: Vec<PinnedChunk>,
 }
 
-/// What moves to a blocking thread and back.
+/// The state that moves to a blocking thread and back.
 struct Work {
     table: Table,
     chunks: OpenChunks,
-    /// The states are for a publisher, so they stay together if memory allows.
+    /// Whether a publisher wants the states, in which case they are not emitted early unless memory requires it.
     is_wanted: bool,
 }
 
@@ -104,7 +107,7 @@ impl Run {
         Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses: Arc::default() }
     }
 
-    /// A run of another plan for the same response, with which it shares memory and cores.
+    /// Creates a run of another plan for the same response. Both runs share their memory limit and their cores.
     pub(super) fn over(&self, reader: UnitReader, aggregate: Arc<Aggregate>, excess_bypasses: Arc<AtomicIsize>) -> Self {
         let (memory, computing) = (self.memory.clone(), Arc::clone(&self.computing));
         Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses }
@@ -118,7 +121,7 @@ impl Run {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop()
     }
 
-    /// Returns the table if there is an idle one for each core already.
+    /// Adds `table` to the idle tables, or returns it if there is already an idle table for each core.
     fn give_back(&self, table: Table) -> Option<Table> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         if idle.len() >= *CORES {
@@ -142,7 +145,8 @@ impl Run {
             };
             let ignores_hints = publisher.ignores_hints() && plan.predicate.as_ref().is_some_and(|filter| filter.has_hints());
             match self.select_and_compute(unit, group.clone(), Some(publisher)).await {
-                // An expression may fail only on rows that the hints remove. The statement succeeds without reuse, so it must with it.
+                // An expression may fail only on rows that the hints remove. The statement succeeds without reuse, so it must
+                // succeed with reuse too.
                 Err(error) if ignores_hints && error.kind == ErrorKind::InvalidRequest => {}
                 progress => return progress,
             }
@@ -231,7 +235,8 @@ impl Run {
         Ok(OpenChunks { cursor, has_parquet: parquet_chunks > 0, _pinned: pinned })
     }
 
-    /// Aggregates the rows of `selection`, over the first of which `chunks` are open, until they end or states have to be sent.
+    /// Aggregates the rows of `selection` until they end or states must be sent. `chunks` must be open for the first of these
+    /// rows.
     async fn compute(
         self: &Arc<Self>,
         object: usize,
@@ -286,7 +291,7 @@ impl Run {
         let states = self.emit(&mut table)?;
         let mut memory = self.memory.share();
         memory.resize(held_bytes(states.columns()));
-        // It is empty now, and remembers whether grouping pays.
+        // The table is empty now, but it remembers whether grouping is worthwhile.
         self.give_back(table);
         let rest = (!is_finished).then(|| {
             let lease = self.reader.scanner.store.memory().lease();
@@ -322,7 +327,7 @@ impl Run {
         }
     }
 
-    /// Aggregates for about some time. Returns whether the rows have ended, or states have to be sent.
+    /// Aggregates for about `time`. Returns `true` if the rows have ended or states must be sent.
     fn slice(&self, work: &mut Work, time: Duration) -> Result<bool> {
         let Work { table, chunks, is_wanted } = work;
         let started = Instant::now();
@@ -357,7 +362,7 @@ impl Run {
 }
 
 impl Table {
-    /// Whether its states have to be sent before the row group ends.
+    /// Returns whether the table's states must be sent before the row group ends.
     fn is_full(&self, is_wanted: bool) -> bool {
         self.has_to_emit(if is_wanted { usize::MAX } else { MAX_COMPLETE_GROUPS })
     }

@@ -1,11 +1,10 @@
-//! A row group that is aggregated by more keys than it was asked for, so that its states serve other filters too
-//! (`scan/families/`).
+//! Aggregates a row group by more keys than were requested, so that its states also serve other filters (`scan/families/`).
 //!
-//! Wider states cost two or three times as much as those of a selective filter. So the first statement that wants them leaves
-//! most of them to idle time. A later one computes those that are still missing.
+//! Wider states cost two or three times as much as the states of a selective filter. So the first statement that wants them
+//! defers most of the work to idle time. A later statement computes the wider states that are still missing.
 //!
-//! The wider aggregate sees rows that the filter drops. If it fails, the row group is aggregated as it was asked, and that
-//! outcome counts.
+//! The wider aggregate sees rows that the filter drops. If it fails, the row group is aggregated as requested, and that outcome
+//! counts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,11 +20,13 @@ use crate::scan::families::{Family, Rollup};
 use crate::scan::unit_reader::UnitReader;
 use crate::store::RowGroupRef;
 
-/// So many rows of a statement are widened at once in any case. Small tables thus never depend on idle time.
+/// Number of rows of a statement that are widened immediately instead of in idle time. Small tables thus never depend on idle
+/// time.
 const ROWS_AT_ONCE: u64 = 1 << 18;
 
 impl Run {
-    /// A unit's states, derived from wider ones that are computed and published now. `None` if that does not pay, or fails.
+    /// Computes and publishes wider states for a unit, and derives the unit's own states from them. Returns `None` if widening is
+    /// not worthwhile, is deferred, or fails.
     pub(super) async fn widened(&self, unit: Unit, group: &RowGroupRef) -> Result<Option<Vec<RecordBatch>>> {
         let planned = self.reader.planned(unit);
         let results = &self.reader.scanner.results;
@@ -56,8 +57,8 @@ impl Run {
         Ok(derived)
     }
 
-    /// Whether an index finds a unit's few rows for a filter that is new, and no earlier unit was worth widening. Keeping its
-    /// states would then cost more than computing them.
+    /// Returns whether the filter is new, an index leaves the unit few rows, and no earlier unit was worth widening. Caching the
+    /// unit's states would then cost more than computing them.
     pub(super) fn is_new_lookup(&self, unit: Unit) -> bool {
         let planned = self.reader.planned(unit);
         planned.has_few_candidates()
@@ -65,7 +66,8 @@ impl Run {
                 .is_some_and(|family| family.has_new_conjunct() && family.rows.load(Ordering::Relaxed) == 0)
     }
 
-    /// Has the states of its only unit computed when the server is idle, from cached chunks. `None` if they were wanted before.
+    /// Schedules the states of this run's only unit to be computed from cached chunks when the server is idle. Returns `None`,
+    /// and schedules nothing, if these states were wanted before.
     fn defer(&self, group: &RowGroupRef, family: &Arc<Family>) -> Option<()> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let unit = plan.units().next()?;
@@ -90,7 +92,7 @@ impl Run {
         Some(())
     }
 
-    /// The states of the only unit of a plan. `None` if they are known to be too many, or do not fit memory at once.
+    /// Returns the states of the plan's only unit, or `None` if they are known to be too many or do not fit in memory at once.
     async fn all_states(self: Arc<Self>, group: &RowGroupRef, family: &Family) -> Result<Option<Vec<RecordBatch>>> {
         let plan: &ScanPlan = &self.reader.plan;
         let Some(unit) = plan.units().next() else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Looks up the states from which a unit's own follow, and counts their reuse.
+//! Derives a unit's states from the cached states of a finer aggregate, and counts the reuse.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,8 @@ use crate::scan::reused_states::{FEW_STATES, KeptStates, count_rows, suits_hints
 use crate::scan::{PlannedUnit, Scanner};
 
 impl Scanner {
-    /// The states of a unit, if they follow from cached ones of a `finer` layout. Counts the row group then.
+    /// Derives the states of a unit from cached states of a `finer` layout, if possible. On success, counts the row group as
+    /// read.
     pub(in crate::scan) fn derived_states(
         &self,
         unit: PlannedUnit<'_>,
@@ -25,7 +26,8 @@ impl Scanner {
         let (published, kept, states) = finer.iter().find_map(|(published, rollup)| {
             let kept = |applied: u64| Some((applied, self.results.get::<KeptStates>(&published.key(unit, applied)?, request)?));
             let applied = rollup.applied(unit);
-            // The finer statement may have had the same filter, although its keys could take some of it.
+            // The finer statement may have applied the whole filter to its rows, even the conjuncts that could be applied to its
+            // keys.
             let (applied, kept) = kept(applied).or_else(|| (applied != 0).then(|| kept(0))?)?;
             let states = rollup.derive(unit.plan, &kept.states, applied).filter(|states| suits_hints(unit, states))?;
             Some((published, kept, states))
@@ -47,8 +49,7 @@ impl Scanner {
         Some(derived)
     }
 
-    /// Keeps states that are derived for the second time. A panel that is refreshed then need not go through the finer ones
-    /// again.
+    /// Caches states that are derived for the second time, so that a refreshed dashboard panel need not derive them again.
     fn publish_if_repeated(&self, unit: PlannedUnit<'_>, derived: &KeptStates, request: u64) -> Option<()> {
         let key = self.states_key(unit).filter(|key| self.results.sightings().note(key))?;
         let Reuse::Compute(publisher) = self.results.look_up::<KeptStates>(&key, request).now_or_never()? else { return None };

@@ -1,11 +1,13 @@
-//! States that serve a family of statements: those with other filters on their keys, coarser keys, or some of their aggregates.
+//! Cached states that serve a family of statements, which differ in the filters on their keys, use coarser keys, or need only
+//! some of the aggregates.
 //!
-//! 1. The scanner remembers the layouts of the states that were published lately, a fixed number for each table.
-//! 2. A scan that misses its own states tries those of the layouts from which its own follow (`derive.rs`, `rollup.rs`).
-//! 3. If it misses those too, and its filter keeps changing on columns with few values, it groups by these columns as well
+//! 1. The scanner remembers the layouts of recently published states, a fixed number for each table.
+//! 2. A scan whose own states are not cached tries to derive them from the states of these layouts (`derive.rs`, `rollup.rs`).
+//! 3. If that fails too, and its filter keeps changing on columns with few values, the scan also groups by these columns
 //!    (`widen.rs`).
 //!
-//! A remembered layout only suggests a key to look up. That key has all that determines the states, so a wrong guess is a miss.
+//! A remembered layout only suggests a key to look up. The key contains everything that determines the states, so a wrong guess
+//! is just a miss.
 //!
 //! Tests: `ci/tests/test_derived_states.py`.
 
@@ -26,9 +28,9 @@ use crate::reuse::{Digest, KeyWriter, ResultKey};
 
 /// The number of lists of layouts. A hash assigns each table to one.
 const TABLES: usize = 64;
-/// A list forgets its least recently used layout beyond this length.
+/// Maximum number of layouts in a list. The least recently used layout is dropped first.
 const LAYOUTS: usize = 64;
-/// A scan tries the states of at most so many layouts.
+/// Maximum number of layouts whose states a scan looks up.
 const MAX_TRIED: usize = 8;
 
 /// The layouts of published states, the most recently used first. Each lock guards one list, and is never held across an await.
@@ -38,7 +40,7 @@ pub(super) struct Layouts([Mutex<VecDeque<Arc<Published>>>; TABLES]);
 pub(super) struct Published {
     layout: Arc<Layout>,
     aggregate: Digest,
-    /// The name of each column that it read, and where that was in its file.
+    /// The name of each column that the aggregate read, and the column's source in the file.
     columns: Vec<(String, KeyWriter)>,
 }
 
@@ -70,7 +72,8 @@ impl Layouts {
         list.push_front(published);
     }
 
-    /// The layouts from which a plan's states follow. Those that take most of its filter come first, and among them the smallest.
+    /// Returns the layouts from which a plan's states can be derived. Layouts that can apply the most conjuncts of the filter
+    /// come first, and among them the layouts with the fewest keys.
     pub(super) fn serving(&self, plan: &ScanPlan) -> Vec<(Arc<Published>, Rollup)> {
         let list: Vec<_> = self.of(plan).iter().cloned().collect();
         let with_rollup = |published: Arc<Published>| Rollup::new(plan, &published.layout).map(|rollup| (published, rollup));
@@ -82,9 +85,10 @@ impl Layouts {
 }
 
 impl Published {
-    /// The key of these states in a unit, over the rows that match all its conjuncts but those in the bits of `left_out`.
+    /// Returns the cache key of this aggregate's states for `unit`, ignoring the unit's conjuncts whose bits are set in
+    /// `left_out`.
     pub(super) fn key(&self, unit: PlannedUnit<'_>, left_out: u64) -> Option<ResultKey> {
-        // A plan has only the fields that it reads itself. Any other is likely to be where it was in the earlier file.
+        // A plan has only the fields that it reads itself. Any other field is likely to be where it was in the earlier file.
         let source = |(name, earlier): &(String, KeyWriter)| match unit.plan.table.fields().find(name) {
             Some((column, _)) => unit.source(column),
             None => Some(earlier.clone()),
@@ -93,7 +97,7 @@ impl Published {
     }
 }
 
-/// A hash of the names of a table's columns. It stands for the table, since a share names only some files, and the snapshot
+/// Hashes the names of a table's columns. The hash identifies the table, because a share names only some files and the snapshot
 /// changes.
 fn table_hash(plan: &ScanPlan) -> u64 {
     plan.snapshot.schema.fields().iter().fold(0, |hash, field| xxh3_64_with_seed(field.name().as_bytes(), hash))

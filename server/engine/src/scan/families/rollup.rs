@@ -1,7 +1,7 @@
-//! A scan's states, derived from those of a finer aggregate: its filter is applied to their keys, and its own keys are computed
-//! from them.
+//! Derives a scan's states from the states of a finer aggregate.
 //!
-//! The derived states may have several rows for a group. They are merged like those of several row groups.
+//! The scan's filter is applied to the finer keys, and the scan's own keys are computed from the finer keys. The derived states
+//! may have several rows for a group, which are merged like the states of several row groups.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use flightcache_aggregate::{Merger, packing, unpacked};
 use crate::plan::{Aggregate, Conjunct, KeyFormula, Layout, ScanPlan};
 use crate::scan::{PlannedUnit, record_batch};
 
-/// How a plan's states follow from states of another layout. All numbers are columns of the latter.
+/// Describes how to derive a plan's states from the states of a finer layout. All indices refer to columns of the finer states.
 pub(in crate::scan) struct Rollup {
     keys: Vec<Key>,
     states: Vec<usize>,
@@ -25,12 +25,12 @@ pub(in crate::scan) struct Rollup {
 
 enum Key {
     Same(usize),
-    /// The key's formula is evaluated, with these for its columns.
+    /// The key's formula is evaluated on these columns of the finer states.
     Computed(Vec<usize>),
 }
 
 impl Rollup {
-    /// `None` if the plan's states do not follow from those of `finer`.
+    /// Returns `None` if the plan's states cannot be derived from the states of `finer`.
     pub(in crate::scan) fn new(plan: &ScanPlan, finer: &Layout) -> Option<Self> {
         let aggregate = plan.aggregate.as_ref()?;
         let (own, formulas) = aggregate.layout()?;
@@ -43,8 +43,8 @@ impl Rollup {
             if let Some(at) = finer.keys.iter().position(|(other, _)| other == digest) {
                 return Some(Key::Same(at));
             }
-            // States without keys have a row even if no row matched, which must make no group. An open-ended key would need a
-            // guard.
+            // States without keys have a row even if no row matched, and that row must not create a group. An open-ended key
+            // would have to run under a guard.
             let formula = formula.as_ref().filter(|_| !finer.keys.is_empty() && !aggregate.is_open_ended)?;
             formula
                 .columns
@@ -63,14 +63,15 @@ impl Rollup {
         Some(Self { keys, states, conjuncts, drops_all_keys: own.keys.is_empty() && !finer.keys.is_empty() })
     }
 
-    /// The number of the plan's conjuncts that it can apply.
+    /// Returns the number of the plan's conjuncts that can be applied to the finer states.
     pub(super) fn filters(&self) -> usize {
         self.conjuncts.iter().flatten().count()
     }
 
-    /// The unit's conjuncts that it applies to the states, as bits. The finer states must be of the rows that match the others.
+    /// Returns a bit mask of the unit's conjuncts that are applied to the finer states. The finer states must aggregate the rows
+    /// that match the other conjuncts.
     pub(in crate::scan) fn applied(&self, unit: PlannedUnit<'_>) -> u64 {
-        // A conjunct that can fail must not be spared rows by a later one.
+        // Conjuncts that can fail must keep their order, so one is applied to the states only if all later ones are too.
         let mut is_last = true;
         let mut bits = 0;
         for (at, conjunct) in unit.numbered_conjuncts().rev().filter(|(_, conjunct)| !conjunct.is_hint()) {
@@ -84,7 +85,8 @@ impl Rollup {
         bits
     }
 
-    /// Derives a plan's states, with the conjuncts in the bits of `applied`. `None` if an expression fails: the rows then decide.
+    /// Derives a plan's states, applying the conjuncts whose bits are set in `applied`. Returns `None` if an expression fails, in
+    /// which case the caller aggregates the rows instead.
     pub(in crate::scan) fn derive(&self, plan: &ScanPlan, finer: &[RecordBatch], applied: u64) -> Option<Vec<RecordBatch>> {
         let aggregate = plan.aggregate.as_ref()?;
         let conjuncts = plan.predicate.iter().flat_map(|predicate| predicate.conjuncts()).zip(&self.conjuncts);
@@ -129,7 +131,7 @@ impl Rollup {
     }
 }
 
-/// The states whose `keys` match a conjunct.
+/// Returns a mask of the states whose `keys` match a conjunct.
 fn matching(conjunct: &Conjunct, keys: &[usize], states: &RecordBatch) -> Option<BooleanBuffer> {
     let columns = keys.iter().zip(conjunct.schema().fields()).map(|(at, field)| (states.column(*at), field.data_type()));
     if let [(column, data_type)] = columns.clone().collect::<Vec<_>>()[..]
@@ -143,7 +145,7 @@ fn matching(conjunct: &Conjunct, keys: &[usize], states: &RecordBatch) -> Option
     conjunct.evaluate(arrays, states.num_rows()).ok()
 }
 
-/// Whether a count or a sum of one type gives that of another without a loss.
+/// Returns whether a count or a sum of type `from` can be converted to type `to` without loss.
 fn converts(from: &DataType, to: &DataType) -> bool {
     use DataType::{Decimal128, Float64, Int64, UInt64};
     match (from, to) {

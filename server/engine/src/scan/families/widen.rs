@@ -1,11 +1,11 @@
-//! When a filter becomes a group key.
+//! Decides when the columns of a filter become group keys.
 //!
-//! A conjunct *varies* if the same aggregate was asked with another conjunct on the same columns. A row group is then aggregated
-//! without that conjunct, and by its columns as well, provided that:
+//! A conjunct *varies* if the same aggregate was requested with another conjunct on the same columns. A row group is then
+//! aggregated without that conjunct, and is also grouped by the conjunct's columns, provided that:
 //!
 //! - the footer promises few enough groups;
-//! - all conjuncts that remain were asked before. Otherwise the wider states would not be asked for again either;
-//! - if one of those varies too, an earlier statement has wanted the same wider states. A constant may recur by chance;
+//! - all remaining conjuncts were requested before. Otherwise the wider states would not be requested again either;
+//! - if a remaining conjunct varies too, an earlier statement has wanted the same wider states. A constant may recur by chance;
 //! - no attempt at these states has found too many groups, and the statement's states leave room for other results.
 
 use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
@@ -20,28 +20,28 @@ use crate::scan::aggregate::MAX_EXCESS_BYPASSES;
 use crate::scan::reused_states::ROWS_PER_STATE;
 use crate::scan::{PlannedUnit, Scanner};
 
-/// The product of the keys' distinct values may be so many times the rows. Most combinations are rare, and the estimates err
-/// upwards.
+/// Maximum ratio of the product of the keys' distinct counts to the number of rows. It exceeds 1 because most combinations are
+/// rare and the estimates are too high.
 const SPARSENESS: u64 = 2;
-/// The wider states of one statement take at most the share of results divided by this. More would evict each other at each
-/// click.
+/// The wider states of one statement may take the result cache's capacity divided by this number. Larger states would evict each
+/// other whenever a dashboard's filter changes.
 const SHARE_DIVISOR: u64 = 2;
 
-/// The scans of one statement share the history of its filter, and the count of its wider states.
+/// The state that the scans of one statement share: the history of its filter, and the counters of its wider states.
 #[derive(Default)]
 pub(crate) struct Family {
     /// A hash of the statement without its filter.
     statement: u64,
-    /// One for each conjunct of the filter.
+    /// The history of each conjunct of the filter.
     conjuncts: Vec<History>,
-    /// The wider aggregates by the hash of their added columns and remaining conjuncts, or `None` for one that is not to be
-    /// computed. The lock is held while one is planned, so that a statement notes each once.
+    /// The wider aggregates by the hash of their added columns and remaining conjuncts. `None` marks an aggregate that is not to
+    /// be computed. The lock is held during planning, so that a statement records each aggregate once.
     wider: Mutex<Vec<(u64, Option<Arc<Aggregate>>)>>,
-    /// How many more row groups had too many wider states than had few enough.
+    /// Number of row groups whose wider states were too many to cache, minus the number whose states were cached.
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
     /// The bytes of wider states that were computed or reused.
     pub(in crate::scan) bytes: AtomicU64,
-    /// The rows for which the statement has wanted wider states.
+    /// Number of rows for which the statement has wanted wider states.
     pub(in crate::scan) rows: AtomicU64,
 }
 
@@ -52,7 +52,7 @@ struct History {
 }
 
 impl Family {
-    /// The family of a unit's statement. The first call notes the statement's filter.
+    /// Returns the family of a unit's statement. The first call records the statement's filter in the sightings.
     pub(in crate::scan) fn of<'a>(unit: PlannedUnit<'a>, results: &ResultCache) -> Option<&'a Arc<Self>> {
         let plan = unit.plan;
         let predicate = plan.predicate.as_ref()?;
@@ -79,18 +79,18 @@ impl Family {
         }))
     }
 
-    /// Whether the statement has a conjunct that was not asked before.
+    /// Returns whether the statement has a conjunct that was not requested before.
     pub(in crate::scan) fn has_new_conjunct(&self) -> bool {
         self.conjuncts.iter().any(|history| history.is_new)
     }
 
-    /// Whether further row groups of the statement are to be widened.
+    /// Returns whether further row groups of the statement should be widened.
     pub(in crate::scan) fn is_hopeful(&self, results: &ResultCache) -> bool {
         self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES
             && self.bytes.load(Ordering::Relaxed) <= results.capacity_bytes() / SHARE_DIVISOR
     }
 
-    /// Keeps later statements from attempts that this one has given up.
+    /// Records the wider aggregates that this statement has given up, so that later statements do not attempt them.
     pub(in crate::scan) fn note_failures(&self, results: &ResultCache) {
         if self.excess_bypasses.load(Ordering::Relaxed) >= MAX_EXCESS_BYPASSES {
             for (hash, _) in self.wider.lock().unwrap_or_else(PoisonError::into_inner).iter() {
@@ -99,8 +99,8 @@ impl Family {
         }
     }
 
-    /// The wider aggregate for a unit, and the table's columns that it is over. `None` if the unit is to be aggregated as it was
-    /// asked.
+    /// Returns the wider aggregate for a unit and the table columns that it reads, or `None` if the unit should be aggregated as
+    /// requested.
     pub(in crate::scan) fn widen(
         &self,
         unit: PlannedUnit<'_>,
@@ -134,8 +134,8 @@ impl Family {
         Some((aggregate?, columns))
     }
 
-    /// The columns to group by as well, in the order of their names. There are none if the conjuncts that vary are on keys
-    /// already.
+    /// Returns the additional columns to group by, sorted by name. The list is empty if the varying conjuncts read only key
+    /// columns.
     fn added_keys(&self, unit: PlannedUnit<'_>, footer: &Footer, keys: &[usize]) -> Option<Vec<usize>> {
         let plan = unit.plan;
         let mut varying = Vec::new();
@@ -177,12 +177,12 @@ fn with_names(plan: &ScanPlan, seed: u64, columns: &[usize]) -> u64 {
     columns.iter().fold(seed, |hash, &column| xxh3_64_with_seed(plan.table.field(column).name().as_bytes(), hash))
 }
 
-/// The sighting that says that a wider aggregate has too many groups.
+/// Returns the sighting which records that a wider aggregate has too many groups.
 fn failure(wider: u64) -> u64 {
     xxh3_64_with_seed(b"failed", wider)
 }
 
-/// The table's columns that a plan's aggregate has as keys, with all their values.
+/// Returns the table columns that a plan's aggregate groups by directly, without truncating their values.
 fn plain_keys(plan: &ScanPlan) -> Option<Vec<usize>> {
     let held = plan.aggregate.as_ref()?.layout()?.0.keys.iter().filter_map(|(_, holds)| holds.as_ref());
     held.filter(|it| it.grain.is_none()).map(|it| plan.table.index_of(&it.name).ok()).collect()

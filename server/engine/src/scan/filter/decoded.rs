@@ -1,4 +1,4 @@
-//! Conjuncts on decoded arrays: of chunks that are Parquet pages, of constants, and of several columns.
+//! Evaluates conjuncts on decoded arrays. This path serves chunks of Parquet pages, constants, and conjuncts of several columns.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use super::FilterColumn;
 use crate::plan::Conjunct;
 use crate::store::RowGroupRef;
 
-/// Rows that are decoded and evaluated at a time, unless they are estimated to take more than [`TARGET_BYTES`].
+/// Number of rows that are decoded and evaluated at a time, unless they are estimated to take more than [`TARGET_BYTES`].
 const STEP_ROWS: usize = 64 << 10;
 const TARGET_BYTES: u64 = 8 << 20;
 
-/// The selected rows for which conjuncts of the same columns are all true.
+/// Returns a mask of the selected rows for which all `conjuncts` are true. The conjuncts must read the same columns.
 pub(super) fn matching(
     conjuncts: &[Arc<Conjunct>],
     columns: &[&FilterColumn],

@@ -1,4 +1,4 @@
-//! Conjuncts on chunks that are cached as pieces.
+//! Evaluates conjuncts on chunks that are cached as encoded pieces.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,15 +13,16 @@ use flightcache_table::ColumnSource;
 use super::FilterColumn;
 use crate::plan::{Conjunct, Shape};
 
-/// A column whose chunk is pieces.
+/// A column whose chunk is cached as pieces.
 struct EncodedColumn<'a> {
     pieces: &'a PieceList,
-    /// In the file.
+    /// The column's type in the file.
     data_type: &'a DataType,
     source: &'a ColumnSource,
 }
 
-/// The rows of `within` for which conjuncts of the same columns are all true; `None` if the columns have to be decoded for that.
+/// Returns the rows of `within` for which all `conjuncts` are true, or `None` if the columns must be decoded first. The conjuncts
+/// must read the same columns.
 pub(super) fn matching(
     conjuncts: &[Arc<Conjunct>],
     columns: &[&FilterColumn],
@@ -60,7 +61,7 @@ impl<'a> EncodedColumn<'a> {
         Ok(found)
     }
 
-    /// Takes out the first conjunct that has one of two comparisons, and returns its value as a bound.
+    /// Removes the first conjunct whose comparison is `included` or `excluded`, and returns its value as a bound.
     fn take_bound(&self, conjuncts: &mut Vec<&Conjunct>, included: Comparison, excluded: Comparison) -> Bound<ArrayRef> {
         let bound = |(at, conjunct): (usize, &&Conjunct)| match conjunct.shape() {
             Shape::Compare(comparison, value) if *comparison == included => Some((at, Bound::Included(self.in_file(value)?))),
@@ -99,7 +100,7 @@ impl<'a> EncodedColumn<'a> {
         Ok(found?)
     }
 
-    /// Evaluates a conjunct on values that are decoded as a type, and then converted to the table's.
+    /// Evaluates a conjunct on values that are decoded as `decoded_as` and then converted to the table's type.
     fn rows_where(
         &self,
         conjunct: &Conjunct,
@@ -107,7 +108,8 @@ impl<'a> EncodedColumn<'a> {
         within: Option<&BooleanBuffer>,
         convert: &dyn Fn(&ArrayRef) -> flightcache_proto::Result<ArrayRef>,
     ) -> Result<BooleanBuffer> {
-        // The pieces pass on only the error itself. They may go on after one, so the last evaluation tells the cause.
+        // The pieces propagate an error without its cause. They may continue after an error, so the cause of the last evaluation
+        // counts.
         let mut cause = None;
         let found = self.pieces.rows_where(decoded_as, within, &mut |values| {
             let found = conjunct.evaluate(vec![convert(values)?], values.len());
@@ -117,7 +119,8 @@ impl<'a> EncodedColumn<'a> {
         found.map_err(|error| error.because(cause))
     }
 
-    /// Values of the table's type in the file's, if all comparisons with them give the same result there.
+    /// Converts values from the table's type to the file's type. Returns `None` unless all comparisons give the same result in
+    /// both types.
     fn in_file(&self, values: &ArrayRef) -> Option<ArrayRef> {
         let values = match self.source {
             ColumnSource::Converted(_, conversion) => conversion.constant_in_file(values)?,

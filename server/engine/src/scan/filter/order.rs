@@ -10,9 +10,9 @@ use flightcache_table::ColumnSource;
 
 use crate::plan::{Conjunct, Shape};
 
-/// A hint that keeps a larger share of the rows costs more than it saves.
+/// Maximum fraction of the rows that a hint may keep. A hint that keeps more rows costs more than it saves.
 const MAX_HINT_SELECTIVITY: f64 = 0.9;
-/// Such a hint is still evaluated in one of so many row groups, as the data may change along a file.
+/// A hint that keeps too many rows is still evaluated in every Nth row group, because the data may change along a file.
 const HINT_PROBE_INTERVAL: u32 = 4;
 /// The cost of searching or comparing text, where a comparison of numbers costs 1.
 const TEXT_COST: f64 = 2.0;
@@ -47,7 +47,8 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32) -> Vec<Step> {
     steps
 }
 
-/// Takes off the steps from the first on that needs another computed column than the very first step. Returns their conjuncts.
+/// Splits `steps` at the first step that needs a computed column which the very first step does not load. Returns the conjuncts
+/// of the removed steps.
 pub(super) fn postpone_calls(steps: &mut Vec<Step>, sources: &[ColumnSource]) -> Vec<Arc<Conjunct>> {
     let has_call_beyond =
         |step: &Step, loaded: &[usize]| step[0].columns().iter().any(|at| sources[*at].is_computed() && !loaded.contains(at));
@@ -56,12 +57,12 @@ pub(super) fn postpone_calls(steps: &mut Vec<Step>, sources: &[ColumnSource]) ->
     steps.split_off(end.unwrap_or(steps.len())).concat()
 }
 
-/// Whether a conjunct takes about a nanosecond for each row of an encoded chunk.
+/// Returns whether a conjunct takes only about a nanosecond per row of an encoded chunk.
 pub(super) fn is_cheap(conjunct: &Conjunct) -> bool {
     cost(conjunct) < TEXT_COST
 }
 
-/// The cost for each row that it removes.
+/// Returns a conjunct's estimated cost per row that it removes.
 fn rank(conjunct: &Conjunct) -> f64 {
     let guess = match conjunct.shape() {
         Shape::Compare(Comparison::Eq, _) | Shape::InSet(_) | Shape::InList { is_negated: false, .. } => 0.1,

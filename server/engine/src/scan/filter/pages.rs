@@ -1,6 +1,7 @@
-//! The rows that the page index leaves of a filter, before any chunk of its columns is read.
+//! Prunes the rows of a filter by the page index, before any chunk of the filter's columns is read.
 //!
-//! Unless the index is cached, it costs a request. So it is read only where the row groups' statistics let expect few pages.
+//! A page index that is not cached costs a request. So it is read only if the row groups' statistics suggest that few pages
+//! match.
 
 use std::sync::Arc;
 
@@ -14,15 +15,18 @@ use crate::plan::{Conjunct, Predicate, Shape, clustering};
 use crate::scan::{PlannedUnit, Scanner};
 use crate::store::RowGroupRef;
 
-/// The greatest share of a column's values that a filter may keep, where the row groups follow each other in that column.
+/// Maximum fraction of a column's values that a filter may keep for the page index to be read, if the row groups are clustered by
+/// that column.
 const MAX_CLUSTERED_SHARE: f64 = 0.5;
-/// The same where they do not, or where there is only one. Then only rare values are in few pages.
+/// The same maximum if the row groups are not clustered, or if there is only one. Then only rare values are confined to few
+/// pages.
 const MAX_SCATTERED_SHARE: f64 = 0.001;
-/// A chunk with a shorter dictionary is taken to have few distinct values.
+/// Minimum size of the dictionary, in bytes, for a chunk to be assumed to have many distinct values.
 const MIN_DICTIONARY_BYTES: i64 = 64 << 10;
 
 impl Scanner {
-    /// The rows of the pages that may match all conjuncts; `None` if the index is not asked, or has no bounds of their columns.
+    /// Returns the rows of the pages that may match all conjuncts. Returns `None` if the page index is not worth reading, or has
+    /// no bounds for the conjuncts' columns.
     pub(super) async fn rows_by_page_index(
         &self,
         unit: PlannedUnit<'_>,
@@ -65,7 +69,8 @@ impl Scanner {
     }
 }
 
-/// Whether conjuncts of one column are likely to be true in few pages, if values are spread evenly between the chunk's bounds.
+/// Returns whether conjuncts of one column are likely to match in few pages, assuming that the values are spread evenly between
+/// the chunk's bounds.
 fn keeps_few(conjuncts: &[Arc<Conjunct>], source: &ColumnSource, group: &RowGroupRef) -> Option<bool> {
     let (bounds, is_clustered) = clustering(&group.footer, source, group.row_group)?;
     let integer = |array| Integers::of_array(array).map(|values| values.value(0) as f64);

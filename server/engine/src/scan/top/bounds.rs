@@ -1,4 +1,4 @@
-//! The earliest keys that a row group's rows can have.
+//! Lower bounds on the sort keys of a row group's rows.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use super::TopScan;
 use crate::plan::{Footer, Unit};
 
 impl TopScan {
-    /// For each unit, bytes that are no greater than the keys of any of its rows. They end before the first key without a bound.
+    /// Returns for each unit a lower bound on the encoded keys of its rows. A bound ends before the first key that has no known
+    /// bound.
     pub(super) async fn bounds(&self, units: &[Unit]) -> Result<Vec<Vec<u8>>> {
         let plan = &self.reader.plan;
         let mut files = Vec::new();
@@ -37,12 +38,13 @@ impl TopScan {
         Ok(bounds)
     }
 
-    /// The bound of the first key, if that is a cached chunk of floats. Statistics seldom tell whether there is a NaN.
+    /// Returns the bound of the first key, if its column is a cached chunk of floats. Statistics seldom show whether there is a
+    /// NaN.
     async fn float_bound(&self, unit: Unit, footer: &Footer) -> Option<Vec<u8>> {
         let key = self.keys.first()?;
         let planned = self.reader.planned(unit);
         let ColumnSource::File(column) = planned.object.columns[key.column] else { return None };
-        // The cache's state must not decide whether a filter meets the row that it fails on.
+        // Whether a filter sees a row on which it fails must not depend on the state of the cache.
         if planned.conjuncts().any(|conjunct| !conjunct.is_hint() && conjunct.shape().can_fail()) {
             return None;
         }

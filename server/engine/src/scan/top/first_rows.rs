@@ -1,7 +1,7 @@
-//! The first rows of one row group, found one key at a time.
+//! Finds the first rows of one row group in sort order, one key at a time.
 //!
-//! Example: three rows by `a, b`, where `a` is 5, 2, 9, 5, 5. The third value is 5, so the row with 2 has a place, and the one
-//! with 9 has none. `b` is read only for the three rows with 5, which compete for two places.
+//! Example: the first three rows by `a, b`, where `a` is 5, 2, 9, 5, 5. The third value in order is 5, so the row with 2 is in
+//! the result, and the row with 9 is not. `b` is read only for the three rows with 5, which compete for two places.
 
 use arrow::array::{Array as _, ArrayRef, BooleanArray, Scalar, UInt64Array};
 use arrow::buffer::BooleanBuffer;
@@ -15,7 +15,7 @@ use flightcache_table::ColumnSource;
 use super::leaders::{Leaders, SortKey, canonical};
 use crate::store::{PinnedChunk, RowGroupRef};
 
-/// The keys that are decoded at a time take about so many bytes.
+/// Approximate number of bytes of keys that are decoded at a time.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// The loaded key columns of a row group.
@@ -23,12 +23,12 @@ pub(super) struct KeyChunks<'a> {
     pub(super) keys: &'a [SortKey],
     pub(super) sources: &'a [ColumnSource],
     pub(super) group: &'a RowGroupRef,
-    /// By file column.
+    /// The chunks, each with its file column.
     pub(super) chunks: Vec<(usize, PinnedChunk)>,
 }
 
 impl KeyChunks<'_> {
-    /// Offers `leaders` at least the first `places` of these rows. CPU-bound.
+    /// Adds to `leaders` at least the first `places` of `rows` in sort order. This call is CPU-bound.
     pub(super) fn offer(&self, mut rows: Selection, places: usize, leaders: &mut Leaders) -> Result<()> {
         let step = self.step_rows(&rows)?;
         while !rows.is_empty() {
@@ -85,17 +85,19 @@ pub(super) fn failed(error: &ArrowError) -> Error {
     Error::internal(format!("finding the top rows: {error}"))
 }
 
-/// The numbers in the row group of some selected rows. `found` has a bit for each selected row.
+/// Returns the row numbers, within the row group, of the rows set in `found`, which has a bit for each row selected in `rows`.
 fn numbers(rows: &Selection, found: &BooleanBuffer) -> Vec<usize> {
     let found = rows.mask().map_or_else(|| found.clone(), |mask| expand_mask(&mask, found));
     found.set_indices().map(|row| rows.range().start + row).collect()
 }
 
-/// The values that come before the one at a place, counted from 1, and those that equal it. There must be so many values.
+/// Returns masks of the values that sort before the value of rank `place`, and of the values that equal it. `place` counts from
+/// 1, and must not exceed the number of values.
 fn split(values: &ArrayRef, options: SortOptions, place: usize) -> Result<[BooleanBuffer; 2], ArrowError> {
     let at_place =
         |values: &ArrayRef| take(values, &sort_to_indices(values, Some(options), Some(place))?.slice(place - 1, 1), None);
-    // A sample's value at that place is no earlier than the true one. This stride leaves about as many values as the sample has.
+    // The sample's value of that rank sorts no earlier than the true value. This stride leaves about as many values as the sample
+    // has.
     let stride = (values.len() / place).isqrt();
     let sample = take(values, &UInt64Array::from_iter_values((0..values.len() as u64).step_by(stride)), None)?;
     let left = !&before(values, &at_place(&sample)?, !options)?;
@@ -106,7 +108,7 @@ fn split(values: &ArrayRef, options: SortOptions, place: usize) -> Result<[Boole
     Ok([earlier, equal].map(|found| expand_mask(&left, &found)))
 }
 
-/// Whether each value comes before the only one of `pivot`.
+/// Returns a mask of the values that sort before the single value in `pivot`.
 fn before(values: &ArrayRef, pivot: &ArrayRef, options: SortOptions) -> Result<BooleanBuffer, ArrowError> {
     let found = match (pivot.is_null(0), options.descending) {
         (true, _) if options.nulls_first => return Ok(BooleanBuffer::new_unset(values.len())),

@@ -1,4 +1,4 @@
-//! The first rows of an order so far. Keys are compared as bytes, in Arrow's row format.
+//! The top rows found so far. Keys are compared as bytes, in Arrow's row format.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use flightcache_piece::canonical_float;
 
 /// One key of the order.
 pub(super) struct SortKey {
-    /// An index into the plan's table.
+    /// The index of the key's column in the plan's table.
     pub(super) column: usize,
     pub(super) options: SortOptions,
     converter: RowConverter,
@@ -23,13 +23,14 @@ impl SortKey {
         Ok(Self { column, options, converter: RowConverter::new(vec![SortField::new_with_options(data_type.clone(), options)])? })
     }
 
-    /// No value's bytes begin with those of another. So the bytes of several keys can be joined, and keep their order.
+    /// Encodes `values` in Arrow's row format. No encoded value is a prefix of another, so the bytes of several keys can be
+    /// concatenated and keep their order.
     pub(super) fn encode(&self, values: ArrayRef) -> Result<Rows, ArrowError> {
         self.converter.convert_columns(&[canonical(values)])
     }
 }
 
-/// Gives floats one zero and one NaN, which Arrow then orders as SQL does.
+/// Normalizes floats to a single zero and a single NaN, so that Arrow orders them as SQL does.
 pub(super) fn canonical(values: ArrayRef) -> ArrayRef {
     match values.data_type() {
         DataType::Float32 => Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(canonical_float)),
@@ -44,10 +45,10 @@ pub(super) type Leader = (Box<[u8]>, usize, usize);
 
 pub(super) struct Leaders {
     places: usize,
-    /// The last row is on top.
+    /// A max-heap, whose top is the row that sorts last.
     heap: BinaryHeap<Leader>,
     key_bytes: usize,
-    /// No row with greater keys gets a place, because another node already has enough rows that are not greater.
+    /// An upper bound on the keys of the top rows, known because another node already has enough rows within this bound.
     bound: Option<Box<[u8]>>,
 }
 
@@ -60,7 +61,7 @@ impl Leaders {
         Self { bound, ..self }
     }
 
-    /// Returns the greatest keys that may still get a place, or `None` if any row would get one.
+    /// Returns the greatest keys that may still enter the top rows, or `None` if any row would enter.
     pub(super) fn bound(&self) -> Option<&[u8]> {
         self.heap.peek().filter(|_| self.is_full()).map(|last| &*last.0).or(self.bound.as_deref())
     }
@@ -69,7 +70,7 @@ impl Leaders {
         self.heap.len() == self.places
     }
 
-    /// Whether a row would get a place.
+    /// Returns whether a row would enter the top rows.
     pub(super) fn admits(&self, keys: &[u8], unit: usize, row: usize) -> bool {
         match self.heap.peek().filter(|_| self.is_full()) {
             Some(last) => (keys, unit, row) < (&last.0, last.1, last.2),
@@ -77,7 +78,7 @@ impl Leaders {
         }
     }
 
-    /// Returns whether the row got a place.
+    /// Adds a row if it belongs to the top rows so far, and returns whether it was added.
     pub(super) fn add(&mut self, keys: &[u8], unit: usize, row: usize) -> bool {
         if !self.admits(keys, unit, row) {
             return false;

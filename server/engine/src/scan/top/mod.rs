@@ -43,9 +43,10 @@ use crate::plan::{ScanPlan, Unit, task_panicked};
 use crate::reuse::{Digest, KeyWriter};
 use crate::store::{Demand, RowGroupRef};
 
-/// A cached result has one of these numbers of rows, and serves every limit up to it.
+/// The row counts that a cached result can have. A result serves every limit up to its row count.
 const SIZES: [usize; 3] = [32, 128, MAX_TOP_ROWS];
-/// Batches are joined up to so many bytes, since the sort builds a new filter for each.
+/// Maximum total bytes of the batches that are concatenated into one. Fewer batches are faster, since the sort builds a new
+/// filter for each batch.
 const MAX_JOINED_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -57,9 +58,9 @@ struct TopScan {
     /// The keys' columns.
     columns: Vec<usize>,
     rows: usize,
-    /// The types and directions of the keys, as a part of results' keys.
+    /// The types and directions of the sort keys, as a part of the cache keys of results.
     order: KeyWriter,
-    /// The sizes that serve this scan, ascending, each with the digest of the order. Empty if reuse is off.
+    /// The sizes of cached results that can serve this scan, ascending, each with the digest of the order. Empty if reuse is off.
     sizes: Vec<(usize, Digest)>,
 }
 
@@ -83,7 +84,7 @@ impl Scanner {
     }
 }
 
-/// The rows of one unit that have a place.
+/// The rows of one unit that are among the top rows.
 struct Winners {
     unit: Unit,
     /// The rows in their sort order.
@@ -91,14 +92,14 @@ struct Winners {
     values: Values,
 }
 
-/// The source of the answer's columns for the winners of a unit.
+/// The source of the output columns for the winners of a unit.
 enum Values {
     /// The chunks of this node. The demand has the reads that were counted when the winners were found.
     Here(Demand),
     Owner(Arc<OwnerRows>),
 }
 
-/// The rows that have a place so far, and the units that they may belong to.
+/// The top rows so far, and the units that they may belong to.
 struct Contest {
     leaders: Leaders,
     /// The units by their place in the plan, each with the number of its first rows that have competed.
@@ -107,16 +108,16 @@ struct Contest {
     held: Option<Charge>,
 }
 
-/// A unit whose rows may still get a place.
+/// A unit whose rows may still enter the top rows.
 #[derive(Clone)]
 struct Candidate {
-    /// No row that has yet to compete sorts before this one. Its keys are empty if nothing is known.
+    /// A lower bound on the unit's rows that have yet to compete. Its keys are empty if nothing is known.
     bound: Leader,
     unit: Unit,
     owner: Option<Owner>,
 }
 
-/// A step of the search. It has one unit of this node, or all candidates of another owner, of which the first has the best bound.
+/// A step of the search: either one unit of this node, or all candidates of another owner, with the best bound first.
 struct Visit(Vec<Candidate>);
 
 /// The result of a visit.
@@ -236,7 +237,7 @@ impl TopScan {
                 scanner.catalog.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
                 break;
             }
-            // The first units may be enough, so few are begun at first. A unit without a bound is needed in any case.
+            // The first units may be enough, so few units are started at first. A unit without a bound is needed in any case.
             for visit in &visits[visited + running.len()..] {
                 let ahead = if visit.0[0].bound.0.is_empty() { max_ahead } else { max_ahead.min(visited + 1) };
                 if running.len() >= ahead || !contest.admits(&visit.0[0]) {
@@ -283,7 +284,7 @@ impl TopScan {
         }
     }
 
-    /// Returns the answer's columns for `winners`. The rows of each unit come in the order of their numbers.
+    /// Returns the output columns for `winners`. The rows of each unit come in the order of their row numbers.
     fn batches(self: &Arc<Self>, winners: Vec<Winners>) -> impl Stream<Item = Result<Batch>> + Send + use<> {
         let scan = Arc::clone(self);
         async_stream::try_stream! {
@@ -335,8 +336,8 @@ impl TopScan {
         })
     }
 
-    /// Winners tend to win again, and a page is decoded whole for one row. So if an earlier request has read pages of the
-    /// answer's columns, and memory is free, their chunks are loaded and encoded.
+    /// Loads and encodes the whole chunks of the output columns, if an earlier request has read some of their pages and memory is
+    /// free. Winners tend to win again, and a whole page would otherwise be decoded for one row.
     async fn complete_chunks(&self, unit: Unit, group: &RowGroupRef) -> Result<()> {
         let store = &self.reader.scanner.store;
         let planned = self.reader.planned(unit);

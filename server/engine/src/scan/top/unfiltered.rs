@@ -1,10 +1,10 @@
-//! A new filter tests only the first rows of a unit's unfiltered order, if no later row can win.
+//! Tests a new filter on only the unfiltered first rows of a unit, if no later row can win.
 //!
-//! Example: the 20 slowest requests of one country. Earlier units have given 20 of at least 900 ms. If 60 of the unit's slowest
-//! requests take so long, only the country of those 60 is read.
+//! Example: the 20 slowest requests of one country. Earlier units have given 20 requests of at least 900 ms. If 60 requests of
+//! this unit take that long, the country is read for those 60 only.
 //!
-//! The unfiltered first rows are an ordinary result of top rows. They are computed in idle time, once two filters could have used
-//! them.
+//! The unfiltered first rows are an ordinary cached top-rows result. They are computed in idle time, once two filters could have
+//! used them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,22 +23,23 @@ use crate::reuse::{ResultKey, ResultKind, Reuse};
 use crate::scan::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 
-/// A smaller unit is searched as quickly, and its first rows would be a large part of it.
+/// Minimum number of rows in a unit for this shortcut. A smaller unit is searched as quickly, and its first rows would be a large
+/// part of it.
 const MIN_ROWS: u64 = 16 * MAX_TOP_ROWS as u64;
 
 impl TopScan {
-    /// All rows of the unit at a place of the plan that `leaders` would admit, whether or not they match. `None` if the unit has
-    /// to be searched.
+    /// Returns all rows of `unit` that `leaders` would admit, whether or not they match the filter, or `None` if the unit must be
+    /// searched. `at` is the unit's position in the plan.
     pub(super) fn contenders(&self, unit: Unit, at: usize, leaders: &Leaders) -> Option<FirstRows> {
         let planned = self.reader.planned(unit);
         let results = &self.reader.scanner.results;
         let exact = planned.exact_conjuncts();
-        // The cache's state must not decide whether a filter meets the row that it fails on.
+        // Whether a filter sees a row on which it fails must not depend on the state of the cache.
         let is_filtered_safely = !exact.is_empty() && exact.iter().all(|conjunct| !conjunct.shape().can_fail());
         let is_costly = planned.row_group.rows >= MIN_ROWS && !planned.has_few_candidates();
         (is_filtered_safely && is_costly && leaders.bound().is_some()).then_some(())?;
         let (_, order) = self.sizes.last()?;
-        // A filter that comes again gets a result of its own.
+        // A repeated filter gets a cached result of its own instead.
         planned.top_key(order, &self.columns).filter(|own| !results.sightings().note(own))?;
         let key = PlannedUnit { row_group: &planned.row_group.without(u64::MAX), ..planned }.top_key(order, &self.columns)?;
         let Some(kept) = results.get::<FirstRows>(&key, self.reader.request) else {
@@ -52,7 +53,7 @@ impl TopScan {
         (admitted < rows.len()).then(|| (rows[..admitted].to_vec(), demand.clone()))
     }
 
-    /// The contenders that match. They depend on other units, so they are never published.
+    /// Returns the contenders that match the filter. They depend on other units, so they are never published.
     pub(super) async fn matching(
         self: Arc<Self>,
         unit: Unit,
@@ -73,7 +74,8 @@ impl TopScan {
         Ok(((rows, group.tally.demand()), held))
     }
 
-    /// Has the unfiltered first rows published in idle time, if the keys are cached then. A failure is recorded as bypassed.
+    /// Schedules the unfiltered first rows to be published in idle time, if the key columns are cached then. A failure is
+    /// recorded as bypassed.
     fn defer_unfiltered(&self, unit: Unit, key: ResultKey) {
         let scan = Arc::new(Self { reader: self.reader.detached(), ..self.clone() });
         self.reader.scanner.idle.spawn(async move {

@@ -22,13 +22,14 @@ use crate::scan::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 use crate::store::{Demand, RowGroupRef};
 
-/// Encoded keys of up to so many rows are searched on the async thread, which takes under a millisecond.
+/// Maximum number of rows whose encoded keys are searched on the async thread. That takes under a millisecond.
 const MAX_INLINE_ROWS: usize = 256 << 10;
 
-/// A row group's first rows in their order, and what their computation asked for.
+/// A row group's first rows in sort order, with the reads that computing them took.
 pub(super) type FirstRows = (Vec<Leader>, Demand);
 
-/// The keys of the last unit, with its object and its proven conjuncts. Without deletes, those determine the keys' digests.
+/// The cache keys of the previous unit, with its object and its proven conjuncts. Without deletes, these two determine the keys'
+/// digests.
 #[derive(Default)]
 pub(super) struct LastKeys(Option<((usize, u64), Vec<ResultKey>)>);
 
@@ -95,7 +96,8 @@ impl TopScan {
         Ok((first, scanner.store.memory().charge(weight_bytes)))
     }
 
-    /// The first rows that match `exact`, which are the unit's conjuncts or none, and their bytes.
+    /// Returns the first `places` rows that match `exact`, and their size in bytes. `exact` holds the unit's exact conjuncts, or
+    /// is empty.
     pub(super) async fn search(
         self: &Arc<Self>,
         unit: Unit,
