@@ -1,4 +1,4 @@
-//! Chunks on their way out, as they rest: some rows of all columns at a time.
+//! Chunk sets: ranges of rows of all output columns, which are sent in their cached encoding.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -8,31 +8,33 @@ use flightcache_piece::{Chunk, PIECE_ROWS, PieceList};
 
 use super::{PinnedChunk, RowGroupRef};
 
-/// Smaller sets are sent together with what follows them.
+/// Minimum size of a chunk set in bytes. A smaller set is extended with the following rows.
 const MIN_SET_BYTES: usize = 1 << 20;
 
 /// Some rows of a row group, as column chunks.
 #[derive(Clone)]
 pub struct ChunkSet {
-    /// The object that it is of.
+    /// The URL of the object.
     pub url: Arc<str>,
-    /// Its number there.
+    /// The number of the row group in the object.
     pub row_group: u32,
-    /// Rows of each chunk.
+    /// Number of rows in each chunk.
     pub rows: usize,
-    /// Of them, so many at the beginning were sent before.
+    /// Number of leading rows that were already sent.
     pub skipped_rows: usize,
-    /// In the order of the answer's columns.
+    /// The chunks, in the order of the output columns.
     pub chunks: Vec<Chunk>,
-    /// What keeps their memory accounted.
+    /// Keeps the memory of the chunks accounted until it is dropped.
     pub held: Arc<dyn Any + Send + Sync>,
-    /// Set if not all of it is sent: its reader paused, and others needed the memory.
+    /// Set if the chunk set was not sent in full, because its reader paused and other requests needed the memory.
     pub is_abandoned: Arc<AtomicBool>,
 }
 
 impl RowGroupRef {
-    /// The chunks of some of its columns as sets that follow each other: where all of them are in pieces, of few pieces each, so that a reader
-    /// can begin with the first. `None` where a set would have more than `max_set_bytes`.
+    /// Splits `chunks` into consecutive chunk sets, or returns `None` if a set would exceed `max_set_bytes`.
+    ///
+    /// If all chunks are cached as pieces, each set has only a few pieces, so that a reader can start early. Otherwise there is
+    /// one set.
     pub fn chunk_sets(&self, chunks: &Arc<Vec<PinnedChunk>>, max_set_bytes: u64) -> Option<Vec<ChunkSet>> {
         let set = |chunks_of_set: Vec<Chunk>, rows: usize| {
             let bytes: usize = chunks_of_set.iter().map(Chunk::weight_bytes).sum();
@@ -60,7 +62,7 @@ impl RowGroupRef {
         while start < rows {
             let mut end = start;
             let mut bytes = 0;
-            // At multiples of so many rows, pieces of all columns end.
+            // The pieces of all columns end at multiples of `PIECE_ROWS`.
             while end < rows && bytes < MIN_SET_BYTES {
                 let next = (end + PIECE_ROWS).min(rows);
                 bytes += all.iter().map(|pieces| pieces.between(end..next).weight_bytes()).sum::<usize>();

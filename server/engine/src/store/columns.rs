@@ -1,4 +1,4 @@
-//! Whole columns of a row group as Arrow, for the catalog: table formats read their delete files so.
+//! Decodes whole columns of a row group to Arrow for the catalog. Table formats read their delete files this way.
 
 use std::sync::{Arc, Weak};
 
@@ -10,10 +10,11 @@ use futures::{Stream, StreamExt as _};
 use super::{PinnedChunk, RowGroupRef, Store};
 use crate::plan::ColumnDecoder;
 
-/// Rows that are decoded between two yields to the runtime.
+/// Maximum number of rows that are decoded between two yields to the runtime.
 const BATCH_ROWS: usize = 8_192;
 
-/// The catalog holds the decoder, and the store holds the catalog. So the decoder must not keep the store alive.
+/// Creates the catalog's column decoder. The store holds the catalog, which holds the decoder, so the decoder must not keep the
+/// store alive.
 pub(super) fn decoder(store: Weak<Store>) -> ColumnDecoder {
     Box::new(move |footer, row_group, columns, meter| {
         let request = meter.number();

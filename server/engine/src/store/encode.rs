@@ -1,5 +1,6 @@
-//! What becomes of chunks that a second request uses, behind the answers: they are encoded, which takes twice as long as decoding them and
-//! makes all later uses several times as fast, and written to disk.
+//! Encodes the chunks that a second request uses and writes them to disk, in the background.
+//!
+//! Encoding a chunk takes twice as long as decoding it, and makes all later uses several times as fast.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::Ordering;
@@ -19,25 +20,26 @@ use tokio::time::Instant;
 use super::{ChunkKey, ResidentChunk, RowGroupRef, Store};
 use crate::plan::{FileSchema, FooterSummary, panicked};
 
-/// What is encoded may take so many times the bytes of its Parquet pages: it is faster, but what does not fit is slowest.
+/// Maximum ratio of a chunk's encoded size to its Parquet size. Encoded chunks are faster to read, but data that no longer fits
+/// in the cache is slowest.
 const MAX_GROWTH: u64 = 4;
-/// As Arrow, a chunk may be so many times its Parquet bytes: of one that unfolds into more, there would be no end.
+/// Maximum ratio of a chunk's Arrow size to its Parquet size. Encoding is abandoned beyond it, which bounds the work.
 const MAX_UNFOLDING: u64 = 256;
-/// And so many bytes in any case.
+/// Arrow size in bytes that a chunk may always reach, regardless of `MAX_UNFOLDING`.
 const MIN_UNFOLDED_BYTES: u64 = 64 << 20;
 
-/// While scans keep all cores busy, the encoding of a chunk is put off for so long at most.
+/// Maximum time for which the encoding of a chunk is delayed while scans keep all cores busy.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// How often it looks whether they still do.
+/// Interval at which a delayed encoding checks for an idle core.
 const DELAY_STEP: Duration = Duration::from_millis(5);
-/// Cores that a scan keeps busy: one decodes, and one sends.
+/// Number of cores that a scan keeps busy: one decodes, and one sends.
 const CORES_PER_SCAN: usize = 2;
 
-/// So many chunks on disk may wait for their encoding. Others are queued by a later read.
+/// Maximum number of chunks on disk that wait to be encoded. A chunk that finds the queue full is queued by a later read.
 const MAX_QUEUED: usize = 1_024;
 const MAX_TRIED: NonZeroUsize = NonZeroUsize::new(16 * MAX_QUEUED).unwrap();
 
-/// The encoding of chunks that are on disk.
+/// The queue of chunks on disk that wait to be encoded.
 pub(super) struct DiskEncodings {
     queue: Arc<Semaphore>,
     /// The chunks that are queued, or stay Parquet. The lock is never held across an await, and no other is taken under it.
@@ -54,22 +56,22 @@ impl DiskEncodings {
     }
 }
 
-/// What came of encoding a chunk.
+/// The outcome of encoding a chunk.
 enum EncodeOutcome {
     Pieces(PieceList, Reservation),
-    /// It unfolds into too much.
+    /// The decoded chunk is too large.
     TooLarge,
-    /// There is no memory to spare for it.
+    /// There is no memory to spare for the encoding.
     Postponed,
 }
 
 impl Store {
-    /// Has a chunk that is of use encoded, if it rests as Parquet, by a task of its own; then it is written to disk.
+    /// Handles the reuse of a chunk: encodes the chunk in a background task if it is cached as Parquet, and writes it to disk.
     pub(super) fn settle_later(self: &Arc<Self>, key: &ChunkKey, entry: &Pinned<ResidentChunk>, group: &RowGroupRef) {
         self.settle(key, entry, &group.footer.file_schema);
     }
 
-    /// As [`Store::settle_later`], for the chunks of file columns that are resident. Counts as no look-up.
+    /// Like [`Store::settle_later`], for the resident chunks of the file columns `columns`. Does not count as a cache access.
     pub(crate) fn settle_resident(self: &Arc<Self>, footer: &FooterSummary, row_group: u32, columns: &[usize]) {
         let key = |column: usize| Some(ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column)?));
         for key in columns.iter().flat_map(|&column| footer.schema.with_enclosing(column)).filter_map(key) {
@@ -79,7 +81,7 @@ impl Store {
         }
     }
 
-    /// Returns the task that encodes the chunk, if this call began one.
+    /// Encodes a reused chunk and writes it to disk. Returns the encoding task, if this call started one.
     pub(super) fn settle(
         self: &Arc<Self>,
         key: &ChunkKey,
@@ -98,13 +100,15 @@ impl Store {
             self.write_to_disk(key, entry, WriteReason::Reused, None);
             return None;
         }
-        // In this order: who forgets it removes it from memory before the count changes.
+        // The count is read before memory is checked, because an invalidation removes the chunk from memory before it changes the
+        // count.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
         let field = file.field(key.file_column())?.clone();
         let due = Instant::now() + MAX_DELAY;
         Some(tokio::spawn(async move {
-            // Few at a time ask for cores, so that readers wait for few; the others hold no memory meanwhile.
+            // Only a few encoders compete for cores at a time, so that readers wait little. The other encoders hold no memory
+            // meanwhile.
             let Ok(_turn) = store.encoders.acquire().await else { return };
             store.until_a_core_is_idle(due).await;
             if let Some(entry) = entry.upgrade() {
@@ -113,9 +117,11 @@ impl Store {
         }))
     }
 
-    /// Has a chunk that was read from disk as Parquet encoded there, whether or not memory keeps it. Where the data is several
-    /// times the memory, a chunk is evicted before its turn comes, and each later read would decode Parquet again. Returns
-    /// whether this call queued it.
+    /// Queues a Parquet chunk that was read from disk to be encoded on disk, whether or not it stays in memory. Returns whether
+    /// this call queued the chunk.
+    ///
+    /// If the data is several times the size of memory, a chunk is evicted before it is encoded, and each later read would decode
+    /// Parquet again.
     pub(super) fn encode_on_disk_later(self: &Arc<Self>, key: &ChunkKey, group: &RowGroupRef) -> bool {
         let Ok(queued) = Arc::clone(&self.disk_encodings.queue).try_acquire_owned() else { return false };
         if !self.disk.has_room(&key.to_record()) || self.disk_encodings.tried().put(key.clone(), ()).is_some() {
@@ -146,13 +152,13 @@ impl Store {
         true
     }
 
-    /// Encodes a Parquet chunk. The result replaces it in memory, if it is there and may grow, and on disk.
+    /// Encodes a Parquet chunk. The result replaces the chunk on disk, and in memory if the chunk is resident and may grow.
     async fn encode_entry(&self, key: &ChunkKey, entry: &Pinned<ResidentChunk>, field: &Field, forget_count: Option<u64>) {
         let Chunk::Parquet(chunk) = &entry.chunk else { return };
         let (pieces, reservation) = match self.encode(key, chunk.clone(), field.data_type()).await {
             Ok(EncodeOutcome::Pieces(pieces, reservation)) => (pieces, reservation),
             Ok(EncodeOutcome::TooLarge) => return self.leave_as_parquet(key, entry, forget_count),
-            // A later use may have it encoded, unless it is evicted before.
+            // A later use may encode the chunk, unless the chunk is evicted first.
             Ok(EncodeOutcome::Postponed) => {
                 self.write_to_disk(key, entry, WriteReason::Reused, forget_count);
                 return entry.is_settled.store(false, Ordering::Relaxed);
@@ -171,13 +177,14 @@ impl Store {
         self.encoded_sizes.observe(field.name(), entry.weight_bytes(), weight);
         let is_resident = self.is_in_memory(key, entry);
         let growth_bytes = weight.saturating_sub(entry.weight_bytes());
-        // A chunk of a loop would be decoded faster at the price of reading another from the store.
+        // In a cyclic scan that exceeds the cache, a larger chunk would decode faster, but another chunk would have to be read
+        // from the store.
         let may_grow = is_resident && self.chunks.may_grow(key, growth_bytes);
         if is_resident && !may_grow {
             entry.growth_bytes.store(growth_bytes, Ordering::Relaxed);
             entry.is_settled.store(false, Ordering::Relaxed);
         }
-        // On a full disk, a chunk's second record would push out another chunk of the loop.
+        // On a full disk, a chunk's second record would evict another chunk of the cyclic scan.
         let fits_disk = self.disk.has_room(&key.to_record());
         if may_grow {
             if let Some(encoded) = self.chunks.replace(key, entry, resident, weight, Some(reservation)) {
@@ -202,7 +209,8 @@ impl Store {
         self.write_to_disk(key, entry, WriteReason::Reused, forget_count);
     }
 
-    /// Lets a burst of scans go first. They gain nothing from an encoding that begins after them, and would share their cores with it.
+    /// Waits until a core is idle or `due` has passed. Running scans gain nothing from an encoding that starts after them, and
+    /// would have to share their cores with it.
     async fn until_a_core_is_idle(&self, due: Instant) {
         let is_busy = || usize::try_from(self.metrics.active_scans.get()).unwrap_or(0) * CORES_PER_SCAN >= self.cores;
         while is_busy() && Instant::now() < due {
@@ -210,10 +218,10 @@ impl Store {
         }
     }
 
-    /// A chunk in pieces. Between them, whoever waits for a core has it.
+    /// Encodes a chunk into pieces. The core is released between pieces, so that waiting tasks can run.
     async fn encode(&self, key: &ChunkKey, chunk: ParquetChunk, data_type: &DataType) -> Result<EncodeOutcome> {
         let most_bytes = (chunk.weight_bytes() as u64).saturating_mul(MAX_UNFOLDING).max(MIN_UNFOLDED_BYTES);
-        // It takes about as much as it is now. Nothing is evicted for it.
+        // The encoded chunk takes about as much memory as the Parquet chunk. Nothing is evicted to make room for it.
         let Some(mut reservation) = self.memory.try_reserve_free(chunk.weight_bytes() as u64) else {
             return Ok(EncodeOutcome::Postponed);
         };

@@ -1,8 +1,9 @@
-//! Chunks of fields, and the chunks of the columns around them. The store is asked for a leaf once, whichever comes first.
+//! Chunks of nested fields and of their enclosing columns. Each leaf is read from the store once, whether the field or the column
+//! is requested first.
 //!
 //! - A field whose column is cached is a view of that chunk, and takes no memory of its own.
 //! - If that column is too large to be encoded, a field that is read from it is copied out and encoded by itself.
-//! - A column takes the pages of its resident fields, and replaces these.
+//! - A column reuses the pages of its resident fields, and replaces these fields in the cache.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,19 +18,21 @@ use flightcache_tiers::memory::Pinned;
 
 use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store, WantedRows};
 
-/// A column on disk is read for one of its fields only if it takes no more than this part of the memory.
+/// A column is read from disk for one of its fields only if it takes at most the memory's capacity divided by this number.
 const MAX_DISK_SHARE: u64 = 4;
 
 impl Store {
-    /// The chunks of file columns `columns`, in that order. What is missing is loaded together, by one task that goes on as long
-    /// as anybody waits for any of it. What is resident waits for nothing.
+    /// Returns the chunks of the file columns `columns`, in that order.
+    ///
+    /// Missing chunks are loaded together, by one task that continues while any request waits for any of them. Resident chunks
+    /// are returned without waiting.
     pub async fn chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
         let chunks = self.chunks_or_views(group, columns).await?;
         self.count_demand(group, columns, group.ranges(columns));
         Ok(chunks)
     }
 
-    /// Like [`Store::chunks`], for a reader of some rows. It has saved only the pages that these need.
+    /// Like [`Store::chunks`], for a reader that needs only `rows`. Only the pages of these rows count as demand.
     pub(crate) async fn chunks_for(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -87,13 +90,14 @@ impl Store {
         }
     }
 
-    /// The column whose chunk a column is read from: itself, or one around it that is cached or `asked` for too.
+    /// Returns the column whose chunk `column` is read from: the column itself, or an enclosing column that is cached or also in
+    /// `asked`.
     fn holder(&self, group: &RowGroupRef, column: usize, asked: &[usize]) -> usize {
         let outermost = || group.footer.with_enclosing(column).filter(|outer| asked.contains(outer)).last();
         self.cached_holder(group, column).or_else(outermost).unwrap_or(column)
     }
 
-    /// The column, or the smallest one around it, that is in memory or else on disk.
+    /// Returns `column` or its smallest enclosing column that is in memory, or else the smallest that is on disk.
     pub(super) fn cached_holder(&self, group: &RowGroupRef, column: usize) -> Option<usize> {
         let is_on_disk = |&outer: &usize| {
             let bytes = group.footer.id.as_ref().and_then(|object| self.disk.record_bytes(&group.key(object, outer).to_record()));
@@ -103,12 +107,12 @@ impl Store {
         resident.or_else(|| group.footer.with_enclosing(column).find(is_on_disk))
     }
 
-    /// Whether a column, or one around it, is in memory.
+    /// Returns whether a column, or a column that encloses it, is in memory.
     pub(super) fn is_at_hand(&self, group: &RowGroupRef, column: usize) -> bool {
         group.footer.with_enclosing(column).any(|outer| self.peek(group, outer, false).is_some())
     }
 
-    /// The fields of a column that are resident as Parquet, each with its pages.
+    /// Returns the fields of a column that are resident as Parquet, each with its pages.
     fn resident_fields(&self, group: &RowGroupRef, column: usize) -> Vec<(ChunkKey, ByteSegments)> {
         let resident = |field: usize| {
             let key = group.key(group.footer.id.as_ref()?, field);
@@ -118,7 +122,7 @@ impl Store {
         group.footer.enclosed(column).filter_map(resident).collect()
     }
 
-    /// The leaves of a column that its resident fields have, and the ranges of the others.
+    /// Returns the bytes of a column's leaves that its resident fields already hold, and the byte ranges of the other leaves.
     pub(super) fn leaves_to_read(&self, group: &RowGroupRef, column: usize) -> (Vec<ByteSegments>, Vec<std::ops::Range<u64>>) {
         let fields = self.resident_fields(group, column);
         let (mut known, mut missing) = (Vec::new(), Vec::new());
@@ -143,7 +147,7 @@ impl Store {
     }
 }
 
-/// A field's chunk, which shares the memory of the chunk of a column around it.
+/// Returns a field's chunk as a view that shares memory with `chunk`, the chunk of the enclosing column `holder`.
 pub(super) fn view(group: &RowGroupRef, column: usize, holder: usize, chunk: &Chunk) -> Result<Chunk> {
     let footer = &group.footer;
     let missing = || Error::internal("the column around it lacks it");
@@ -167,7 +171,7 @@ pub(super) fn view(group: &RowGroupRef, column: usize, holder: usize, chunk: &Ch
     }
 }
 
-/// Structs with only the fields that a type has, which is how a variant's key is cut out of the variant.
+/// Removes from structs the fields that the type `to` lacks. This is how a variant's key is extracted from the variant.
 fn narrowed(array: ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let (Some(structs), DataType::Struct(fields)) = (array.as_struct_opt().filter(|_| array.data_type() != to), to) else {
         return Ok(array);

@@ -37,7 +37,8 @@ impl FloatBounds {
 }
 
 impl Store {
-    /// `None` unless the chunk has floats, and is in memory as pieces. The first call reads them. Counts as no use.
+    /// Returns the bounds of a chunk of floats, or `None` unless the chunk is in memory as pieces. The first call computes the
+    /// bounds. Does not count as a cache access.
     pub(crate) async fn float_bounds(
         &self,
         footer: &Footer,

@@ -1,8 +1,9 @@
-//! What a request has loaded of one row group and still needs, whether or not the cache admits it.
+//! The data that a request has loaded from one row group and still needs, whether or not the cache admits it.
 //!
 //! Example: `SELECT id, a WHERE id = 7`. The chunk of `id` stays here after the filter, while `a` is loaded.
 //!
-//! The bytes are a lease, so a request that waits holds nothing that another could wait for. What was revoked is loaded again.
+//! The bytes are held in a lease, so a waiting request holds no memory that another request could wait for. Revoked data is
+//! loaded again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +14,8 @@ use super::pages::{Block, LeafPages};
 use super::whole_objects::WholeObject;
 use super::{ResidentChunk, RowGroupRef, Store};
 
-/// Clones of a [`RowGroupRef`] share it. Its lock is never held across an await, and comes before the budget's.
+/// The kept data, which the clones of a [`RowGroupRef`] share. The lock is never held across an await, and is taken before the
+/// lock of the memory budget.
 pub(crate) struct Kept(Mutex<KeptState>);
 
 pub(super) struct KeptState {
@@ -26,16 +28,17 @@ pub(super) struct KeptState {
 
 #[derive(Default)]
 pub(super) struct KeptBytes {
-    /// By row group, file column, and whether the entry has only some pages.
+    /// The cache entries by row group, file column, and whether the entry has only some pages.
     entries: HashMap<(u32, usize, bool), Pinned<ResidentChunk>>,
     /// A small object that came with its footer.
     pub(super) whole_object: Option<Pinned<WholeObject>>,
-    /// By leaf, in the order of the object.
+    /// The loaded blocks of each leaf, in the order of their offsets in the object.
     pub(super) blocks: HashMap<usize, Vec<Block>>,
 }
 
 impl RowGroupRef {
-    /// The same row group, which keeps what is loaded for it until [`RowGroupRef::keep_only`] or its drop.
+    /// Returns a handle to the same row group that keeps the data loaded for it, until [`RowGroupRef::keep_only`] is called or
+    /// the handle is dropped.
     pub(crate) fn keeping(&self, memory: &Memory) -> Self {
         let new = || KeptState { lease: memory.lease(), counted: Vec::new(), leaves: HashMap::new() };
         Self { kept: self.kept.clone().or_else(|| Some(Arc::new(Kept(Mutex::new(new()))))), ..self.clone() }
@@ -45,7 +48,7 @@ impl RowGroupRef {
         Some(self.kept.as_ref()?.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Uses the kept bytes, which renews their lease.
+    /// Calls `work` with the kept bytes, and renews their lease.
     pub(super) fn with_kept<T>(&self, work: impl FnOnce(&mut KeptBytes) -> T) -> Option<T> {
         let state = self.kept_state()?;
         let mut bytes = state.lease.take().unwrap_or_default();
@@ -74,7 +77,7 @@ impl RowGroupRef {
         self.kept_state().is_some_and(|state| !state.leaves.is_empty())
     }
 
-    /// Those of these columns that no earlier call was given.
+    /// Returns the `columns` that were not passed to an earlier call, and marks them as counted.
     pub(super) fn uncounted(&self, mut columns: Vec<usize>) -> Vec<usize> {
         if let Some(mut state) = self.kept_state() {
             columns.retain(|column| !state.counted.contains(column));
@@ -85,7 +88,8 @@ impl RowGroupRef {
 }
 
 impl Store {
-    /// A column's chunk, or its entry of pages, if the request keeps it or it is resident. Counts as no use.
+    /// Returns a column's chunk, or its entry of pages if `is_pages`, if the request keeps it or it is resident. Does not count
+    /// as a cache access.
     pub(super) fn peek(&self, group: &RowGroupRef, column: usize, is_pages: bool) -> Option<Pinned<ResidentChunk>> {
         group.kept_entry(column, is_pages).or_else(|| {
             let object = group.footer.id.as_ref()?;

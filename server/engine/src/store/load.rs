@@ -1,4 +1,4 @@
-//! Getting column chunks: from memory, from a load under way, or from where they are.
+//! Gets column chunks from memory, from a load in flight, or by a new load from the disk, a peer or the object store.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,19 +15,20 @@ use super::pages::PageHistory;
 use super::peers::PulledChunk;
 use super::{CHUNK_OVERHEAD_BYTES, ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
-/// So often a request looks for chunks while memory is short. Then it reads them all for itself, with one reservation.
+/// Maximum number of times that a request looks up its chunks while memory is short. It then reads them all for itself, with one
+/// reservation.
 const MAX_LOOKUPS: usize = 2;
-/// Another server waits so long for a load under way before it matters whether memory is short.
+/// Time that a peer's request waits for a load in flight before each check of whether memory is short.
 const PEER_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) type ChunkPermit = Permit<ChunkKey, ResidentChunk, Error>;
-/// A resident chunk, or one that is being loaded.
+/// A resident chunk, or a chunk that is being loaded.
 type FoundChunk = Result<Pinned<ResidentChunk>, PendingChunk>;
 
 /// A chunk that is being loaded.
 struct PendingChunk {
     load: SharedLoad<ResidentChunk, Error>,
-    /// Another request began the load.
+    /// Whether another request started the load.
     is_reused: bool,
 }
 
@@ -47,7 +48,7 @@ impl ResidentChunk {
         }
     }
 
-    /// The same chunk in another form.
+    /// Returns an entry for the same chunk in another encoding, which keeps the count of uses.
     pub(super) fn reshaped(&self, chunk: Chunk) -> Self {
         Self { uses: self.uses.load(Ordering::Relaxed).into(), is_reused: true.into(), ..Self::new(chunk) }
     }
@@ -58,9 +59,9 @@ impl ResidentChunk {
 }
 
 impl Store {
-    /// Like [`Store::chunks`], with each column cached under its own key, even if a column around it is cached.
+    /// Like [`Store::chunks`], but caches each column under its own key, even if an enclosing column is cached.
     pub(crate) async fn own_chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
-        // What another server asks for would not go to another owner.
+        // A peer's request does not count towards a slot's heat, because it would not move to another owner.
         if !group.is_for_peer {
             self.cluster.touched(|| group.slot(), || group.decoded_bytes(columns));
         }
@@ -79,8 +80,8 @@ impl Store {
                 let landed =
                     if has_joined && group.is_for_peer { self.unless_memory_is_short(group, landed).await } else { landed.await };
                 match landed {
-                    // Who began the load may have been another server, which waits for no memory. Of all who joined it, one
-                    // leads the next.
+                    // The load may have been started for a peer, and such a load does not wait for memory. One of the requests
+                    // that joined it leads the next load.
                     Err(error) if has_joined && !group.is_for_peer && error.kind == ErrorKind::ResourceExhausted => continue,
                     landed => landed?,
                 }
@@ -92,7 +93,7 @@ impl Store {
             for (column, entry) in &loaded {
                 group.keep(*column, false, entry);
             }
-            // A chunk is lacking only if a request had to wait for memory, revoked the lease, and evicted the chunk.
+            // A chunk is missing only if another request had to wait for memory, revoked the lease, and evicted the chunk.
             let chunk =
                 |column: &usize| loaded.get(column).cloned().or_else(|| self.peek(group, *column, false)).map(PinnedChunk);
             if let Some(chunks) = columns.iter().map(chunk).collect() {
@@ -103,7 +104,8 @@ impl Store {
         self.uncached(group, columns).await
     }
 
-    /// Looks chunks up, and begins to load those that nobody loads. Also returns whether others load any.
+    /// Looks up chunks, and starts to load the chunks that are neither resident nor in flight. Also returns whether any chunk
+    /// joined another request's load.
     fn look_up(self: &Arc<Self>, group: &RowGroupRef, keys: &[ChunkKey]) -> (Vec<FoundChunk>, bool) {
         let load = LoadGroup::new();
         let (mut found, mut permits) = (Vec::with_capacity(keys.len()), Vec::new());
@@ -131,11 +133,12 @@ impl Store {
             let group = RowGroupRef { record: None, ..group.clone() };
             load.spawn(Arc::clone(self).load(group, permits));
         }
-        // From here on only those who wait for it keep the load alive.
+        // From here on, only the waiting requests keep the load alive.
         (found, has_joined)
     }
 
-    /// What another server waits for, unless loads here wait for memory. They could wait for that server in turn.
+    /// Awaits `landed` for a peer, but fails if loads on this node are waiting for memory. Those loads could be waiting for that
+    /// peer in turn.
     async fn unless_memory_is_short<T>(&self, group: &RowGroupRef, landed: impl Future<Output = Result<T>>) -> Result<T> {
         let is_short = async {
             tokio::time::sleep(PEER_PATIENCE).await;
@@ -190,13 +193,14 @@ impl Store {
         group.looked_up(columns, found.iter().map(Result::is_ok));
     }
 
-    /// The task of one load: reserve, get, hand over.
+    /// Runs one load: reserves memory, gets the chunks from the disk, a peer or the store, and completes their permits.
     async fn load(self: Arc<Self>, group: RowGroupRef, permits: Vec<ChunkPermit>) {
         let (began, all) = (Instant::now(), permits.len());
-        // What memory has no room for is written to disk all the same, unless anything is forgotten from here on.
+        // A chunk that memory does not admit is still written to disk, unless an invalidation happens from here on.
         let forget_count = (group.populate == Populate::Auto).then(|| self.disk.forget_count());
         let columns: Vec<usize> = permits.iter().map(|permit| permit.key().file_column()).collect();
-        // The first one last: who waits for several waits for that, and finds nothing of this load when it looks again.
+        // The first permit fails last. A request waits for its first chunk first, so its retry then finds nothing left of this
+        // load.
         let fail =
             |permits: Vec<ChunkPermit>, error: Error| permits.into_iter().rev().for_each(|permit| permit.fail(error.clone()));
         let mut reservation = match self.reserve(&group, group.weight_bytes(&columns)).await {
@@ -261,7 +265,7 @@ impl Store {
 
     /// Reserves memory for chunks of a row group.
     async fn reserve(&self, group: &RowGroupRef, bytes: u64) -> Result<Reservation> {
-        // Who waits for another server must not have that one wait for memory: two of them could wait for each other.
+        // A load for a peer must not wait for memory, or two servers could wait for each other.
         if group.is_for_peer {
             let refused = || group.error(ErrorKind::ResourceExhausted, "there is no memory for it at the moment");
             return self.memory.try_reserve(bytes).ok_or_else(refused);
@@ -277,7 +281,8 @@ impl Store {
         })
     }
 
-    /// Reads file columns from the object store. `done` is given each chunk as soon as its bytes are there, with what was given with the column.
+    /// Reads file columns from the object store. Calls `done` with each chunk as soon as its bytes arrive, along with the value
+    /// that was passed with the column.
     async fn read_parquet<T>(
         &self,
         group: &RowGroupRef,
@@ -304,7 +309,7 @@ impl Store {
         footer.object.read(footer.version(), waiting, &self.limits, &group.meter, read).await;
     }
 
-    /// Chunks that do not stay: of objects without a version, and of row groups that memory has no room for.
+    /// Reads chunks without caching them. This serves objects without a version, and row groups that memory has no room for.
     pub(crate) async fn uncached(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
         let bytes = group.weight_bytes(columns).max(self.bytes_on_disk(group, columns));
         let mut reserved = self.reserve(group, bytes).await?;
@@ -332,22 +337,23 @@ impl Store {
         columns.iter().map(detach).collect()
     }
 
-    /// Chunks that other servers have; none where there are none to ask.
+    /// Pulls chunks from peers. Returns no chunks if there is no peer to request them from.
     async fn pulled(&self, group: &RowGroupRef, columns: &[usize], transit: Reservation) -> HashMap<usize, PulledChunk> {
-        // What came with the footer need not be asked for.
+        // An object that arrived whole with its footer is already in memory.
         if self.whole_objects.has(&group.footer) {
             return HashMap::new();
         }
         self.peers.pull(group, columns, transit).await
     }
 
-    /// The chunks of file columns that are resident. Counts as no use.
+    /// Returns the chunk of each file column if it is resident. Does not count as a cache access.
     pub fn resident(&self, group: &RowGroupRef, columns: &[usize]) -> Vec<Option<PinnedChunk>> {
         let Some(object) = &group.footer.id else { return vec![None; columns.len()] };
         columns.iter().map(|&column| self.chunks.peek(&group.key(object, column)).map(PinnedChunk)).collect()
     }
 
-    /// The chunks of file columns that are in memory or on disk. Those from the disk stay out of the cache, and are no hits.
+    /// Returns the chunk of each file column if it is in memory or on disk. Chunks from the disk are neither cached in memory nor
+    /// counted as hits.
     pub(super) async fn held(&self, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<Option<PinnedChunk>>> {
         let mut held = self.resident(group, columns);
         for (&column, chunk) in columns.iter().zip(&mut held).filter(|(_, chunk)| chunk.is_none()) {
@@ -365,7 +371,7 @@ impl Store {
         Ok(held)
     }
 
-    /// Keys of resident chunks, hottest first.
+    /// Returns the keys of the resident chunks, hottest first.
     pub(crate) fn hottest_first(&self) -> Vec<ChunkKey> {
         let mut keys = self.chunks.walk(|| self.chunks.hottest_first());
         keys.retain(|key| !key.is_preview);

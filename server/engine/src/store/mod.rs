@@ -4,7 +4,7 @@
 //!  Store::chunks_of_rows --pages.rs: only some pages, where few rows are wanted; windows, where the columns do not fit
 //!       |
 //!  Store::chunks (fields.rs) --load.rs--> memory | disk (on_disk.rs) | other servers (peers.rs) | the object store (runs.rs)
-//!                               \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
+//!                               \--encode.rs: what a second request uses is encoded and written to disk, in the background
 //! ```
 //!
 //! `savings.rs` counts what the store would have served without a cache, and `traced.rs` gives access traces their sizes.
@@ -66,9 +66,9 @@ use self::whole_objects::WholeObjects;
 pub(crate) use self::written::Tier;
 use crate::plan::{Catalog, Footer, ReadAlong, Reading};
 
-/// What a resident chunk takes beside its data: keys, list links and headers, roughly.
+/// Approximate bytes that a resident chunk takes in addition to its data: keys, list links and headers.
 pub(crate) const CHUNK_OVERHEAD_BYTES: u64 = 512;
-/// The readers of one large object share so many locks.
+/// Maximum number of cache partitions, and so of locks, over which the chunks of one object are spread.
 const PARTITIONS_PER_OBJECT: u32 = 16;
 
 /// One column or field of one row group of one object version, or some of its pages.
@@ -76,12 +76,12 @@ const PARTITIONS_PER_OBJECT: u32 = 16;
 pub struct ChunkKey {
     /// The object and its version.
     pub object: Arc<ObjectId>,
-    /// Row group.
+    /// The number of the row group in the object.
     pub row_group: u32,
-    /// The column: a root, or a field that is numbered behind the roots. Its two highest bits are the column's [`Reading`], so a
-    /// chunk is never taken for one of another type.
+    /// The file column: a root column, or a field, which is numbered after the roots. The two highest bits hold the column's
+    /// [`Reading`], so a chunk is never mistaken for a chunk of another type.
     pub column: u32,
-    /// Only some of its pages.
+    /// Whether the entry holds only some pages of the chunk.
     pub is_preview: bool,
 }
 
@@ -97,14 +97,15 @@ impl ChunkKey {
         Self::column_of(self.column)
     }
 
-    /// The file column in a value of [`ChunkKey::column`].
+    /// Extracts the file column from a value of [`ChunkKey::column`].
     pub(crate) fn column_of(column: u32) -> usize {
         column as usize % (1 << Self::READING_BIT)
     }
 }
 
 impl CacheKey for ChunkKey {
-    /// All chunks of a row group lie in one partition, and those of an object in few: an invalidation walks only these.
+    /// Puts all chunks of a row group in one partition, and the chunks of an object in a few, so that an invalidation visits only
+    /// these partitions.
     fn partition_hash(&self) -> u64 {
         partition_hash(&self.object.url, self.row_group)
     }
@@ -114,25 +115,26 @@ fn partition_hash(url: &str, row_group: u32) -> u64 {
     u64::from(Slot::of(url, Part::Footer).get()) + u64::from(row_group % PARTITIONS_PER_OBJECT)
 }
 
-/// What rests in memory.
+/// A chunk that is cached in memory, with its usage state.
 #[derive(Debug)]
 pub(crate) struct ResidentChunk {
     chunk: Chunk,
-    /// Requests that used it.
+    /// Number of requests that have used the chunk.
     uses: AtomicU32,
-    /// Another request than the one that loaded it has used it: it belongs on disk.
+    /// Whether a request other than the loading request has used the chunk, which makes it worth writing to disk.
     is_reused: AtomicBool,
-    /// It was taken up to be encoded and written to disk, and need not be again.
+    /// Whether the chunk was already scheduled to be encoded and written to disk.
     is_settled: AtomicBool,
-    /// Encoding would make it too large, so it keeps its Parquet pages for good.
+    /// Whether the chunk permanently keeps its Parquet pages, because encoding failed or would make it too large.
     stays_parquet: AtomicBool,
-    /// It is larger once encoded, and there was no room for that. It is tried again when it may grow by so many bytes.
+    /// Bytes by which encoding would grow the chunk, if there was no room for that. Encoding is retried once the chunk may grow
+    /// that much.
     growth_bytes: AtomicU64,
     history: PageHistory,
     float_bounds: OnceLock<Option<FloatBounds>>,
-    /// The chunk whose memory it shares, if it is a view of a field.
+    /// The chunk whose memory this chunk shares, if this chunk is a view of a field.
     _viewed: Option<PinnedChunk>,
-    /// The blocks whose memory it shares, if it is a window or was read in parts.
+    /// The blocks whose memory this chunk shares, if it is a window or was read in parts.
     _blocks: Vec<Block>,
 }
 
@@ -150,7 +152,7 @@ impl std::ops::Deref for PinnedChunk {
 
 type ChunkCache = Cache<ChunkKey, ResidentChunk, Error>;
 
-/// Column chunks, in tiers.
+/// The tiered cache of column chunks.
 pub struct Store {
     chunks: Arc<ChunkCache>,
     whole_objects: WholeObjects,
@@ -158,9 +160,9 @@ pub struct Store {
     catalog: Arc<Catalog>,
     limits: FetchLimits,
     cores: usize,
-    /// Bounds the blocking threads that compute, however many the scheduler lets start.
+    /// Limits the number of blocking threads that compute, regardless of how many the scheduler admits.
     cpu: Arc<Semaphore>,
-    /// Chunks that are being encoded take a permit each.
+    /// Limits the number of chunks that are encoded concurrently.
     encoders: Semaphore,
     disk_encodings: DiskEncodings,
     disk: Arc<DiskCache>,
@@ -174,11 +176,11 @@ pub struct Store {
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
     reused_bytes: AtomicU64,
-    /// See `peers/hand_over.rs`.
+    /// The slots whose data this node may still have to hand over. See `peers/hand_over.rs`.
     owed_slots: std::sync::Mutex<std::collections::HashSet<Slot>>,
 }
 
-/// A row group of an object version, and for whom it is read.
+/// A row group of an object version, with the context of the request that reads it.
 #[derive(Clone)]
 pub struct RowGroupRef {
     pub(crate) footer: Arc<Footer>,
@@ -187,17 +189,17 @@ pub struct RowGroupRef {
     pub(crate) populate: Populate,
     pub meter: Arc<ScanMeter>,
     pub record: Option<Arc<RowGroupRecord>>,
-    /// It is read for another server of the cluster.
+    /// Whether the row group is read for another server of the cluster.
     pub(crate) is_for_peer: bool,
-    /// The neighbours that it is read from the store with.
+    /// The run of neighbouring row groups that are read from the store together with this row group.
     pub(crate) run: Option<Arc<Run>>,
-    /// What the request has loaded of it and still needs.
+    /// The data that the request has loaded from this row group and still needs.
     pub(crate) kept: Option<Arc<Kept>>,
     pub(crate) tally: Arc<Tally>,
 }
 
 impl RowGroupRef {
-    /// A row group that is read alone, for a client, and is in no trace.
+    /// Creates a reference to a row group that is read for a client, without a run and without a trace.
     pub(crate) fn new(footer: Arc<Footer>, row_group: u32, request: u64, meter: Arc<ScanMeter>) -> Self {
         let tally = Arc::new(Tally::new(&meter));
         Self {
@@ -218,7 +220,7 @@ impl RowGroupRef {
         Slot::of(self.footer.object.url(), Part::RowGroup(self.row_group))
     }
 
-    /// Its rows.
+    /// Returns the number of rows in the row group.
     pub fn rows(&self) -> usize {
         self.footer.row_group_rows(self.row_group)
     }
@@ -231,18 +233,18 @@ impl RowGroupRef {
         ChunkKey { is_preview: true, ..self.key(object, column) }
     }
 
-    /// Bytes that are read for these columns, the gaps between them included.
+    /// Returns the number of bytes that are read for these columns, including the gaps between them.
     fn fetched_bytes(&self, columns: &[usize]) -> u64 {
         read_bytes(&self.ranges(columns))
     }
 
-    /// What the chunks of these columns take in memory as they are read.
+    /// Returns the bytes that the chunks of these columns take in memory when they are loaded as Parquet.
     fn weight_bytes(&self, columns: &[usize]) -> u64 {
         let weight = |&column: &usize| self.footer.compressed_bytes(self.row_group, column) + 2 * CHUNK_OVERHEAD_BYTES;
         columns.iter().map(weight).fold(0, u64::saturating_add)
     }
 
-    /// What their values take, about.
+    /// Returns the estimated size in bytes of the decoded values of these columns.
     fn decoded_bytes(&self, columns: &[usize]) -> u64 {
         columns.iter().map(|&column| self.footer.decoded_bytes_estimate(self.row_group, column)).sum()
     }
@@ -251,11 +253,11 @@ impl RowGroupRef {
         columns.iter().flat_map(|&column| self.footer.chunk_ranges(self.row_group, column)).collect()
     }
 
-    /// Records a look-up of file columns; `resident` says of each whether it was.
+    /// Records a look-up of file columns in the access trace. `resident` yields for each column whether it was a hit.
     fn looked_up(&self, columns: &[usize], resident: impl Iterator<Item = bool>) {
         let Some(record) = &self.record else { return };
         let found = columns.iter().zip(resident).map(|(&column, hit)| {
-            // Once the chunk is there, `traced.rs` replaces this size.
+            // Once the chunk is loaded, `traced.rs` replaces this size.
             let bytes = self.footer.compressed_bytes(self.row_group, column).saturating_add(CHUNK_OVERHEAD_BYTES);
             ColumnLookup { column: self.footer.file_schema.root_of(column) as u32, bytes, hit }
         });
@@ -266,7 +268,7 @@ impl RowGroupRef {
         Error::new(kind, format!("{} row group {}: {what}", self.footer.object.url(), self.row_group))
     }
 
-    /// The error of a column's bytes, which names the column.
+    /// Adds the object, the row group and the column's name to an error in decoding a column.
     pub(crate) fn column_error(&self, column: usize, error: &Error) -> Error {
         let error = self.footer.decode_error(error);
         self.error(error.kind, &format!("column {:?}: {}", self.footer.field(column).name(), error.message))
@@ -278,7 +280,7 @@ impl RowGroupRef {
 }
 
 impl Store {
-    /// A store whose memory holds no chunks yet.
+    /// Creates a store with no chunks in memory.
     pub fn new(
         memory: &Arc<Memory>,
         partitions: usize,
@@ -329,38 +331,39 @@ impl Store {
         store
     }
 
-    /// The memory that chunks rest in.
+    /// Returns the memory budget that holds the chunks.
     pub fn memory(&self) -> &Arc<Memory> {
         &self.memory
     }
 
-    /// A whole chunk, if it is in memory. This counts as no use.
+    /// Returns a whole chunk if it is in memory. Does not count as a cache access.
     pub(crate) fn whole_in_memory(&self, footer: &Footer, row_group: u32, column: usize) -> Option<PinnedChunk> {
         self.chunks.peek(&ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column))).map(PinnedChunk)
     }
 
-    /// Values that a scan has computed, as a chunk that is accounted and not cached.
+    /// Wraps values that a scan has computed in a chunk whose memory is accounted, but which is not cached.
     pub(crate) fn computed_chunk(&self, pieces: PieceList, weight_bytes: u64) -> PinnedChunk {
         PinnedChunk(self.chunks.detached(ResidentChunk::new(Chunk::Pieces(pieces)), weight_bytes))
     }
 
-    /// The other servers.
+    /// Returns the pool of connections to the other servers.
     pub fn peers(&self) -> &Arc<PeerPool> {
         &self.peers
     }
 
-    /// Permits for work that keeps a core busy.
+    /// Returns the semaphore that limits CPU-bound work.
     pub fn cpu(&self) -> &Arc<Semaphore> {
         &self.cpu
     }
 
-    /// Cores that no blocking thread computes on.
+    /// Returns the number of cores on which no blocking thread is computing.
     pub(crate) fn idle_cores(&self) -> usize {
         self.cpu.available_permits().saturating_sub(3 * self.cores)
     }
 
-    /// Runs work that keeps a core busy, on a blocking thread and in its payer's turn. It goes on whether the result is polled or not.
-    /// Dropping the result takes work that has not begun out of the queue.
+    /// Runs CPU-bound work on a blocking thread, once the scheduler grants `payer` a core.
+    ///
+    /// The work proceeds whether or not the returned future is polled. Dropping the future cancels work that has not started.
     pub fn compute<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,
         payer: Payer,
@@ -382,24 +385,26 @@ impl Store {
         }
     }
 
-    /// The server's metrics.
+    /// Returns the server's metrics.
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
-    /// What its memory counts.
+    /// Returns the statistics of the in-memory chunk cache.
     pub fn stats(&self) -> flightcache_tiers::memory::CacheStats {
         self.chunks.stats()
     }
 
-    /// Local disks.
+    /// Returns the disk cache.
     #[doc(hidden)]
     pub fn disk(&self) -> &Arc<DiskCache> {
         &self.disk
     }
 
-    /// Forgets chunks whose object and version match, in memory and on disk; of these URLs, if they are known. Returns number and bytes of those
-    /// that were in memory, and whether none of them is found after a restart.
+    /// Invalidates the chunks of matching object versions, in memory and on disk. `urls`, if known, narrows the search.
+    ///
+    /// Returns the number and the bytes of the chunks that were in memory, and `Ok` if no invalidated chunk can reappear after a
+    /// restart.
     pub(crate) async fn invalidate_if(
         &self,
         urls: Option<&[&str]>,
@@ -407,7 +412,8 @@ impl Store {
     ) -> ((u64, u64), Result<()>) {
         self.whole_objects.invalidate_if(&matches);
         self.part_costs.invalidate_if(&matches);
-        // Memory at once; and together with the disk, once all of that is known, what was on its way from one to the other.
+        // Memory is cleared twice: at once, and again with the disk once its contents are known, to catch chunks that were moving
+        // between the tiers.
         let is_invalid = |key: &ChunkKey| matches(&key.object);
         let hashes = |url| (0..PARTITIONS_PER_OBJECT).map(move |row_group| partition_hash(url, row_group));
         let in_memory = || match urls {
@@ -419,7 +425,7 @@ impl Store {
         ((at_once.0 + later.0, at_once.1 + later.1), forgotten)
     }
 
-    /// Calls `visit` with every resident chunk, which counts as no use.
+    /// Calls `visit` with every resident chunk. Does not count as a cache access.
     pub(crate) fn for_each_resident(&self, mut visit: impl FnMut(&ChunkKey, &Chunk, u64)) {
         self.chunks.for_each_resident(|key, entry: &Entry<ResidentChunk>| {
             if !key.is_preview {

@@ -1,4 +1,4 @@
-//! The tier between memory and other servers: chunks on local disks, as they rested in memory.
+//! The disk tier, between memory and the other servers. It stores chunks in the same encoding as memory.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -19,14 +19,17 @@ use super::load::ChunkPermit;
 use super::{ChunkCache, ChunkKey, ResidentChunk, RowGroupRef, Store};
 use crate::plan::{FooterCache, FooterSummary};
 
-/// How long writing what is in memory may wait for one batch of it.
+/// Maximum time that writing resident chunks to disk waits for the disk to take one batch.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// With the half minute for which a segment stays open, a reused chunk survives a crash within a minute.
+/// Minimum interval between two passes that write reused chunks to disk. A segment stays open for half a minute, so a reused
+/// chunk is durable within a minute.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The reused chunks that the disk lacks, and one of each other object, whose footer it may lack. The most used come first. Only
-/// as many count as take half of the disk: more would push each other out again and again.
+/// Returns the reused chunks that are not on disk, the most used first.
+///
+/// The list also has one chunk of each other object, because the disk may lack that object's footer. Only the chunks that fit in
+/// half of the disk are considered, since more would keep evicting each other.
 fn missing_on_disk(chunks: &ChunkCache, disk: &DiskCache) -> Vec<ChunkKey> {
     let mut reused = Vec::new();
     chunks.for_each_resident(|key, entry| {
@@ -54,12 +57,12 @@ impl ChunkKey {
     }
 }
 
-/// Tells whether what a record holds is in memory.
+/// Returns a function that checks whether the chunk or footer of a disk record is in memory.
 pub(super) fn is_resident(
     chunks: &Arc<ChunkCache>,
     footers: &Arc<FooterCache>,
 ) -> impl Fn(&RecordKey) -> bool + Clone + Send + Sync + 'static {
-    // They hold the disk cache, which keeps this.
+    // The references are weak because both caches hold the disk cache, which holds this closure.
     let (chunks, footers) = (Arc::downgrade(chunks), Arc::downgrade(footers));
     move |record| {
         let RecordPart::Chunk { row_group, column } = record.part else {
@@ -71,14 +74,14 @@ pub(super) fn is_resident(
 }
 
 impl Store {
-    /// Hands over the chunks that are on disk; returns the permits of the others.
+    /// Loads the chunks that are on disk and completes their permits. Returns the permits of the other chunks.
     pub(super) async fn load_from_disk(
         self: &Arc<Self>,
         group: &RowGroupRef,
         permits: Vec<ChunkPermit>,
         reservation: &mut Reservation,
     ) -> Vec<ChunkPermit> {
-        // What came with the footer is in memory.
+        // An object that arrived whole with its footer is already in memory.
         if !self.disk.is_enabled() || self.whole_objects.has(&group.footer) {
             return permits;
         }
@@ -110,7 +113,7 @@ impl Store {
                     let resident = ResidentChunk::new(chunk);
                     let weight = resident.weight_bytes();
                     let entry = permit.complete(resident, weight, share);
-                    // It was used before, or it would not have been written.
+                    // The chunk was used before, or it would not have been written to disk.
                     if matches!(entry.chunk, Chunk::Parquet(_)) && self.encode_on_disk_later(&key, group) {
                         entry.is_reused.store(true, Ordering::Relaxed);
                         entry.is_settled.store(true, Ordering::Relaxed);
@@ -144,16 +147,16 @@ impl Store {
         let types = [data_type.clone()];
         let memory = Arc::clone(&self.memory);
         let parse = move |set: Buffer| {
-            // Beside the chunk, for which memory is reserved.
+            // The record takes memory in addition to the chunk, for which memory is already reserved.
             let _record = memory.charge(set.len() as u64);
             let chunk = read_chunks(&set, rows, &types)?.pop().ok_or_else(|| Error::internal("a record without a chunk"))?;
-            // Pieces would keep each other in memory. Parquet pages are all of their record.
+            // Pieces are copied, since each would keep the whole record in memory. Parquet pages fill their record anyway.
             if matches!(chunk, Chunk::Parquet(_)) { Ok(chunk) } else { chunk.into_own_memory() }
         };
         self.disk.read(&key.to_record(), parse).await
     }
 
-    /// Chunks of file columns that are on disk, for readers that memory has no room for.
+    /// Reads the chunks of file columns that are on disk without caching them, for readers that memory has no room for.
     pub(super) async fn chunks_on_disk(&self, group: &RowGroupRef, columns: &[usize]) -> HashMap<usize, Chunk> {
         let Some(object) = &group.footer.id else { return HashMap::new() };
         let reads = columns.iter().map(|&column| {
@@ -163,35 +166,37 @@ impl Store {
         futures::future::join_all(reads).await.into_iter().flatten().collect()
     }
 
-    /// Bytes of the chunks of these columns that are on disk.
+    /// Returns the total size in bytes of the chunks of these columns that are on disk.
     pub(super) fn bytes_on_disk(&self, group: &RowGroupRef, columns: &[usize]) -> u64 {
         let Some(object) = &group.footer.id else { return 0 };
         columns.iter().filter_map(|&column| self.disk.record_bytes(&group.key(object, column).to_record())).sum()
     }
 
-    /// Whether a chunk is in memory or on disk.
+    /// Returns whether a chunk is in memory or on disk.
     pub fn has(&self, key: &ChunkKey) -> bool {
         self.chunks.peek(key).is_some() || self.disk.record_bytes(&key.to_record()).is_some()
     }
 
-    /// Whether a column's chunk is cached, alone or within a column around it.
+    /// Returns whether a column's chunk is cached, by itself or as part of an enclosing column.
     pub(crate) fn has_whole(&self, footer: &FooterSummary, row_group: u32, column: usize) -> bool {
         footer.schema.with_enclosing(column).filter_map(|column| key_of(footer, row_group, column)).any(|key| self.has(&key))
     }
 
-    /// Whether a column's chunk is cached, or some of its pages are.
+    /// Returns whether a column's chunk, or any of its pages, is cached.
     pub(crate) fn has_any_of(&self, footer: &FooterSummary, row_group: u32, column: usize) -> bool {
         let has_pages = |key: ChunkKey| self.has_pages_of(&ChunkKey { is_preview: true, ..key });
         self.has_whole(footer, row_group, column) || key_of(footer, row_group, column).is_some_and(has_pages)
     }
 
-    /// Whether an entry is what is in memory of its chunk.
+    /// Returns whether `entry` is the entry that is currently resident under `key`.
     pub(super) fn is_in_memory(&self, key: &ChunkKey, entry: &Pinned<ResidentChunk>) -> bool {
         self.chunks.peek(key).is_some_and(|resident| Arc::ptr_eq(&resident, entry))
     }
 
-    /// Has a chunk written to disk, if that is worth it. One that is not in memory is written if the disk's `forget_count` is still what it was when
-    /// the chunk was there, or was asked for.
+    /// Queues a chunk to be written to disk if that is worthwhile, and returns whether the disk accepted the write.
+    ///
+    /// A chunk that is not in memory is written only if nothing was invalidated since `forget_count` was read. Read that count
+    /// while the chunk is resident, or before the chunk is requested.
     pub(super) fn write_to_disk(
         &self,
         key: &ChunkKey,
@@ -202,12 +207,13 @@ impl Store {
         if !self.disk.is_enabled() || key.is_preview {
             return false;
         }
-        // What was forgotten meanwhile is neither in memory nor on disk, and is not written.
+        // A chunk that was invalidated meanwhile is neither in memory nor on disk, and must not be written.
         let is_wanted = |is_on_disk: bool| {
             let is_improved = is_on_disk && reason == WriteReason::Improved;
             is_improved || forget_count == Some(self.disk.forget_count()) || self.is_in_memory(key, entry)
         };
-        // What was loaded and finds no room in memory keeps none from others: it is written if its readers still have it by then.
+        // The write must not hold on to a loaded chunk that memory did not admit. Such a chunk is written only if its readers
+        // still hold it by then.
         let is_kept = reason != WriteReason::Loaded || self.is_in_memory(key, entry);
         let (kept, read) = (is_kept.then(|| Arc::clone(entry)), Arc::downgrade(entry));
         let parts = move || {
@@ -217,7 +223,8 @@ impl Store {
         self.disk.write(&key.to_record(), entry.weight_bytes(), reason, is_wanted, parts)
     }
 
-    /// Makes up for what the disk has refused or lost, for as long as it is polled: it may have been busy, full, or out of write tokens.
+    /// Periodically writes the reused chunks that the disk has refused or lost, for as long as it is polled. The disk may have
+    /// been busy, full, or out of write tokens.
     pub async fn catch_up_disk(&self) {
         let mut pause = CATCH_UP_INTERVAL;
         while self.disk.is_enabled() {
@@ -249,7 +256,7 @@ impl Store {
         took
     }
 
-    /// Writes what is in memory and not on disk yet, the hottest first, for as long as it is polled.
+    /// Writes the resident chunks that are not on disk yet, hottest first, for as long as it is polled.
     pub async fn persist(&self) {
         if !self.disk.is_enabled() {
             return;

@@ -46,35 +46,36 @@ use super::{PinnedChunk, ResidentChunk, RowGroupRef, Store};
 use crate::disk_ranges::DiskRanges;
 use crate::plan::{panicked, task_panicked};
 
-/// A read of pages counts as at least so many bytes, which take about as long as its request.
+/// Minimum cost of a read of pages, in bytes. Transferring this many bytes takes about as long as a request's latency.
 const REQUEST_BYTES: u64 = 512 << 10;
-/// A request waits so often for the pages of others. Then the chunk is in demand, and is loaded whole.
+/// Maximum number of times that a request waits for loads of pages. The chunk is then in demand, and is loaded whole.
 const MAX_WAITS: usize = 3;
-/// Where the first pages prove too few, so many times as many are read next.
+/// Factor by which a read of the first pages grows if it did not reach the selected rows.
 const GROWTH: u64 = 4;
-/// Columns above the capacity are loaded at once only if they leave this part of the memory to footers, plans and batches.
+/// Columns above the capacity are loaded whole only if they leave the memory limit divided by this number to footers, plans and
+/// batches.
 const SPARE_SHARE: u64 = 8;
 
-/// What an entry of pages knows beside them.
+/// The read history of a cache entry that holds only some pages.
 #[derive(Debug, Default)]
 pub(super) struct PageHistory {
-    /// What reading them has cost, in bytes.
+    /// Total cost of reading the pages so far, in bytes.
     spent_bytes: AtomicU64,
-    /// Without a page index: the number of first rows that are known to be in them.
+    /// Number of leading rows that the pages are known to contain. Used only if there is no page index.
     first_rows: AtomicUsize,
 }
 
 /// Entries of pages by file column, each with whether an earlier request loaded it.
 type FoundPages = HashMap<usize, (Pinned<ResidentChunk>, bool)>;
 
-/// Pages that a load is to read, with the entry that their column had before.
+/// The permit to load a column's pages, the pages to read, and the column's previous entry.
 type LedPages = (ChunkPermit, NeededPages, Option<Pinned<ResidentChunk>>);
 
 impl Store {
-    /// Chunks of file columns, and the number of first selected rows that they have: all, unless the columns do not fit memory.
-    /// If pages are read, so are those of the columns that are needed `later`.
+    /// Returns the chunks of file columns, and the number of leading selected rows that they cover.
     ///
-    /// Calls for the same row group share their bytes if it is [`RowGroupRef::keeping`].
+    /// The chunks cover all selected rows, unless the columns do not fit in memory. If single pages are read, the pages of the
+    /// columns in `later` are read too. Calls for the same row group share their bytes if it is [`RowGroupRef::keeping`].
     pub(crate) async fn chunks_of_rows(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -83,7 +84,7 @@ impl Store {
         rows: &Selection,
     ) -> Result<(Vec<PinnedChunk>, usize)> {
         if are_few(rows, group) && columns.iter().any(|&column| self.parted_holder(group, column).is_some()) {
-            // It has a task of its own for the same reason as a window.
+            // The read runs in its own task, so that a caller that stops polling keeps no place in the queue for memory.
             let parts = Arc::clone(self).chunks_of_parts(group.clone(), columns.to_vec(), later.to_vec(), rows.clone());
             let panicked = |panic| Err(task_panicked(group.footer.object.url(), "reading from disk", panic));
             if let Some(found) = eager_task::spawn(parts).await.unwrap_or_else(panicked)? {
@@ -93,7 +94,7 @@ impl Store {
         self.chunks_or_pages(group, columns, later, rows).await
     }
 
-    /// The same, where chunks that are on disk are read whole.
+    /// Like `chunks_of_rows`, but reads the chunks that are on disk whole.
     async fn chunks_or_pages(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -137,7 +138,7 @@ impl Store {
         Ok((self.chunks_for(group, columns, &wanted).await?, rows.len()))
     }
 
-    /// Whether these columns must not be loaded whole, beside so many bytes of pages.
+    /// Returns whether these columns must be read in windows instead of whole, given that pages take another `pages_bytes`.
     pub(crate) fn needs_windows(&self, group: &RowGroupRef, columns: &[usize], pages_bytes: u64) -> bool {
         let limit = self.memory.limit_bytes();
         let max_bytes = self.memory.capacity_bytes().clamp(limit - limit / SPARE_SHARE, limit);
@@ -157,13 +158,13 @@ impl Store {
         DiskRanges::of(&self.disk, group.footer.id.as_ref())
     }
 
-    /// What the store has been asked for the pages of a column, which has this entry.
+    /// Returns the cost in bytes of the store reads for a column's pages so far. `entry` is the column's entry of pages.
     fn spent_bytes(&self, group: &RowGroupRef, column: usize, entry: Option<&Pinned<ResidentChunk>>) -> u64 {
         let kept = group.footer.id.as_ref().and_then(|object| self.part_costs.get(&group.key_of_pages(object, column)));
         kept.unwrap_or_else(|| entry.map_or(0, |entry| entry.history.spent_bytes.load(Ordering::Relaxed)))
     }
 
-    /// Entries that have the needed pages; `None` if other requests kept loading other pages of the same columns.
+    /// Returns entries that hold the needed pages, or `None` if other requests kept loading other pages of the same columns.
     async fn pages(self: &Arc<Self>, group: &RowGroupRef, needed: &[NeededPages]) -> Result<Option<FoundPages>> {
         let Some(object) = &group.footer.id else { return Ok(None) };
         let mut found = FoundPages::new();
@@ -184,7 +185,7 @@ impl Store {
                     (Lookup::Hit { entry, is_reused }, _) => drop(found.insert(pages.column, (entry, is_reused))),
                     (Lookup::Wait { load, .. }, _) => pending.push((pages, load)),
                     (Lookup::Lead(permit, load), before) => {
-                        // Pages from a disk cost nothing, so only this bounds their entry.
+                        // Pages from the disk do not count as cost, so only this limit bounds the size of their entry.
                         let max_bytes = if self.disk.is_enabled() { self.memory.limit_bytes() / SPARE_SHARE } else { u64::MAX };
                         led.push((permit, pages.clone(), kept.or(before).filter(|entry| entry.weight_bytes() <= max_bytes)));
                         pending.push((pages, load));
@@ -209,7 +210,7 @@ impl Store {
         Ok(None)
     }
 
-    /// The task of one load.
+    /// Runs one load of pages: reads the missing pages from the disk or the store, and completes their permits.
     async fn load_pages(self: Arc<Self>, group: RowGroupRef, led: Vec<LedPages>) {
         let missing: Vec<Vec<Range<u64>>> =
             led.iter().map(|(_, pages, before)| pages.missing(before.as_ref().map(|entry| &***entry))).collect();
@@ -260,7 +261,8 @@ impl Store {
         group.footer.object.read(group.footer.version(), waiting, &self.limits, &group.meter, done).await;
     }
 
-    /// Whether the pages that were read without an index reach the last selected row. Only decoding that row tells.
+    /// Returns whether the pages that were read without an index reach the last selected row. Only decoding that row can show
+    /// this.
     async fn have_rows(&self, group: &RowGroupRef, needed: &[NeededPages], found: &FoundPages, rows: &Selection) -> Result<bool> {
         let end = rows.end();
         let guessed = needed.iter().filter(|pages| pages.offsets.is_none());
@@ -273,7 +275,7 @@ impl Store {
             let named = |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic));
             match self.compute(group.meter.payer(), last_row).await.unwrap_or_else(named) {
                 Ok(()) => drop(entry.history.first_rows.fetch_max(end, Ordering::Relaxed)),
-                // Pages that are cut off look corrupt. If they really are, the whole chunk shows that in the end.
+                // Truncated pages look corrupt. If they really are corrupt, loading the whole chunk eventually reports it.
                 Err(error) if error.kind == ErrorKind::Corrupt => return Ok(false),
                 Err(error) => return Err(group.column_error(column, &error)),
             }

@@ -1,14 +1,17 @@
-//! Other servers of the cluster: what this server's users ask of their slots is read there, and column chunks that are needed here are asked of
-//! them before the store.
+//! Requests to the other servers of the cluster. Row groups are scanned at their owners, and column chunks that are needed here
+//! are requested from peers before the store.
 //!
-//! A slot's chunks are read from the store by its preferred owner; any other server asks that one, which loads what it lacks. The
-//! preferred owner itself asks the slot's recent owners, and nodes with data left to move, for what they have in either tier. Who is asked asks
-//! nobody to load, and waits for no memory: there are no circles. While two servers' maps differ, one may wait for a load that waits for
-//! it; what gets nothing for half a minute reads the store.
+//! Only a slot's preferred owner reads its chunks from the store. Any other server requests them from that owner, which loads the
+//! chunks that it lacks. The preferred owner itself first requests cached chunks, in either tier, from the slot's recent owners
+//! and from nodes with data left to move.
 //!
-//! Where an owner is set aside, the slot's next node stands in for it (`health.rs`).
+//! A node serving a peer never forwards a load and never waits for memory, so requests cannot cycle. While the slot maps of two
+//! servers differ, their loads may still wait for each other. A pull that receives nothing for half a minute then reads the
+//! store.
 //!
-//! Chunks come as they rest. Nothing depends on an answer: whatever goes wrong, the store is asked instead.
+//! If an owner is set aside, the slot's next node stands in for it (`health.rs`).
+//!
+//! Chunks are sent in their cached encoding. No read depends on a peer's response: after any failure, the store is read instead.
 //!
 //! ```text
 //!  catalog, nothing known of an object --footers.rs, DoAction--> the footer's owner --> its footers, or the store
@@ -57,49 +60,49 @@ pub(crate) use self::owners::{OwnerAnswer, Received, UNREAD_BYTES};
 pub(super) use self::pull::PulledChunk;
 pub(crate) use self::rate::Rate;
 
-/// Row groups asked of one server at a time.
+/// Maximum number of concurrent pulls from one server.
 const PULLS: usize = 16;
-/// How long nothing may come of an answer that has begun, or of one for which nothing has to be loaded.
+/// Maximum time without progress in a response that has started, or in a response that needs no load.
 pub(crate) const STALL: Duration = Duration::from_secs(10);
-/// Bytes of a footer or a listing in one message.
+/// Maximum bytes of a footer or a listing in one message.
 pub(crate) const MESSAGE_BYTES: usize = 1 << 20;
-/// Servers an action is sent to at a time.
+/// Maximum number of concurrent requests in a broadcast to all servers.
 const ACTIONS_AT_A_TIME: usize = 16;
 
-/// The other servers of the cluster, and how much may come from all of them.
+/// The connections to the other servers of the cluster, and the limit on the total bandwidth from them.
 pub struct PeerPool {
     cluster: Arc<Cluster>,
     connect: ConnectOptions,
-    /// By URI. The lock is held to look a connection up or to add one, never across an await.
+    /// The connections by URI. The lock is held to look up or add a connection, never across an await.
     connections: Mutex<HashMap<String, PeerConnection>>,
     health: Arc<PeerHealth>,
-    /// The last one that was made. The lock is held to compare or replace it.
+    /// The most recently computed serving map. The lock is held to compare or replace it.
     serving_map: Mutex<Option<health::ServingMap>>,
     lacks_store: AtomicBool,
     has_slow_store: AtomicBool,
     rate: Rate,
-    /// What the known erasures cover, and their digest. The lock is held to clone or replace that.
+    /// The URLs that the known erasures cover, and the digest of these erasures. The lock is held to clone or replace the pair.
     erased: Mutex<(Arc<ErasedUrls>, u64)>,
     /// The incarnation of each node, by its id, that has received all changes that this node shares (`engine/catch_up.rs`).
     pub(crate) informed: tokio::sync::watch::Sender<HashMap<String, u64>>,
-    /// Made when it is first needed.
+    /// The reader of other owners' responses, which is created on first use.
     owner_reader: Mutex<Option<OwnerReader>>,
-    /// Accounts for what other owners answer.
+    /// Accounts for the memory of other owners' responses.
     memory: Arc<Memory>,
     metrics: Arc<Metrics>,
 }
 
-/// To one server, and a permit for each row group that may be asked for.
+/// The connections to one server, with a semaphore that limits the concurrent pulls from it.
 #[derive(Clone, Debug)]
 struct PeerConnection {
     peer: Peer,
-    /// For rows of SQL statements, of which little is on its way.
+    /// The connection for the rows of SQL tasks, which allows only a few unread bytes in flight.
     tasks: Peer,
     pulls: Arc<Semaphore>,
 }
 
 impl PeerPool {
-    /// Nobody is connected yet. At most `bytes_per_second` may come, if that is said.
+    /// Creates a pool without connections. `bytes_per_second`, if given, limits the total rate of pulls from all peers.
     pub fn new(
         cluster: Arc<Cluster>,
         connect: ConnectOptions,
@@ -126,12 +129,13 @@ impl PeerPool {
         })
     }
 
-    /// The cluster they are of.
+    /// Returns the cluster that the peers belong to.
     pub fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }
 
-    /// The connection to a node, kept for the next time. Those of nodes that are gone are forgotten.
+    /// Returns the cached connection to a node, or creates it. Creating a connection also drops the connections to nodes that
+    /// have left.
     fn connection(&self, node: &Node, map: &SlotMap) -> Result<PeerConnection> {
         let unreachable = || Error::new(ErrorKind::Unavailable, format!("node {} has no location", node.id));
         let uri = node.uri.as_deref().ok_or_else(unreachable)?;
@@ -150,7 +154,7 @@ impl PeerPool {
         Ok(connection)
     }
 
-    /// The way to another node's tasks of SQL statements, for calls that are a part of `span`.
+    /// Returns a channel for SQL tasks on another node. Its calls are traced as a part of `span`.
     pub fn task_channel(&self, node: &str, span: Option<SpanContext>) -> Result<PeerChannel> {
         let map = self.cluster.all_zones_map();
         let gone = || Error::new(ErrorKind::Unavailable, format!("node {node} is gone"));
@@ -158,7 +162,7 @@ impl PeerPool {
         Ok(self.connection(node, &map)?.tasks.within(span).channel())
     }
 
-    /// Refuses what was sent here by an older map, if by the newer one here it is others'.
+    /// Fails with `Moved` if a share was routed by an older slot map, and this node's newer map assigns it to other nodes.
     pub fn check_route(&self, ticket: &Ticket, epoch: u64) -> Result<()> {
         let Ticket::Share(share) = ticket else { return Ok(()) };
         let (map, me) = (self.cluster.slot_map(), self.cluster.node_id());
@@ -169,7 +173,7 @@ impl PeerPool {
         Err(moved(slot, &map))
     }
 
-    /// Whom to ask for chunks of a slot, one after the other, and what for. `map` is the serving map.
+    /// Returns the nodes from which to request a slot's chunks, in order, and the kind of request. `map` is the serving map.
     fn owners_to_ask(&self, slot: Slot, map: &SlotMap) -> (Vec<Node>, PeerRequestKind) {
         let preferred = map.owner(slot);
         if map.nodes().len() < 2 {
@@ -181,7 +185,7 @@ impl PeerPool {
         }
     }
 
-    /// What another server answers, which is not waited for once the cluster has lost it.
+    /// Awaits a node's response, or fails as soon as the node is no longer in the cluster.
     async fn unless_lost<T>(&self, node: &Node, answer: impl Future<Output = Result<T>>) -> Result<T> {
         let is_lost = self.cluster.until(|map| !map.nodes().iter().any(|other| other.id == node.id));
         tokio::select! {
@@ -190,18 +194,18 @@ impl PeerPool {
         }
     }
 
-    /// Sends an action to all other servers, in all zones; what each answered.
+    /// Sends an action to all other servers in all zones, and returns the response of each.
     pub async fn act_on_all(&self, action: &str, body: &[u8], within: Duration) -> Vec<(Node, Result<Vec<Bytes>>)> {
         self.broadcast(action, body, within, true).await
     }
 
-    /// Notes that a change has reached only these nodes, so that all others get it later.
+    /// Records that a change has reached only these nodes, so that all other nodes get it later.
     pub(crate) fn keep_informed<'a>(&self, reached: impl Iterator<Item = &'a Node>) {
         let reached: Vec<&String> = reached.map(|node| &node.id).collect();
         self.informed.send_if_modified(|informed| informed.extract_if(|id, _| !reached.contains(&id)).count() > 0);
     }
 
-    /// Like [`PeerPool::act_on_all`], for reports, which do without the nodes that lag.
+    /// Like [`PeerPool::act_on_all`], but does not wait for nodes that lag. This suits reports, which may be incomplete.
     #[doc(hidden)]
     pub async fn ask_all(&self, action: &str, body: &[u8], within: Duration) -> Vec<(Node, Result<Vec<Bytes>>)> {
         self.broadcast(action, body, within, false).await
@@ -221,7 +225,7 @@ impl PeerPool {
         futures::stream::iter(answers).buffer_unordered(ACTIONS_AT_A_TIME).collect().await
     }
 
-    /// Sends an action to another server, once, which has so long to answer.
+    /// Sends an action to another server without retrying, and fails if no response arrives in the time `within`.
     pub async fn act_on(&self, node: &Node, map: &SlotMap, action: &str, body: Vec<u8>, within: Duration) -> Result<Vec<Bytes>> {
         let stalled = |_| Error::new(ErrorKind::Unavailable, format!("node {} did not answer within {within:?}", node.id));
         // A new meter has the payer of the current task, who pays for the other node's work too.
@@ -231,7 +235,7 @@ impl PeerPool {
     }
 }
 
-/// Of the first row group of a share, where it names one.
+/// Returns the slot of the first row group of a share, if the share names row groups.
 fn slot_of(object: &ObjectShare) -> Option<Slot> {
     let first = object.row_groups.as_ref().and_then(|groups| groups.first());
     first.map(|&group| Slot::of(&object.url, Part::RowGroup(group)))

@@ -1,4 +1,4 @@
-//! What warm rules do with chunks and footers: pin them, look where they are, write them to disk, encode them and evict them.
+//! The operations of warm rules on chunks and footers: pinning, locating, writing to disk, encoding and evicting.
 //!
 //! A [`RecordKey`] names a chunk or a footer in either tier.
 
@@ -10,7 +10,8 @@ use flightcache_tiers::disk::{RecordKey, RecordPart, WriteReason};
 use super::on_disk::{BUSY_PAUSE, FLUSH_TIMEOUT};
 use super::{ChunkKey, PinnedChunk, RowGroupRef, Store, Tier};
 
-/// How many rules pin a key in a tier. The lock is held while a tier is told of the first or the last, and is taken before the tiers' own.
+/// The number of rules that pin each key in each tier. The lock is held while a tier is notified of the first pin or the last
+/// unpin, and is taken before the tiers' own locks.
 #[derive(Default)]
 pub(super) struct PinCounts(Mutex<HashMap<(RecordKey, Tier), u32>>);
 
@@ -20,7 +21,8 @@ impl PinCounts {
     }
 }
 
-/// One rule's pin. The key is unpinned when the last one is dropped. In memory it takes effect by [`Store::keep_in_memory`].
+/// One rule's pin. The key is unpinned when its last pin is dropped. A pin in memory takes effect through
+/// [`Store::keep_in_memory`].
 pub(crate) struct Pin {
     store: Arc<Store>,
     place: (RecordKey, Tier),
@@ -43,7 +45,7 @@ impl Drop for Pin {
     }
 }
 
-/// `None` for a footer.
+/// Converts a record key to a chunk key, or returns `None` for a footer.
 fn chunk_key(key: &RecordKey) -> Option<ChunkKey> {
     let RecordPart::Chunk { row_group, column } = key.part else { return None };
     Some(ChunkKey { object: Arc::clone(&key.object), row_group, column, is_preview: false })
@@ -59,7 +61,7 @@ impl Store {
         Pin { store: Arc::clone(self), place: (key, tier) }
     }
 
-    /// Has the next load of these file columns admitted to memory, since somebody asks to warm them.
+    /// Makes memory admit the next load of these file columns, because they are being warmed.
     pub(crate) fn expect(&self, group: &RowGroupRef, columns: &[usize]) {
         let Some(object) = &group.footer.id else { return };
         for &column in columns {
@@ -67,7 +69,8 @@ impl Store {
         }
     }
 
-    /// Pins what is resident, or else uses it for a request. Returns whether that could be done.
+    /// Pins a resident chunk or footer if `is_pinned`, and otherwise marks it as used by `request`. Returns whether that
+    /// succeeded.
     pub(crate) fn keep_in_memory(&self, key: &RecordKey, is_pinned: bool, request: u64) -> bool {
         match (chunk_key(key), is_pinned) {
             (Some(chunk), true) => self.chunks.pin(&chunk),
@@ -77,7 +80,7 @@ impl Store {
         }
     }
 
-    /// The bytes of what is resident, and whether it is pinned.
+    /// Returns the size in bytes of a resident chunk or footer, and whether it is pinned.
     pub(crate) fn residency(&self, key: &RecordKey) -> Option<(u64, bool)> {
         chunk_key(key).map_or_else(|| self.catalog.footers().residency(&key.object), |chunk| self.chunks.residency(&chunk))
     }
@@ -89,7 +92,8 @@ impl Store {
         }
     }
 
-    /// Has chunks written to disk that were found or loaded since its `forget_count`. Returns whether the disk takes them.
+    /// Queues chunks to be written to disk, and returns whether the disk accepted all of them. `forget_count` must have been read
+    /// before the chunks were found or loaded.
     pub(crate) async fn keep_on_disk(
         &self,
         group: &RowGroupRef,
@@ -115,7 +119,7 @@ impl Store {
         true
     }
 
-    /// Encodes the resident chunks that no request has had encoded, as their second use would.
+    /// Encodes the resident chunks among `keys` that are not encoded yet, as their second use would.
     pub(crate) async fn encode_resident(self: &Arc<Self>, keys: Vec<RecordKey>) {
         let begin = |key: RecordKey| {
             let chunk = chunk_key(&key)?;

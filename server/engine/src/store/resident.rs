@@ -19,7 +19,7 @@ pub(crate) struct ResidentForms {
     pub(crate) arrow_bytes: u64,
 }
 
-/// For each object and file column: the requests that used its resident chunks, and their bytes.
+/// For each object and file column, the number of uses of its resident chunks, and their size in bytes.
 type Uses = HashMap<Arc<ObjectId>, HashMap<u32, (u64, u64)>>;
 
 #[derive(Default)]

@@ -1,6 +1,7 @@
-//! Small row groups that follow each other, and are read with one request.
+//! Runs: consecutive small row groups that are read with one request.
 //!
-//! The bytes belong to the scan. Chunks are copied out of them as the row groups are loaded, and they go with the last row group.
+//! The bytes belong to the scan. Chunks are copied out of them as the row groups are loaded, and the bytes are freed with the
+//! last row group.
 
 use std::ops::Range;
 
@@ -14,27 +15,29 @@ use super::{RowGroupRef, Store};
 use crate::plan::{RowGroupPlan, ScanPlan, Unit};
 
 const MAX_RUN_BYTES: u64 = 4 << 20;
-/// A scan with a limit may need only its first rows.
+/// Maximum size in bytes of a run in a scan with a limit, which may need only its first rows.
 const MAX_LIMITED_RUN_BYTES: u64 = 512 << 10;
-/// A larger row group is worth a request of its own.
+/// Maximum size in bytes of a row group in a run. A larger row group is worth a request of its own.
 const MAX_ROW_GROUP_BYTES: u64 = 512 << 10;
-/// A row group of no more bytes joins a run however little of it is needed.
+/// Size in bytes up to which a row group joins a run, however little of it is needed.
 const TINY_BYTES: u64 = 16 << 10;
-/// Of a larger one, a run may read so many bytes that are not needed, and no more than so many times the needed ones.
+/// Maximum unneeded bytes that a run reads of a larger row group. They also must not exceed `MAX_UNNEEDED_FACTOR` times the
+/// needed bytes.
 const MAX_UNNEEDED_BYTES: u64 = 64 << 10;
 const MAX_UNNEEDED_FACTOR: u64 = 8;
-/// In a cluster each owner reads a run for its own row groups. That is worth it only for so many tiny ones.
+/// Minimum number of tiny row groups in a run in a cluster, where each owner reads the run for its own row groups.
 const MIN_SHARED_ROW_GROUPS: usize = 16;
 
 /// Row groups of one object, in the order of their bytes.
 pub(crate) struct Run {
     row_groups: Vec<(u32, Range<u64>)>,
-    /// The first load that needs the store reads them, and the others wait. If it is cancelled or fails, the next one reads.
+    /// The bytes of the run. The first load that needs the store reads them, and other loads wait. If that load is cancelled or
+    /// fails, the next load reads them.
     bytes: OnceCell<Option<(ByteSegments, Reservation)>>,
 }
 
 impl Run {
-    /// The run that begins with a unit; `None` if that is read alone.
+    /// Returns the run that starts with `unit`, or `None` if the unit is read alone.
     pub(crate) fn starting(plan: &ScanPlan, unit: Unit, is_cluster: bool) -> Option<Self> {
         let row_groups = plan.row_groups_from(unit);
         let start = row_groups.first()?.bytes().start;
@@ -60,12 +63,13 @@ impl Run {
             .then(|| Self { row_groups, bytes: OnceCell::new() })
     }
 
-    /// The number of its row groups.
+    /// Returns the number of row groups in the run.
     pub(crate) fn count(&self) -> usize {
         self.row_groups.len()
     }
 
-    /// A row group's share of reading the whole run. The first one has the request, and the others have the gaps before them.
+    /// Returns a row group's share of the cost of reading the run. The request counts for the first row group, and each gap for
+    /// the row group after it.
     pub(super) fn share_of(&self, row_group: u32) -> Option<StoreReads> {
         let at = self.position(row_group)?;
         let own = &self.row_groups[at].1;
@@ -73,22 +77,24 @@ impl Run {
         Some(StoreReads { requests: u64::from(at == 0), bytes: own.end - start })
     }
 
-    /// Whether the store was asked for a row group's bytes.
+    /// Returns whether the run has read a row group's bytes from the store.
     pub(super) fn has_read(&self, row_group: u32) -> bool {
         let Some(Some((bytes, _))) = self.bytes.get() else { return false };
         self.position(row_group).is_some_and(|at| bytes.get(self.row_groups[at].1.clone()).is_some())
     }
 
-    /// Writers number row groups in the order of their bytes.
+    /// Returns the index of a row group in the run. Binary search works because writers number row groups in the order of their
+    /// bytes.
     fn position(&self, row_group: u32) -> Option<usize> {
         self.row_groups.binary_search_by_key(&row_group, |(number, _)| *number).ok()
     }
 }
 
 impl Store {
-    /// The bytes of a row group's run. They span the row groups that lack one of `columns` when the first of them is loaded.
+    /// Returns the bytes of a row group's run. The first call reads them, spanning the row groups that lack one of `columns` at
+    /// that time.
     ///
-    /// `None` if there is no run, if only one row group lacks a column, or if memory has no room.
+    /// Returns `None` if there is no run, if only one row group lacks a column, or if memory has no room.
     pub(super) async fn bytes_of_run<'a>(&self, group: &'a RowGroupRef, columns: &[usize]) -> Result<Option<&'a ByteSegments>> {
         let Some(run) = &group.run else { return Ok(None) };
         let read = async || {

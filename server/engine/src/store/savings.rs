@@ -1,12 +1,13 @@
-//! What reads would have cost without a cache. `store_use.rs` of `flightcache-base` sets the requests sent against that.
+//! Counts what reads would have cost without a cache. `store_use.rs` of `flightcache-base` compares that with the requests sent.
 //!
 //! 1. Each read of a row group adds the requests and bytes that the store would have served to the row group's [`Demand`]. Bytes
-//!    that it has asked for before cost nothing. So a filter's column counts once if it is returned too.
-//! 2. Loads that the request itself leads report what they take from the store.
-//! 3. When the row group is finished, the difference in bytes was saved: by memory, a disk, another node, or another request's load.
+//!    that the request has read before cost nothing. So a filter's column counts once if it is returned too.
+//! 2. The loads that the request itself leads report what they read from the store.
+//! 3. When the row group is finished, the difference in bytes was saved: by memory, a disk, another node, or another request's
+//!    load.
 //!
-//! A mask or state keeps the demand of its computation, and its reuse adds that in step 1. An answer keeps that of its whole
-//! request. Footers and indexes are no part of any demand.
+//! A cached mask or state keeps the demand of its computation, and its reuse adds that demand in step 1. A cached statement
+//! result keeps the demand of its whole request. Footers and indexes are no part of any demand.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -23,15 +24,15 @@ use flightcache_proto::relay::{ByteRange, StoreDemand};
 use super::traced::TracedRead;
 use super::{RowGroupRef, Run, Store};
 
-/// What was asked of one row group.
+/// The reads of one row group that the store would have served without a cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
     reads: StoreReads,
-    /// Ascending. None lies within another.
+    /// The byte ranges in ascending order. No range lies within another.
     ranges: Vec<Range<u64>>,
-    /// `reads` is the row group's share of a run, which brings all of its columns.
+    /// Whether `reads` is the row group's share of a run, which fetches all of its columns.
     is_of_run: bool,
-    /// Empty unless a trace is recorded.
+    /// The reads for the access trace. Empty unless a trace is recorded.
     traced: Vec<Arc<TracedRead>>,
 }
 
@@ -40,7 +41,8 @@ impl Demand {
         (size_of::<Self>() + size_of_val(&*self.ranges)) as u64 + self.traced.iter().map(|read| read.weight_bytes()).sum::<u64>()
     }
 
-    /// The demand of a computation that does not read these chunks of file columns. A run has all columns in any case.
+    /// Returns the demand of a computation that does not read these `chunks`. The reads of a run stay the same, since a run
+    /// fetches all columns.
     pub(crate) fn without(&self, chunks: &[(usize, Range<u64>)]) -> Self {
         let mut demand = self.clone();
         demand.ranges.retain(|range| !chunks.iter().any(|(_, chunk)| chunk.contains(&range.start)));
@@ -66,7 +68,7 @@ impl Demand {
     }
 }
 
-/// The demand and the loads of one row group in one request. Its last holder counts the savings, also if the request was
+/// The demand and the actual loads of one row group in one request. The savings are counted on drop, even if the request was
 /// cancelled.
 pub(crate) struct Tally {
     meter: Arc<ScanMeter>,
@@ -78,7 +80,7 @@ pub(crate) struct Tally {
 struct TallyState {
     demand: Demand,
     fetched_bytes: u64,
-    /// The run may be read for another row group, with the bytes of this one.
+    /// The run and this row group's number. A load of another row group may read the run, including this row group's bytes.
     run: Option<(Arc<Run>, u32)>,
     /// Set with the first demand.
     metrics: Option<Arc<Metrics>>,
@@ -89,17 +91,17 @@ impl Tally {
         Self { meter: Arc::clone(meter), state: Mutex::default() }
     }
 
-    /// The demand so far, for a result to keep.
+    /// Returns the demand so far, to be cached with a result.
     pub(crate) fn demand(&self) -> Demand {
         self.lock().demand.clone()
     }
 
-    /// Goes on from another tally of the same request, so that the bytes of its demand do not count again.
+    /// Continues from the `demand` of another tally of the same request, so that its bytes do not count again.
     pub(crate) fn continue_from(&self, demand: &Demand) {
         self.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
     }
 
-    /// Ends the tally of work that would not have been done without a cache, such as warming.
+    /// Makes the tally count no savings. This is for work that would not have been done without a cache, such as warming.
     pub(crate) fn save_nothing(&self) {
         self.lock().metrics = None;
     }
@@ -145,9 +147,9 @@ fn count_needed(metrics: &Metrics, needed: StoreReads, saved_bytes: u64) {
 }
 
 impl Store {
-    /// Counts a read of file columns that has succeeded. Without a cache it would have taken `ranges`.
+    /// Counts a successful read of file columns, which without a cache would have fetched `ranges`.
     pub(crate) fn count_demand(&self, group: &RowGroupRef, columns: &[usize], mut ranges: Vec<Range<u64>>) {
-        // The node that asks counts what it saves.
+        // The requesting node counts the savings itself.
         if group.is_for_peer {
             return;
         }
@@ -164,7 +166,7 @@ impl Store {
         group.tally.add(&mut state, &Demand { reads, ranges, is_of_run: share.is_some(), traced }, &self.metrics);
     }
 
-    /// Counts the reads that a reused mask or state stands for.
+    /// Counts the reads that a reused mask or state has saved.
     pub(crate) fn count_reuse(&self, tally: &Tally, record: Option<&RowGroupRecord>, demand: &Demand) {
         tally.add(&mut tally.lock(), demand, &self.metrics);
         self.reused_bytes.fetch_add(demand.reads.bytes, Ordering::Relaxed);
@@ -173,7 +175,7 @@ impl Store {
         }
     }
 
-    /// The same for row groups that a request does not open, each with its line in the trace.
+    /// Like `count_reuse`, for row groups that a request does not open. Each demand comes with its line in the trace.
     pub(crate) fn count_unopened<'a>(
         &self,
         meter: &ScanMeter,
@@ -194,7 +196,7 @@ impl Store {
         self.reused_bytes.fetch_add(reads.bytes, Ordering::Relaxed);
     }
 
-    /// Counts the reads that a reused answer stands for, on all nodes.
+    /// Counts the reads that a reused statement result has saved on all nodes.
     pub(crate) fn count_answer(&self, meter: &Arc<ScanMeter>, record: Option<&Arc<RequestRecord>>, demand: &RequestDemand) {
         let (saved, traced) = meter.raise_demand(demand);
         count_needed(&self.metrics, saved, saved.bytes);
@@ -204,7 +206,7 @@ impl Store {
         }
     }
 
-    /// Parquet bytes that reused results have stood for.
+    /// Returns the total Parquet bytes that reused results have saved reading.
     pub(crate) fn reused_bytes(&self) -> u64 {
         self.reused_bytes.load(Ordering::Relaxed)
     }

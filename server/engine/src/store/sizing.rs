@@ -1,4 +1,4 @@
-//! Tells the models of other capacities which chunks and pages are used, and how large they are once encoded.
+//! Feeds the models of other cache capacities with the chunks and pages that are used, and with their encoded sizes.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

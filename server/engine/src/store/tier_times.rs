@@ -1,26 +1,27 @@
-//! Which tier answers sooner: some disks are slower than the store for large reads.
+//! Measures the read times of the disk and the store, because some disks are slower than the store for large reads.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// The disk is passed over if it takes so many times as long as the store. Requests to the store cost money.
+/// The disk is skipped if it is slower than the store by more than this factor. The factor exceeds 1 because requests to the
+/// store cost money.
 const MAX_RATIO: f64 = 2.0;
-/// It is never passed over for a read that takes less than this, as a busy core alone can cost as much.
+/// Minimum expected time of a disk read, in seconds, for the disk to be skipped. A busy core alone can cause a shorter delay.
 const MIN_SLOW_SECONDS: f64 = 0.02;
-/// Reads of similar sizes are measured together: each class ends at four times the bytes of the one before.
+/// Number of size classes in which reads are measured. Each class ends at four times the bytes of the previous class.
 const CLASSES: usize = 16;
 const FIRST_CLASS_BYTES: u64 = 16 << 10;
 /// The weight of the last read in a moving average.
 const SMOOTHING: f64 = 0.2;
-/// A read counts for so many times the average at most: one stall does not make a tier slow.
+/// A read's time is capped at this multiple of the average, so that one stall does not make a tier slow.
 const MAX_OUTLIER: f64 = 3.0;
-/// So many reads have to be measured before they count.
+/// Minimum number of measured reads before the average is used.
 const MIN_READS: u32 = 8;
-/// One in so many reads goes to the disk all the same, to see whether it is still slow.
+/// One in this many reads goes to a slow disk anyway, to check whether the disk is still slow.
 const RETRIED: u32 = 32;
 
-/// How long reads take, by their size.
+/// The average read times of one tier, by size class.
 #[derive(Debug, Default)]
 pub(super) struct ReadTimes(Mutex<[ReadTime; CLASSES]>);
 
@@ -54,7 +55,7 @@ impl ReadTimes {
     }
 }
 
-/// Both tiers.
+/// The read times of the disk and of the object store.
 #[derive(Debug, Default)]
 pub(super) struct TierTimes {
     pub(super) disk: ReadTimes,
@@ -63,7 +64,7 @@ pub(super) struct TierTimes {
 }
 
 impl TierTimes {
-    /// Whether the store is to be asked for so many bytes that are on disk.
+    /// Returns whether a read of `bytes` bytes should go to the store although the data is on disk.
     pub(super) fn is_disk_slower(&self, bytes: u64) -> bool {
         let times = self.disk.seconds_per_byte(bytes).zip(self.store.seconds_per_byte(bytes));
         times.is_some_and(|(disk, store)| disk > MAX_RATIO * store && disk * bytes as f64 > MIN_SLOW_SECONDS)
@@ -100,7 +101,7 @@ mod tests {
         times.disk.observe(small, Duration::from_secs(1));
         assert!(!times.is_disk_slower(small), "one stall says little");
         assert_eq!((0..2 * RETRIED).filter(|_| !times.is_disk_slower(large)).count(), 2);
-        // It is faster now.
+        // The disk becomes faster.
         for _ in 0..20 {
             times.disk.observe(large, Duration::from_millis(50));
         }

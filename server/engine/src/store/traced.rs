@@ -1,4 +1,4 @@
-//! The sizes in an access trace: what columns take in memory. A trace names root columns, so a root stands for its fields and
+//! Records in the access trace the memory that columns take. A trace names only root columns, so a root includes its fields and
 //! pages.
 
 use std::ops::Range;
@@ -10,13 +10,13 @@ use flightcache_proto::ObjectId;
 use super::{CHUNK_OVERHEAD_BYTES, ChunkKey, RowGroupRef, Store};
 use crate::plan::FileSchema;
 
-/// Columns of a row group that were read together. Results keep it, so that their reuse is in the trace too.
+/// Columns of a row group that were read together. Cached results keep this record, so that their reuse appears in the trace too.
 #[derive(Debug)]
 pub(super) struct TracedRead {
     object: Arc<ObjectId>,
     schema: Arc<FileSchema>,
     row_group: u32,
-    /// The key of each root column, and what the read parts of it take as they are loaded.
+    /// The key of each root column, and the size in bytes of the parts that were read, as loaded.
     roots: Vec<(ChunkKey, u64)>,
 }
 
@@ -27,7 +27,8 @@ impl TracedRead {
 }
 
 impl Store {
-    /// Records a read that has taken `ranges` of file columns. `None` without a trace, and for objects that are never cached.
+    /// Records a read of `ranges` of file columns in the trace. Returns `None` without a trace, and for objects that are never
+    /// cached.
     pub(super) fn trace_read(&self, group: &RowGroupRef, columns: &[usize], ranges: &[Range<u64>]) -> Option<Arc<TracedRead>> {
         let (record, object) = group.record.as_ref().zip(group.footer.id.as_ref())?;
         let schema = Arc::clone(&group.footer.file_schema);
@@ -43,7 +44,7 @@ impl Store {
         Some(Arc::new(read))
     }
 
-    /// Records a read's columns with what they take in memory now, or else as they are loaded.
+    /// Records a read's columns with their current size in memory, or with their loaded size if they are not resident.
     pub(super) fn trace(&self, record: &RowGroupRecord, read: &TracedRead) {
         let size = |(key, loaded_bytes): &(ChunkKey, u64)| {
             let root = key.file_column();
@@ -55,7 +56,7 @@ impl Store {
         record.weighed(read.roots.iter().map(size).collect());
     }
 
-    /// Records reads of any row groups, each as a line.
+    /// Records reads of several row groups, with one line for each row group.
     pub(super) fn trace_all<'a>(&self, record: &Arc<RequestRecord>, reads: impl Iterator<Item = &'a TracedRead>) {
         let mut reads: Vec<_> = reads.collect();
         reads.sort_by_key(|read| (&read.object.url, read.row_group));

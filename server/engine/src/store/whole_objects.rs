@@ -20,7 +20,8 @@ pub(super) struct WholeObjects {
 
 pub(super) struct WholeObject {
     bytes: Bytes,
-    /// The row groups that it is kept for. The lock is taken before a partition's, and never held across an await.
+    /// The row groups for which the object is kept. The lock is taken before a partition's lock, and is never held across an
+    /// await.
     waiting: Mutex<Vec<u32>>,
 }
 
@@ -40,7 +41,8 @@ impl WholeObjects {
         self.cluster.slot_map().owner(Slot::of(&object.url, Part::RowGroup(row_group))).id == node
     }
 
-    /// Stops keeping an object for some row groups, and removes it with the last. Returns whether it was kept for any of them.
+    /// Stops keeping an object for the row groups that `is_served` accepts, and removes the object when no row group is left.
+    /// Returns whether any row group was released.
     fn release(&self, id: &Arc<ObjectId>, whole: &WholeObject, is_served: impl Fn(u32) -> bool) -> bool {
         let mut waiting = whole.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let before = waiting.len();
@@ -51,7 +53,7 @@ impl WholeObjects {
         waiting.len() < before
     }
 
-    /// The object's bytes, if they are kept for a row group that `node` owns.
+    /// Returns the object's bytes if they are kept for a row group that `node` owns, and releases that node's row groups.
     pub(super) fn pass_on(&self, footer: &PackedFooter, node: &str) -> Option<Bytes> {
         let id = footer.id.as_ref()?;
         let whole = self.objects.peek(id)?;
@@ -62,8 +64,8 @@ impl WholeObjects {
         footer.id.as_ref().is_some_and(|id| self.objects.peek(id).is_some())
     }
 
-    /// The object's bytes, for the loads of one row group. They leave the cache with the last row group's first load, and the
-    /// request keeps them for its further ones.
+    /// Returns the object's bytes for the loads of one row group. The first load of the last row group removes them from the
+    /// cache, and the request keeps them for its further loads.
     pub(super) fn take(&self, group: &RowGroupRef) -> Option<Bytes> {
         let take = || -> Option<Pinned<WholeObject>> {
             let id = group.footer.id.as_ref()?;

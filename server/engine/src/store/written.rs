@@ -11,9 +11,9 @@ use flightcache_tiers::disk::WriteReason;
 use super::{ChunkKey, ResidentChunk, Store};
 use crate::plan::Footer;
 
-/// One put takes no more than this of a node's memory, nor more than half of its capacity.
+/// Maximum bytes of one put that a node caches in memory. Half of the memory's capacity is a further limit.
 const MAX_MEMORY_BYTES: u64 = 256 << 20;
-/// One put takes no more than this of a node's disks, nor more than a quarter of their capacity.
+/// Maximum bytes of one put that a node caches on disk. A quarter of the disks' capacity is a further limit.
 const MAX_DISK_BYTES: u64 = 2 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -23,7 +23,7 @@ pub(crate) enum Tier {
 }
 
 impl Store {
-    /// Bytes of one written object that this node caches in a tier.
+    /// Returns the maximum number of bytes of one written object that this node caches in a tier.
     pub(crate) fn room_for_written(&self, tier: Tier) -> u64 {
         match tier {
             Tier::Memory => MAX_MEMORY_BYTES.min(self.memory.capacity_bytes() / 2),
@@ -51,7 +51,7 @@ impl Store {
             let pages = pages.ok_or_else(|| Error::internal("bytes of a written row group are missing"))?;
             let chunk = footer.parquet_chunk(row_group, column, pages)?;
             let forget_count = self.disk.forget_count();
-            // This counts as a use, or the chunks could evict their own footer.
+            // Touching the footer counts as a use. Otherwise the chunks could evict their own footer.
             if !self.catalog.footers().touch(object, request) {
                 break;
             }
@@ -69,7 +69,8 @@ impl Store {
     }
 }
 
-/// A range that keeps no other bytes in memory. One that spans several blocks is a copy already.
+/// Returns the bytes of `range` in a buffer that keeps no other bytes in memory. A range that spans several blocks is already a
+/// copy.
 fn unshared(blocks: &ByteSegments, range: Range<u64>) -> Option<ByteSegments> {
     let start = range.start;
     let bytes = blocks.get(range)?;

@@ -1,4 +1,5 @@
-//! The bytes that some rows would take from the store if nothing was cached. Few rows of a cached chunk have not saved all of it.
+//! Estimates the bytes that some rows would read from the store without a cache. A hit on a few rows saves only their pages, not
+//! the whole chunk.
 //!
 //! The rules are those of `needed.rs`. No page index is read for an estimate, so all pages of a leaf count as equally large.
 
@@ -11,20 +12,20 @@ use super::needed::{LOCATION_BYTES, MAX_SHARE, bridges, first_pages, length};
 use crate::plan::MIN_PAGED_BYTES;
 use crate::store::RowGroupRef;
 
-/// A leaf counts as at most so many pages, which bounds the time of an estimate.
+/// Maximum number of pages that an estimate assumes for a leaf, which bounds the time that the estimate takes.
 const MAX_PAGES: u64 = 256;
 
-/// Some rows of a row group.
+/// A summary of the selected rows of a row group.
 pub(crate) struct WantedRows<F> {
     pub(crate) count: usize,
-    /// The number of the row behind the last one.
+    /// The row number after the last selected row.
     pub(crate) end: usize,
-    /// Whether any of them lies in a range of rows.
+    /// Returns whether any selected row lies in the given range of rows.
     pub(crate) has_any: F,
 }
 
 impl<F: Fn(Range<usize>) -> bool> WantedRows<F> {
-    /// The ranges that they need of file columns.
+    /// Returns the estimated byte ranges of file columns that the selected rows need.
     pub(in crate::store) fn ranges(&self, group: &RowGroupRef, columns: &[usize]) -> Vec<Range<u64>> {
         let all = group.ranges(columns);
         if self.count as u64 > group.rows() as u64 / MAX_SHARE || length(&all) < MIN_PAGED_BYTES {

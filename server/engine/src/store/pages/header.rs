@@ -11,13 +11,13 @@ use parquet::column::page::{Page, PageReader as _};
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::serialized_reader::SerializedPageReader;
 
-/// Page headers are shorter.
+/// Maximum size of a page header in bytes.
 pub(super) const MAX_HEADER_BYTES: u64 = 64 << 10;
 
-/// What a header says of its page.
+/// The kind and the size of a page, according to its header.
 pub(super) enum Content {
     Dictionary,
-    /// A page of version 1 counts its values, which are rows unless they are in lists.
+    /// The number of values in a data page of version 1. Each value is a row, unless the column is a list.
     Values(usize),
     Rows(usize),
 }
@@ -26,14 +26,14 @@ pub(super) fn corrupt(what: &str) -> Error {
     Error::new(ErrorKind::Corrupt, what)
 }
 
-/// The content of the page that `bytes` begin with, and its length with the header.
+/// Parses the page header at the start of `bytes`. Returns the page's content, and the page's length including the header.
 pub(super) fn parse_header(bytes: &[u8]) -> Option<(Content, u64)> {
     let number = |path: &[u64]| {
         let mut found = None;
         thrift::find(bytes, path, &mut |_, value| found = value);
         usize::try_from(i32::try_from(found?).ok()?).ok()
     };
-    // The header is the shortest beginning that is a whole structure.
+    // The header is the shortest prefix that is a complete Thrift structure.
     let mut length = 0..Some(bytes.len()).filter(|_| thrift::is_plausible(bytes))?;
     while !length.is_empty() {
         let middle = length.start.midpoint(length.end);
@@ -48,7 +48,8 @@ pub(super) fn parse_header(bytes: &[u8]) -> Option<(Content, u64)> {
     Some((content, (length.end + number(&[3])?) as u64))
 }
 
-/// Headers of empty pages of version 2 that stand for so many rows. The decoder skips such pages unread, and ends a row there.
+/// Returns the headers of empty pages of version 2 that stand for `rows` rows. The decoder skips such pages unread, and ends a
+/// row there.
 pub(super) fn placeholder(rows: usize) -> Bytes {
     const MAX_ROWS: usize = i32::MAX as usize;
     let header = |first: usize| {
@@ -60,7 +61,7 @@ pub(super) fn placeholder(rows: usize) -> Bytes {
     (0..rows.max(1)).step_by(MAX_ROWS).flat_map(header).collect()
 }
 
-/// The number of rows that begin in a page of version 1, and whether its first value belongs to an earlier row.
+/// Returns the number of rows that begin in a page of version 1, and whether its first value belongs to an earlier row.
 pub(super) fn row_starts(chunk: &ColumnChunkMetaData, page: Bytes) -> Result<(usize, bool)> {
     let alone = chunk.clone().into_builder().set_dictionary_page_offset(None).set_data_page_offset(0);
     let alone = alone.set_total_compressed_size(page.len() as i64).build();
@@ -70,12 +71,12 @@ pub(super) fn row_starts(chunk: &ColumnChunkMetaData, page: Bytes) -> Result<(us
         return Err(Error::new(ErrorKind::Unsupported, "it does not fit memory, and its BIT_PACKED levels cannot be streamed"));
     };
     let width = chunk.column_descr().max_rep_level().ilog2() as usize + 1;
-    // The levels follow their length.
+    // The levels follow a length prefix of four bytes.
     let zeros = buf.get(4..).and_then(|levels| zero_levels(levels, width, num_values as usize));
     zeros.ok_or_else(|| corrupt("a page has too few repetition levels"))
 }
 
-/// How many of `left` levels of `width` bits are 0, and whether the first one is not.
+/// Decodes `left` levels of `width` bits. Returns how many are 0, and whether the first level is not 0.
 fn zero_levels(mut bytes: &[u8], width: usize, mut left: usize) -> Option<(usize, bool)> {
     let mut zeros = 0;
     let mut is_first_zero = None;

@@ -1,5 +1,7 @@
-//! What reading parts of each chunk has cost since it was last loaded whole. Only a node with a disk keeps this: without one, a chunk
-//! that memory has evicted would be loaded whole again and again.
+//! Tracks the cost of the partial reads of each chunk since it was last loaded whole.
+//!
+//! Only a node with a disk tracks this cost. Without a disk, a chunk that memory has evicted would be loaded whole again and
+//! again.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,10 +10,11 @@ use flightcache_proto::ObjectId;
 
 use crate::store::ChunkKey;
 
-/// Beyond so many chunks, an arbitrary half is dropped.
+/// Maximum number of tracked chunks. Beyond it, an arbitrary half is dropped.
 const MAX_CHUNKS: usize = 16 << 10;
 
-/// Bytes by key: of the store under the key of a chunk's pages, and of the disk under its own. No other lock is taken under this one.
+/// The bytes read in parts: from the store under the key of a chunk's pages, and from the disk under the chunk's own key. No
+/// other lock is taken while this lock is held.
 #[derive(Default)]
 pub(in crate::store) struct PartCosts(Mutex<HashMap<ChunkKey, u64>>);
 
@@ -33,7 +36,7 @@ impl PartCosts {
         *costs.entry(key).or_default() += bytes;
     }
 
-    /// Notes that a chunk is loaded whole.
+    /// Clears the costs of a chunk, because it is being loaded whole.
     pub(in crate::store) fn reset(&self, key: &ChunkKey) {
         let mut costs = self.lock();
         costs.remove(key);

@@ -1,4 +1,4 @@
-//! Where the pages of one leaf are, and which of them a window takes. Does no I/O.
+//! Locates the pages of one leaf, and chooses the pages of a window. Does no I/O.
 //!
 //! The offset index lists the pages. Without one, their headers are walked as the bytes stream by.
 
@@ -16,10 +16,11 @@ use crate::plan::PageIndex;
 /// A data page.
 #[derive(Clone)]
 pub(super) struct Page {
-    /// The rows that have a value in it.
+    /// The rows that have a value in this page.
     pub(super) rows: Range<usize>,
     pub(super) bytes: Range<u64>,
-    /// Its first row began in the page before. Only lists in pages of version 1 do that, in files without an index.
+    /// Whether the page's first row began in the previous page. That happens only for lists in pages of version 1, in files
+    /// without an index.
     pub(super) is_continuation: bool,
 }
 
@@ -34,14 +35,14 @@ pub(in crate::store) struct LeafPages {
     unknown: Range<u64>,
     /// The number of rows that begin before `unknown`.
     known_rows: usize,
-    /// The walk needs the bytes up to here to go on.
+    /// The offset up to which the walk needs bytes in order to continue.
     awaited_end: u64,
 }
 
 /// One leaf's part of a window.
 pub(super) struct LeafWindow {
     pub(super) pages: Vec<Page>,
-    /// The pages have all selected rows before this one.
+    /// The pages contain all selected rows before this row.
     pub(super) end_row: usize,
     /// The bytes to hold, ascending: the dictionary, the pages, and what has to be walked to fill the window.
     pub(super) ranges: Vec<Range<u64>>,
@@ -53,14 +54,14 @@ impl LeafPages {
         Self::with_pages(chunk, pages.map(|(rows, bytes)| Page { rows, bytes, is_continuation: false }).collect())
     }
 
-    /// A leaf whose pages are among these of several leaves; `None` if none is.
+    /// Creates a leaf from those of `pages` that lie within `chunk`, or returns `None` if there are none.
     pub(super) fn among(chunk: &ColumnChunkMetaData, pages: &[Page]) -> Option<Self> {
         let (start, length) = chunk.byte_range();
         let own = pages.iter().filter(|page| (start..start + length).contains(&page.bytes.start)).cloned().collect();
         Some(Self { unknown: 0..0, ..Self::with_pages(chunk, own) }).filter(|leaf| !leaf.pages.is_empty())
     }
 
-    /// All pages of a leaf that `held` has whole; `None` unless they have so many rows.
+    /// Lists all pages of a leaf whose bytes are all in `held`. Returns `None` unless the pages have exactly `rows` rows.
     pub(super) fn walk_all(chunk: &ColumnChunkMetaData, held: &ByteSegments, rows: usize) -> Option<VecDeque<Page>> {
         let mut leaf = Self::new(chunk, None);
         leaf.walk(held).ok()?;
@@ -87,7 +88,7 @@ impl LeafPages {
         self.pages.front().map_or(self.unknown.start, |page| page.bytes.start)
     }
 
-    /// The pages of the first selected rows: about `share_bytes`, and at least those of one row.
+    /// Chooses the pages of the first selected rows: about `share_bytes` in total, but at least the pages of one row.
     pub(super) fn window(&self, rows: &Selection, share_bytes: u64) -> LeafWindow {
         // The last row of a list may go on in the next page.
         let open_rows = usize::from(self.chunk.column_descr().max_rep_level() > 0);

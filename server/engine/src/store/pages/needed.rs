@@ -1,4 +1,4 @@
-//! Which pages the selected rows need, and whether reading these alone is worth it.
+//! Finds the pages that the selected rows need, and decides whether reading only these pages is worthwhile.
 //!
 //! The page index says where the rows are. Without one, only a chunk's first pages can be found, and their length is estimated by
 //! what writers do.
@@ -16,18 +16,18 @@ use super::pages_of;
 use crate::plan::{MIN_PAGED_BYTES, PageIndex};
 use crate::store::{ChunkKey, ResidentChunk, RowGroupRef, Store};
 
-/// Pages are read only where they are at most this part of their chunk.
+/// Single pages are read only if they take at most the chunk's size divided by this number.
 pub(super) const MAX_SHARE: u64 = 2;
-/// Of a chunk above the capacity, they are also at most this part of the memory.
+/// The pages of a chunk above the capacity must also take at most the memory limit divided by this number.
 const MAX_MEMORY_SHARE: u64 = 8;
-/// Writers end a page at about so many bytes before compression.
+/// Approximate uncompressed size in bytes at which writers end a page.
 const PAGE_BYTES: u64 = 1 << 20;
-/// A page may take so many bytes more: its header, and the value that filled it.
+/// Bytes by which a page may exceed `PAGE_BYTES`: its header, and the value that filled it.
 const PAGE_SLACK_BYTES: u64 = 8 << 10;
-/// A page takes about so many bytes of an offset index.
+/// Approximate number of bytes per page in an offset index.
 pub(super) const LOCATION_BYTES: usize = 12;
-/// Whole chunks of a row group take one or two requests. Pages are joined to this number of requests, if that reads no more than
-/// [`MAX_BRIDGED_BYTES`].
+/// Number of requests into which reads of pages are coalesced, if that reads at most [`MAX_BRIDGED_BYTES`]. By comparison, the
+/// whole chunks of a row group take one or two requests.
 const MAX_REQUESTS: usize = 3;
 const MAX_BRIDGED_BYTES: u64 = 5 << 20;
 
@@ -35,14 +35,15 @@ const MAX_BRIDGED_BYTES: u64 = 5 << 20;
 #[derive(Clone)]
 pub(super) struct NeededPages {
     pub(super) column: usize,
-    /// Each is a page, a dictionary, or a step of [`first_pages`]. So two ranges of one column are equal or do not overlap.
+    /// The byte ranges to read. Each is a page, a dictionary, or a step of [`first_pages`], so two ranges of one column are equal
+    /// or do not overlap.
     pub(super) ranges: Vec<Range<u64>>,
     /// The offset index of each leaf, if the file has them.
     pub(super) offsets: Option<Arc<[OffsetIndexMetaData]>>,
 }
 
 impl NeededPages {
-    /// The ranges that an entry of pages lacks.
+    /// Returns the needed ranges that `entry` does not hold.
     pub(super) fn missing(&self, entry: Option<&ResidentChunk>) -> Vec<Range<u64>> {
         let has = |range: &Range<u64>| entry.and_then(pages_of).is_some_and(|pages| pages.tail(range.start).is_some());
         self.ranges.iter().filter(|range| !has(range)).cloned().collect()
@@ -50,7 +51,8 @@ impl NeededPages {
 }
 
 impl Store {
-    /// Those of these columns that are not cached whole, if pages of them may be read or are resident. Otherwise none.
+    /// Returns the `columns` that are not cached whole, if they are large enough to be read in pages or some of their pages are
+    /// cached. Otherwise returns no columns.
     pub(crate) fn pageable(&self, group: &RowGroupRef, columns: &[usize]) -> Vec<usize> {
         let mut far: Vec<usize> = columns.iter().copied().filter(|&column| self.cached_holder(group, column).is_none()).collect();
         far.sort_unstable();
@@ -59,7 +61,7 @@ impl Store {
         if group.footer.id.is_some() && (is_large() || self.has_pages(group, &far)) { far } else { Vec::new() }
     }
 
-    /// Whether pages of any of these columns are resident, or were read and may be on disk.
+    /// Returns whether pages of any of these columns are resident, or were read and may be on disk.
     pub(crate) fn has_pages(&self, group: &RowGroupRef, columns: &[usize]) -> bool {
         let has = |column: usize| group.footer.id.as_ref().is_some_and(|id| self.has_pages_of(&group.key_of_pages(id, column)));
         columns.iter().any(|&column| group.kept_entry(column, true).is_some() || has(column))
@@ -69,7 +71,8 @@ impl Store {
         self.chunks.peek(key).is_some() || self.disk.is_enabled() && self.part_costs.get(key).is_some()
     }
 
-    /// The pages of those columns that are not to be loaded whole. Without an index, `growth` multiplies the estimate.
+    /// Returns the needed pages of each column that should not be loaded whole. Without a page index, `growth` multiplies the
+    /// estimated length.
     pub(super) async fn needed_pages(
         &self,
         group: &RowGroupRef,
@@ -127,7 +130,7 @@ impl Store {
                 to_read.push(needed);
             }
         }
-        // Pages that lie close together are read with all that lies between them.
+        // Pages that lie close together are read along with the gaps between them, so the gaps count too.
         let columns: Vec<usize> = to_read.iter().map(|pages| pages.column).collect();
         if read_bytes(&missing) <= group.fetched_bytes(&columns) / MAX_SHARE {
             resident.append(&mut to_read);
@@ -144,7 +147,7 @@ pub(super) fn length(ranges: &[Range<u64>]) -> u64 {
     ranges.iter().map(|range| range.end - range.start).fold(0, u64::saturating_add)
 }
 
-/// Whether the rows would be in few pages if all pages had equally many. That is known without reading the index.
+/// Returns whether the selected rows would lie in few pages if all pages had equally many rows. Does not read the page index.
 fn may_need_few(chunk: &ColumnChunkMetaData, selected: &Selection, rows: usize) -> bool {
     let Some(index_bytes) = chunk.offset_index_length() else { return true };
     let pages = (index_bytes.unsigned_abs() as usize / LOCATION_BYTES).clamp(1, rows);
@@ -152,14 +155,14 @@ fn may_need_few(chunk: &ColumnChunkMetaData, selected: &Selection, rows: usize) 
     needed as u64 <= pages as u64 / MAX_SHARE
 }
 
-/// A leaf's dictionary, and its pages that have a selected row.
+/// Returns the byte ranges of a leaf's dictionary and of its pages that contain a selected row.
 fn indexed_pages(chunk: &ColumnChunkMetaData, index: &PageIndex, rows: &Selection) -> Vec<Range<u64>> {
     let dictionary = index.pages().next().map(|(_, first)| chunk.byte_range().0..first.start).filter(|bytes| !bytes.is_empty());
     dictionary.into_iter().chain(index.pages().filter(|(own, _)| rows.has_any(own.clone())).map(|(_, bytes)| bytes)).collect()
 }
 
-/// The beginning of a leaf that is estimated to have this share of its rows: its dictionary and first page, then steps that
-/// double.
+/// Returns the leading byte ranges of a leaf that are estimated to hold the fraction `share` of its rows: the dictionary with the
+/// first page, then steps that double in size.
 pub(super) fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) -> Vec<Range<u64>> {
     let (start, length) = chunk.byte_range();
     let dictionary = chunk.data_page_offset().unsigned_abs().saturating_sub(start).min(length);
@@ -174,7 +177,8 @@ pub(super) fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) 
     ranges
 }
 
-/// The gaps to read along, so that `ranges` take few requests; none if that would lose most of what pages save of `whole_bytes`.
+/// Returns the gaps to read along with `ranges`, so that the read takes few requests. Returns no gaps if they would cancel most
+/// of the saving over reading `whole_bytes`.
 pub(super) fn bridges(mut ranges: Vec<Range<u64>>, whole_bytes: u64) -> Vec<Range<u64>> {
     ranges.sort_unstable_by_key(|range| range.start);
     let mut gaps: Vec<Range<u64>> = ranges.windows(2).map(|pair| pair[0].end..pair[1].start.max(pair[0].end)).collect();

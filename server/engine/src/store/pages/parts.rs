@@ -1,11 +1,13 @@
-//! Few rows of chunks that are on disk: only their pieces, or their pages, are read.
+//! Reads a few rows of chunks that are on disk, by reading only the pieces or pages that contain the rows.
 //!
-//! 1. The head of each record says where its rows are (`record.rs`). A chunk of which they need more than half is loaded whole.
+//! 1. The head of each record says where its rows are (`record.rs`). If the rows need more than half of a chunk, it is loaded
+//!    whole.
 //! 2. The other columns are loaded. Then the parts are read, each with its checksums.
 //! 3. Pieces become a chunk whose other rows are NULL, and pages become a window's short chunk. Neither is cached.
-//! 4. Once the parts have cost half of the chunk, it is loaded whole. If it would evict others for that, they cost four times it.
+//! 4. Once the parts have cost half of the chunk's size, the chunk is loaded whole. If that would evict other chunks, the
+//!    threshold is four times the chunk's size.
 //!
-//! Whatever fails, the columns are read as if there were no parts. The task belongs to the request, and is aborted with it.
+//! After any failure, the columns are read as if there were no parts. The task belongs to the request, and is aborted with it.
 //!
 //! Tests: `ci/tests/test_disk_parts.py`.
 
@@ -32,29 +34,30 @@ use super::window::{Block, lacked};
 use crate::store::fields::view;
 use crate::store::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
-/// Most heads are shorter.
+/// Number of bytes that are read first to get a record's head. Most heads are shorter.
 const HEAD_BYTES: u64 = 4 << 10;
-/// The parts of a chunk may cost so many times its bytes before it evicts others.
+/// Partial reads must cost this multiple of a chunk's size before the whole chunk is loaded at the price of evicting other
+/// chunks.
 const MAX_COST_FACTOR: u64 = 4;
-/// Fewer rows are read at a time if their parts take more than this share of the memory.
+/// Fewer rows are read at a time if their parts exceed the memory limit divided by this number.
 const MEMORY_SHARE: u64 = 8;
-/// A request waits so often for memory that others then take.
+/// Maximum number of times that a request waits for memory, only to have other requests take it.
 const MAX_WAITS: usize = 4;
-/// The array of NULLs that stands for rows which are not read takes about so many bytes.
+/// Approximate size in bytes of the array of NULLs that stands in for the rows that are not read.
 const GAP_BYTES: u64 = 64 << 10;
 
-/// A column within a record: its own, or that of a column around it.
+/// A column within a disk record, which is the record of the column itself or of an enclosing column.
 struct StoredColumn {
     column: usize,
     key: ChunkKey,
     record_bytes: u64,
     checksum: u64,
     head: RecordHead,
-    /// Empty if the chunk is in pieces.
+    /// The pages of each leaf. Empty if the chunk is in pieces.
     leaves: HashMap<usize, LeafPages>,
 }
 
-/// A range of a record: a piece with its number, or bytes of a leaf with its number and where they begin in the object.
+/// A part of a record: the number of its piece or leaf, its offset in the object (0 for a piece), and its range in the record.
 type Part = (usize, u64, Range<u64>);
 
 impl StoredColumn {
@@ -83,7 +86,7 @@ impl StoredColumn {
 }
 
 impl Store {
-    /// The key of the chunk on disk that a column may be read from in parts.
+    /// Returns the key of the chunk on disk from which a column can be read in parts, if there is such a chunk.
     pub(crate) fn parted_holder(&self, group: &RowGroupRef, column: usize) -> Option<ChunkKey> {
         let object = group.footer.id.as_ref().filter(|_| self.disk.is_enabled() && !self.is_at_hand(group, column))?;
         let mut keys = group.footer.with_enclosing(column).map(|outer| group.key(object, outer));
@@ -91,7 +94,7 @@ impl Store {
         (bytes >= MIN_PARTED_BYTES && !self.whole_objects.has(&group.footer)).then_some(key)
     }
 
-    /// As [`Store::chunks_of_rows`], if any of the columns is read in parts.
+    /// Like [`Store::chunks_of_rows`], but returns `None` unless some column is read in parts.
     pub(super) async fn chunks_of_parts(
         self: Arc<Self>,
         group: RowGroupRef,
@@ -106,7 +109,7 @@ impl Store {
             let (key, whole) = (&stored.key, stored.record_bytes);
             let max_cost = if self.chunks.may_grow(key, whole) { whole / MAX_SHARE } else { whole * MAX_COST_FACTOR };
             let is_due = whole <= self.memory.capacity_bytes() / MAX_SHARE && self.part_costs.get(key) >= Some(max_cost);
-            // In these two cases the store would be asked otherwise.
+            // In the first two cases, the alternative to reading parts is a request to the store.
             needs_windows
                 || self.cached_holder(group, stored.column).is_none()
                 || !is_due && stored.bytes(&rows) <= whole / MAX_SHARE
@@ -156,7 +159,7 @@ impl Store {
         self.count_demand(group, columns, ranges);
     }
 
-    /// Reads the head of a column's record; `None` if that can only be read whole.
+    /// Reads the head of a column's record. Returns `None` if the record can only be read whole.
     async fn stored_column(&self, group: &RowGroupRef, column: usize) -> Option<StoredColumn> {
         let key = self.parted_holder(group, column)?;
         let record = key.to_record();
@@ -174,7 +177,8 @@ impl Store {
         Some(StoredColumn { column, key, record_bytes, checksum, head, leaves })
     }
 
-    /// A column's chunk that has the selected rows. It keeps `reserved`, which accounts for it.
+    /// Reads the parts that contain the selected rows, and returns them as a chunk. The chunk holds `reserved`, which accounts
+    /// for its memory.
     async fn read_parts(
         &self,
         group: &RowGroupRef,

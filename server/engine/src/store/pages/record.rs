@@ -1,7 +1,8 @@
-//! A chunk's record on disk, and where its rows lie in it. Does no I/O.
+//! The format of a chunk's record on disk, and the location of rows within it. Does no I/O.
 //!
-//! A record is a chunk set of one chunk, whose head lists its pieces. The head of a large Parquet chunk also lists its pages, so no
-//! page index is needed. That list is a field which other readers of chunk sets skip. A later version of it takes another number.
+//! A record is a chunk set of one chunk, whose head lists its pieces. The head of a large Parquet chunk also lists its pages, so
+//! no page index is needed. That list is a protobuf field which other readers of chunk sets skip. A new version of the list must
+//! use another field number.
 
 use std::ops::Range;
 
@@ -17,12 +18,13 @@ use super::leaf::{LeafPages, Page};
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct PagesMessage {
-    /// Five numbers for each data page: its rows from and to, its bytes in the object from and to, and 1 if it continues a row.
+    /// Five numbers for each data page: the start and end of its rows, the start and end of its bytes in the object, and 1 if it
+    /// continues a row.
     #[prost(uint64, repeated, tag = "1001")]
     numbers: Vec<u64>,
 }
 
-/// The bytes of a chunk's record, in parts that follow each other. CPU-bound for lists.
+/// Serializes a chunk as a record, in consecutive buffers. This call is CPU-bound for lists.
 pub(in crate::store) fn to_record(chunk: &Chunk) -> Result<Vec<Buffer>> {
     let mut parts = write_chunks(std::slice::from_ref(chunk))?;
     if let Chunk::Parquet(chunk) = chunk
@@ -38,7 +40,7 @@ pub(in crate::store) fn to_record(chunk: &Chunk) -> Result<Vec<Buffer>> {
     Ok(parts)
 }
 
-/// `None` if the pages' headers do not add up to the chunk's rows.
+/// Lists the data pages of a chunk. Returns `None` if the rows in the page headers do not add up to the chunk's rows.
 fn list_pages(chunk: &ParquetChunk) -> Option<PagesMessage> {
     let mut numbers = Vec::new();
     for leaf in ParquetMetaDataReader::decode_metadata(chunk.metadata()).ok()?.row_groups().first()?.columns() {
@@ -49,18 +51,18 @@ fn list_pages(chunk: &ParquetChunk) -> Option<PagesMessage> {
     Some(PagesMessage { numbers })
 }
 
-/// Where the head ends in a record that begins with these bytes.
+/// Returns the offset at which the head ends, given the first bytes of a record.
 pub(super) fn head_end(start: &[u8]) -> usize {
     4 + start.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize)
 }
 
-/// What the head of a record says.
+/// The parsed head of a record.
 pub(super) struct RecordHead {
-    /// A Parquet chunk is one piece.
+    /// The heads of the pieces. A Parquet chunk is one piece.
     pub(super) pieces: Vec<PieceHead>,
     /// Where the buffers of all pieces lie in the record.
     pub(super) buffers: Vec<Range<u64>>,
-    /// The pages of all leaves, if it lists any.
+    /// The pages of all leaves, if the head lists any.
     pub(super) pages: Vec<Page>,
 }
 
@@ -82,7 +84,7 @@ impl RecordHead {
         Some(Self { pieces, buffers, pages: PagesMessage::decode(head).ok()?.numbers.as_chunks().0.iter().map(page).collect() })
     }
 
-    /// The parts of a range of the object: where each begins there, and its range in the record.
+    /// Maps a byte range of the object to the record. Returns for each part its offset in the object and its range in the record.
     pub(super) fn locate(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> {
         // The first buffer is the chunk's metadata.
         self.pieces.iter().flat_map(|piece| &piece.buffers).zip(&self.buffers).skip(1).filter_map(move |(buffer, place)| {

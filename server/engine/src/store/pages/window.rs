@@ -1,4 +1,4 @@
-//! Columns that do not fit memory, a window of rows at a time. Only a disk caches them, as ranges.
+//! Reads columns that do not fit in memory, a window of rows at a time. Only the disk caches them, as byte ranges.
 //!
 //! 1. Each leaf gets a share of the window's bytes, and takes the pages of the first selected rows that fit it (`leaf.rs`).
 //! 2. The bytes that are not held yet are read. The window ends at the first row that some leaf lacks.
@@ -29,12 +29,12 @@ use super::needed::length;
 use crate::plan::panicked;
 use crate::store::{PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
-/// A window takes about this part of the memory, and at most so many bytes.
+/// A window takes about the memory limit divided by this number, and at most `MAX_WINDOW_BYTES`.
 const WINDOW_SHARE: u64 = 16;
 const MAX_WINDOW_BYTES: u64 = 64 << 20;
 const MIN_LEAF_BYTES: u64 = 16 << 10;
 const LEAVES_AT_A_TIME: usize = 16;
-/// The decoder finds a header that lies in two blocks only if so many bytes follow it.
+/// Padding after a leaf's pages. The decoder finds a header that spans two blocks only if this many bytes follow it.
 static PADDING: [u8; 4 << 10] = [0; 4 << 10];
 
 /// Bytes of a leaf that were read together.
@@ -55,7 +55,7 @@ type Blocks = HashMap<usize, Vec<Block>>;
 type Leaves = HashMap<usize, LeafPages>;
 
 impl Store {
-    /// Chunks that have the first selected rows, and the number of these rows. Chunks that are in memory are taken whole.
+    /// Returns chunks that cover the first selected rows, and the number of these rows. Chunks that are in memory are used whole.
     pub(super) async fn window(
         self: Arc<Self>,
         group: RowGroupRef,
@@ -131,7 +131,8 @@ impl Store {
         self.compute(group.meter.payer(), walk).await.unwrap_or_else(named)
     }
 
-    /// Adds the missing ranges of leaves to the blocks. Returns no blocks if these were revoked while it waited for memory.
+    /// Reads the missing ranges of leaves and adds them to `blocks`. Returns no blocks if `blocks` were revoked during the wait
+    /// for memory.
     async fn read_blocks(
         &self,
         group: &RowGroupRef,
@@ -188,7 +189,7 @@ impl Store {
         Ok(blocks)
     }
 
-    /// The chunks of columns in a file that has only the window's pages.
+    /// Builds the chunks of `columns` as if the file had only the window's pages.
     pub(super) fn short_chunks(
         &self,
         group: &RowGroupRef,
@@ -221,7 +222,7 @@ impl Store {
             let pages = own.iter().map(|leaf| pages[leaf].clone()).collect();
             let chunk = ParquetChunk::of_leaves(&file, 0, footer.file_schema.root_of(column), &own, pages);
             let chunk = Chunk::Parquet(chunk.map_err(|error| group.column_error(column, &error))?.of_some_pages(None));
-            // The blocks' reservations account for its bytes.
+            // The blocks' reservations account for the chunk's bytes.
             let blocks = own.iter().flat_map(|leaf| &blocks[leaf]).cloned().collect();
             Ok(PinnedChunk(self.chunks.detached(ResidentChunk { _blocks: blocks, ..ResidentChunk::new(chunk) }, 0)))
         };
@@ -240,7 +241,7 @@ fn overlapping<'a>(blocks: &'a [Block], range: &'a Range<u64>) -> impl Iterator<
     blocks[first..].iter().take_while(|block| block.range.start < range.end)
 }
 
-/// The parts of ascending ranges that no block has. Neighbours are joined.
+/// Returns the parts of the ascending `ranges` that no block holds. Adjacent parts are merged.
 pub(super) fn lacked(blocks: &[Block], ranges: &[Range<u64>]) -> Vec<Range<u64>> {
     let mut lacked: Vec<Range<u64>> = Vec::new();
     for range in ranges {
@@ -257,7 +258,7 @@ pub(super) fn lacked(blocks: &[Block], ranges: &[Range<u64>]) -> Vec<Range<u64>>
     lacked
 }
 
-/// The bytes of a leaf's short chunk, in order.
+/// Returns the bytes of a leaf's short chunk, in order.
 fn parts(blocks: &[Block], dictionary: &Range<u64>, window: &LeafWindow) -> Vec<Bytes> {
     let slices = |range: Range<u64>| {
         let slice = |Block { range: own, bytes, .. }: &Block| {
@@ -269,7 +270,7 @@ fn parts(blocks: &[Block], dictionary: &Range<u64>, window: &LeafWindow) -> Vec<
     let mut rows = 0;
     for run in window.pages.chunk_by(|page, next| page.bytes.end == next.bytes.start) {
         let (first, last) = (&run[0], &run[run.len() - 1]);
-        // The decoder takes the rest of a row for a row of its own, unless it follows other values of that row directly.
+        // The decoder mistakes the rest of a row for a new row, unless it directly follows other values of that row.
         parts.extend(first.rows.start.checked_sub(rows).filter(|&gap| gap > 0 || first.is_continuation).map(placeholder));
         parts.extend(slices(first.bytes.start..last.bytes.end));
         rows = last.rows.end;

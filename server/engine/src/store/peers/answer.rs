@@ -1,4 +1,4 @@
-//! Answering another server that asks for column chunks.
+//! Serves another server's request for column chunks.
 
 use std::sync::Arc;
 
@@ -11,27 +11,27 @@ use super::{moved, slot_of};
 use crate::plan::{Reading, ScanPlan};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
-/// What another server is sent of a row group.
+/// The response to another server's request for chunks of one row group.
 pub struct PeerAnswer {
-    /// Of the columns that are sent.
+    /// The plan of the columns that are sent.
     pub plan: Arc<ScanPlan>,
     group: RowGroupRef,
-    /// Of the file, in the same order.
+    /// The file columns that are sent, in the plan's order.
     columns: Vec<usize>,
     chunks: AnswerChunks,
 }
 
 enum AnswerChunks {
-    /// It was asked to have them, not to send them.
+    /// No chunks: the request was to cache them, not to send them.
     Nothing,
-    /// What is in memory or on disk.
+    /// The chunks that are in memory or on disk.
     Resident(Vec<PinnedChunk>),
-    /// All, once they are loaded.
+    /// All requested chunks, once they are loaded.
     Loaded,
 }
 
 impl Store {
-    /// Refuses to load for another server what by the map here is not this one's to load.
+    /// Validates a peer's request, and refuses a load if this node does not own the slot in its serving map.
     fn check_request(&self, share: &Share, kind: PeerRequestKind) -> Result<()> {
         let [object] = &share.objects[..] else {
             return Err(Error::invalid("servers ask each other for one object's row groups"));
@@ -49,9 +49,9 @@ impl Store {
         Ok(())
     }
 
-    /// What another server asks for: column chunks as they rest.
+    /// Prepares the response to another server's request for column chunks in their cached encoding.
     ///
-    /// The version in the ticket is one that the asking server has validated: here it is not validated again.
+    /// The requesting server has validated the version in the ticket, so it is not validated again here.
     pub async fn answer_peer(
         self: &Arc<Self>,
         ticket: &Ticket,
@@ -78,7 +78,7 @@ impl Store {
             is_for_peer: true,
             ..RowGroupRef::new(footer, row_group, request, Arc::clone(meter))
         };
-        // A server that states no schema would take the chunks for the Parquet library's types.
+        // A server that sends no schema hash would assume that the chunks have the Parquet library's types.
         if share.schema_hash == 0 && columns.iter().any(|&column| group.footer.reading(column) != Reading::Plain) {
             return Err(group.error(ErrorKind::Unsupported, "the asking server reads its columns as other types"));
         }
@@ -105,7 +105,7 @@ impl Store {
 }
 
 impl PeerAnswer {
-    /// The chunks of the answer.
+    /// Returns the chunk sets of the response, loading the chunks if necessary.
     pub async fn chunk_sets(self, store: &Arc<Store>) -> Result<Vec<ChunkSet>> {
         let chunks = match self.chunks {
             AnswerChunks::Nothing => return Ok(Vec::new()),

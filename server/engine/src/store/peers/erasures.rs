@@ -1,4 +1,4 @@
-//! What erasures cover, and refusing it from nodes that may still have it from before.
+//! Tracks the URLs that erasures cover, and refuses their data from nodes that may not have applied the erasures yet.
 
 use std::sync::{Arc, PoisonError};
 
@@ -17,7 +17,8 @@ pub(crate) struct ErasedUrls {
 }
 
 impl ErasedUrls {
-    /// The empty URL covers everything. A glob outside this node's sources covers all that has its beginning.
+    /// Builds the set from the URLs of erasures. The empty URL covers everything. A glob outside this node's sources covers every
+    /// URL that starts with the glob's fixed prefix.
     pub(crate) fn new<'a>(urls: impl Iterator<Item = &'a str>, sources: &SourceRegistry) -> Self {
         let mut erased = Self::default();
         for url in urls {

@@ -1,7 +1,7 @@
-//! Footers that other servers have: asked for before the store, where nothing is known of an object.
+//! Fetches the footer of an unknown object from other servers, before the store is tried.
 //!
-//! A footer's owner loads it for all (`plan/footers/owner.rs`). The owner itself, and a node that it has failed, ask the owners
-//! of the footer and of a row group, past and present, for what they have cached.
+//! A footer's owner loads it for all nodes (`plan/footers/owner.rs`). The owner itself, and a node whose request to the owner has
+//! failed, request a cached copy from the past and present owners of the footer and of a row group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,13 @@ use super::{MESSAGE_BYTES, PeerConnection, PeerPool, moved};
 use crate::plan::{FooterCache, OwnerRequest, PackedFooter, PeerFooter, PeerFooterFuture, PeerFooterQuery, PeerFooterSource};
 use crate::store::Store;
 
-/// How long servers may be asked for a footer, one after the other: a few are as a rule, none of which reads anything for it.
+/// Maximum total time for requesting a cached footer from one server after the other. Usually only a few are tried, and none of
+/// them reads the store.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// What a footer is expected to be, before it is known.
+/// Assumed size of a footer in bytes, which is charged to the rate limit until the actual size is known.
 const EXPECTED_BYTES: u64 = 64 << 10;
 
-/// What another server is sent: the head, and the bytes that follow it.
+/// The response to a request for a footer: the head, and the bytes that follow it.
 pub struct FooterAnswer {
     pub head: FooterAnswerHead,
     pub bytes: Vec<Bytes>,
@@ -64,7 +65,8 @@ impl PeerFooterSource for PeerPool {
 }
 
 impl PeerPool {
-    /// The owner's response. Local files and datasets are read for free, so nobody loads their footers for another node.
+    /// Requests a footer from its owner, and returns the owner's response. Local files and datasets are free to read, so no node
+    /// loads their footers for another node.
     pub(crate) async fn load_footer(self: Arc<Self>, mut request: OwnerRequest, meter: Arc<ScanMeter>) -> Option<Bytes> {
         let map = self.serving_map();
         let owner = map.owner(Slot::of(&request.url, Part::Footer));
@@ -82,7 +84,7 @@ impl PeerPool {
         response.ok()
     }
 
-    /// Asks one node for a footer, if it is another one of the cluster.
+    /// Requests a footer from `node`, if that is another node of the cluster.
     pub(crate) fn footer_of_node(self: &Arc<Self>, node: &str, url: &str, query: PeerFooterQuery) -> PeerFooterFuture {
         let map = self.cluster.slot_map();
         let node = map.nodes().iter().find(|other| other.id == node && other.id != self.cluster.node_id()).cloned();
@@ -99,7 +101,7 @@ impl PeerPool {
         span: Option<SpanContext>,
     ) -> Option<PeerFooter> {
         let max_age_ms = query.since.map(|since| since.elapsed().as_millis() as u64);
-        // It was forgotten just now, or nothing is fresh enough.
+        // The footer was invalidated just now, or no cached footer can be fresh enough.
         if max_age_ms == Some(0) {
             return None;
         }
@@ -117,7 +119,8 @@ impl PeerPool {
         None
     }
 
-    /// Who plans scans of the object, and who owns the row group; of what is this server's own, who had it before. Six at most.
+    /// Returns the nodes that may have a footer, at most six: the owners of the footer and of the row group, or the previous
+    /// owners of a slot that this server owns.
     fn who_may_have_footer(&self, url: &str, row_group: u32, map: &SlotMap) -> Vec<Node> {
         let mut nodes: Vec<Node> = Vec::new();
         for part in [Part::Footer, Part::RowGroup(row_group)] {
@@ -150,7 +153,7 @@ impl PeerPool {
         }
         withdrawal.received(bytes.len() as u64);
         self.metrics.peer_bytes.inc_by(bytes.len() as u64);
-        // It was that old when it was sent, which was later.
+        // The age was measured after the request was sent, so this time errs on the early side.
         let confirmed_at = asked_at.checked_sub(Duration::from_millis(head.age_ms));
         let confirmed_at = confirmed_at.ok_or_else(|| Error::internal("a footer that is older than clocks tell"))?;
         let tail = head.pieces.iter().map(|&(start, len)| ByteSegments::at(start, bytes.split_to(len as usize))).collect();
@@ -159,7 +162,7 @@ impl PeerPool {
 }
 
 impl Store {
-    /// A node loads only the footers that its own map gives it, so requests do not cycle.
+    /// Loads a footer for another node. A node loads only the footers that it owns in its own map, so requests cannot cycle.
     pub(crate) async fn load_footer_for_peer(&self, request: &[u8], meter: &Arc<ScanMeter>) -> Result<Vec<u8>> {
         let request: OwnerRequest =
             serde_json::from_slice(request).map_err(|error| Error::invalid(format!("a request for a footer: {error}")))?;
@@ -172,18 +175,19 @@ impl Store {
     }
 }
 
-/// The footer that another server asks for, if it is resident and fresh enough.
+/// Returns the response to another server's request for a footer, if the footer is resident and fresh enough.
 pub(crate) fn resident_footer(footers: &FooterCache, request: &FooterRequest) -> Option<FooterAnswer> {
     footer_answer(footers.resident_of(&request.url)?, request)
 }
 
-/// A footer and when the store last confirmed it, if it is what another server asks for.
+/// Builds the response from a footer and the time when the store last confirmed it. Returns `None` if the footer has another
+/// version than requested, or is too old or too large.
 pub(crate) fn footer_answer(
     (footer, confirmed_at): (Arc<PackedFooter>, Instant),
     request: &FooterRequest,
 ) -> Option<FooterAnswer> {
     let version = footer.version()?.to_string();
-    // Rounded up: it must not seem fresher than it is.
+    // The age is rounded up, so that the footer never seems fresher than it is.
     let age_ms = confirmed_at.elapsed().as_millis() as u64 + 1;
     let is_wanted = request.version.as_ref().is_none_or(|wanted| *wanted == version);
     if !is_wanted || request.max_age_ms.is_some_and(|max_age_ms| age_ms > max_age_ms) {

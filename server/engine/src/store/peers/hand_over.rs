@@ -1,12 +1,14 @@
-//! What a node holds and does not own moves to its owner. This is the holder's side.
+//! The holder's side of a move, in which data that a node caches but does not own goes to its owner.
 //!
-//! 1. A node *owes* each slot that it was the preferred owner of, and no longer is. What it has pulled from other slots is a copy that it
-//!    keeps on purpose. Only a drain, and a start with a disk, look at all slots.
-//! 2. When the nodes change, it lists what it has of those slots: memory's chunks, footers, and the disk's chunks, each the hottest first.
-//! 3. It gossips their bytes, so that owners ask it on a miss, and offers them one row group at a time (`take_over.rs`).
-//! 4. It releases what the owner then has, unless it is an owner too. It offers the rest again, less and less often.
+//! 1. A node *owes* each slot of which it was the preferred owner, and no longer is. Data that it has pulled from other slots is
+//!    a copy that it keeps on purpose. Only a drain, and a start with a disk, consider all slots.
+//! 2. When the nodes change, the node lists its data in those slots: chunks in memory, footers, and chunks on disk, each hottest
+//!    first.
+//! 3. It gossips the size of that data, so that owners request it on a miss, and offers one row group at a time (`take_over.rs`).
+//! 4. It releases the data that the owner then has, unless it is an owner too. It offers the rest again, less and less often.
 //!
-//! The lock of the owed slots is never held across an await. A slot stays owed until all of it has moved, so a cancel loses nothing.
+//! The lock of the owed slots is never held across an await. A slot stays owed until all its data has moved, so a cancellation
+//! loses nothing.
 //!
 //! Tests: `ci/tests/test_moves.py`.
 
@@ -25,18 +27,20 @@ use super::take_over::{OFFER_FORMAT, Offer};
 use super::{Rate, STALL, moved};
 use crate::store::{ChunkKey, RowGroupRef, Store};
 
-/// How long loading a row group may take elsewhere: it may wait for memory, and for who has it.
+/// Maximum time for another node to load a row group. That node may have to wait for memory, and for the node that holds the
+/// data.
 const WARM_PATIENCE: Duration = Duration::from_mins(1);
 const OFFERS_AT_A_TIME: usize = 4;
-/// An offer takes no further column beyond these bytes, which the owner holds in memory.
+/// Size in bytes beyond which no further column is added to an offer. The owner holds a whole offer in memory.
 const MAX_OFFER_BYTES: u64 = 16 << 20;
-/// An owner that fails so many offers in a row gets no more in this pass.
+/// Number of consecutive failed offers after which an owner gets no more offers in the current pass.
 const MAX_FAILURES: u32 = 16;
-/// The pause between passes doubles with each that moves nothing. After `STALLED_PASSES` of them, a stopping node gives up.
+/// Initial pause between passes. It doubles with each pass that moves nothing, and a stopping node gives up after
+/// `STALLED_PASSES` such passes.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_mins(1);
 const STALLED_PASSES: u32 = 7;
-/// A moved chunk stays so long, for the owner's loads that missed it just before it arrived.
+/// Time for which a moved chunk stays on the holder, to serve the owner's loads that missed it just before it arrived.
 const RELEASE_DELAY: Duration = Duration::from_secs(2);
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -68,7 +72,8 @@ fn part_of(key: &RecordKey) -> Part {
     if let RecordPart::Chunk { row_group, .. } = key.part { Part::RowGroup(row_group) } else { Part::Footer }
 }
 
-/// Groups records, each with its bytes and whether it is hot, in the order of each group's first. Of equal keys the first counts.
+/// Groups records into moves, ordered by the first record of each move. Each record comes with its size in bytes and whether it
+/// is hot. Repeated keys are ignored.
 fn moves_of(records: impl IntoIterator<Item = (RecordKey, u64, bool)>) -> Vec<Move> {
     let mut moves: Vec<Move> = Vec::new();
     let mut seen = HashSet::new();
@@ -93,8 +98,9 @@ fn bytes_of(moves: &[Move]) -> u64 {
 }
 
 impl Store {
-    /// Has the preferred owner of a row group load columns of it, and counts what that took. *Moved* where that is this server, or the
-    /// owner does not know yet that it is.
+    /// Requests the preferred owner of a row group to load `columns`, and adds the owner's statistics to the meter.
+    ///
+    /// Fails with `Moved` if this server is the owner, or if the owner does not know yet that it owns the row group.
     pub(crate) async fn warm_at_owner(&self, group: &RowGroupRef, columns: &[usize]) -> Result<()> {
         let (slot, map) = (group.slot(), self.peers.serving_map());
         let owner = map.owner(slot);
@@ -123,7 +129,8 @@ impl Store {
         Ok(())
     }
 
-    /// Moves data whenever the nodes change, for as long as it is polled. The rate does not hold a drain back.
+    /// Moves data to its owners whenever the nodes change, for as long as it is polled. `bytes_per_second` does not limit a
+    /// drain.
     #[doc(hidden)]
     pub async fn move_to_owners(self: Arc<Self>, bytes_per_second: u64) {
         let rate = Rate::new(Some(bytes_per_second));
@@ -135,7 +142,7 @@ impl Store {
             let map = self.cluster.slot_map();
             let follow = async {
                 let state = self.state_in(&map);
-                // The map of a joining node that knows no other names it the owner of all.
+                // A joining node that knows no other node yet owns all slots in its own map, but owes none.
                 if state != NodeState::Joining {
                     self.owe(&map);
                     let moves = self.list_moves(&map, is_disk_unchecked).await;
@@ -157,7 +164,7 @@ impl Store {
         }
     }
 
-    /// Moves all that this draining node holds to its owners. `before` is the map in which it was an owner.
+    /// Moves all data of this draining node to its owners. `before` is the slot map in which this node was still an owner.
     pub async fn hand_over(self: &Arc<Self>, before: &SlotMap) {
         self.hand_over_until(before, Instant::now() + Duration::from_hours(24)).await;
     }
@@ -193,12 +200,12 @@ impl Store {
         self.owed_slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes the slots that are this node's in a map.
+    /// Adds the slots that this node owns in `map` to the owed slots.
     fn owe(&self, map: &SlotMap) {
         self.owed().extend(Slot::all().filter(|&slot| map.owner(slot).id == self.cluster.node_id()));
     }
 
-    /// Lists what has to move, and publishes its bytes.
+    /// Lists the data that has to move, and publishes its size in the metrics and by gossip.
     async fn list_moves(self: &Arc<Self>, map: &Arc<SlotMap>, of_all_slots: bool) -> Vec<Move> {
         let store = Arc::clone(self);
         let map = Arc::clone(map);
@@ -224,7 +231,7 @@ impl Store {
             match takes_moves.get(&*map.owner(slot).id) {
                 // Most nodes have most footers.
                 Some(true) => owed.contains(&slot) || of_all_slots && is_chunk && map.owners(slot).all(|owner| owner.id != me),
-                // A released owner can only be asked to warm its memory.
+                // An owner of an earlier release takes no moves, and can only be requested to warm its memory.
                 Some(false) => owed.contains(&slot) && is_draining && is_hot && is_chunk,
                 None => false,
             }
@@ -237,7 +244,8 @@ impl Store {
         moves_of(hot.chain(cold.into_iter().map(|(key, bytes)| (key, bytes, false))))
     }
 
-    /// Makes passes until nothing is left, or until they stall on full owners or on a node that `is_stopping`.
+    /// Offers the moves in passes until none is left. Gives up if the passes stall, and either the owners are full or
+    /// `is_stopping` is set.
     async fn move_all(self: &Arc<Self>, mut moves: Vec<Move>, rate: Option<&Rate>, is_stopping: bool) {
         let started = Instant::now();
         let bytes = bytes_of(&moves);
@@ -251,8 +259,8 @@ impl Store {
                 let is_full = cause.as_ref().is_some_and(|error| error.kind == ErrorKind::ResourceExhausted);
                 let cause = cause.map(|error| error.message);
                 flightcache_base::log!(warn, left_bytes = bytes_of(&moves), cause, "not all was handed over");
-                // Full owners stay full, so nobody is to wait for these moves. A draining node goes on showing what it would
-                // lose.
+                // Full owners stay full, so nothing should wait for these moves. A draining node keeps reporting the bytes that
+                // it would lose.
                 if is_full && self.state_in(&self.cluster.slot_map()) != NodeState::Draining {
                     self.metrics.left_to_move_bytes.set(0);
                     self.cluster.set_left_to_move(0);
@@ -320,7 +328,7 @@ impl Store {
         (failed, cause)
     }
 
-    /// Offers what is still here of a move to its owner. Returns the bytes that the owner lacked.
+    /// Offers the owner the data of a move that is still cached here. Returns the number of bytes that the owner lacked.
     async fn offer(&self, one: &Move, map: &SlotMap) -> Result<u64> {
         let ObjectId { url, version, footer } = &*one.object;
         let owner = map.owner(one.slot());
@@ -358,7 +366,7 @@ impl Store {
         serde_json::from_slice(&response.concat()).map_err(|e| Error::internal(format!("node {}: {e}", owner.id)))
     }
 
-    /// Frees the room of chunks that have moved. Footers stay, as any node may need them.
+    /// Evicts the chunks that have moved, after a delay. Footers stay, because any node may need them.
     async fn release(self: Arc<Self>, one: Move) {
         let store = Arc::downgrade(&self);
         drop(self);

@@ -18,10 +18,10 @@ use futures::stream::FuturesUnordered;
 
 use super::PeerPool;
 
-/// So many nodes are asked whether they reach a store.
+/// Maximum number of nodes that are probed to check whether they can reach a store.
 const WITNESSES: usize = 3;
 
-/// A serving map, and what it was made of.
+/// A serving map, with the slot map and the nodes set aside from which it was computed.
 pub(super) struct ServingMap {
     of: Arc<SlotMap>,
     without: Arc<SetAside>,
@@ -34,7 +34,7 @@ impl PeerPool {
         &self.health
     }
 
-    /// The slot map without the nodes that are set aside: each of their slots is served by its next node.
+    /// Returns the slot map without the nodes that are set aside. Each of their slots is served by its next node.
     pub fn serving_map(&self) -> Arc<SlotMap> {
         let of = self.cluster.slot_map();
         let without = self.health.set_aside();
@@ -51,7 +51,8 @@ impl PeerPool {
         Arc::clone(&known.get_or_insert_with(new).map)
     }
 
-    /// The serving map, after the owners of these slots were vetted. It is for tickets, whose readers cannot be called back.
+    /// Checks the health of the owners of `slots`, and then returns the serving map. Use it for tickets, which cannot be changed
+    /// once a client has them.
     pub async fn vetted_map(&self, slots: Vec<Slot>) -> Arc<SlotMap> {
         let map = self.serving_map();
         let mut owners: Vec<&Node> =
@@ -62,7 +63,8 @@ impl PeerPool {
         self.serving_map()
     }
 
-    /// Returns once one of these nodes is set aside as `is_sick` asks, with the error that names it.
+    /// Waits until one of the nodes is set aside with a sickness that `is_sick` accepts, and returns an error that names the
+    /// node.
     pub async fn until_sick(&self, ids: &[impl AsRef<str>], is_sick: impl Fn(Sickness) -> bool) -> Error {
         let map = self.cluster.all_zones_map();
         let nodes = map.nodes().iter().filter(|node| ids.iter().any(|id| id.as_ref() == node.id));
@@ -74,7 +76,8 @@ impl PeerPool {
         Error::new(ErrorKind::Unavailable, format!("node {node} {}", sickness.symptom()))
     }
 
-    /// Waits for a node's response, unless it is lost or lags. This is for work that can be done elsewhere, or left undone.
+    /// Awaits a node's response, or fails once the node is lost or lags. Use it for work that can be done elsewhere or left
+    /// undone.
     pub(super) async fn unless_sick<T>(&self, node: &Node, answer: impl Future<Output = Result<T>>) -> Result<T> {
         let ids = [&node.id];
         let answer = tokio::select! {
@@ -89,12 +92,12 @@ impl PeerPool {
         })
     }
 
-    /// Whether the store of a source responds to another node within that time.
+    /// Returns whether the store of a source responds to another node in the time `within`.
     pub async fn is_store_up_elsewhere(&self, root: &str, within: Duration) -> bool {
         self.has_witness(root, ProbeRequest { source: Some(root.to_owned()), ..ProbeRequest::default() }, within).await
     }
 
-    /// Returns whether another node reads a sample of an object within that time.
+    /// Returns whether another node can read a sample of an object in the time `within`.
     pub async fn is_sampled_elsewhere(&self, root: &str, url: &str, within: Duration) -> bool {
         self.has_witness(root, ProbeRequest { sample: Some(url.to_owned()), ..ProbeRequest::default() }, within).await
     }
@@ -120,7 +123,8 @@ impl PeerPool {
         }
     }
 
-    /// Sets what this node says of itself to probes. It probes itself too, so that it reports the same as the others.
+    /// Sets whether this node reports to probes that it cannot reach a store. It probes itself too, so that it reports the same
+    /// as the other nodes.
     pub fn set_lacks_store(&self, lacks_store: bool) {
         self.lacks_store.store(lacks_store, Ordering::Relaxed);
         if lacks_store {
@@ -146,7 +150,8 @@ impl PeerPool {
         }
     }
 
-    /// Tells the record of each change of the nodes, and reports its verdicts, for as long as it is polled.
+    /// Passes each change of the nodes to the health tracker, and reports its verdicts in logs and metrics, for as long as it is
+    /// polled.
     pub async fn follow_health(&self) {
         let mut verdicts = self.health.subscribe();
         let mut before = SetAside::new();
@@ -156,7 +161,7 @@ impl PeerPool {
             let siblings = map.nodes().iter().filter(|node| zones.zone_of(&node.id) == self.cluster.zone());
             self.health.set_nodes(map.nodes(), &siblings.cloned().collect::<Vec<_>>());
             let mut now = SetAside::clone(&verdicts.borrow_and_update());
-            // A node that starts or stops refuses connections in good order.
+            // It is normal for a starting or stopping node to refuse connections, so only active nodes are reported.
             now.retain(|id, _| map.nodes().iter().any(|node| node.id == *id && node.state == NodeState::Active));
             self.metrics.nodes_set_aside.reset();
             for node in map.nodes() {
@@ -180,7 +185,7 @@ impl PeerPool {
             }
             before = now;
             tokio::select! {
-                // The sender lives as long as this does.
+                // The sender lives as long as the pool, so this never fails.
                 _ = verdicts.changed() => {}
                 _ = self.cluster.until(|new| new.nodes() != map.nodes()) => {}
             }

@@ -1,4 +1,5 @@
-//! Listings that other servers own. The preferred owner of a URL's footer slot lists it for all, and never asks another server.
+//! Fetches listings from their owners. The preferred owner of a URL's footer slot lists the URL for all nodes, and never forwards
+//! the request.
 //!
 //! Tests: `ci/tests/test_refresh.py`.
 
@@ -15,9 +16,9 @@ use tokio::time::timeout;
 
 use super::PeerPool;
 
-/// How long the owner may take, with its own requests to the store.
+/// Maximum time to wait for a listing from its owner, including the owner's requests to the store.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// What a listing is expected to take, before it is known.
+/// Assumed size of a listing in bytes, which is charged to the rate limit until the actual size is known.
 const EXPECTED_BYTES: u64 = 64 << 10;
 
 impl ListingPeers for PeerPool {
@@ -43,7 +44,7 @@ impl ListingPeers for PeerPool {
 }
 
 impl PeerPool {
-    /// The joined results of an action, for which the meter's payer pays.
+    /// Sends an action to a node on behalf of the meter's payer, and returns the concatenated results.
     pub(super) async fn pull_all(
         &self,
         node: &Node,

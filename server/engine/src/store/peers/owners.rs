@@ -37,7 +37,7 @@ pub(crate) enum Received {
     Note(Note),
 }
 
-/// What another server tells of its answer. Added to the reader's figures when it is dropped.
+/// The statistics that another server reports with its response. They are added to the reader's meter on drop.
 struct CountedStats {
     meter: Arc<ScanMeter>,
     told: ScanStats,

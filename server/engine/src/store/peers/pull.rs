@@ -1,4 +1,4 @@
-//! Asking another server for column chunks.
+//! Requests column chunks from another server.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -23,14 +23,14 @@ use super::{PeerConnection, PeerPool, STALL};
 use crate::plan::{Footer, schema_hash};
 use crate::store::{CHUNK_OVERHEAD_BYTES, RowGroupRef};
 
-/// How long a load may take to begin.
+/// Maximum time to wait for the first chunk from a peer that may have to load it.
 const LOAD_STALL: Duration = Duration::from_secs(30);
-/// How long a pull waits for `peer_bandwidth`: the store has answered by then.
+/// Maximum time that a pull waits for `peer_bandwidth`. The store would have responded by then.
 const RATE_PATIENCE: Duration = Duration::from_secs(2);
-/// How long maps may differ in a cluster that is whole: some rounds of gossip.
+/// Time for which the slot maps of a healthy cluster may differ: a few rounds of gossip.
 const MAPS_DIFFER: Duration = Duration::from_millis(500);
 
-/// A chunk that came from another server, and what keeps it accounted.
+/// A chunk from another server, with the reservation that accounts for its memory.
 pub(in crate::store) struct PulledChunk {
     pub(in crate::store) chunk: Chunk,
     pub(in crate::store) held: Reservation,
@@ -40,13 +40,16 @@ pub(in crate::store) struct PulledChunk {
 type PulledChunks = HashMap<usize, PulledChunk>;
 
 impl PeerPool {
-    /// Chunks of file columns that another server has, or loads. `transit` grows by what they take, as far as that is free. What comes
-    /// is counted apart from what the store gives.
+    /// Pulls the chunks of file columns that another server has cached or loads.
+    ///
+    /// `transit` grows by the size of the chunks, as far as memory is free. Pulled bytes are counted separately from the bytes
+    /// read from the store.
     pub(in crate::store) async fn pull(&self, group: &RowGroupRef, columns: &[usize], mut transit: Reservation) -> PulledChunks {
         match self.try_to_pull(group, columns, transit.split(0)).await {
             Ok(chunks) => chunks,
             Err(error) if error.kind == ErrorKind::Moved => {
-                // Maps differ. Soon they will not, and whoever owns the slot is to be the one that reads it.
+                // The slot maps differ, but will soon agree. The retry lets the slot's owner be the only node that reads the
+                // store.
                 tokio::time::sleep(MAPS_DIFFER).await;
                 self.try_to_pull(group, columns, transit).await.unwrap_or_default()
             }
@@ -57,14 +60,14 @@ impl PeerPool {
     async fn try_to_pull(&self, group: &RowGroupRef, columns: &[usize], transit: Reservation) -> Result<PulledChunks> {
         let (slot, map) = (group.slot(), self.serving_map());
         let (nodes, kind) = self.owners_to_ask(slot, &map);
-        // Who is asked to load asks nobody to.
+        // A node serving a peer never forwards a load, so requests cannot cycle.
         if kind != PeerRequestKind::Resident && group.is_for_peer {
             return Ok(HashMap::new());
         }
         self.pull_from_each(group, columns, (nodes, &map), kind, transit).await
     }
 
-    /// Asks one node after the other for the columns that have not come yet.
+    /// Requests the columns that are still missing from one node after the other.
     pub(super) async fn pull_from_each(
         &self,
         group: &RowGroupRef,
@@ -76,13 +79,13 @@ impl PeerPool {
         let (mut left, mut chunks, mut failed) = (columns.to_vec(), HashMap::new(), None);
         let began = Instant::now();
         for node in nodes {
-            // One that stands still is enough: the store does not.
+            // After one stalled peer, reading the store is faster than trying further peers.
             if began.elapsed() >= STALL {
                 break;
             }
             let Some(ticket) = ticket(group, &left, kind, map.epoch()).filter(|_| !left.is_empty()) else { break };
             let pulled = self.pull_from(group, &left, (&node, map), kind, ticket, transit.split(0));
-            // Decoders trust what is encoded. If one panics, there is the store.
+            // Decoders trust the encoded bytes. If a decoder panics, the chunks are read from the store instead.
             let pulled = AssertUnwindSafe(pulled).catch_unwind().map(|pulled| pulled.unwrap_or_else(|_| Err(panicked())));
             let pulled = self.unless_sick(&node, pulled).await;
             let outcome = pulled.as_ref().err().map_or("ok", |error| error.kind.as_str());
@@ -153,7 +156,8 @@ fn panicked() -> Error {
     Error::internal("its chunks made a decoder panic; the log says why")
 }
 
-/// Asks for columns of a row group; `None` if their names do not tell them apart.
+/// Builds the ticket that requests columns of a row group. Returns `None` if the object has no version, or the columns' names are
+/// ambiguous.
 pub(super) fn ticket(group: &RowGroupRef, columns: &[usize], kind: PeerRequestKind, epoch: u64) -> Option<Ticket> {
     let footer = &group.footer;
     let roots = footer.schema.fields();
@@ -180,15 +184,15 @@ pub(super) fn ticket(group: &RowGroupRef, columns: &[usize], kind: PeerRequestKi
     }))
 }
 
-/// What has come of a row group's chunks.
+/// The chunks of a row group that have been received so far.
 struct ReceivedChunks<'a> {
     group: &'a RowGroupRef,
-    /// What was asked for.
+    /// The file columns that were requested.
     columns: &'a [usize],
-    /// The file columns that come, in order, and their types.
+    /// The file columns that the peer sends, in order. `types` holds their types.
     sent: Vec<usize>,
     types: Vec<DataType>,
-    /// A chunk set that is not all there.
+    /// The chunk set that is partly received.
     partial: Option<(ChunkSetPart, MutableBuffer)>,
     rows: usize,
     parquet: Vec<Option<Chunk>>,
@@ -202,7 +206,7 @@ impl<'a> ReceivedChunks<'a> {
         Self { group, columns, sent, types, partial: None, rows: 0, parquet, pieces, transit }
     }
 
-    /// Whether any of them came.
+    /// Returns whether any chunk data has arrived.
     fn has_begun(&self) -> bool {
         self.rows > 0 || self.partial.is_some()
     }
@@ -219,7 +223,8 @@ impl<'a> ReceivedChunks<'a> {
         Ok(())
     }
 
-    /// What comes is reserved as it comes, and refused beyond what there should be.
+    /// Adds a part of a chunk set. Reserves memory when a set starts, and fails if more data arrives than was requested or
+    /// announced.
     fn push(&mut self, part: &ChunkSetPart, body: &Buffer) -> Result<()> {
         if part.is_abandoned {
             return Err(Error::new(ErrorKind::ResourceExhausted, "its memory was needed for others"));
@@ -258,7 +263,8 @@ impl<'a> ReceivedChunks<'a> {
         Ok(())
     }
 
-    /// The chunks, if all came, in memory of their own: what came together would stay together.
+    /// Returns the chunks, or fails if they are incomplete. Each chunk is copied to its own memory, so that it does not keep the
+    /// other chunks alive.
     fn finish(mut self) -> Result<PulledChunks> {
         if self.rows != self.group.rows() && !self.sent.is_empty() || self.partial.is_some() {
             return Err(Error::internal(format!("{} rows came of {}", self.rows, self.group.rows())));
@@ -278,7 +284,7 @@ impl<'a> ReceivedChunks<'a> {
     }
 }
 
-/// The file columns that a schema names, of those that were asked for.
+/// Returns the file column of each field of `schema`. Fails unless all of them are in `wanted`.
 fn columns_of(footer: &Arc<Footer>, wanted: &[usize], schema: &Schema) -> Result<Vec<usize>> {
     let mut left = wanted.to_vec();
     let column = |name: &String| {

@@ -1,4 +1,4 @@
-//! A bound on bytes a second: on those from all other servers together, and on those that warm rules load.
+//! A rate limit in bytes per second, used for the total traffic from other servers and for the loads of warm rules.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -6,20 +6,22 @@ use std::time::Duration;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::{Instant, sleep};
 
-/// What may come at once, after a while in which nothing came: as much as in that time.
+/// Size of the burst that is allowed after an idle period, as a time at the full rate.
 const BURST: Duration = Duration::from_secs(1);
 
-/// A rate that those who take of it wait for, in the order in which they ask: the generic cell rate algorithm (ITU-T I.371), which is a
-/// leaky bucket that knows only when it will be empty.
+/// A rate limiter whose callers wait in the order of their arrival.
+///
+/// It uses the generic cell rate algorithm (ITU-T I.371), a leaky bucket that stores only the time at which it will be empty.
 #[derive(Debug)]
 pub(crate) struct Rate {
-    /// `None`: as many as come.
+    /// The rate, or `None` for no limit.
     bytes_per_second: Option<u64>,
-    /// The lock guards this time only. A pull sleeps outside it.
+    /// The time at which the bucket will be empty. The lock guards only this value, and is not held while a caller sleeps.
     empty_at: Mutex<Instant>,
 }
 
-/// Bytes that were taken of a rate. What has not come of them when this is dropped is given back, and what came beyond them is taken.
+/// Bytes that were charged to a rate in advance. On drop, bytes that were not received are refunded, and excess bytes are
+/// charged.
 #[derive(Debug)]
 pub(super) struct Withdrawal<'a> {
     rate: &'a Rate,
@@ -32,8 +34,9 @@ impl Rate {
         Self { bytes_per_second: bytes_per_second.map(|bytes| bytes.max(1)), empty_at: Mutex::new(Instant::now()) }
     }
 
-    /// Takes `bytes`, and waits until they may come; how long that was. Fails at once, and takes nothing, where it would be longer than
-    /// `patience`.
+    /// Charges `bytes`, and waits until the rate allows them. Also returns the time waited.
+    ///
+    /// Fails at once, and charges nothing, if the wait would exceed `patience`.
     pub(super) async fn withdraw(&self, bytes: u64, patience: Duration) -> Result<(Withdrawal<'_>, Duration)> {
         let now = Instant::now();
         let wait = {
@@ -46,7 +49,7 @@ impl Rate {
             *empty_at = (*empty_at).max(now) + self.duration_of(bytes);
             wait
         };
-        // Taken before the wait: whoever stops waiting gives it back.
+        // The withdrawal is created before the wait, so that a cancelled caller refunds its bytes.
         let withdrawal = Withdrawal { rate: self, bytes, received: 0 };
         if !wait.is_zero() {
             sleep(wait).await;
@@ -54,7 +57,7 @@ impl Rate {
         Ok((withdrawal, wait))
     }
 
-    /// Takes `bytes` for good, and waits until they may come, however long that is.
+    /// Charges `bytes` without a later refund, and waits as long as necessary until the rate allows them.
     pub(crate) async fn take(&self, bytes: u64) {
         if let Ok((mut withdrawal, _)) = self.withdraw(bytes, Duration::MAX).await {
             withdrawal.received(bytes);
@@ -68,7 +71,7 @@ impl Rate {
 }
 
 impl Withdrawal<'_> {
-    /// So many of them came.
+    /// Records that `bytes` more bytes were received.
     pub(super) fn received(&mut self, bytes: u64) {
         self.received += bytes;
     }
@@ -109,7 +112,7 @@ mod tests {
         for _ in 0..100 {
             assert!(waits(&rate, 5 * MIB).await.is_some());
         }
-        // 500 MiB at 10 MiB a second; the last 5 MiB come when they may, and those of the burst came at once.
+        // 500 MiB at 10 MiB per second, less the initial burst and the last 5 MiB, which nothing waits for.
         let elapsed = began.elapsed().as_secs_f64();
         assert!((48.0..50.0).contains(&elapsed), "{elapsed}");
         // After a pause, a burst of one second and no more.
@@ -144,7 +147,7 @@ mod tests {
         withdrawal.received(11 * MIB);
         drop(withdrawal);
         assert!(is(waits(&rate, MIB).await, 1.1));
-        // Whoever stops waiting does so as well.
+        // A caller that stops waiting refunds its bytes too.
         let mut waiting = Box::pin(rate.withdraw(100 * MIB, PATIENCE));
         assert!(futures::poll!(&mut waiting).is_pending());
         assert!(rate.withdraw(MIB, PATIENCE).await.is_err());

@@ -1,7 +1,8 @@
-//! The owner's side of a move: it pulls the offered chunks that it lacks from their holder, and never from the store.
+//! The owner's side of a move. The owner pulls the offered chunks that it lacks from their holder, and never from the store.
 //!
-//! Chunks go to the disk, and past memory's LRU. A hot chunk also goes to memory if that has room, or if the disk did not take it. A
-//! cold chunk displaces nothing in either tier. No lock is held here. After an error or a cancel the holder keeps its chunks.
+//! Chunks go to the disk, bypassing memory's LRU. A hot chunk also goes to memory if memory has room, or if the disk did not take
+//! it. A cold chunk evicts nothing in either tier. No lock is held here. After an error or a cancellation, the holder keeps its
+//! chunks.
 
 use std::sync::Arc;
 
@@ -15,20 +16,21 @@ use crate::store::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
 pub(super) const OFFER_FORMAT: u32 = 1;
 
-/// The body of `flightcache.move`: a footer, or chunks of one row group. The response is the bytes that the owner lacked.
+/// The body of `flightcache.move`: a footer, or chunks of one row group. The response is the number of bytes that the owner
+/// lacked.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Offer {
     pub(super) format: u32,
     pub(super) holder: String,
     pub(super) url: String,
     pub(super) version: String,
-    /// [`ObjectId::footer`].
+    /// The value of [`ObjectId::footer`].
     pub(super) footer: u64,
-    /// `None` for the footer alone.
+    /// The row group of the chunks, or `None` if only the footer is offered.
     pub(super) row_group: Option<u32>,
     /// Values of [`ChunkKey::column`].
     pub(super) columns: Vec<u32>,
-    /// The chunks are in the holder's memory.
+    /// Whether the chunks are in the holder's memory.
     pub(super) is_hot: bool,
 }
 
@@ -52,7 +54,7 @@ impl Store {
         self.peers.check_erasures(&offer.holder, &offer.url)?;
         let id = Arc::new(ObjectId { url: offer.url.as_str().into(), version: offer.version.parse()?, footer: offer.footer });
         let changed = || Error::new(ErrorKind::Changed, format!("{}: its owner has another version", offer.url));
-        // The disk keeps one version of an object, which must not give way to an older one.
+        // The disk keeps one version of an object, which must not be replaced by an older version.
         if self.disk.version_of(&offer.url).is_some_and(|known| known != id) {
             return Err(changed());
         }
@@ -106,7 +108,7 @@ impl Store {
             let detached = [PinnedChunk(self.chunks.detached(resident, weight))];
             let is_on_disk = to_disk && !is_invalidated() && self.keep_on_disk(group, &[column], &detached, forget_count).await;
             drop(detached);
-            // Each refusal has taken seconds.
+            // A refusal by the disk takes seconds, so the remaining chunks skip the disk.
             to_disk = is_on_disk;
             let has_room = self.chunks.may_grow(&key, weight);
             if if is_on_disk { offer.is_hot && has_room } else { offer.is_hot || has_room } {
