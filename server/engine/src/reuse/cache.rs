@@ -1,4 +1,4 @@
-//! The cache of results: looking up, single flight, and publishing within the share.
+//! The result cache: look-ups, single flight, and publishing within the results' share of memory.
 
 use std::any::Any;
 use std::convert::Infallible;
@@ -16,23 +16,24 @@ use super::sightings::Sightings;
 
 /// Results take at most the capacity divided by this, so they cannot flush the chunks.
 const SHARE_DIVISOR: u64 = 8;
-/// Results that were not reused yet are safe from scans up to the capacity divided by this. Otherwise a dashboard over a table larger than
-/// memory would lose its states before its next refresh. It is also all that chunks lose if nothing repeats.
+/// Results that were not reused yet are protected from eviction by scans, up to the capacity divided by this. Otherwise a
+/// dashboard over a table larger than memory would lose its states before its next refresh. This is also the most that chunks
+/// lose if no result is reused.
 const SHELTER_DIVISOR: u64 = 32;
-/// One result takes at most the share divided by this, …
+/// One result takes at most the results' share divided by this.
 const RESULT_DIVISOR: u64 = 16;
-/// … and at most so many bytes.
+/// Maximum size of one result in bytes, regardless of the capacity.
 const MAX_RESULT_BYTES: u64 = 4 << 20;
 /// Maximum total size of the copies in one response of another node, in bytes.
 const MAX_COPY_BYTES: u64 = 4 * MAX_RESULT_BYTES;
-/// What an entry takes beside its value: its key, list links and headers, roughly.
+/// Approximate bytes that an entry takes in addition to its value: its key, list links and headers.
 const ENTRY_OVERHEAD_BYTES: u64 = 512;
 const PARTITIONS: usize = 8;
 /// While the copies are at their limit, only one request in this many may fetch more. Copies that do not fit then cost little,
 /// and unused copies are still replaced.
 const REQUESTS_PER_REPLACEMENT: u64 = 64;
 
-/// What a look-up came to.
+/// The outcome of looking up a result.
 pub enum Reuse<T, P> {
     Hit(T),
     /// The caller computes the result, and gives it to this publisher.
@@ -46,7 +47,8 @@ enum Stored {
         /// Keeps alive what the key refers to.
         _urls: Option<Arc<Urls>>,
     },
-    /// The result was not kept when results could take so many bytes. Requests compute it side by side, instead of waiting for each other.
+    /// The result was not cached while the size limit was `max_bytes`. Requests compute it concurrently, instead of waiting for
+    /// each other.
     Bypassed { max_bytes: u64 },
 }
 
@@ -101,7 +103,7 @@ pub struct ResultCache {
     is_on: bool,
     /// The number of invalidations so far. The lock is held from making room in the share until a result is inserted.
     admission: Mutex<u64>,
-    /// Number of requests that wanted copies while those were at their limit.
+    /// Number of requests that wanted copies while the copies were at their limit.
     crowded_requests: AtomicU64,
     sightings: Sightings,
     counters: [ResultCounters; ResultKind::ALL.len()],
@@ -130,7 +132,7 @@ impl ResultCache {
         self.is_on
     }
 
-    /// The share of the capacity that results may take.
+    /// Returns the number of bytes that results may take, which is their share of the memory's capacity.
     pub fn capacity_bytes(&self) -> u64 {
         if self.is_on { self.entries.memory().capacity_bytes() / SHARE_DIVISOR } else { 0 }
     }
@@ -139,7 +141,7 @@ impl ResultCache {
         self.entries.resident_bytes() + self.copies.resident_bytes()
     }
 
-    /// Heavier results are bypassed.
+    /// Returns the maximum size of one result in bytes. Larger results are bypassed.
     pub fn max_result_bytes(&self) -> u64 {
         (self.capacity_bytes() / RESULT_DIVISOR).min(MAX_RESULT_BYTES)
     }
@@ -170,18 +172,18 @@ impl ResultCache {
         of_request.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Whether a result is resident. Counts as no use.
+    /// Returns whether a result is resident. Does not count as a cache access.
     pub fn contains(&self, key: &ResultKey) -> bool {
         self.entries.peek(key).is_some_and(|entry| matches!(**entry, Stored::Result { .. }))
             || self.nonempty_copies().is_some_and(|copies| copies.peek(key).is_some())
     }
 
-    /// The bytes of an entry, if it is resident. Counts as no use.
+    /// Returns the size of an entry in bytes, if it is resident. Does not count as a cache access.
     pub(crate) fn weight_bytes(&self, key: &ResultKey) -> Option<u64> {
         self.entries.peek(key).map(|entry| entry.weight_bytes())
     }
 
-    /// Uses a result, if it is resident.
+    /// Returns a result if it is resident, and counts the access.
     pub fn get<T: Any + Send + Sync>(&self, key: &ResultKey, request: u64) -> Option<Kept<T>> {
         let own = self.entries.get(key, request).and_then(Kept::of);
         own.or_else(|| Kept::of(self.nonempty_copies()?.get(key, request)?))
@@ -223,7 +225,8 @@ impl ResultCache {
         }
     }
 
-    /// Finds a result, waits for the request that computes it, or has the caller compute it. Hold no chunks and no permits meanwhile.
+    /// Returns a cached result, waits for the request that is computing it, or makes the caller compute it. The caller must hold
+    /// no chunks and no permits during this call.
     pub async fn look_up<T: Any + Send + Sync>(self: &Arc<Self>, key: &ResultKey, request: u64) -> Reuse<Kept<T>, Publisher> {
         loop {
             let max_result_bytes = self.max_result_bytes();
@@ -236,7 +239,7 @@ impl ResultCache {
                     return Reuse::Compute(Publisher(Some(Leader { permit, _load: load, urls: None, cache: Arc::clone(self) })));
                 }
             };
-            // An error means that the leader left.
+            // An error means that the leader dropped its publisher, so the look-up starts again.
             if let Ok(entry) = entry {
                 return Kept::of(entry).map_or(Reuse::Compute(Publisher::unwanted()), Reuse::Hit);
             }
@@ -254,7 +257,7 @@ impl ResultCache {
         self.answer_of_lists(key, urls, Vec::new(), meter).await
     }
 
-    /// The same for an answer that also depends on the URLs in `shared`.
+    /// Like `answer`, for a result that also depends on the URLs in `shared`.
     #[doc(hidden)]
     pub async fn answer_of_lists<T: Any + Send + Sync>(
         self: &Arc<Self>,
@@ -277,7 +280,7 @@ impl ResultCache {
         found
     }
 
-    /// Removes the results of matching objects. Those that are being computed reach their waiters, and are not inserted.
+    /// Removes the results of matching objects. Results that are being computed still reach their waiters, but are not inserted.
     pub(crate) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool, matches_url: impl Fn(&str) -> bool) {
         *self.admission.lock().unwrap_or_else(PoisonError::into_inner) += 1;
         for cache in [&self.entries, &self.copies] {
@@ -291,7 +294,7 @@ impl ResultCache {
         self.make_room(0);
     }
 
-    /// Evicts results until one of `bytes` fits the share. The caller holds the lock of admission.
+    /// Evicts results until a new result of `bytes` bytes fits the share. The caller must hold the admission lock.
     fn make_room(&self, bytes: u64) {
         self.copies.make_room_in_share(self.copy_limit_bytes(bytes), 0);
         self.entries.make_room_in_share(self.capacity_bytes().saturating_sub(self.copies.resident_bytes()), bytes);
@@ -327,14 +330,14 @@ pub struct Publisher(Option<Leader>);
 
 struct Leader {
     permit: ResultPermit,
-    /// Others can join only while the load is held.
+    /// Keeps the load alive, so that other requests can join it.
     _load: SharedLoad<Stored, Infallible>,
     urls: Option<Arc<Urls>>,
     cache: Arc<ResultCache>,
 }
 
 impl Publisher {
-    /// A publisher that discards what it is given.
+    /// Returns a publisher that discards its result.
     pub fn unwanted() -> Self {
         Self(None)
     }

@@ -3,10 +3,10 @@
 use arrow::array::{Array as _, ArrayData, RecordBatch, RecordBatchOptions, make_array};
 use flightcache_piece::{copy, held_bytes};
 
-/// What an array takes beside its buffers' contents: its own header and theirs, roughly.
+/// Approximate bytes that an array takes in addition to its buffers' contents: the headers of the array and of its buffers.
 const ARRAY_OVERHEAD_BYTES: usize = 256;
 
-/// A copy that shares no buffer with `batch`, and the bytes that it takes; `None` if a column cannot be copied.
+/// Returns a copy that shares no buffer with `batch`, and its size in bytes. Returns `None` if a column cannot be copied.
 pub fn compacted(batch: &RecordBatch) -> Option<(RecordBatch, u64)> {
     let mut columns = Vec::with_capacity(batch.num_columns());
     let mut arrays = 0;

@@ -16,19 +16,20 @@ pub(crate) type Digest = [u8; 32];
 #[derive(Debug)]
 pub(super) struct Urls {
     pub(super) own: Vec<Arc<str>>,
-    /// The lists of its tables' descriptions. An answer neither holds them nor pays for them.
+    /// The URL lists of the descriptions of the statement's tables. A cached result neither keeps these lists alive nor accounts
+    /// for their memory.
     pub(super) shared: Vec<Weak<Vec<Arc<str>>>>,
 }
 
 impl Urls {
-    /// A list that is gone may have had any URL.
+    /// Returns whether any URL may match. A list that was dropped counts as a match, since it may have had any URL.
     fn may_match(&self, matches: impl Fn(&str) -> bool) -> bool {
         let has_match = |urls: &[Arc<str>]| urls.iter().any(|url| matches(url));
         has_match(&self.own) || self.shared.iter().any(|urls| urls.upgrade().is_none_or(|urls| has_match(&urls)))
     }
 }
 
-/// What a result is.
+/// The kind of a cached result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResultKind {
     /// The rows of a row group that match a filter.
@@ -41,14 +42,14 @@ pub(crate) enum ResultKind {
     Values,
     /// The first rows of an order in a row group.
     TopRows,
-    /// The rows of a chunk that may have each value.
+    /// An index of a chunk, which maps each value to the rows that may contain it.
     Index,
 }
 
 impl ResultKind {
     pub(crate) const ALL: [Self; 6] = [Self::Mask, Self::States, Self::Answer, Self::Values, Self::TopRows, Self::Index];
 
-    /// Its label in metrics.
+    /// Returns the kind's label in metrics.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Mask => "mask",
@@ -64,7 +65,7 @@ impl ResultKind {
 /// The parts of keys that all row groups of a plan share. Each is `None` if its result must not be kept.
 #[derive(Debug)]
 pub(crate) struct PlanDigests {
-    /// One for each conjunct of the filter, in its order.
+    /// The digest of each conjunct, in the filter's order.
     pub(crate) conjuncts: Vec<Option<Digest>>,
     pub(crate) aggregate: Option<Digest>,
 }
@@ -74,7 +75,7 @@ pub(crate) struct PlanDigests {
 pub(crate) struct KeyWriter(Vec<u8>);
 
 impl KeyWriter {
-    /// LEB128: most numbers are small, and hashing costs by the byte.
+    /// Writes a number as LEB128, because most numbers are small and the cost of hashing grows with the bytes.
     pub(crate) fn number(&mut self, number: u64) {
         prost::encoding::encode_varint(number, &mut self.0);
     }
@@ -88,8 +89,8 @@ impl KeyWriter {
         self.bytes(&part.0);
     }
 
-    /// Writes a value bit for bit, with its time zone; `None` if it cannot be written. Printed floats and `ScalarValue`'s equality both
-    /// take different values for the same.
+    /// Writes a value bit for bit, with its time zone, or returns `None` if it cannot be serialized. Neither printed floats nor
+    /// `ScalarValue`'s equality distinguish all different values.
     pub(crate) fn scalar(&mut self, value: &ScalarValue) -> Option<()> {
         self.bytes(&datafusion_proto::protobuf::ScalarValue::try_from(value).ok()?.encode_to_vec());
         Some(())
@@ -112,24 +113,25 @@ pub struct ResultKey {
     pub(super) kind: ResultKind,
     origin: Origin,
     digest: Digest,
-    /// Places the key in tables. Equality never relies on it.
+    /// The hash for hash tables. Equality never relies on it.
     pub(super) hash: u64,
 }
 
 #[derive(Clone, Debug)]
 enum Origin {
     RowGroup(Arc<ObjectId>, u32),
-    /// The result holds the list and pays for it. The cache remembers keys of evicted results, which must not keep it alive.
+    /// The URLs of a statement's result, which owns the list and accounts for it. The reference is weak because the cache
+    /// remembers the keys of evicted results.
     Urls(Weak<Urls>),
 }
 
 impl ResultKey {
-    /// The key of a result of one row group. `computation` has everything else that the result depends on.
+    /// Creates the key of a result of one row group. `computation` must contain everything else that the result depends on.
     pub(crate) fn of_row_group(kind: ResultKind, object: &Arc<ObjectId>, row_group: u32, computation: &KeyWriter) -> Self {
         Self::of_digest(kind, object, row_group, computation.digest())
     }
 
-    /// The key of the same computation in another row group of its object.
+    /// Returns the key of the same computation in another row group of the same object.
     pub(crate) fn in_row_group(&self, row_group: u32) -> Option<Self> {
         Some(Self::of_digest(self.kind, self.row_group()?.0, row_group, self.digest))
     }
@@ -150,7 +152,7 @@ impl ResultKey {
         Self { kind: ResultKind::Answer, origin: Origin::Urls(Arc::downgrade(urls)), digest, hash: xxh3_64_with_seed(&digest, 0) }
     }
 
-    /// Whether its result may have been computed from a matching object.
+    /// Returns whether the key's result may have been computed from a matching object.
     pub(super) fn depends_on(&self, matches: impl Fn(&ObjectId) -> bool, matches_url: impl Fn(&str) -> bool) -> bool {
         match &self.origin {
             Origin::RowGroup(object, _) => matches(object),

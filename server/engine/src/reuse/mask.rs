@@ -3,7 +3,8 @@
 use arrow::array::BooleanBufferBuilder;
 use arrow::buffer::BooleanBuffer;
 
-/// If at most one row in so many matches, their numbers take half of the bits' bytes or less.
+/// A mask is stored as row numbers if at most one row in this many matches. The numbers then take at most half the bytes of a
+/// bitmap.
 const SPARSE_DIVISOR: usize = 64;
 
 pub(crate) enum Mask {
@@ -14,7 +15,7 @@ pub(crate) enum Mask {
 }
 
 impl Mask {
-    /// Copies the bits, which may be a slice of a chunk or of a file's deleted rows.
+    /// Creates a mask from a copy of `bits`, which may be a slice of a chunk or of a file's deleted rows.
     pub(crate) fn of(bits: &BooleanBuffer) -> Self {
         let matching = bits.count_set_bits();
         if matching == bits.len() {
@@ -28,12 +29,12 @@ impl Mask {
         Self::Dense(copy.finish())
     }
 
-    /// Whether no row matches.
+    /// Returns whether no row matches.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Sparse(matching) if matching.is_empty())
     }
 
-    /// A bit for each of the row group's `rows`.
+    /// Returns the mask as a bitmap over the row group's `rows` rows.
     pub(crate) fn bits(&self, rows: usize) -> BooleanBuffer {
         match self {
             Self::All => BooleanBuffer::new_set(rows),

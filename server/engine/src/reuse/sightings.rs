@@ -1,11 +1,11 @@
-//! Hashes of keys that were seen lately, for results that are worth their cost only if they are asked for again.
+//! Hashes of recently seen keys, for results that are worth caching only if they are requested again.
 //!
-//! A fixed table of fingerprints, in which later keys overwrite earlier ones. A wrong response changes only when a result is kept, never
-//! what it is.
+//! This is a fixed table of fingerprints, in which later keys overwrite earlier keys. A false hit or miss affects only when a
+//! result is cached, never its value.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// 256 KiB.
+/// Number of fingerprints in the table, which takes 256 KiB.
 const SLOTS: usize = 1 << 16;
 
 pub(crate) struct Sightings(Box<[AtomicU32]>);
@@ -26,14 +26,15 @@ impl Sightings {
         self.slots(key).map(|slot| slot.swap(fingerprint(key), Ordering::Relaxed)).contains(&fingerprint(key))
     }
 
-    /// A key has a slot in each half of the table. With one slot, two keys of a dashboard could overwrite each other at every refresh.
+    /// Returns a key's two slots, one in each half of the table. With one slot, two keys of a dashboard could overwrite each
+    /// other at every refresh.
     fn slots(&self, key: u64) -> [&AtomicU32; 2] {
         const HALF: usize = SLOTS / 2;
         [&self.0[key as usize % HALF], &self.0[HALF + (key >> 16) as usize % HALF]]
     }
 }
 
-/// Never 0, which an empty slot holds.
+/// Returns a key's fingerprint. It is never 0, which marks an empty slot.
 fn fingerprint(key: u64) -> u32 {
     (key >> 32) as u32 | 1
 }
