@@ -19,17 +19,17 @@ use super::exact::may_fit;
 use super::layout::{Column, Layout, representative, with_children};
 use super::{Destination, Writer, as_directory};
 
-/// Times that a table's schema is read again because its files changed meanwhile.
+/// Maximum number of times that a table's schema is read again because its files changed meanwhile.
 const MAX_RESTARTS: usize = 3;
 
 pub(super) struct ExistingTable {
     pub(super) schema: SchemaRef,
-    /// The columns that `key=value` directories have.
+    /// The names of the partition columns, which come from `key=value` directories.
     pub(super) partitions: Vec<String>,
 }
 
 impl Writer {
-    /// Returns the columns that an append to a URL has to fit, without those that directories state.
+    /// Returns the columns that an append to a URL must match, without the partition columns.
     #[doc(hidden)]
     pub async fn columns_to_append_to(&self, url: &str, caller: &Caller) -> Result<Fields> {
         let table = match self.destination(url, caller)? {
@@ -47,10 +47,11 @@ impl Writer {
         Ok(schema.fields().iter().filter(|field| !partitions.contains(field.name())).cloned().collect())
     }
 
-    /// The table at a URL within `directory`; `None` if it has no files. The writer needs no right to read it.
+    /// Returns the table at a URL within `directory`, or `None` if it has no files. The writing user needs no right to read the
+    /// table.
     pub(super) async fn existing_table(&self, url: &str, directory: &str) -> Result<Option<ExistingTable>> {
         let reader = Caller::within(directory);
-        // No file has `folder_time`, and no writer states it.
+        // `folder_time` is turned off, because no file contains that column and no writer supplies it.
         let table = TableDefinition::new(url, Vec::new(), Vec::new())?.with_folder_time(Some(false)).to_string();
         let mut restarts = 0;
         loop {
@@ -79,7 +80,7 @@ impl Layout {
         Ok(self)
     }
 
-    /// The layout in which these columns are added to a table. They may lack its partition columns.
+    /// Returns the layout in which these columns are appended to `table`. The table's partition columns may be missing from them.
     pub(super) fn appended_to(&self, table: &ExistingTable) -> Result<Self> {
         let own = self.schema().fields;
         let places = places_by_name(table.schema.fields(), &own);
@@ -99,7 +100,7 @@ impl Layout {
                 if !wanted.is_nullable() {
                     return Err(refused(format!("column {name:?} is missing, and it is NOT NULL")));
                 }
-                // A column whose files disagree on its type stays out of this one.
+                // A column whose type differs between the table's files is left out of the new file.
                 columns.extend(conflict(wanted).is_none().then(|| Column::new(None, wanted)).transpose()?);
                 continue;
             };
@@ -118,7 +119,7 @@ impl Layout {
         Ok(Self { columns, partitions: self.partitions.clone(), metadata: self.metadata.clone(), inputs: self.inputs })
     }
 
-    /// Fails unless a file that was encoded in this layout may join a table as it is.
+    /// Fails unless a file that was encoded in this layout can be added to `table` unchanged.
     pub(super) fn check_fits(&self, table: &ExistingTable) -> Result<()> {
         let appended = self.appended_to(table)?;
         let leaves = |column: &Column| leaf_types(column.field.data_type()).into_iter().map(representative).collect::<Vec<_>>();
@@ -134,18 +135,18 @@ impl Layout {
         Ok(())
     }
 
-    /// A hash that is the same for layouts that differ only in order and representation.
+    /// Returns a hash of the schema that is equal for layouts that differ only in order and representation.
     pub(super) fn schema_tag(&self) -> u64 {
         xxh3_64(signature(&DataType::Struct(self.schema().fields)).as_bytes())
     }
 }
 
-/// The table's field, widened to hold the new one's NULLs; `None` if their types do not match.
+/// Returns the table's field, made nullable where the `new` field is nullable. Returns `None` if the types do not match.
 fn matched(new: &Field, table: &Field) -> Option<Field> {
     let data_type = match (new.data_type(), table.data_type()) {
         (DataType::Null, typed) => typed.clone(),
         (_, DataType::Null) => return Some(new.clone().with_name(table.name()).with_nullable(true)),
-        // A variant keeps its own shredding. Under another, readers would not find its values.
+        // A variant keeps its own shredding. With the table's shredding, readers would not find its values.
         (from, to) if (is_variant(new) || is_variant(table)) && signature(from) != signature(to) => {
             (is_variant(new) && is_variant(table)).then(|| from.clone())?
         }

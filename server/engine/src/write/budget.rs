@@ -1,8 +1,9 @@
-//! What all puts of a server share: places, memory and cores.
+//! The resources that all puts of a server share: admission permits, memory and cores.
 //!
-//! An admitted put never waits for another put's input. That writer may have stalled, or share a connection whose window the waiting puts fill.
-//! So the memory for gathering rows is divided, not queued for: the more large puts, the smaller their row groups. Only a complete row group
-//! waits, for the memory to be encoded in. Every permit is released on drop.
+//! An admitted put never waits for another put's input, because that put's client may have stalled, or may share a connection
+//! whose flow-control window the waiting puts fill. So the memory for gathering rows is divided instead of queued for: the more
+//! large puts, the smaller their row groups. Only a complete row group waits, for the memory to encode it. Every permit is
+//! released on drop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,12 @@ use crate::plan::task_panicked;
 
 const MAX_PUTS: usize = 64;
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Arrow bytes of the row groups that are being gathered.
+/// Total Arrow bytes that all puts may use for the row groups that they are gathering.
 const GATHERED_BYTES: usize = 192 << 20;
-/// Arrow bytes of the row groups that are being encoded or handed to their destinations.
+/// Maximum total Arrow bytes of the row groups that are being encoded or sent to their destinations.
 const ROW_GROUP_BYTES: usize = 160 << 20;
-/// After this wait a row group is encoded anyway: the memory may be held up by another store.
+/// Maximum time that a row group waits for memory before it is encoded anyway. A put to another, slower store may be holding the
+/// memory.
 const ROW_GROUP_TIMEOUT: Duration = Duration::from_secs(10);
 const UPLOAD_BYTES: usize = 128 << 20;
 const SPOOL_MEMORY_BYTES: usize = 64 << 20;
@@ -33,12 +35,12 @@ pub(super) struct Budget {
     active_puts: IntGauge,
     gatherers: Arc<()>,
     row_group_bytes: Arc<Semaphore>,
-    /// Apart from the permits of scans, since a scan may be a put's input and wait for it.
+    /// Permits for encoding. They are separate from the permits of scans, since a scan may be a put's input and wait for the put.
     cores: Arc<Semaphore>,
     pub(super) upload_bytes: Arc<Semaphore>,
     pub(super) spool_memory_bytes: Arc<Semaphore>,
     pub(super) spool_file_bytes: Arc<Semaphore>,
-    /// Row groups on their way from a spool to this node's cache.
+    /// Limits the number of row groups that are copied concurrently from spools to this node's cache.
     pub(super) fills: Semaphore,
 }
 

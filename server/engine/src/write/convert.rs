@@ -26,7 +26,7 @@ use super::size::{span, viewed};
 type Result<T, E = ArrowError> = std::result::Result<T, E>;
 
 impl Column {
-    /// Its values from several batches, as one array that shares no memory with them.
+    /// Returns the column's values from several batches, as one array that shares no memory with the batches.
     pub(super) fn gather(&self, batches: &[RecordBatch]) -> Result<ArrayRef, Error> {
         let converted = batches.iter().map(|batch| convert_at(batch.columns(), self.input, batch.num_rows(), &self.physical));
         let converted = converted.collect::<Result<Vec<_>>>();
@@ -42,7 +42,7 @@ impl Column {
         Ok(joined)
     }
 
-    /// Fails unless all values are the one that a `key=value` directory states.
+    /// Fails unless all `values` equal `stated`, the value of a `key=value` directory.
     pub(super) fn check_partition(&self, values: &ArrayRef, stated: Option<&str>) -> Result<(), Error> {
         let matching = match stated {
             None => values.logical_null_count(),
@@ -58,7 +58,7 @@ impl Column {
     }
 }
 
-/// One of some columns, or else NULLs.
+/// Converts the column at index `at` to the type of `to`, or returns NULLs if `at` is `None`.
 fn convert_at(columns: &[ArrayRef], at: Option<usize>, rows: usize, to: &FieldRef) -> Result<ArrayRef> {
     at.map_or_else(|| convert(&NullArray::new(rows), to.data_type()), |at| convert(&columns[at], to.data_type()))
 }

@@ -1,4 +1,4 @@
-//! Deleting an object or a dataset, or all below a prefix. Every check comes before the first deletion.
+//! Deletes an object, a dataset, or everything below a prefix. All checks run before the first deletion.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ impl Writer {
             ));
         }
         self.check_outside_tables(url).await?;
-        // As for readers, an object wins over the directory of the same name. An empty one may be that directory's marker.
+        // As for readers, an object takes precedence over a directory of the same name. But an empty object may be that
+        // directory's marker.
         if url != directory
             && let Some(head) = self.object(url)?.head().await?
             && (head.size > 0 || !self.has_data(&directory).await?)
@@ -58,7 +59,7 @@ impl Writer {
     }
 }
 
-/// A recursive delete of `scratch://team` takes that dataset and all `scratch://team/…`.
+/// Deletes datasets. A recursive delete of `scratch://team` removes that dataset and all `scratch://team/…`.
 pub(super) async fn in_scratch(scratch: &Arc<Scratch>, request: &DeleteRequest) -> Result<Deleted> {
     let url = request.url.as_str();
     let named = (url != SCRATCH_ROOT).then(|| DatasetName::from_url(url)).transpose()?;

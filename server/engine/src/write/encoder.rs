@@ -1,6 +1,7 @@
-//! Row groups as Parquet. All of it keeps a core busy, and runs off the async threads.
+//! Encodes row groups as Parquet. All of this work is CPU-bound, and runs off the async threads.
 //!
-//! A column's writer takes up to a few MiB for its dictionary and its compressor. So each lives only while its column is encoded.
+//! A column's writer takes up to a few MiB for its dictionary and its compressor. So each writer lives only while its column is
+//! encoded.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -24,21 +25,23 @@ use parquet::schema::types::{Type, TypePtr};
 use super::layout::{Column, Layout};
 
 const BLOCK_BYTES: usize = 1 << 20;
-/// The footer is in memory until the end, with nearly a kilobyte for each column of each row group.
+/// Maximum number of column chunks in a file. The footer stays in memory until the end, with nearly a kilobyte for each column
+/// chunk.
 const MAX_COLUMN_CHUNKS: usize = 250_000;
 /// Parquet numbers row groups in 16 bits.
 const MAX_ROW_GROUPS: usize = i16::MAX as usize;
-/// A column falls back to plain values when its dictionary exceeds this share of its bytes. Unique values then cost little hashing.
+/// A column falls back to plain encoding when its dictionary exceeds the column's bytes divided by this number. Unique values
+/// then cost little hashing.
 const DICTIONARY_SHARE: usize = 4;
 const MIN_DICTIONARY_BYTES: usize = 64 << 10;
 const MAX_DICTIONARY_BYTES: usize = 1 << 20;
-/// A dictionary that saved nothing is tried again after so many row groups.
+/// Number of row groups that are written without a dictionary after a dictionary saved nothing.
 const PLAIN_GROUPS: u8 = 7;
 
 /// A Parquet file, whose bytes are taken as they are written.
 pub(super) struct FileEncoder(SerializedFileWriter<Blocks>);
 
-/// Bytes in small allocations, so that a rest that waits for its part keeps no whole row group alive.
+/// A buffer of small allocations, so that leftover bytes that wait for their upload part do not keep a whole row group alive.
 #[derive(Default)]
 struct Blocks(Vec<Vec<u8>>);
 
@@ -70,14 +73,14 @@ impl FileEncoder {
         Ok(self.0.inner_mut().take())
     }
 
-    /// The file's last bytes.
+    /// Writes the footer, and returns the file's last bytes.
     pub(super) fn finish(self) -> Result<Vec<Bytes>> {
         Ok(self.0.into_inner().map_err(|error| failed(&error))?.take())
     }
 }
 
 impl Column {
-    /// The Parquet chunks of its leaves in one row group.
+    /// Encodes the column's values in one row group, and returns a Parquet chunk for each leaf.
     pub(super) fn encode(&self, slices: Vec<ArrayRef>) -> Result<Vec<ArrowColumnChunk>> {
         let encode = || -> Result<Vec<ArrowColumnChunk>, ParquetError> {
             let bytes: usize = slices.iter().map(|slice| slice.get_buffer_memory_size()).sum();
@@ -96,7 +99,7 @@ impl Column {
                 }
             }
             let chunks = writers.into_iter().map(close).collect::<Result<Vec<_>, _>>()?;
-            // Plain values take at least four bytes, so the size as Arrow says nothing about narrower ones.
+            // Plain values take at least four bytes in Parquet, so the Arrow size of narrower values is no basis for comparison.
             let is_comparable = !self.physical.data_type().is_nested() && bytes >= 4 * rows;
             let saved_nothing =
                 is_comparable && chunks.iter().all(|chunk| chunk.close().metadata.uncompressed_size() as usize >= bytes);
@@ -108,7 +111,8 @@ impl Column {
     }
 }
 
-/// The library's bounds of fixed-length values are slices of a buffer with all values. Uncopied, the footer would keep those in memory.
+/// Closes a column writer, and copies the bounds of fixed-length values. The library's bounds are slices of a buffer with all
+/// values, which the footer would otherwise keep in memory.
 fn close(writer: ArrowColumnWriter) -> Result<ArrowColumnChunk, ParquetError> {
     let mut chunk = writer.close()?;
     let metadata = &mut chunk.close_mut().metadata;
@@ -128,7 +132,8 @@ fn close(writer: ArrowColumnWriter) -> Result<ArrowColumnChunk, ParquetError> {
     Ok(chunk)
 }
 
-/// There is no page index: the cache reads whole chunks, and the index would grow in memory with the file.
+/// Returns the writer properties. They disable the page index, because the cache reads whole chunks and the index would grow in
+/// memory with the file.
 fn properties() -> WriterPropertiesBuilder {
     WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::default()))

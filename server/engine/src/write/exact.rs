@@ -10,7 +10,7 @@ use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
 use flightcache_piece::canonical_float;
 
-/// Whether [`cast_exactly`] takes these types.
+/// Returns whether [`cast_exactly`] supports a cast between these types.
 pub fn may_fit(from: &DataType, to: &DataType) -> bool {
     use DataType::{Duration, Time32, Time64, Timestamp};
     match (from, to) {
@@ -22,7 +22,7 @@ pub fn may_fit(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// Fails unless each value comes back from the other type.
+/// Casts `array` to the type `to`, and fails unless casting back restores every value.
 pub fn cast_exactly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let from = array.data_type();
     let converted = or_null(array, to)?;
@@ -42,7 +42,8 @@ pub fn cast_exactly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowE
     Err(ArrowError::CastError(format!("{value} does not fit the table's {to} exactly; cast or round it first")))
 }
 
-/// A value that is out of range becomes NULL. Arrow scales floats to make decimals, which invents digits, so those go by way of text.
+/// Casts `array`, turning values that are out of range into NULL. Casts between floats and decimals go through text, because
+/// Arrow's scaling invents digits.
 fn or_null(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let shortest: ArrayRef = match array.data_type() {
         DataType::Float32 if to.is_decimal() => digits(array.as_primitive::<Float32Type>().iter()),

@@ -1,4 +1,5 @@
-//! Tells the cluster of a change in a store, and fills the owners' caches from the writer's spool. All of it precedes the acknowledgement.
+//! Notifies the cluster of a change in a store, and fills the owners' caches from the writer's spool. All steps precede the
+//! acknowledgement.
 //!
 //! 1. [`Notice::Changed`]: each node invalidates what it knows of the URL.
 //! 2. [`Notice::Offered`]: each node that responded caches the footer, and the row groups that it owns.
@@ -31,16 +32,17 @@ use crate::store::peers::STALL;
 
 const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_READ_BYTES: u64 = 8 << 20;
-/// The length of a Parquet footer, and the magic bytes.
+/// Size in bytes of a Parquet file's trailer: the footer's length and the magic bytes.
 const TRAILER_BYTES: u64 = 8;
 /// The version of [`Notice::ChangedObjects`].
 pub(crate) const OBJECTS_VERSION: u32 = 1;
-/// Size up to which an object among many is read whole, and only by the owners of its footer and of its first row group.
+/// Size in bytes up to which an object of a multi-object write is read whole, and only by the owners of its footer and of its
+/// first row group.
 const SMALL_OBJECT_BYTES: u64 = 1 << 20;
 /// Number of objects that a node caches at a time. Each needs one conditional request to the store.
 const FILLS_AT_A_TIME: usize = 8;
 
-/// An object, or all below a prefix, that may have changed.
+/// An object, or everything below a prefix, that may have changed.
 pub struct Change {
     pub(crate) url: String,
     /// The object's new version, if it is known to have one.
@@ -225,7 +227,8 @@ impl Writer {
         let _late = timeout(FILL_TIMEOUT, Box::pin(fills)).await;
     }
 
-    /// `whole` has all bytes of the object, if they were read already.
+    /// Caches this node's share of an offered object, and logs a failure. `whole` holds all bytes of the object, if they were
+    /// already read.
     async fn accept_from(&self, offer: &Offer, whole: Option<Bytes>) {
         let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("it took more than {FILL_TIMEOUT:?}")));
         if let Err(error) = timeout(FILL_TIMEOUT, Box::pin(self.fill(offer, whole.as_ref()))).await.unwrap_or_else(late) {
@@ -263,7 +266,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The footer and the trailer, in one piece.
+    /// Fetches the footer and the trailer of an offered object as one segment.
     async fn fetch_footer(&self, offer: &Offer, whole: Option<&Bytes>) -> Result<ByteSegments> {
         let missing = || Error::internal("the spool has no footer");
         let end = offer.size.checked_sub(TRAILER_BYTES).ok_or_else(missing)?;
@@ -305,7 +308,7 @@ impl Writer {
         Ok(pieces.into_iter().collect())
     }
 
-    /// A range of one of this node's offers.
+    /// Reads a byte range from the spool of one of this node's offers.
     pub(crate) async fn read_offered(&self, offer: &Offer, range: Range<u64>) -> Result<Vec<Bytes>> {
         if range.is_empty() || range.end > offer.size || range.end - range.start > MAX_READ_BYTES {
             return Err(Error::invalid(format!("{}: bytes {range:?} of a spool cannot be read", offer.url)));

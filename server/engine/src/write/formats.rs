@@ -5,12 +5,13 @@ use futures::future::try_join_all;
 
 use super::{Writer, as_directory};
 
-/// The directories in which the formats keep their metadata, and how many keys of each are looked at.
+/// The directories in which table formats keep their metadata, each with the maximum number of keys to list.
 const METADATA_DIRECTORIES: [(&str, usize); 3] = [("_delta_log/", 1), ("metadata/", 1_000), (".hoodie/", 1)];
 const LISTINGS_AT_A_TIME: usize = 24;
 
 impl Writer {
-    /// Asks the store whether the URL, or any directory above it that lies in a source, is such a table.
+    /// Fails if the URL, or any directory above it within a source, is an Iceberg, Delta or Hudi table. Lists the store to find
+    /// out.
     pub(super) async fn check_outside_tables(&self, url: &str) -> Result<()> {
         check_not_metadata(url, url)?;
         let directory = as_directory(url);
@@ -49,7 +50,7 @@ pub(super) fn check_not_metadata(url: &str, key: &str) -> Result<()> {
     Err(Error::new(ErrorKind::Denied, format!("{url}: {table} is {kind} table, which only a writer of that format may change")))
 }
 
-/// The directory and the kind of the table whose metadata an object is.
+/// Returns the directory and the format of a table, if the object at `url` is part of that table's metadata.
 fn table_of(url: &str) -> Option<(&str, &'static str)> {
     let by_directory = |name: &str, kind| url.find(name).map(|slash| (&url[..=slash], kind));
     by_directory("/_delta_log/", "a Delta").or_else(|| by_directory("/.hoodie/", "a Hudi")).or_else(|| {

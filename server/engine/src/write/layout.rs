@@ -22,10 +22,10 @@ use parquet::arrow::{ARROW_SCHEMA_META_KEY, ArrowSchemaConverter};
 use parquet::basic::LogicalType;
 use parquet::schema::types::{Type, TypePtr};
 
-/// Readers limit the depth of a schema, and a list takes two levels in Parquet.
+/// Maximum nesting depth of a column. Readers limit the depth of a schema, and a list takes two levels in Parquet.
 const MAX_DEPTH: usize = 24;
 const MAX_LEAVES: usize = 20_000;
-/// The writers of one column's leaves live at the same time, and each takes more than 100 KiB.
+/// Maximum number of leaves in one column. Their writers live at the same time, and each takes more than 100 KiB.
 const MAX_COLUMN_LEAVES: usize = 1_024;
 
 #[derive(Clone)]
@@ -33,21 +33,21 @@ pub(super) struct Layout {
     /// How many columns the put's batches have.
     pub(super) inputs: usize,
     pub(super) columns: Vec<Column>,
-    /// Columns of the input that are not stored, since a `key=value` directory has their one value.
+    /// The input columns that are not stored, each with the single value that its `key=value` directory states.
     pub(super) partitions: Vec<(Column, Option<String>)>,
     pub(super) metadata: HashMap<String, String>,
 }
 
 #[derive(Clone)]
 pub(super) struct Column {
-    /// Its place in the put's batches. Without one, it is NULL.
+    /// The column's index in the put's batches, or `None` if the column is filled with NULLs.
     pub(super) input: Option<usize>,
-    /// What readers get.
+    /// The field as readers see it.
     pub(super) field: FieldRef,
-    /// What the Parquet writer is given.
+    /// The field as it is passed to the Parquet writer.
     pub(super) physical: FieldRef,
     pub(super) parquet: TypePtr,
-    /// The next row groups that are encoded without a dictionary.
+    /// Number of upcoming row groups that are encoded without a dictionary.
     pub(super) plain_groups: Arc<AtomicU8>,
 }
 
@@ -79,7 +79,7 @@ impl Layout {
         Schema::new_with_metadata(fields, self.metadata.clone())
     }
 
-    /// The number of Parquet columns.
+    /// Returns the number of Parquet leaf columns.
     pub(super) fn leaves(&self) -> usize {
         self.columns.iter().map(|column| leaf_types(column.field.data_type()).len()).sum()
     }
@@ -116,7 +116,7 @@ fn duplicate_name(fields: &[FieldRef]) -> Option<&String> {
     fields.iter().map(|field| field.name()).find(|name| !seen.insert(*name))
 }
 
-/// The field that readers get, or why there is none.
+/// Returns the field as readers will see it, or the reason why it cannot be stored.
 fn stored(field: &Field, depth: usize) -> Result<Field, String> {
     use DataType as T;
     use TimeUnit::{Microsecond, Millisecond, Nanosecond, Second};
@@ -175,7 +175,7 @@ fn physical_type(leaf: &DataType) -> DataType {
     }
 }
 
-/// One type for all leaf types that are the same in Parquet.
+/// Maps all leaf types that Parquet stores alike to one representative type.
 pub(super) fn representative(leaf: &DataType) -> DataType {
     match physical_type(leaf) {
         DataType::LargeUtf8 => DataType::Utf8,
@@ -194,7 +194,7 @@ fn annotation(leaf: &Field) -> Option<LogicalType> {
     }
 }
 
-/// A Parquet type whose leaves have these logical types, in order.
+/// Returns a copy of a Parquet type whose leaves have the logical types from `annotations`, in order.
 fn annotated(node: &TypePtr, annotations: &mut dyn Iterator<Item = Option<LogicalType>>) -> parquet::errors::Result<TypePtr> {
     Ok(Arc::new(match node.as_ref() {
         Type::GroupType { basic_info, fields } => Type::GroupType {

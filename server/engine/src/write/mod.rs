@@ -58,7 +58,7 @@ use crate::plan::{Catalog, task_panicked};
 use crate::store::Store;
 use crate::store::peers::PeerPool;
 
-/// How long a server that stops waits for commits and aborts.
+/// Maximum time that a stopping server waits for commits and aborts.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMIT_LOCKS: usize = 256;
 const UNWRITTEN: &str = "; nothing was written";
@@ -68,7 +68,8 @@ pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
 pub struct WriteConfig {
     /// Prefixes of the sources that may be written.
     pub writable: Vec<String>,
-    /// Where written bytes wait for the caches. Without it, the system's temporary directory.
+    /// The directory for spool files, which hold written bytes until the caches are filled. Defaults to the system's temporary
+    /// directory.
     pub data_directory: Option<PathBuf>,
 }
 
@@ -76,17 +77,18 @@ pub struct Writer {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
     peers: Arc<PeerPool>,
-    /// Its prefixes are canonical, and end in `/`.
+    /// The configuration and the runtime for writes. The writable prefixes are canonical, and end in `/`.
     config: OnceLock<(WriteConfig, Handle)>,
     budget: Budget,
     offers: Offers,
-    /// By the hash of a URL. A put that needs the URL to be free holds one from its last check to the end of its commit.
+    /// Locks that are chosen by the hash of a URL. A put that requires its URL to be unused holds the lock from its last check to
+    /// the end of its commit.
     commit_locks: [tokio::sync::Mutex<()>; COMMIT_LOCKS],
     tasks: TaskTracker,
     stopping: CancellationToken,
 }
 
-/// A put, without its rows.
+/// The parameters of a put, without its rows.
 pub struct PutCall {
     pub(crate) request: PutRequest,
     pub(crate) schema: SchemaRef,
@@ -115,7 +117,7 @@ impl Writer {
         })
     }
 
-    /// Fails if a writable prefix lies in no source.
+    /// Sets the configuration and the runtime for writes. Fails if a writable prefix lies in no source.
     pub fn configure(&self, mut config: WriteConfig, runtime: Handle) -> Result<()> {
         for prefix in &mut config.writable {
             *prefix = as_directory(&canonical(prefix));
@@ -152,7 +154,7 @@ impl Writer {
         }
     }
 
-    /// Whether a put with the mode `create` would find a URL taken.
+    /// Returns whether a put with the mode `create` would find that the URL already exists.
     #[doc(hidden)]
     pub async fn is_taken(&self, url: &str, caller: &Caller) -> Result<bool> {
         match self.destination(url, caller)? {
@@ -187,7 +189,7 @@ impl Writer {
         }
     }
 
-    /// Sets `change` if a store may have changed, even if the put then fails.
+    /// Writes `batches` to the call's URL. Sets `change` if a store may have changed, even if the put then fails.
     pub async fn put(&self, call: &PutCall, batches: Batches, change: &mut Option<Change>) -> Result<Written> {
         let PutRequest { url, mode, token, .. } = &call.request;
         let destination = self.destination(url, &call.caller)?;
@@ -208,7 +210,7 @@ impl Writer {
         }
     }
 
-    /// Sets `change` if a store may have changed, even if the delete then fails.
+    /// Deletes what `request` names. Sets `change` if a store may have changed, even if the delete then fails.
     pub async fn delete(&self, request: &DeleteRequest, caller: &Caller, change: &mut Option<Change>) -> Result<Deleted> {
         match self.destination(&request.url, caller)? {
             Destination::Store(url) => self.delete_in_store(&url, request.recursive, change).await,
@@ -243,7 +245,7 @@ impl Writer {
         }
         let directory = as_directory(&url);
         let is_open = |url: &str| self.is_writable(url) && caller.may_write(url);
-        // A directory without its closing slash, where the prefix or the caller's rights begin with the slash.
+        // A URL without a trailing slash is taken as a directory if only the directory is writable for this caller.
         let url = if !is_open(&url) && is_open(&directory) { directory } else { url };
         caller.check_write(&url)?;
         if !self.is_writable(&url) {
@@ -264,7 +266,8 @@ impl Writer {
 }
 
 impl PutCall {
-    /// A caller that leaves may end its stream as well. So a cancellation wins even if the work has succeeded.
+    /// Runs `work` unless the put is cancelled. A cancellation wins even if the work has succeeded, because a caller that
+    /// disconnects may also end its stream early.
     async fn unless_cancelled<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let result = self.cancel.run_until_cancelled(work).await.filter(|_| !self.cancel.is_cancelled());
         result.unwrap_or_else(|| Err(Error::new(ErrorKind::Cancelled, format!("{}: the put was cancelled", self.request.url))))
@@ -283,7 +286,8 @@ fn about(url: &str, error: &Error) -> Error {
     Error::new(error.kind, format!("{url}: {error}"))
 }
 
-/// An error from before the commit. One about a lost node or a store that is down says so, as a later one leaves the outcome open.
+/// Adds "nothing was written" to an `Unavailable` error from before the commit. After the commit has started, such an error
+/// leaves the outcome unknown.
 fn unwritten(error: Error) -> Error {
     if error.kind != ErrorKind::Unavailable {
         return error;

@@ -27,21 +27,21 @@ use super::{Batches, Change, Destination, PutCall, UNWRITTEN, Writer, about, as_
 
 const PARTITIONS_AT_A_TIME: usize = 8;
 
-/// Changes are published at the end of a write, or once there are this many, …
+/// Number of unpublished changes at which they are published before the write ends.
 const MAX_UNPUBLISHED: usize = 256;
-/// … or once their spools hold this many bytes.
+/// Total bytes in the spools of unpublished changes at which the changes are published before the write ends.
 const MAX_UNPUBLISHED_BYTES: u64 = 16 << 20;
 
-/// Takes objects that may have changed.
+/// A callback that publishes the objects that may have changed.
 type Publish<'a> = dyn Fn(Vec<Change>) -> BoxFuture<'a, ()> + Sync + 'a;
 
 struct Partition {
-    /// Its directories, ending in `/`.
+    /// The partition's `key=value` directories, ending in `/`.
     path: String,
     batches: Batches,
 }
 
-/// The committed objects of a write that the caches do not know yet.
+/// The committed objects of a write that are not yet published to the caches.
 struct Unpublished<'a, 'b> {
     /// The lock is never held across an await.
     changes: Mutex<Vec<Change>>,
@@ -162,7 +162,8 @@ impl Writer {
         written
     }
 
-    /// Makes all checks that need no rows. The keys get the spelling and the types of the table's directories.
+    /// Runs all checks that need no rows, and returns the layout of the files. Updates `keys` to the spelling and the types of
+    /// the table's partition columns.
     async fn partitioned_layout(&self, directory: &str, call: &PutCall, keys: &mut [Key]) -> Result<Layout> {
         let refused = |cause: &str| Error::invalid(format!("{directory}: {cause}"));
         check_options(directory, &call.request)?;
@@ -205,10 +206,10 @@ impl Writer {
 
 /// A partition column.
 struct Key {
-    /// Its place in the batches.
+    /// The column's index in the batches.
     input: usize,
     name: String,
-    /// What its values have to fit, so that the table's column keeps its type.
+    /// The type that the values must fit exactly, so that the table's column keeps its type.
     table_type: Option<DataType>,
 }
 
@@ -235,7 +236,7 @@ fn key_column(schema: &Schema, name: &str) -> Result<Key> {
     )))
 }
 
-/// Sends each run of rows with the path of its directory. Ends early if the writes do.
+/// Sends each run of rows with equal keys as a partition, with the path of its directory. Ends early if the writes have stopped.
 async fn split(mut batches: Batches, keys: &[Key], mut partitions: mpsc::Sender<Partition>) -> Result<()> {
     let failed = |error: ArrowError| Error::invalid(format!("a partition value cannot be written: {error}"));
     let mut current: Option<(String, mpsc::Sender<Option<RecordBatch>>)> = None;
@@ -276,7 +277,8 @@ async fn split(mut batches: Batches, keys: &[Key], mut partitions: mpsc::Sender<
     Ok(())
 }
 
-/// The batches before a `None`. Without that the partition is incomplete, and must not be committed.
+/// Returns the batches that are received before a `None`. If the channel closes without a `None`, the stream fails, so that an
+/// incomplete partition is not committed.
 fn until_end(received: mpsc::Receiver<Option<RecordBatch>>) -> Batches {
     let next = |mut received: mpsc::Receiver<_>| async move {
         let item: Option<RecordBatch> =

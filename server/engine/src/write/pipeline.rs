@@ -19,10 +19,10 @@ use super::layout::Layout;
 use super::row_groups::{RowGroup, RowGroups};
 use super::{Batches, PutCall, Writer, about, unwritten};
 
-/// The columns of a row group are encoded by one task for each so many of its bytes.
+/// Approximate number of bytes of a row group per encoding task.
 const TASK_BYTES: usize = 1 << 20;
 
-/// Takes the bytes of one Parquet file.
+/// A destination for the bytes of one Parquet file.
 pub(super) trait Sink: Send {
     fn send(&mut self, bytes: Bytes) -> impl Future<Output = Result<()>> + Send;
 }

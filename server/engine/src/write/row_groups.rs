@@ -23,15 +23,16 @@ use super::layout::{Column, Layout};
 use super::size::{expanded_bytes, sum};
 
 const MAX_ROWS: usize = 16 * PIECE_ROWS;
-/// As Arrow. A table of more than [`WIDE_LEAVES`] columns gets twice as much, since its footer grows by much with each row group.
+/// Target size of a row group in Arrow bytes. A table of more than [`WIDE_LEAVES`] columns gets twice as much, since each row
+/// group adds much to its footer.
 const TARGET_BYTES: usize = 32 << 20;
 const WIDE_LEAVES: usize = 256;
 const SLICES_IN_A_GROUP: usize = 8;
-/// What the queue holds before it is sliced, and a row group before it needs shared memory.
+/// Bytes that the queue collects before it is sliced. A row group may also grow to this size before it needs shared memory.
 const OWN_BYTES: usize = 1 << 20;
-/// What an array takes beside its buffers, roughly.
+/// Approximate bytes that an array takes in addition to its buffers.
 const ARRAY_BYTES: usize = 256;
-/// A row group that waits for input checks this often whether its share has shrunk.
+/// Interval at which a row group that waits for input checks whether its share of memory has shrunk.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -48,12 +49,12 @@ pub(super) struct RowGroups<'a> {
     budget: &'a Budget,
     layout: Arc<Layout>,
     leaves: usize,
-    /// `None` while the put is small.
+    /// The put's share of the memory for gathering rows, or `None` while the put is small.
     share: Option<GatheringShare>,
-    /// `None` after its end.
+    /// The input stream, or `None` after it has ended.
     input: Option<Batches>,
     queue: VecDeque<RecordBatch>,
-    /// What has been queued since the queue was last empty.
+    /// Bytes that have been queued since the queue was last empty.
     queued_bytes: usize,
 }
 
@@ -110,7 +111,7 @@ impl<'a> RowGroups<'a> {
                     return Err(Error::invalid(message));
                 }
                 Some(batch) if batch.num_rows() > 0 => {
-                    // Single rows of a wide table are joined too.
+                    // The overhead per array is capped, so that single rows of a wide table are still joined.
                     self.queued_bytes += held_bytes(batch.columns()) + self.leaves.min(WIDE_LEAVES) * ARRAY_BYTES;
                     self.queue.push_back(batch);
                 }
@@ -147,7 +148,7 @@ impl<'a> RowGroups<'a> {
     }
 }
 
-/// Takes rows from the front of a queue, within both limits, or else one row.
+/// Takes at most `max_rows` rows and `max_bytes` bytes from the front of `queue`, but at least one row.
 fn take_rows(
     layout: &Layout,
     queue: &mut VecDeque<RecordBatch>,
@@ -182,7 +183,7 @@ fn take_rows(
     Ok(taken)
 }
 
-/// What the first rows of a batch take in the stored types; `limit + 1` if it is more.
+/// Returns the size in bytes of the first `rows` rows of a batch in the stored types, or `limit + 1` if it exceeds `limit`.
 fn bytes_of(layout: &Layout, batch: &RecordBatch, rows: usize, limit: usize) -> usize {
     let columns = layout.columns.iter().chain(layout.partitions.iter().map(|(column, _)| column));
     let sizes = columns.map(|column| match column.input.map(|at| batch.column(at)) {

@@ -1,4 +1,4 @@
-//! What rows will take once their dictionaries, runs and views are expanded. A small batch may stand for gigabytes.
+//! Computes the size of rows once their dictionaries, runs and views are expanded. A small batch may expand to gigabytes.
 
 use std::ops::Range;
 
@@ -6,7 +6,8 @@ use arrow::array::{Array, AsArray as _, GenericListViewArray, OffsetSizeTrait, d
 use arrow::datatypes::DataType;
 use flightcache_datafusion::schema::fixed_bytes;
 
-/// The bytes of these rows, or any number above `limit` if they take more. Each value counts as at least a byte, which bounds the time.
+/// Returns the expanded size of `rows` in bytes, or any number above `limit` if it exceeds the limit. Each value counts as at
+/// least one byte, which bounds the running time.
 pub(super) fn expanded_bytes(array: &dyn Array, rows: Range<usize>, limit: usize) -> usize {
     let count = rows.len();
     if count == 0 || count > limit {
@@ -71,12 +72,12 @@ pub(super) fn sum(sizes: impl Iterator<Item = usize>, limit: usize) -> usize {
     total
 }
 
-/// The items of these rows.
+/// Returns the range of the items that belong to `rows`.
 pub(super) fn span<O: OffsetSizeTrait>(offsets: &[O], rows: &Range<usize>) -> Range<usize> {
     offsets[rows.start].as_usize()..offsets[rows.end].as_usize()
 }
 
-/// The items of one row of a list view.
+/// Returns the range of the items of one row of a list view.
 pub(super) fn viewed<O: OffsetSizeTrait>(list: &GenericListViewArray<O>, row: usize) -> Range<usize> {
     let start = list.offsets()[row].as_usize();
     if list.is_valid(row) { start..start + list.sizes()[row].as_usize() } else { 0..0 }

@@ -1,4 +1,5 @@
-//! A copy of the bytes that a put has sent. Chunks are cached by version, which only the commit tells.
+//! A copy of the bytes that a put has sent. They cannot be cached directly, because chunks are cached by version and only the
+//! commit reveals the version.
 //!
 //! The first bytes stay in memory, and the rest go to a file without a name. No put fails because of its spool.
 
@@ -17,7 +18,7 @@ use tokio::task::spawn_blocking;
 use super::Writer;
 use crate::store::Tier;
 
-/// Scratch shards and the disk tier may share the spool's file system.
+/// Minimum free bytes that a spool leaves on its file system, which scratch shards and the disk tier may share.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 
 pub(super) struct Spool {
@@ -34,7 +35,8 @@ pub(super) struct Spool {
 }
 
 impl Writer {
-    /// A spool for as much as the cluster caches of one object, if all nodes are like this one.
+    /// Creates a spool that is limited to the bytes that the cluster caches of one object, assuming that all nodes have this
+    /// node's capacity.
     pub(super) fn spool(&self) -> Spool {
         let each_bytes = self.store.room_for_written(Tier::Memory).max(self.store.room_for_written(Tier::Disk));
         Spool {
@@ -56,7 +58,7 @@ impl Spool {
         self.size
     }
 
-    /// Adds a block; `None` if there is no room for it.
+    /// Appends a block and returns the spool, or drops the spool and returns `None` if there is no room for the block.
     pub(super) async fn push(mut self, block: Bytes) -> Option<Self> {
         let len = u32::try_from(block.len()).ok()?;
         let offset = self.size;
@@ -92,7 +94,7 @@ impl Spool {
         self.file.insert(file).write_all_at(block, offset - self.in_memory)
     }
 
-    /// The bytes of a range within its size, in order.
+    /// Returns the bytes of `range` in order. The range must lie within the spool.
     pub(super) async fn read(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
         let mut read = Vec::new();
         for (offset, block) in &self.blocks {

@@ -17,7 +17,8 @@ impl Sink for Put {
     }
 }
 
-/// SQL finds a table in any letter case, so a second spelling would change what existing queries read.
+/// Fails if another dataset has the same name in a different letter case. SQL finds a table in any letter case, so a second
+/// spelling would change what existing queries read.
 pub(super) fn check_spelling(scratch: &Scratch, name: &DatasetName) -> Result<()> {
     let own = name.as_str();
     if own.contains('/') || scratch.schema_tag(name).is_some() {

@@ -23,9 +23,10 @@ use super::pipeline::Sink;
 use super::spool::Spool;
 use super::{Batches, COMMIT_LOCKS, Change, PutCall, Writer, about, as_directory, unwritten};
 
-/// Keys that are listed to tell whether a prefix has data. Markers of directories may come first.
+/// Maximum number of keys that are listed to check whether a prefix has data. Directory markers may come first.
 const PROBED_KEYS: usize = 100;
-/// Other engines choose the format by these.
+/// File extensions of formats other than Parquet. A put refuses such an object name, because other engines choose the format by
+/// the extension.
 pub const OTHER_EXTENSIONS: [&str; 13] =
     ["csv", "tsv", "txt", "json", "jsonl", "ndjson", "arrow", "feather", "avro", "orc", "xlsx", "gz", "zst"];
 
@@ -34,13 +35,13 @@ pub(super) struct Target {
     pub(super) object: ObjectRef,
     pub(super) if_exists: IfExists,
     pub(super) layout: Arc<Layout>,
-    /// The prefix of an append that found no table. Another put may make one before the commit.
+    /// The prefix of an append that found no table. Another put may create a table there before the commit.
     pub(super) new_table: Option<String>,
 }
 
 struct StoreSink {
     upload: Upload,
-    /// `None` once the object has turned out too large for the caches.
+    /// The copy of the sent bytes, or `None` once the object has turned out too large for the caches.
     spool: Option<Spool>,
 }
 
@@ -79,7 +80,7 @@ impl Writer {
             && let Some(head) = call.unless_cancelled(object.head()).await.map_err(unwritten)?
         {
             let duplicate = exists(url, call, object, head.version.as_ref())?;
-            // The first attempt may have ended before it told the other nodes.
+            // The first attempt may have ended before it notified the other nodes.
             *change = Some(Change::new(object.url(), duplicate.version.clone()));
             while call.unless_cancelled(batches.try_next()).await?.is_some() {}
             return Ok(duplicate);
@@ -137,7 +138,7 @@ impl Writer {
         Ok(written)
     }
 
-    /// Makes all checks that need no rows.
+    /// Runs all checks that need no rows, and returns the object to write.
     async fn target(&self, url: &str, call: &PutCall, mut layout: Layout) -> Result<Target> {
         let request = &call.request;
         let refused = |cause: &str| Error::invalid(format!("{url}: {cause}"));
@@ -148,7 +149,7 @@ impl Writer {
         let mut extensions =
             url.rsplit('/').next().unwrap_or_default().split('.').skip(1).map(str::to_ascii_lowercase).collect::<Vec<_>>();
         let extension = extensions.pop().unwrap_or_default();
-        // As in `a.parquet.zst`.
+        // The last extension may name a codec, as in `a.parquet.zst`.
         let names_codec = extensions.last().is_some_and(|before| before == "parquet") && matches!(&*extension, "gz" | "zst");
         if !is_prefix && !names_codec && OTHER_EXTENSIONS.contains(&&*extension) {
             return Err(refused(&format!("only Parquet is written, and the name ends in .{extension}; end it in .parquet")));
@@ -199,7 +200,8 @@ impl Writer {
         Ok(Target { object, if_exists, layout: Arc::new(layout), new_table })
     }
 
-    /// The table that a new partition joins, if the caller may know of it: for `t/year=2031/month=1/`, that of `t/*=*/`.
+    /// Returns the table that a new partition joins, if the caller may read or write it. For `t/year=2031/month=1/`, that is the
+    /// table at `t/*=*/`.
     pub(super) async fn other_partitions(&self, directory: &str, root: &str, caller: &Caller) -> Result<Option<ExistingTable>> {
         let mut parent = directory;
         for segment in directory[root.len()..].split_inclusive('/').rev().take_while(|segment| segment.contains('=')) {
@@ -211,7 +213,7 @@ impl Writer {
         self.existing_table(&format!("{parent}*=*/"), parent).await
     }
 
-    /// Fails if readers who leave out a directory's closing slash get an object instead.
+    /// Fails if an object has the directory's name, since readers who omit the trailing slash would get that object instead.
     pub(super) async fn check_not_hidden(&self, directory: &str) -> Result<()> {
         let Ok(object) = self.object(directory.trim_end_matches('/')) else { return Ok(()) };
         match object.head().await {
@@ -224,7 +226,7 @@ impl Writer {
         }
     }
 
-    /// The table in a directory by a new listing, whatever its source's freshness.
+    /// Returns the table in a directory from a new listing, regardless of its source's freshness.
     pub(super) async fn current_table(&self, directory: &str) -> Result<Option<ExistingTable>> {
         self.catalog.tables().invalidate(directory);
         self.existing_table(directory, directory).await
@@ -234,7 +236,7 @@ impl Writer {
         Ok(self.catalog.sources().objects_below(directory, PROBED_KEYS).await?.iter().any(|(_, size)| *size > 0))
     }
 
-    /// The object at a URL for which rights have been checked.
+    /// Returns the object at a URL without checking rights. The caller must have checked them.
     pub(super) fn object(&self, url: &str) -> Result<ObjectRef> {
         self.catalog.sources().object(url, &Caller::everybody())
     }
@@ -249,7 +251,7 @@ pub(super) fn check_options(url: &str, request: &PutRequest) -> Result<()> {
     Err(Error::invalid(format!("{url}: {cause}")))
 }
 
-/// Without a token, an appended object has a name of its own.
+/// Returns what an append does if its object already exists. Without a token, the object's name is unique and needs no check.
 pub(super) fn if_appended_exists(object: &ObjectRef, request: &PutRequest) -> IfExists {
     match request.token {
         None => IfExists::Overwrite,
@@ -258,7 +260,7 @@ pub(super) fn if_appended_exists(object: &ObjectRef, request: &PutRequest) -> If
     }
 }
 
-/// The result of a put whose object had to be new, and is not.
+/// Returns the result of a put whose object already exists: a duplicate for an append, and an error for the other modes.
 fn exists(url: &str, call: &PutCall, object: &ObjectRef, version: Option<&Version>) -> Result<Written> {
     match call.request.mode {
         PutMode::Append => Ok(Written {
@@ -274,7 +276,8 @@ fn exists(url: &str, call: &PutCall, object: &ObjectRef, version: Option<&Versio
     }
 }
 
-/// The name for a token is a stored format: a retry after an upgrade has to find it.
+/// Returns the name of an appended object. The name for a token must never change, because a retry after an upgrade has to find
+/// the object.
 pub(super) fn appended_name(token: Option<&str>) -> String {
     match token {
         Some(token) => format!("part-t{:032x}.parquet", xxh3_128(token.as_bytes())),
