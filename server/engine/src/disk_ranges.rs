@@ -1,6 +1,7 @@
-//! Ranges of objects on disk, as the store sent them: single pages, windows, page indexes and Bloom filters.
+//! Caches byte ranges of objects on disk, as the store sent them: single pages, windows, page indexes and Bloom filters.
 //!
-//! Each range is a record of its own, so nothing is rewritten when another one joins it. It is found only by a read of the same range.
+//! Each range is a separate record, so adding a range rewrites nothing. A record is found only by a read of exactly the same
+//! range.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use flightcache_proto::{ByteSegments, ObjectId};
 use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
 
-/// The ranges of one object. One that has no version has none.
+/// The ranges of one object in the disk cache. Nothing is cached for an object without a version.
 #[derive(Clone)]
 pub(crate) struct DiskRanges {
     disk: Arc<DiskCache>,
@@ -18,7 +19,9 @@ pub(crate) struct DiskRanges {
 }
 
 impl DiskRanges {
-    /// Call this before getting the bytes that are to be written. Nothing is written after an invalidation that follows.
+    /// Returns a handle to the object's ranges on disk.
+    ///
+    /// Create the handle before fetching the bytes to write. The handle writes nothing once a later invalidation has happened.
     pub(crate) fn of(disk: &Arc<DiskCache>, object: Option<&Arc<ObjectId>>) -> Self {
         Self { disk: Arc::clone(disk), object: object.filter(|_| disk.is_enabled()).cloned(), forget_count: disk.forget_count() }
     }
@@ -44,7 +47,7 @@ impl DiskRanges {
         (found.into_iter().flatten().collect(), missing.into_iter().filter_map(Result::err).collect())
     }
 
-    /// Has ranges of `held` written in the background, unless the disk has them or refuses them.
+    /// Writes `ranges` of `held` to disk in the background, unless the disk already has them or refuses them.
     pub(crate) fn write(&self, held: &ByteSegments, ranges: &[Range<u64>], reason: WriteReason) {
         for (key, bytes) in ranges.iter().filter_map(|range| Some((self.key(range)?, held.get(range.clone())?))) {
             let is_wanted = |_| self.disk.forget_count() == self.forget_count;

@@ -1,4 +1,4 @@
-//! What a server does for those who ask: thin, over a catalog, a store and a scanner. None of the three knows it.
+//! The entry point for a server's requests: a thin layer over a catalog, a store and a scanner, none of which depends on it.
 
 mod catch_up;
 mod confirm;
@@ -54,37 +54,37 @@ use crate::store::{RowGroupRef, Store};
 use crate::warm::Warmer;
 use crate::write::Writer;
 
-/// How long another node may take to say that it drains.
+/// Maximum time to wait for another node to acknowledge a drain request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long finishing the last files on disk may take.
+/// Maximum time to wait at shutdown for the disk cache to finish its open files.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Row groups warmed at a time.
+/// Maximum number of row groups that one warm request loads concurrently.
 const WARM_AT_A_TIME: usize = 4;
 
-/// How an engine is made.
+/// The configuration of an engine.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
-    /// Bound on resident bytes.
+    /// Maximum number of bytes that stay cached in memory.
     pub capacity_bytes: u64,
-    /// Bytes beyond that for loads under way, and for what readers hold.
+    /// Bytes allowed on top of the capacity, for loads in flight and for data that readers hold.
     pub reserve_bytes: u64,
-    /// Partitions of the chunks in memory, each with a lock of its own.
+    /// Number of partitions of the in-memory chunk cache. Each partition has its own lock.
     pub partitions: usize,
-    /// Local disks.
+    /// The configuration of the cache on local disks.
     pub disk: DiskConfig,
-    /// Share of the capacity that is kept from scans for chunks used more than once.
+    /// Fraction of the capacity that is reserved for chunks used more than once, so that one-off scans do not evict them.
     pub protected_share: f64,
     /// Whether masks, states and small results are kept and reused.
     pub reuse: bool,
-    /// How long a load waits for memory.
+    /// Maximum time that a load waits for memory.
     pub memory_wait: Duration,
-    /// Requests to object stores under way at a time.
+    /// Maximum number of concurrent requests to object stores.
     pub store_requests: usize,
     /// Compressed bytes of row groups that one scan reads ahead.
     pub read_ahead_bytes: u64,
-    /// Bytes a second that may come from other servers.
+    /// Maximum rate at which chunks are fetched from other servers, in bytes per second.
     pub peer_bytes_per_second: Option<u64>,
-    /// How other servers are reached, and told who asks.
+    /// Options for connecting and authenticating to other servers.
     pub connect: ConnectOptions,
 }
 
@@ -107,10 +107,10 @@ impl Default for EngineConfig {
     }
 }
 
-/// Resident chunks of one object: their bytes, by row group and column.
+/// The size in bytes of each resident chunk of one object, keyed by row group and column.
 type ResidentChunks = HashMap<(u32, u32), u64>;
 
-/// Everything a server knows, apart from how it is reached.
+/// The state of a server, independent of the protocols through which clients reach it.
 pub struct Engine {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
@@ -120,19 +120,20 @@ pub struct Engine {
     writer: Arc<Writer>,
     warmer: Arc<Warmer>,
     erasures: erase::ErasureState,
-    /// The changes that users asked for, which other nodes may have missed.
+    /// The log of changes that users requested, kept for nodes that missed them.
     shared_changes: ChangeLog,
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
     ledger: Arc<Ledger>,
     scan_history: Arc<ScanHistory>,
     started_at: std::time::Instant,
-    /// Its lock is taken before that of the sizing models, so that both start over together.
+    /// Past samples of the sizing curves. This lock is taken before that of the sizing models, so that both are reset together.
     sizing_history: std::sync::Mutex<sizing::SizingHistory>,
 }
 
 impl Engine {
-    /// An engine over `sources`, whose memory is empty, in a cluster; its requests are recorded if there is a recorder.
+    /// Creates an engine over `sources`, with an empty memory cache. If there is a `recorder`, requests are recorded in its
+    /// trace.
     pub fn new(
         config: &EngineConfig,
         sources: SourceRegistry,
@@ -184,52 +185,52 @@ impl Engine {
         Ok(Arc::new(engine))
     }
 
-    /// What there is.
+    /// Returns the catalog of objects, footers and plans.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
     }
 
-    /// What runs plans.
+    /// Returns the scanner, which executes scan plans.
     pub fn scanner(&self) -> &Arc<Scanner> {
         &self.scanner
     }
 
-    /// Results that can be reused.
+    /// Returns the cache of reusable results.
     pub fn results(&self) -> &Arc<ResultCache> {
         &self.results
     }
 
-    /// The store of scratch datasets; `None` without `--scratch-capacity`.
+    /// Returns the store of scratch datasets, or `None` without `--scratch-capacity`.
     pub fn scratch(&self) -> Option<&Arc<Scratch>> {
         self.catalog.sources().scratch()
     }
 
-    /// Runs puts and deletes.
+    /// Returns the writer, which runs puts and deletes.
     pub fn writer(&self) -> &Arc<Writer> {
         &self.writer
     }
 
-    /// Follows the tables of warm rules.
+    /// Returns the warmer, which keeps the tables of warm rules cached.
     pub fn warmer(&self) -> &Arc<Warmer> {
         &self.warmer
     }
 
-    /// Other servers.
+    /// Returns the pool of connections to other servers.
     pub fn peers(&self) -> &Arc<PeerPool> {
         &self.peers
     }
 
-    /// The server's metrics.
+    /// Returns the server's metrics.
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
-    /// The slowest requests of late.
+    /// Returns the log of the slowest recent requests.
     pub fn slow_requests(&self) -> &Arc<SlowRequests> {
         &self.slow_requests
     }
 
-    /// What each user has used of this node.
+    /// Returns the ledger of each user's usage of this node.
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
     }
@@ -240,27 +241,29 @@ impl Engine {
         &self.scan_history
     }
 
-    /// Permits for work that keeps a core busy.
+    /// Returns the semaphore that limits concurrent CPU-bound work.
     pub fn cpu(&self) -> &Arc<Semaphore> {
         self.store.cpu()
     }
 
-    /// Which node of this one's zone owns which slot, now. A request that looks more than once keeps what it saw first.
+    /// Returns the current slot map of this node's zone.
+    ///
+    /// A request that needs the map more than once should keep the first result, because the map may change.
     pub fn slot_map(&self) -> Arc<SlotMap> {
         self.cluster().slot_map()
     }
 
-    /// The nodes, and this one among them.
+    /// Returns this node's view of the cluster.
     pub fn cluster(&self) -> &Arc<Cluster> {
         self.peers.cluster()
     }
 
-    /// What writes the access trace, if anything does.
+    /// Returns the recorder of the access trace, if tracing is on.
     pub fn recorder(&self) -> Option<&Arc<Recorder>> {
         self.scanner.recorder()
     }
 
-    /// What another server asks for: column chunks as they rest.
+    /// Responds to another server's request for column chunks, which are sent in their cached encoding.
     pub async fn answer_peer(
         &self,
         ticket: &Ticket,
@@ -271,12 +274,12 @@ impl Engine {
         self.store.answer_peer(ticket, kind, self.scanner.next_request().0, caller, meter).await
     }
 
-    /// The chunks of such an answer.
+    /// Returns the store, which loads and caches column chunks.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// The footer that another server asks for, if it is resident.
+    /// Returns the footer that another server requests. Fails with `NotFound` unless a fresh enough footer is in memory.
     pub fn peer_footer(&self, request: &FooterRequest, caller: &Caller) -> Result<FooterAnswer> {
         caller.check_server()?;
         resident_footer(self.catalog.footers(), request).ok_or_else(|| {
@@ -287,7 +290,7 @@ impl Engine {
         })
     }
 
-    /// Loads a footer that this server owns for another one. The response comes in bounded messages.
+    /// Loads a footer that this server owns on behalf of another server. The response is split into messages of bounded size.
     #[doc(hidden)]
     pub async fn load_peer_footer(&self, request: &[u8], caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Vec<Bytes>> {
         caller.check_server()?;
@@ -295,15 +298,17 @@ impl Engine {
         Ok(response.chunks(MESSAGE_BYTES).map(|message| response.slice_ref(message)).collect())
     }
 
-    /// Like [`Engine::peer_footer`], from memory or from the disk. It waits for no load, which may itself wait for the caller.
+    /// Like [`Engine::peer_footer`], but also looks on disk.
+    ///
+    /// This never waits for a load in flight, because that load may itself be waiting for the caller.
     #[doc(hidden)]
     pub async fn cached_peer_footer(&self, request: &FooterRequest, caller: &Caller) -> Result<FooterAnswer> {
-        // The asking node may have started after a refresh.
+        // The requesting node may have started after a refresh, so exclude footers that were confirmed before the refresh.
         let refreshed_at = self.catalog.tables().refreshed_at(&request.url).filter(|_| request.version.is_none());
         let max_age_ms = request.max_age_ms.into_iter().chain(refreshed_at.map(|at| at.elapsed().as_millis() as u64)).min();
         let request = &FooterRequest { max_age_ms, ..request.clone() };
         let missing = match self.peer_footer(request, caller) {
-            // Nobody knows when the store last confirmed a footer on disk.
+            // A footer on disk has no known confirmation time, so it can only serve a request without a maximum age.
             Err(error) if error.kind == ErrorKind::NotFound && request.max_age_ms.is_none() => error,
             found => return found,
         };
@@ -324,12 +329,14 @@ impl Engine {
         Ok(listing.chunks(MESSAGE_BYTES).map(|message| listing.slice_ref(message)).collect())
     }
 
-    /// Moves all that this draining node holds to its owners. `before` is the map in which it was an owner.
+    /// Moves everything that this draining node has cached to the new owners. `before` is the slot map from before the drain.
     pub async fn hand_over(&self, before: &SlotMap) {
         self.store.hand_over(before).await;
     }
 
-    /// Every object with resident chunks that the caller may read: its footer, if that is still resident, and bytes.
+    /// Returns the footer and the resident bytes of each object that has resident chunks and that the caller may read.
+    ///
+    /// Objects whose footers were evicted are omitted.
     pub fn resident_objects(&self, caller: &Caller) -> Vec<(Arc<PackedFooter>, u64)> {
         let resident = self.store.uses();
         let footers = self.catalog.footers().resident().into_iter().filter(|footer| caller.may_read(footer.object.url()));
@@ -339,7 +346,7 @@ impl Engine {
         objects
     }
 
-    /// The resident chunks of a plan's objects.
+    /// Returns the resident chunks of a plan's objects.
     fn resident(&self, plan: &ScanPlan) -> HashMap<Arc<ObjectId>, ResidentChunks> {
         let ids = plan.objects.iter().filter_map(|object| object.footer.id.clone());
         let mut objects: HashMap<_, _> = ids.map(|id| (id, ResidentChunks::new())).collect();
@@ -351,8 +358,9 @@ impl Engine {
         objects
     }
 
-    /// Loads the columns of a scan (its filter's too, where statistics do not rule their row group out), telling after each
-    /// row group how far it is. What that takes is counted by `meter`.
+    /// Loads a scan's columns into the cache, and reports progress after each row group.
+    ///
+    /// The filter's columns are loaded too. Row groups that statistics rule out are skipped. `meter` counts the cost.
     pub fn warm(
         self: &Arc<Self>,
         request: ScanRequest,
@@ -402,18 +410,18 @@ impl Engine {
         }
     }
 
-    /// Writes what is in memory to disk, the hottest first, until the deadline.
+    /// Writes the contents of memory to disk, hottest first, until the deadline.
     pub async fn persist(&self, deadline: tokio::time::Instant) {
-        // What is not written by then is read from the store again.
+        // Data that is not written by the deadline is later read from the store again.
         let _ = tokio::time::timeout_at(deadline, self.store.persist()).await;
     }
 
-    /// Lets another server have the disks.
+    /// Closes the disk cache, so that another server can open its directories.
     pub async fn close_disks(&self) {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store.disk().close()).await;
     }
 
-    /// Has a node of the cluster own nothing any more; returns it as it will be.
+    /// Drains a node of the cluster, so that it owns no more slots. Returns the node in its new state.
     pub async fn drain(&self, request: &DrainRequest, caller: &Caller) -> Result<Node> {
         caller.check_manage()?;
         caller.audit(&format!("drain {}", request.node), "", 0, 0, "ok");
@@ -428,7 +436,7 @@ impl Engine {
         serde_json::from_slice(answer).map_err(|e| Error::internal(format!("node {}: its answer cannot be read: {e}", node.id)))
     }
 
-    /// Changes the capacity.
+    /// Changes the capacity of the memory cache.
     pub fn set_capacity(&self, capacity_bytes: u64, caller: &Caller) -> Result<()> {
         caller.check_manage()?;
         caller.audit(&format!("set capacity to {capacity_bytes} bytes"), "", 0, 0, "ok");

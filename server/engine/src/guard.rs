@@ -1,4 +1,6 @@
-//! The server's side of `flightcache-guard`: `DataFusion`'s tasks belong to their statement's job, and scans have jobs for open-ended expressions.
+//! The server's use of `flightcache-guard`.
+//!
+//! Tasks that `DataFusion` spawns join their statement's job, and scans run open-ended expressions in jobs of their own.
 //!
 //! Statements are supervised in `statements/src/run/supervisor.rs`. docs/decisions/0031-statement-guard.md has the reasons.
 
@@ -15,29 +17,34 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-/// The memory beyond `sql_memory` is at least this.
+/// Minimum number of bytes that jobs may allocate beyond `sql_memory`.
 const MIN_HEADROOM_BYTES: u64 = 512 << 20;
-/// What the process may take beside the cache and the jobs.
+/// Bytes that the process may use in addition to the cache and the jobs.
 const OTHER_BYTES: u64 = 512 << 20;
-/// Of that, what is left when the largest job is stopped: for the program's code, and for the time that stopping takes.
+/// The part of `OTHER_BYTES` that is still free when the largest job is stopped. It covers the program's code, and what the job
+/// allocates until it has stopped.
 const LAST_BYTES: u64 = 128 << 20;
-/// The processor time that a scan's expressions may take to be bound, and how many bytes of them get a second more.
+/// Base limit on the CPU time for binding a scan's expressions. Each `BYTES_PER_SECOND` bytes of expressions add one second.
 const BINDING_TIME: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND: usize = 32 << 10;
 
-/// Asking the system reads files.
+/// The number of cores. It is cached, because querying the system reads files.
 static CORES: LazyLock<usize> = LazyLock::new(flightcache_base::cores::count);
 
-/// Bytes that all jobs may allocate. Operators reserve up to `sql_memory` for what they keep. The headroom is for plans, for what expressions
-/// make of a batch, and for copies. It is half of `sql_memory`, as far as the host or container has that beside the cache.
+/// Returns the maximum number of bytes that all jobs together may allocate: `sql_memory` plus a headroom.
+///
+/// Operators reserve up to `sql_memory` for their state. The headroom is for plans, for the intermediate results of expressions,
+/// and for copies. It is half of `sql_memory` if the host or container has that much to spare, and at least 512 MiB.
 pub fn limit_bytes(sql_memory_bytes: u64, cache_bytes: u64, host_bytes: Option<u64>) -> u64 {
     let spare_bytes =
         [cache_bytes, sql_memory_bytes, OTHER_BYTES].into_iter().fold(host_bytes.unwrap_or(u64::MAX), u64::saturating_sub);
     sql_memory_bytes.saturating_add((sql_memory_bytes / 2).min(spare_bytes).max(MIN_HEADROOM_BYTES))
 }
 
-/// What only a program may do, since it owns its process: has the largest job stopped before the process takes more than it promises, and
-/// throttles stuck jobs. `cache_bytes` returns the capacity and the reserve.
+/// Stops the largest job before the process exceeds its memory limit, and throttles stuck jobs.
+///
+/// This affects the whole process, so only a program that owns its process should call it. `cache_bytes` returns the sum of the
+/// cache's capacity and reserve.
 pub fn limit_process(cache_bytes: impl Fn() -> u64 + Send + 'static) {
     flightcache_guard::throttle_stuck_jobs();
     flightcache_guard::limit_resident_bytes(move || {
@@ -59,7 +66,9 @@ impl JoinSetTracer for InheritJob {
     }
 }
 
-/// Prepares the process, once. Tasks that `DataFusion` spawns outside a job stay as they are.
+/// Makes the tasks that `DataFusion` spawns inherit the current job. Only the first call has an effect.
+///
+/// Tasks that are spawned outside a job are not affected.
 pub fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
@@ -90,7 +99,7 @@ fn no_threads(error: &std::io::Error) -> Error {
     Error::new(ErrorKind::ResourceExhausted, format!("no threads can be started: {error}"))
 }
 
-/// The error of `what`, such as "the statement", whose job was stopped.
+/// Returns the error for a stopped job. `what` names the job in the message, such as "the statement".
 pub fn stopped(what: &str, cause: Stop) -> CausedError {
     match cause {
         Stop::Memory => {
@@ -121,9 +130,10 @@ pub(crate) async fn offload<T: Send + 'static>(
     job.run(async move { work() }.boxed()).await.map_err(|cause| stopped(what, cause))?
 }
 
-/// Binds or evaluates open-ended expressions of so many bytes, where the caller cannot wait asynchronously.
+/// Runs `work`, which binds or evaluates `bytes` bytes of open-ended expressions, for a caller that cannot wait asynchronously.
 ///
-/// On a statement's thread that is part of the statement. Elsewhere it has a time limit, and the runtime's other tasks move to another thread.
+/// On a statement's thread, the work is part of the statement's job. Elsewhere it has a time limit, and the runtime's other tasks
+/// move to another thread.
 pub(crate) fn confine<T>(what: &str, bytes: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let time = BINDING_TIME + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
     flightcache_base::cores::block_in_place(|| flightcache_guard::confine(time, work).map_err(|cause| stopped(what, cause))?)

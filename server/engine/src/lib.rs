@@ -1,4 +1,4 @@
-//! The engine of the Flightcache server: a table's snapshot and a scan in, record batches out.
+//! The engine of the Flightcache server, which turns a table's snapshot and a scan into record batches.
 //!
 //! ```text
 //!  ticket --> plan/ --units--> scan/ --row group, columns--> store/ --> memory | disk | peers | object store

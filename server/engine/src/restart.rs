@@ -1,4 +1,4 @@
-//! Starting work over when an object has changed under it. Planning and scans do that here. Statements have their own loop.
+//! Restarts planning and scans when an object changes while it is read. Statements have their own restart loop.
 //!
 //! Tests: `server/tests/it/faults.rs`, `ci/tests/test_lake_changes.py`.
 
@@ -8,10 +8,10 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind};
 use futures::future::BoxFuture;
 
-/// Times that one piece of work starts over before it fails.
+/// Maximum number of times that planning or a scan restarts before it fails.
 const MAX_RESTARTS: usize = 5;
 
-/// Runs `attempt`, and again while it fails with `Changed` and `may_restart`.
+/// Runs `attempt`, and repeats it a limited number of times while it fails with `Changed` and `may_restart` returns true.
 pub async fn on_change<S: Send, T, E: Borrow<Error>>(
     state: &mut S,
     attempt: impl for<'a> Fn(&'a mut S) -> BoxFuture<'a, Result<T, E>>,

@@ -1,12 +1,12 @@
-//! Brings the changes that users asked for to nodes that missed them, and carries refreshes across a restart.
+//! Delivers user-requested changes to nodes that missed them, and persists refreshes across a restart.
 //!
 //! A write, a delete, an eviction and a refresh are sent to all nodes at once. Each node also keeps them in a small log:
 //!
-//! 1. A node sends that log to each node that appears in its slot map, or that one of its notices did not reach. It repeats this
-//!    until it succeeds. So the node that took the user's request need not survive.
-//! 2. A starting node fetches the log of one peer before it is ready. If no peer responds, it checks everything again.
-//! 3. A change travels with its age, which the receiver counts back from the message's arrival. That time is never too early, so
-//!    no two clocks are compared, and a change that arrives twice costs next to nothing.
+//! 1. A node sends its log to each node that appears in its slot map, or that one of its notices did not reach. It retries until
+//!    it succeeds, so the node that took the user's request need not survive.
+//! 2. A starting node fetches the log of one peer before it is ready. If no peer responds, the node revalidates everything.
+//! 3. A change is sent with its age, which the receiver subtracts from the message's arrival time. The resulting time is never
+//!    too early, so no two clocks are compared, and a change that arrives twice costs almost nothing.
 //!
 //! Tests: `server/tests/it/changes.rs`, `ci/tests/test_missed_changes.py`.
 
@@ -26,19 +26,20 @@ use crate::write::{MissedChanges, Notice};
 /// Maximum number of URLs in the log that nodes exchange. It keeps a message within gRPC's limit.
 pub(super) const MAX_SHARED_URLS: usize = 1_024;
 const VERSION: u32 = 1;
-/// How long a node may take to respond.
+/// Maximum time to wait for a node's response.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The time between two attempts to reach a node that has missed a change.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns a time for a change that is older than this process. Only footers on disks are older still, as they count as confirmed
-/// [`LONG_AGO`].
+/// Returns the time to record for a change that happened before this process started. Only footers on disk are older still, as
+/// they count as confirmed [`LONG_AGO`].
 fn before_start() -> Instant {
     Instant::now().checked_sub(LONG_AGO / 2).unwrap_or_else(Instant::now)
 }
 
 impl Engine {
-    /// Keeps a change that a user asked for, for the nodes that miss its notice. Datasets need none, as each read checks them.
+    /// Logs a user-requested change for the nodes that miss its notice. Scratch datasets are skipped, as each read revalidates
+    /// them.
     pub(super) fn share(&self, url: &str, demand: Demand) {
         if !url.starts_with(SCRATCH_ROOT) {
             self.shared_changes.record(url, demand);
@@ -49,11 +50,13 @@ impl Engine {
     pub(super) fn record_missed(&self, url: &str, at: Option<Instant>) {
         let since_start = at.filter(|at| at.into_std() >= self.started_at);
         self.catalog.tables().changes().record_at(url, Demand::Check, since_start.unwrap_or_else(before_start));
-        // A node that was away may be older than this process, so it needs the real time.
+        // A node that was unreachable may have started before this process, so the shared log needs the real time.
         self.shared_changes.record_at(url, Demand::Check, at.unwrap_or_else(before_start));
     }
 
-    /// Stores the refreshed URLs beside the footers on disk. Only those of immutable sources are trusted after a restart.
+    /// Persists the refreshed URLs beside the footers on disk.
+    ///
+    /// This is needed only with an immutable source, because other sources' footers are revalidated after a restart anyway.
     pub(super) async fn store_refreshes(&self) {
         if self.catalog.sources().iter().any(|source| source.freshness() == Freshness::Immutable) {
             let urls = || self.shared_changes.records(&[Demand::Check]).into_iter().map(|(url, _)| url).collect();
@@ -81,7 +84,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Sends a notice, and takes the changes in its response. A node of an earlier release refuses it, which is no failure.
+    /// Sends a notice to `node`, and records the changes in the response. A node of an earlier release refuses the notice, which
+    /// is not an error.
     async fn exchange_changes(&self, node: &Node, map: &SlotMap, notice: Notice) -> Result<()> {
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
         match self.peers.act_on(node, map, action::WRITTEN, serde_json::to_vec(&notice).map_err(internal)?, PATIENCE).await {
@@ -104,7 +108,7 @@ impl Engine {
         }
     }
 
-    /// Sends the shared changes to each node that may have missed one, for as long as it is polled.
+    /// Sends the log of shared changes to each node that may have missed a change. Runs for as long as it is polled.
     #[doc(hidden)]
     pub async fn replicate_changes(&self) {
         let mut informed = self.peers.informed.subscribe();
@@ -113,7 +117,7 @@ impl Engine {
             let mut behind: Vec<&Node> = map.nodes().iter().filter(|node| node.id != self.cluster().node_id()).collect();
             self.peers.keep_informed(behind.iter().copied());
             informed.mark_unchanged();
-            // A node counts as informed before the log is read, so a notice that fails meanwhile removes it again.
+            // Mark a node as informed before the log is read, so that a notice that fails in the meantime clears the mark again.
             self.peers.informed.send_if_modified(|informed| {
                 behind.retain(|node| informed.insert(node.id.clone(), node.incarnation) != Some(node.incarnation));
                 false

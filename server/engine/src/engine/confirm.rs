@@ -1,8 +1,9 @@
-//! Confirming versions before the first row leaves.
+//! Confirms object versions with the store before a scan sends its first row.
 //!
-//! A scan whose chunks or states are all cached answers from the version that it planned on, within the source's freshness. One that has to read some
-//! from the store would fail there if the object was overwritten meanwhile, perhaps after rows have left. So it asks the store first.
-//! With a stale-if-error window, it waits no longer for that than for any revalidation.
+//! A scan whose chunks or states are all cached responds from the version that it was planned on, within the source's freshness
+//! bound. A scan that has to read from the store would fail if an object was overwritten since planning, perhaps after rows were
+//! sent. Such a scan therefore confirms its versions first. With a stale-if-error window, it waits no longer for the confirmation
+//! than for any other revalidation.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::Engine;
 use crate::plan::{Described, Purpose, RowGroupPlan, ScanPlan, TableParts, restart_on_change};
 use crate::scan::PlannedUnit;
 
-/// How long an owner may take to say what it has. The store confirms a version sooner.
+/// Maximum time to wait for an owner to report what it has cached. Beyond that, confirming with the store is faster.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Engine {
@@ -40,7 +41,8 @@ impl Engine {
             |(engine, ticket, caller, meter)| {
                 async move {
                     let plan = engine.catalog.plan_for(purpose, ticket, caller, meter).await?;
-                    // A single unit is loaded before its rows leave, and so are single rows. Then a scan can still start over.
+                    // A single unit, or a lookup of single rows, is loaded before any row is sent, so such a scan can still
+                    // restart.
                     let is_at_risk =
                         plan.row_groups().nth(1).is_some() && plan.request.rows.is_none() || purpose != Purpose::Read;
                     if is_at_risk && matches!(ticket, Ticket::Scan(_)) {
@@ -55,7 +57,7 @@ impl Engine {
         plan.await
     }
 
-    /// Describes a table to a client's planner. Its statements cannot start over, so a scan's versions are confirmed here.
+    /// Describes a table for a client's planner. The client's statements cannot restart, so a scan's versions are confirmed here.
     pub async fn describe(
         &self,
         request: TableRequest,
@@ -77,7 +79,7 @@ impl Engine {
                     if let Some(TablePart::Scan { columns, predicate }) = part.clone().filter(|_| !open.table().is_versioned()) {
                         let scan =
                             Ticket::Scan(ScanRequest { columns: Some(columns), predicate, ..ScanRequest::new(url.as_str()) });
-                        // What is wrong with the scan is for the scan itself to report.
+                        // Ignore planning errors here: the scan itself will report them.
                         if let Ok(plan) = engine.catalog.plan_table(&open, &scan, Purpose::Describe).await {
                             engine.confirm(&plan, true, since, meter).await?;
                             planned = Some(plan);
@@ -93,10 +95,13 @@ impl Engine {
         described.await
     }
 
-    /// Fails with `Changed` if the plan needs chunks that no server has cached, and the store has other versions than it had before `since`.
+    /// Confirms a plan's versions with the store, if the plan needs chunks that no server has cached.
     ///
-    /// A filter leaves chunks unread for good: those of other columns, in row groups without a match. They count only the first time that a plan
-    /// is used, or each repeat would ask the store. If the scan `may_skip` row groups by filters that the plan lacks, that holds for all chunks.
+    /// Versions that were confirmed after `since` are not checked again. Fails with `Changed` if the store has other versions.
+    ///
+    /// A filtered scan never reads the output columns of row groups without a match. Those chunks count as needed only the first
+    /// time that a plan is used; otherwise each repeated scan would query the store. If the scan `may_skip` row groups by filters
+    /// that the plan lacks, the same applies to all chunks.
     pub async fn confirm(&self, plan: &Arc<ScanPlan>, may_skip: bool, since: Instant, meter: &Arc<ScanMeter>) -> Result<()> {
         let needs_output = match (plan.was_confirmed.load(Ordering::Relaxed), &plan.predicate) {
             (true, _) if may_skip || plan.request.limit.is_some() => return Ok(()),
@@ -105,7 +110,7 @@ impl Engine {
         if self.catalog.is_unconfirmed(plan, since) && !self.is_cached(plan, needs_output).await {
             match self.ask_store(plan, since, meter).await {
                 Outcome::Responded(Err(error @ Error { kind: ErrorKind::Changed, .. })) => return Err(error),
-                // The scan meets any other failure itself, if it does need the store.
+                // Ignore other errors: the scan will hit them itself if it does need the store.
                 Outcome::Responded(_) => {}
                 Outcome::Unavailable(_) => return Ok(()),
             }
@@ -114,7 +119,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Has the store confirm a plan's versions.
+    /// Requests the store to confirm a plan's versions.
     async fn ask_store(&self, plan: &Arc<ScanPlan>, since: Instant, meter: &Arc<ScanMeter>) -> Outcome<()> {
         let revalidation = plan.objects.first().map(|object| object.footer.object.source().revalidation());
         let Some(revalidation) = revalidation.filter(|revalidation| revalidation.is_on()) else {
@@ -129,7 +134,8 @@ impl Engine {
         revalidation.store().ask(Subject::Plan(plan.request.url.as_str().into()), confirm, meter).await
     }
 
-    /// Whether this server or their owners have the chunks that a plan's filter reads, and those of its answer if it `needs_output`.
+    /// Returns whether this server or the owners have cached all chunks that a plan's filter reads. If `needs_output` is set, the
+    /// chunks of the output columns must be cached too.
     async fn is_cached(&self, plan: &ScanPlan, needs_output: bool) -> bool {
         let mut missing = Vec::new();
         for object in &plan.objects {
@@ -159,7 +165,7 @@ impl Engine {
         missing.is_empty() || self.have_owners_cached(missing).await
     }
 
-    /// The row groups of a request that lack a chunk here, in memory and on disk.
+    /// Returns the row groups of `chunks` for which some chunk is neither in this server's memory nor on its disks.
     fn uncached_row_groups(&self, chunks: &ObjectChunks) -> Vec<u32> {
         let footer = self.catalog.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
         let footer = footer.filter(|footer| footer.id.as_ref().is_some_and(|id| id.footer == chunks.footer));
@@ -170,7 +176,8 @@ impl Engine {
         chunks.row_groups.iter().copied().filter(lacks_one).collect()
     }
 
-    /// Whether the preferred owners of these row groups have all these chunks. They load whatever any other server reads.
+    /// Returns whether the preferred owners have cached all these chunks. Other servers read through the preferred owners, so
+    /// they need not be checked.
     async fn have_owners_cached(&self, objects: Vec<ObjectChunks>) -> bool {
         let map = self.peers.serving_map();
         let mut requests: HashMap<&str, (&Node, CachedRequest)> = HashMap::new();
@@ -201,7 +208,7 @@ impl Engine {
         futures::future::join_all(answers.collect::<Vec<_>>()).await.into_iter().all(|answer| answer == Some(true))
     }
 
-    /// Whether this server has all the chunks that another one asks about.
+    /// Returns whether this server has cached all the chunks in another server's request.
     pub fn has_cached(&self, request: &CachedRequest, caller: &Caller) -> Result<bool> {
         caller.check_server()?;
         Ok(request.objects.iter().all(|chunks| self.uncached_row_groups(chunks).is_empty()))

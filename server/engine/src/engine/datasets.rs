@@ -31,7 +31,7 @@ impl Engine {
         })
     }
 
-    /// Copies the scratch space's counts to the metrics. They are all 0 without one.
+    /// Copies the scratch space's counts to the metrics. The metrics are all 0 if there is no scratch space.
     pub(super) fn publish_scratch_gauges(&self) {
         let metrics = self.metrics();
         let datasets = self.scratch().map(|scratch| scratch.datasets("")).unwrap_or_default();

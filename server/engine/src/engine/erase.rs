@@ -1,13 +1,17 @@
 //! Erasing a table's bytes from the cache files of all nodes.
 //!
-//! 1. The node that is asked stores an [`Erasure`] with the table definitions, sends it to all nodes, and waits for each.
-//! 2. A node applies an erasure once: it evicts all that matches, whatever its age, and has the disks erase the bytes. Loads and
-//!    writes in flight are dropped, as by any eviction.
-//! 3. A node that was away gets the record with the definitions. After a start, its disks are not read until it has applied them all.
-//! 4. Nodes gossip what they have applied, and take no erased object from one that differs (`store/peers/erasures.rs`).
-//! 5. Only [`MAX_ERASURES`] are kept. A node that lacks the oldest of so many may have missed dropped ones, so it erases everything.
+//! 1. The node that receives the request stores an [`Erasure`] with the table definitions, sends it to all nodes, and waits for
+//!    each.
+//! 2. A node applies an erasure once: it evicts everything that matches, whatever its age, and erases the bytes from its disks.
+//!    Loads and writes in flight are dropped, as by any eviction.
+//! 3. A node that was down gets the record with the definitions. After a start, its disks are not read until it has applied all
+//!    erasures.
+//! 4. Nodes gossip a digest of their applied erasures, and accept no erased object from a node whose digest differs
+//!    (`store/peers/erasures.rs`).
+//! 5. Only [`MAX_ERASURES`] records are kept. If the list is full and a node has not applied its oldest record, the node may have
+//!    missed records that were dropped, so it erases everything.
 //!
-//! An application that is cancelled or fails is repeated with the next one, and after a restart.
+//! If applying an erasure is cancelled or fails, it is retried with the next erasure, and after a restart.
 //!
 //! Tests: `ci/tests/test_erase.py`.
 
@@ -25,9 +29,9 @@ use flightcache_table::{Erasure, MAX_ERASURES};
 use super::Engine;
 use crate::store::peers::{ErasedUrls, STALL};
 
-/// A node may have to overwrite most of its disks.
+/// Maximum time to wait for a node to apply an erasure. The node may have to overwrite most of its disks.
 const PATIENCE: Duration = Duration::from_hours(1);
-/// A node that has left the slot map is named as down for this long, and among so many.
+/// How long a node that has left the slot map is reported as down. At most `MAX_DOWN` such nodes are remembered.
 const DOWN_FOR: Duration = Duration::from_hours(7 * 24);
 const MAX_DOWN: usize = 1_000;
 
@@ -36,7 +40,7 @@ type Locations = BTreeMap<String, String>;
 
 #[derive(Default)]
 pub(super) struct ErasureState {
-    /// The ids of the applied erasures. The lock is held across awaits, for the whole of an application.
+    /// The ids of the applied erasures. The lock is held across awaits, for as long as erasures are being applied.
     applied: tokio::sync::Mutex<HashSet<u64>>,
     /// The id and the location of each node that has left the slot map, and when it did. The oldest is first.
     lost: Mutex<Vec<(String, String, Instant)>>,
@@ -44,7 +48,7 @@ pub(super) struct ErasureState {
 
 #[doc(hidden)]
 impl Engine {
-    /// Erases a table, an object, a prefix or a glob on all nodes. An error names the running nodes that could not.
+    /// Erases a table, an object, a prefix or a glob on all nodes. An error names the running nodes that failed to erase it.
     pub async fn erase(&self, table: &str, caller: &Caller) -> Result<Erased> {
         caller.check_manage()?;
         let targets = self.catalog.targets_of(table, true, caller).await?;
@@ -94,10 +98,10 @@ impl Engine {
         Err(Error::new(ErrorKind::Unsupported, format!("{table}: erased, but not on {}", failed.join("; "))))
     }
 
-    /// Applies an erasure that another node sent. Returns the nodes that this one has lost.
+    /// Applies an erasure that another node sent. Returns the nodes that have recently left this node's slot map.
     pub async fn take_erasure(&self, request: &TablesRequest, caller: &Caller) -> Result<Locations> {
         caller.check_server()?;
-        // A record that could not be stored applies all the same, and the failure is logged.
+        // An erasure whose record could not be stored is still applied, and the failure is logged.
         match self.catalog.tables().names().take(&request.tables).await {
             Err(error) if error.kind == ErrorKind::InvalidRequest => Err(error),
             _ => self.apply_erasures().await.map(|()| self.lost_nodes()),
@@ -106,12 +110,13 @@ impl Engine {
 
     /// Applies the known erasures after a start, and lets the disks be read.
     pub async fn release_disks(&self) {
-        // The failure is logged, and what matches is evicted all the same.
+        // A failure is already logged, and the matching objects are evicted regardless.
         let _failed = self.apply_erasures().await;
         self.store.disk().release();
     }
 
-    /// Applies the erasures that arrive with the definitions, and notes the nodes that leave, for as long as it is polled.
+    /// Applies the erasures that arrive with the table definitions, and records the nodes that leave. Runs for as long as it is
+    /// polled.
     pub async fn follow_erasures(&self) {
         let applying = async {
             let names = self.catalog.tables().names();
@@ -154,7 +159,8 @@ impl Engine {
         let all = known.iter().flat_map(|erasure| &erasure.urls);
         self.peers.set_erased(ErasedUrls::new(all.map(String::as_str), sources), digest(&known));
 
-        // A node that began empty has nothing from before its start. The clocks decide that only until it is ready.
+        // A node that started empty has no data that an earlier erasure covers. This relies on wall clocks, so it applies only
+        // until the node is ready.
         let started_ms = now_ms().saturating_sub(self.started_at.elapsed().as_millis() as u64);
         let is_before_start = |erasure: &Erasure| disk.is_held() && erasure.at_ms < started_ms;
         let is_new = |erasure: &Erasure| !applied.contains(&erasure.id) && disk.was_erased(erasure.id) != Some(true);
@@ -168,7 +174,7 @@ impl Engine {
         let erased = Arc::new(ErasedUrls::new(urls.iter().copied(), sources));
         if !urls.is_empty() {
             disk.restored().await;
-            // Tombstones may fail on a full device. An erased record fails its checksum without them.
+            // Writing tombstones may fail on a full device. That is harmless, because an erased record fails its checksum.
             let _evicted = self.drop_urls(&urls, &|url| erased.matches(url)).await;
         }
         self.cluster().set_erasures(digest(&known));
@@ -182,7 +188,7 @@ impl Engine {
     }
 }
 
-/// The ids are random, so equal digests mean equal erasures.
+/// Returns the XOR of the erasures' ids. The ids are random, so equal digests mean equal sets of erasures.
 fn digest(erasures: &[Erasure]) -> u64 {
     erasures.iter().fold(0, |digest, erasure| digest ^ erasure.id)
 }

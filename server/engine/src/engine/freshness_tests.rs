@@ -1,4 +1,5 @@
-//! No answer is staler than its source's bound, on a paused clock, however the answers of the store and of a peer are delayed.
+//! Checks that no response is staler than its source's bound, however the store's and a peer's responses are delayed. The clock
+//! is paused.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -27,18 +28,19 @@ impl ListingPeers for Owner {
     }
 }
 
-/// Each write has a value of its own. Every fourth adds a partition, and the others overwrite the file of partition 0.
+/// Returns the partition to which `value` is written. Each write has a distinct value. Every fourth write adds a partition, and
+/// the others overwrite the file of partition 0.
 fn partition_of(value: i64) -> i64 {
     if value % 4 == 0 { value } else { 0 }
 }
 
-/// The values that an answer has to show, or to have replaced by later ones.
+/// Returns the values of `due` that `answer` neither contains nor has replaced by a later value of the same partition.
 fn missing(due: &[i64], answer: &[i64]) -> Vec<i64> {
     let is_shown = |value: i64| answer.iter().any(|&shown| partition_of(shown) == partition_of(value) && shown >= value);
     due.iter().copied().filter(|&value| !is_shown(value)).collect()
 }
 
-/// Two nodes read a table while it is written. It has so many `other_files`, which the readers' filter rules out.
+/// Reads a table from two nodes while it is written. The table has `other_files` more files, which the readers' filter rules out.
 async fn check(seed: u64, other_files: usize) {
     let network = Network { max_delay_ms: 400, seed: Arc::new(AtomicU64::new(seed << 32)) };
     let store = Flaky::new(network.clone());

@@ -1,4 +1,4 @@
-//! What `info` says of a table and its objects.
+//! Builds the response of `info`, which describes a table and its objects.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::{Engine, ResidentChunks};
 use crate::plan::{Footer, ObjectPlan, Purpose, ScanPlan};
 
 impl Engine {
-    /// What is known of each object of a table, and what of it is resident: one after the other, as they are asked for.
+    /// Returns a lazy stream with the metadata and the resident chunks of each object of a table.
     pub async fn info(
         self: &Arc<Self>,
         url: &str,
@@ -39,7 +39,7 @@ impl Engine {
         })
     }
 
-    /// The totals of an Iceberg or Delta table, by the table's own columns.
+    /// Returns the totals of an Iceberg or Delta table, for each column of the table's schema. Returns `None` for other tables.
     async fn summary(
         &self,
         plan: &ScanPlan,
@@ -79,7 +79,7 @@ impl Engine {
     }
 }
 
-/// Arrow's notation would show the id of each nested field.
+/// Returns `field` without metadata at any level. Otherwise Arrow would print the id of each nested field.
 fn without_ids(field: &Field) -> Field {
     let data_type = map_children(field.data_type(), |child| Arc::new(without_ids(child)));
     Field::new(field.name(), data_type, field.is_nullable())
@@ -96,7 +96,7 @@ fn column_info(field: &Field) -> ColumnInfo {
 
 fn object_info(object: &ObjectPlan, footer: &Footer, chunks: &ResidentChunks) -> ObjectInfo {
     let groups = 0..footer.metadata.num_row_groups() as u32;
-    // The fields of a column count as that column.
+    // Chunks of nested fields count towards their top-level column.
     let mut of_roots = ResidentChunks::new();
     for (&(group, column), bytes) in chunks {
         *of_roots.entry((group, footer.file_schema.root_of(column as usize) as u32)).or_default() += bytes;

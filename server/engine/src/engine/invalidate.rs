@@ -11,16 +11,17 @@ use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
 use super::Engine;
 use crate::store::peers::STALL;
 
-/// The released name of these events, by which operators filter the log.
+/// The log target of this module's events. It stays as released, because operators filter the log by it.
 const LOG_TARGET: &str = "flightcache_server::engine";
 
 impl Engine {
-    /// Forgets an object, a prefix or a glob: chunks, footers, listings and results, in memory and on disk. Loads under way keep their
-    /// readers, but what they load does not stay.
+    /// Evicts an object, a prefix or a glob: its chunks, footers, listings and results, in memory and on disk.
+    ///
+    /// Loads in flight still serve their readers, but their data is not cached.
     pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
         caller.check_manage()?;
         let found = match self.catalog.targets_of(url, false, caller).await {
-            // Of a source that only other servers have, nothing is here.
+            // Only other servers have this source, so nothing of it is cached here.
             Err(error) if error.kind == ErrorKind::Unavailable => None,
             found => Some(found?),
         };
@@ -37,15 +38,16 @@ impl Engine {
         self.drop_urls(&urls, &|url| targets.iter().any(|target| target.matches(url))).await
     }
 
-    /// Records that `urls` are dropped, and removes the objects among them that match from every cache. An error means that they
-    /// may be found on a disk after a restart.
+    /// Logs `urls` as dropped, and removes the objects under them that satisfy `matches` from every cache. An error means that
+    /// the objects may reappear from a disk after a restart.
     pub(super) async fn drop_urls(&self, urls: &[&str], matches: &(dyn Fn(&str) -> bool + Sync)) -> Result<Evicted> {
         let footers = self.catalog.drop_urls(urls, matches);
         let ((chunks, bytes), stored) = self.drop_versions(None, |object| matches(&object.url), matches).await;
         stored.map(|()| Evicted { chunks, bytes, footers })
     }
 
-    /// Removes object versions from the caches that are keyed by them. Whole answers know their objects by URL only.
+    /// Removes object versions from the caches that are keyed by version. Cached statement results identify their objects by URL
+    /// only, so they are matched with `matches_url`.
     async fn drop_versions(
         &self,
         urls: Option<&[&str]>,
@@ -53,20 +55,22 @@ impl Engine {
         matches_url: impl Fn(&str) -> bool + Send + Sync,
     ) -> ((u64, u64), Result<()>) {
         self.catalog.indexes.invalidate_if(&matches);
-        // Results go first, in case this future is dropped while a disk is slow. They go again last: until then, chunks could yield new ones.
+        // Invalidate results first, in case this future is dropped while a disk is slow. Invalidate them again at the end,
+        // because until then the old chunks could produce new results.
         self.results.invalidate_if(&matches, &matches_url);
         let invalidated = self.store.invalidate_if(urls, &matches).await;
         self.results.invalidate_if(&matches, &matches_url);
         invalidated
     }
 
-    /// Forgets a URL here and, unless that was done already, on all other servers; how much that was. An error names the servers that
-    /// could not be reached; the others have forgotten it.
+    /// Evicts a URL on this server and, unless another server forwarded the request, on all others. Returns the evicted totals.
+    ///
+    /// An error names the servers that could not be reached. The remaining servers have evicted the URL.
     pub async fn evict_everywhere(&self, request: &UrlRequest, caller: &Caller) -> Result<Evicted> {
         let was_moving = self.cluster().is_moving();
         let mut failed = Vec::new();
         let mut evicted = match self.evict(&request.url, caller).await {
-            // A disk of this server's: the others are told all the same.
+            // A local disk failed. The other servers are still notified.
             Err(error) if error.kind == ErrorKind::Unavailable && !request.passed_on => {
                 failed.push(format!("this server: {error}"));
                 Evicted::default()
@@ -100,7 +104,7 @@ impl Engine {
                 Err(error) => failed.push(format!("{}: {error}", node.id)),
             }
         }
-        // Meanwhile chunks may have come from one that had not forgotten them yet.
+        // Evict again: in the meantime, chunks may have arrived from a node that had not evicted them yet.
         match self.evict(&request.url, caller).await {
             Ok(again) => add(again),
             Err(error) if failed.is_empty() => failed.push(format!("this server: {error}")),
@@ -113,7 +117,7 @@ impl Engine {
         Err(Error::new(ErrorKind::Unavailable, message))
     }
 
-    /// Forgets objects that another server saw overwritten.
+    /// Invalidates objects that another server found overwritten.
     pub async fn invalidate_overwritten(&self, renewed: &RenewedRequest, caller: &Caller) -> Result<()> {
         caller.check_server()?;
         if renewed.objects.len() > MAX_RENEWED {
@@ -124,7 +128,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Has overwritten versions leave memory and disk.
+    /// Removes overwritten versions from memory and disk.
     pub(super) async fn forget_overwritten(&self, renewed: &RenewedRequest) {
         let current: HashMap<&str, Option<&str>> =
             renewed.objects.iter().map(|object| (object.url.as_str(), object.version.as_deref())).collect();
@@ -137,11 +141,12 @@ impl Engine {
         }
     }
 
-    /// Has overwritten versions leave memory, and tells all other servers of them, for as long as it is polled. A server validates for
-    /// itself whatever it is told, or not told: this has it see sooner what it would see in the end.
+    /// Evicts versions that were found overwritten, and notifies all other servers. Runs for as long as it is polled.
+    ///
+    /// Each server revalidates on its own. The notice only lets it see the change sooner.
     pub async fn follow_renewals(self: Arc<Self>) {
         let Some(mut renewed) = self.catalog.take_renewed() else { return };
-        // Whoever drops the engine ends this.
+        // Hold only a weak reference, so that dropping the engine ends this loop.
         let engine: Weak<Self> = Arc::downgrade(&self);
         drop(self);
         let mut objects = Vec::new();

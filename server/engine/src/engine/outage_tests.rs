@@ -1,4 +1,5 @@
-//! What is served during an outage of the store, on a paused clock. `ci/tests/test_outages.py` covers all doors and clusters.
+//! Tests what is served during an outage of the store, on a paused clock. `ci/tests/test_outages.py` covers all protocols and
+//! clusters.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -31,7 +32,7 @@ const WINDOW: Duration = Duration::from_hours(1);
 const OBJECT: &str = "s3://lake/t/a.parquet";
 const PREFIX: &str = "s3://lake/t/";
 const DELTA: &str = "s3://lake/delta/";
-/// Each has the one row of the value 1.
+/// URLs of tables that each have a single row, with the value 1.
 const URLS: [&str; 6] = [OBJECT, PREFIX, "s3://lake/t", "s3://lake/t/*.parquet", "s3://lake/t/?.parquet", DELTA];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,7 +178,7 @@ impl Lake {
         Self { store, engine }
     }
 
-    /// All [`URLS`] are cached.
+    /// Returns a lake in which all [`URLS`] are cached.
     async fn warm(freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
         let lake = Self::cold(Flaky::new(Network::default()), freshness, window, config).await;
         let field = |name: &str| json!({"name": name, "type": "long", "nullable": true, "metadata": {}});
@@ -204,7 +205,7 @@ impl Lake {
         self.store.objects.put(&Path::from(key), bytes.into()).await.unwrap();
     }
 
-    /// Lets the TTL pass, and has the store behave so from then on.
+    /// Advances the clock by the TTL, and switches the store to `mode`.
     async fn after_ttl(&self, mode: Mode) {
         advance(TTL).await;
         self.store.mode.send_replace(mode);
@@ -384,7 +385,7 @@ async fn confirming_a_plan_waits_no_longer_than_a_revalidation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_footer_on_disk_is_served_with_its_true_age() {
-    // The clock stands still as long as a thread of the runtime is busy: no read of the disk takes too long.
+    // The paused clock does not advance while a blocking task runs, so no disk read can time out.
     let (_end, ended) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || ended.recv());
     let directory = tempfile::TempDir::new().unwrap();

@@ -1,6 +1,7 @@
-//! Refreshing a table on all nodes. `table/src/refresh.rs` says what that means on one.
+//! Refreshes a table on all nodes. `table/src/refresh.rs` describes what a refresh does on a single node.
 //!
-//! The nodes may be told in any order: one that has been told takes nothing older from one that has not.
+//! The nodes may be notified in any order, because a notified node accepts no older metadata from a node that is not yet
+//! notified.
 //!
 //! Tests: `ci/tests/test_refresh.py`.
 
@@ -15,8 +16,9 @@ use super::Engine;
 use crate::store::peers::STALL;
 
 impl Engine {
-    /// Refreshes a table on all nodes. The first of these names or URLs that is a table decides which. An error names the nodes
-    /// that could not be told; the others see the change.
+    /// Refreshes a table on all nodes. The table is the first of the names or URLs in `candidates` that resolves.
+    ///
+    /// An error names the nodes that could not be notified. The other nodes see the change.
     #[doc(hidden)]
     pub async fn refresh(&self, candidates: &[String], caller: &Caller) -> Result<()> {
         let refresh = self.catalog.tables().find_refresh(candidates, caller).await?;
@@ -34,7 +36,7 @@ impl Engine {
         result
     }
 
-    /// Returns the nodes that could not be told, each with the cause.
+    /// Notifies the other nodes of a refresh. Returns the nodes that could not be notified, each with the cause.
     async fn tell_of_refresh(&self, refresh: &Refresh, table: &str) -> Result<Vec<String>> {
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
         let notice = serde_json::to_vec(refresh).map_err(internal)?;
@@ -55,7 +57,7 @@ impl Engine {
         Ok(join_all(failures.collect::<Vec<_>>()).await.into_iter().flatten().collect())
     }
 
-    /// Applies a refresh of which another node has checked the caller's rights.
+    /// Applies a refresh that another node forwarded after checking the user's rights.
     #[doc(hidden)]
     pub async fn apply_refresh(&self, refresh: &Refresh, caller: &Caller) -> Result<()> {
         caller.check_server()?;

@@ -7,11 +7,13 @@ use tokio::sync::mpsc;
 
 use super::Engine;
 
-/// An eviction walks many cached chunks, so parts are collected for this long between two.
+/// Time between two evictions. An eviction walks many cached chunks, so removed parts are batched.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Engine {
-    /// Runs for as long as it is polled. It only frees space: each read of a dataset revalidates its parts.
+    /// Evicts the parts whose URLs arrive on `removed`, for as long as it is polled.
+    ///
+    /// This only frees space, since each read of a dataset revalidates its parts.
     pub async fn evict_removed_parts(&self, mut removed: mpsc::Receiver<String>) {
         let mut urls = Vec::new();
         while removed.recv_many(&mut urls, MAX_RENEWED).await > 0 {

@@ -1,7 +1,7 @@
-//! The chunks in memory, by table.
+//! Reports the chunks in memory, grouped by table.
 //!
-//! A chunk knows only its object. The object's table is the innermost named table around it; else the innermost that was read; else its
-//! directory. Directories of partitions never count as tables.
+//! A chunk's key names only its object. The object is attributed to the innermost named table that contains it, or else to the
+//! innermost table that was read, or else to its directory. Partition directories never count as tables.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::Engine;
 
-/// What is used most of what is in memory, the most used first.
+/// The most used tables and columns in memory, in descending order of use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Hottest {
     /// Tables, with all of their columns.
@@ -24,24 +24,24 @@ pub struct Hottest {
 /// A table, and how much it is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HotObject {
-    /// The table.
+    /// The URL of the table.
     pub url: String,
-    /// Uses of its resident chunks.
+    /// Number of uses of the table's resident chunks.
     pub uses: u64,
-    /// What they take.
+    /// Size of the table's resident chunks, in bytes.
     pub bytes: u64,
 }
 
 /// A column of a table, and how much it is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HotColumn {
-    /// The table.
+    /// The URL of the table.
     pub url: String,
-    /// The column.
+    /// The name of the column.
     pub column: String,
-    /// Uses of its resident chunks.
+    /// Number of uses of the column's resident chunks.
     pub uses: u64,
-    /// What they take.
+    /// Size of the column's resident chunks, in bytes.
     pub bytes: u64,
 }
 
@@ -64,7 +64,7 @@ impl KnownTables {
 }
 
 impl Engine {
-    /// The names of the tables that the caller may read, by their locations.
+    /// Returns the names of the tables that the caller may read, keyed by location.
     pub fn table_names_by_url(&self, caller: &Caller) -> HashMap<String, String> {
         let registry = self.catalog.tables().names();
         let located = |name: String| {
@@ -84,7 +84,7 @@ impl Engine {
         KnownTables { named: self.table_names_by_url(caller).into_keys().collect(), read: read.collect() }
     }
 
-    /// The tables with resident chunks, as far as the caller may read those, the most used first.
+    /// Returns the tables with resident chunks, most used first. Only objects that the caller may read are counted.
     pub fn resident_tables(&self, caller: &Caller) -> Vec<HotObject> {
         let known = self.known_tables(caller);
         let uses = self.store.uses();
@@ -96,7 +96,8 @@ impl Engine {
         tables.map(|(url, (uses, bytes))| HotObject { url: url.to_owned(), uses, bytes }).collect()
     }
 
-    /// The tables and the columns whose resident chunks are used most, so many of each, as far as the caller may read them.
+    /// Returns the most used tables and columns in memory, at most `most` of each. Only objects that the caller may read are
+    /// counted.
     pub fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
         let known = self.known_tables(caller);
         let uses = self.store.uses();
@@ -117,7 +118,7 @@ impl Engine {
     }
 }
 
-/// Sums uses and bytes by key. The most used come first, and equals in the order of their keys.
+/// Sums uses and bytes by key. The most used keys come first, and ties are in key order.
 fn most_used<K: Ord>(all: impl IntoIterator<Item = (K, (u64, u64))>) -> impl Iterator<Item = (K, (u64, u64))> {
     let mut sums = std::collections::BTreeMap::<K, (u64, u64)>::new();
     for (key, (uses, bytes)) in all {

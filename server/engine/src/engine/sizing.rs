@@ -13,16 +13,16 @@ use super::Engine;
 
 const RECENT: Duration = Duration::from_hours(1);
 
-/// The store's bytes at each of the memory's [`SCALES`], and at each of the disk's.
+/// Estimated bytes read from the store at each of the [`SCALES`] of the memory's capacity, and of the disk's capacity.
 type Curves = [[f64; 6]; 2];
 
-/// The counts at earlier times, from which the curve's two periods begin.
+/// Earlier counts, which are the baselines of the curve's two periods: since the capacity was set, and the last hour.
 #[derive(Debug, Default)]
 pub(super) struct SizingHistory {
     before_resizing: StoreUse,
-    /// The last sample that is no longer recent.
+    /// The newest sample that is at least `RECENT` old.
     before_recent: Curves,
-    /// The oldest comes first.
+    /// The recent samples, oldest first.
     samples: VecDeque<(Instant, Curves)>,
 }
 
@@ -40,21 +40,21 @@ impl Engine {
         self.sizing_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The real use of the store since the capacity was set, and the curves around it.
+    /// Returns the actual use of the store since the capacity was set, and the estimates for other capacities.
     fn curves(&self, history: &SizingHistory) -> (StoreUse, Curves) {
         let used = self.ledger.store_use(&self.metrics).zip(history.before_resizing, u64::saturating_sub);
         let extra = self.store.sizing().extra_misses();
         (used, [extra.memory, extra.disk].map(|extra| extra.map(|bytes| used.bytes as f64 + bytes)))
     }
 
-    /// Starts the curve over, since its sizes are multiples of the capacity.
+    /// Resets the curve. This is needed when the capacity changes, since the curve's sizes are multiples of the capacity.
     pub(super) fn restart_sizing(&self) {
         let mut history = self.sizing_history();
         self.store.sizing().restart(self.store.memory());
         *history = SizingHistory { before_resizing: self.ledger.store_use(&self.metrics), ..SizingHistory::default() };
     }
 
-    /// Notes the curve, so that it can later be told from what is recent. It has to be called regularly.
+    /// Records a sample of the curve, from which the last hour's reads are later computed. Must be called regularly.
     #[doc(hidden)]
     pub fn sample_sizing(&self) {
         let mut history = self.sizing_history();
@@ -62,7 +62,7 @@ impl Engine {
         history.add(Instant::now(), curves);
     }
 
-    /// This node's curve, since it started or its capacity was changed.
+    /// Returns this node's sizing curve for the time since it started or its capacity was changed.
     #[doc(hidden)]
     pub fn sizing(&self) -> Vec<SizingPoint> {
         let history = self.sizing_history();

@@ -10,25 +10,25 @@ use serde::Serialize;
 use super::Engine;
 use crate::reuse::ResultKind;
 
-/// Column chunks by the tier that had them, and what that saved. All since the server began.
+/// Numbers of column chunks by the tier that served them, and the resulting savings, since the server started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct TierCounts {
-    /// Found in memory.
+    /// Number of chunks found in memory.
     pub memory: u64,
-    /// Read from local disks.
+    /// Number of chunks read from local disks.
     pub disk: u64,
-    /// Taken from other servers.
+    /// Number of chunks fetched from other servers.
     pub servers: u64,
-    /// Read from the object store.
+    /// Number of chunks read from the object store.
     pub store: u64,
-    /// Requests that the store was spared, less those that only the cache has sent. 0 if those are more.
+    /// Number of store requests avoided, minus the extra requests that the cache itself has sent. Never below 0.
     pub saved_requests: u64,
-    /// Bytes that were not read from it. Reused results count for both.
+    /// Bytes that did not have to be read from the store. Reused results count here and in `saved_requests`.
     pub saved_bytes: u64,
 }
 
 impl Engine {
-    /// Server-wide figures.
+    /// Returns the server-wide statistics.
     pub fn stats(&self) -> Stats {
         let (memory, chunks) = (self.store.memory(), self.store.stats());
         let (usage, disk) = (memory.usage(), self.store.disk().usage());
@@ -91,13 +91,13 @@ impl Engine {
         }
     }
 
-    /// Counts the reads that a reused answer stands for, and records them in the access trace.
+    /// Counts the reads that a reused statement result has saved, and records them in the access trace.
     #[doc(hidden)]
     pub fn count_reused_answer(&self, demand: &RequestDemand, meter: &Arc<ScanMeter>) {
         self.store.count_answer(meter, self.scanner.next_request().1.as_ref(), demand);
     }
 
-    /// Where chunks came from. Cheap, whatever is resident.
+    /// Returns the number of chunks that each tier has served. The cost of the call does not depend on the size of the cache.
     pub fn tier_counts(&self) -> TierCounts {
         let (chunks, metrics) = (self.store.stats(), &self.metrics);
         let disk = metrics.disk_chunks.get();
@@ -112,11 +112,11 @@ impl Engine {
         }
     }
 
-    /// What the number of nodes is recommended by.
+    /// Returns the counters from which the recommended number of nodes is computed.
     pub fn counts(&self) -> NodeCounts {
         let memory = self.store.memory();
         NodeCounts {
-            // Results are in use as long as their tables are. Without them, a cluster that only reuses would seem idle.
+            // Reused results count as hits. Otherwise a cluster that serves only reused results would seem idle.
             hit_bytes: self.metrics.hit_bytes.get().saturating_add(self.store.reused_bytes()),
             miss_bytes: self.metrics.miss_bytes.get(),
             evictions: self.store.stats().evictions,
@@ -127,7 +127,7 @@ impl Engine {
         }
     }
 
-    /// Brings the metrics that mirror counts of memory up to date.
+    /// Updates the metrics that mirror the engine's own counts, such as the usage of memory and disk.
     pub fn publish_gauges(&self) {
         self.metrics().statement_jobs.set(flightcache_guard::open_jobs() as i64);
         self.metrics().statement_memory_bytes.set(flightcache_guard::allocated_bytes() as i64);

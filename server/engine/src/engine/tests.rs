@@ -1,4 +1,4 @@
-//! What stays in memory and on disk, and what does not.
+//! Tests which data stays cached in memory and on disk.
 
 use std::pin::pin;
 use std::sync::{Mutex, mpsc};
@@ -37,7 +37,7 @@ fn file(rows: i64) -> PutPayload {
     file_of_groups(rows, rows as usize)
 }
 
-/// The same in row groups of `group_rows`.
+/// Like `file`, with row groups of `group_rows` rows.
 fn file_of_groups(rows: i64, group_rows: usize) -> PutPayload {
     let column: ArrayRef = Arc::new(Int64Array::from_iter_values(0..rows));
     let batch = RecordBatch::try_from_iter([("c0", column)]).unwrap();
@@ -83,20 +83,20 @@ impl TieredEngine {
         Self { engine, group, record, _directory: directory }
     }
 
-    /// The chunk, for a request with this number.
+    /// Reads the chunk on behalf of the request with this number.
     async fn read(&self, request: u64) -> Vec<PinnedChunk> {
         let group = RowGroupRef { request, ..self.group.clone() };
         self.engine.store.chunks(&group, &[0]).await.unwrap()
     }
 
-    /// The chunk is in memory, and not on disk, as if that had been full.
+    /// Leaves the chunk in memory but not on disk, as if the disk had been full.
     async fn load_into_memory_only(&self) {
         self.read(1).await;
         self.engine.store.disk().forget(None, &|_| true, || ()).await.1.unwrap();
     }
 }
 
-/// Waits until others have done something.
+/// Waits until `condition` holds, and panics after a minute.
 async fn until(what: &str, condition: impl Fn() -> bool) {
     let began = std::time::Instant::now();
     while !condition() {
@@ -108,7 +108,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 #[tokio::test]
 async fn a_request_that_joins_a_load_has_the_chunk_encoded() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
-    // Both look the chunk up before its load runs.
+    // Both requests look the chunk up before its load runs.
     tokio::join!(tiers.read(1), tiers.read(2));
     assert_eq!(tiers.group.meter.chunks_missed.load(std::sync::atomic::Ordering::Relaxed), 2);
     until("it is encoded", || tiers.engine.stats().resident_encoded_bytes > 0).await;
@@ -116,7 +116,7 @@ async fn a_request_that_joins_a_load_has_the_chunk_encoded() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_on_disk() {
-    // The clock stands still as long as a thread of the runtime is busy: no read takes too long.
+    // The paused clock does not advance while a blocking task runs, so no read can time out.
     let (_end, ended) = mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || ended.recv());
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
@@ -126,7 +126,7 @@ async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_
     memory.set_capacity(0);
     memory.set_capacity(64 << 20);
 
-    // More reads than the disk has threads, which end once the sender is dropped.
+    // Occupy all of the disk's threads with reads that block until the sender is dropped.
     let (release, released) = mpsc::channel::<()>();
     let released = Arc::new(Mutex::new(released));
     let others = (0..16).map(|_| {
@@ -151,7 +151,7 @@ async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_
     let chunks = reading.await;
     evicting.await.unwrap();
     assert_eq!(engine.metrics.disk_chunks.get(), 1, "who waits for it gets it");
-    // Nor does it return in another form: its encoding is queued, and finds nothing in either tier.
+    // The chunk does not return in encoded form either: the queued encoding finds it in neither tier.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -166,7 +166,7 @@ async fn what_leaves_memory_while_it_is_encoded_is_written_to_disk() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
     let (store, metrics) = (&tiers.engine.store, &tiers.engine.metrics);
     tiers.load_into_memory_only().await;
-    // The second request has it encoded, which waits for a core.
+    // The second request triggers the chunk's encoding, which waits for a core.
     let cores = store.cpu().available_permits() as u32;
     let busy = store.cpu().acquire_many(cores).await.unwrap();
     tiers.read(2).await;
@@ -193,7 +193,7 @@ async fn what_there_is_no_memory_to_encode_is_written_to_disk_as_it_is() {
 
 #[tokio::test]
 async fn what_memory_has_no_room_for_is_read_from_disk_the_next_time() {
-    // 1.6 MB: more than may stay, and less than may be there.
+    // The chunk's 1.6 MB exceed the capacity, but fit in the capacity plus the reserve.
     let tiers = TieredEngine::new(200_000, ByteSize::mib(1)).await;
     let metrics = &tiers.engine.metrics;
     let chunks = tiers.read(1).await;
@@ -207,9 +207,9 @@ async fn what_memory_has_no_room_for_is_read_from_disk_the_next_time() {
 
 #[tokio::test]
 async fn what_is_read_for_one_reader_alone_is_counted_once() {
-    // 1.6 MB, which there is room for twice, and not three times.
+    // The chunk has 1.6 MB, so memory has room for two copies but not for three.
     let tiers = TieredEngine::new(200_000, ByteSize::mib(2)).await;
-    // A record from disk would be there beside the chunk that is made of it.
+    // A record read from disk would take memory in addition to the chunk that is built from it.
     tiers.load_into_memory_only().await;
     let _resident = tiers.read(1).await;
     let _again = tiers.engine.store.uncached(&tiers.group, &[0]).await.unwrap();
@@ -272,7 +272,7 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
     assert_eq!(footers.len(), 100);
     memory.set_capacity(0);
     assert!(footers.iter().all(|footer| footer.upgrade().is_none()));
-    // They are read again.
+    // The evicted footers are read again.
     memory.set_capacity(64 << 20);
     let batches: Vec<Batch> = engine.scanner.execute(plan, meter, ReadAt::Here).try_collect().await.unwrap();
     assert_eq!(batches.iter().map(|batch| batch.rows.num_rows()).sum::<usize>(), 1_000);
@@ -280,7 +280,7 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
 
 #[tokio::test(start_paused = true)]
 async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reader() {
-    // A batch of single rows has as many.
+    // This equals the number of rows in one batch of a lookup of single rows.
     const GROUP_ROWS: i64 = 8_192;
     const GROUPS: i64 = 16;
     let store = InMemory::new();
@@ -295,7 +295,7 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
     while let Some(Batch { rows, held }) = batches.try_next().await.unwrap() {
         values.extend_from_slice(rows.column(0).as_primitive::<Int64Type>().values());
         drop((rows, held));
-        // Others want more than there is without what the reader keeps.
+        // Reserve so much memory that the reader's memory must be reclaimed.
         let usage = memory.usage();
         drop(memory.reserve(memory.limit_bytes() - usage.in_flight - usage.streaming + 1).await);
     }

@@ -1,4 +1,5 @@
-//! Warming in all zones. The node that is asked warms its own zone, and has one node of each other zone do the same there.
+//! Warms all zones. The node that receives the request warms its own zone, and delegates each other zone to one of that zone's
+//! nodes.
 //!
 //! Dropping the stream cancels the calls, and with them the work in the other zones.
 //!
@@ -16,7 +17,8 @@ use futures::{Stream, TryStreamExt as _};
 
 use super::Engine;
 
-/// A zone may take as long as its store does. The call ends earlier if the cluster loses the node.
+/// Maximum time to wait for another zone, which depends on the store's speed. The call ends earlier if the cluster loses the
+/// node.
 const PATIENCE: Duration = Duration::from_hours(24);
 
 impl Engine {
@@ -51,7 +53,7 @@ impl Engine {
         }
     }
 
-    /// Asks the zone's nodes in turn, until one is available.
+    /// Requests the zone's nodes in turn to warm the zone, until an available node is found.
     async fn warm_zone(&self, zones: &Zones, zone: Option<&str>, request: &ScanRequest) -> Result<WarmProgress> {
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
         let body = serde_json::to_vec(request).map_err(internal)?;
@@ -60,7 +62,7 @@ impl Engine {
         for node in nodes {
             match self.peers.act_on(node, &zones.all, action::WARM_ZONE, body.clone(), PATIENCE).await {
                 Ok(results) => return serde_json::from_slice(&results.concat()).map_err(internal),
-                // Released nodes lack the action.
+                // Nodes of earlier releases, which have no zone, lack this action.
                 Err(error) if error.kind == ErrorKind::InvalidRequest && zone.is_none() => {}
                 Err(error) => outcome = Err(Error::new(error.kind, format!("zone {}: {error}", zone.unwrap_or("(none)")))),
             }

@@ -1,4 +1,4 @@
-//! Puts and deletes: the writer does them, and the engine invalidates its caches, audits and counts.
+//! Puts and deletes. The writer executes them; the engine invalidates its caches, writes the audit log and updates the metrics.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ impl Engine {
         self.put_partitioned(request, Vec::new(), schema, batches, caller)
     }
 
-    /// Like [`Engine::put`], into the `key=value` directories of these columns. The batches have to be sorted by them.
+    /// Like [`Engine::put`], but writes into `key=value` directories for the columns `keys`. The batches must be sorted by these
+    /// columns.
     pub fn put_partitioned(
         self: &Arc<Self>,
         request: PutRequest,
@@ -45,7 +46,7 @@ impl Engine {
         async move { writer.run(&url, put).await }.boxed()
     }
 
-    /// Deletes an object, a dataset or a prefix. Once begun, it goes on if the future is dropped.
+    /// Deletes an object, a dataset or a prefix. Once started, the delete continues even if the future is dropped.
     pub fn delete(self: &Arc<Self>, request: DeleteRequest, caller: &Caller) -> BoxFuture<'static, Result<Deleted>> {
         let engine = Arc::clone(self);
         let writer = Arc::clone(self.writer());
@@ -133,9 +134,10 @@ impl Engine {
         self.forget_overwritten(&RenewedRequest { objects }).await;
     }
 
-    /// Invalidates an object's other versions, or all below a prefix, with the loads in flight.
+    /// Invalidates an object's other versions, or everything below a prefix, including loads in flight.
     ///
-    /// Cached plans, descriptions and answers are looked up by listings and footers, so none of an old version is found again.
+    /// Cached plans, descriptions and results are looked up through listings and footers, so those of an old version become
+    /// unreachable.
     async fn invalidate_written(&self, url: &str, version: Option<String>) {
         if !url.ends_with('/') {
             return self.invalidate_objects(vec![OverwrittenObject { url: url.to_owned(), version }]).await;
