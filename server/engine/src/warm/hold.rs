@@ -1,10 +1,11 @@
-//! A node's part of one rule. A pass runs after each turn of the leader, and when the slot map changes:
+//! Keeps a node's part of one warm rule cached. A pass runs after each turn of the leader, and when the slot map changes:
 //!
-//! 1. It places the listing's items (`placement.rs`), and releases the pins of those that have no place any more.
-//! 2. It pins what is cached, and then loads the rest, the newest first.
-//! 3. It encodes chunks as far as its quota has room for their growth.
+//! 1. The pass assigns the listing's items to tiers (`placement.rs`), and releases the pins of items that no longer have a tier.
+//! 2. It pins the items that are cached, and then loads the rest, newest first.
+//! 3. It encodes chunks for as long as its quota has room for their growth.
 //!
-//! A pass keeps nothing but pins, so it also makes good what an eviction or a failure has lost. It ends early if its listing is outdated.
+//! A pass keeps no state other than pins, so it also restores what an eviction or a failure has lost. It ends early if its
+//! listing is outdated.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,17 +25,18 @@ use super::placement::{self, Item, total_bytes};
 use super::{Throttle, Warmer, caller};
 use crate::store::{Pin, Store, Tier};
 
-/// Items that one rule loads at a time.
+/// Maximum number of items that one rule loads concurrently.
 const LOADS_OF_A_RULE: usize = 4;
-/// What a pin takes in the maps that know it, roughly.
+/// Approximate bytes of bookkeeping for each pin.
 const PIN_BYTES: u64 = 192;
-/// How long a node holds a rule that it does not know, beyond the turns of a leader that has it in its configuration file.
+/// How long a node keeps holding a rule that it does not know after the leader's last message. For a rule from the leader's
+/// configuration file, three of the rule's intervals are added.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// What is known of a rule on this node, shared by its holder, its leader and its status.
+/// The state of a rule on this node, shared by its holder task, its leader task and its status.
 pub(super) struct Holding {
     state: Mutex<State>,
-    /// Has the holder run a pass.
+    /// Wakes the holder to run a pass.
     wake: Notify,
     created_at: Instant,
 }
@@ -42,12 +44,12 @@ pub(super) struct Holding {
 struct State {
     turn: Turn,
     received_at: Instant,
-    /// Of the last pass.
+    /// The items of the last pass.
     items: Arc<Vec<Item>>,
     need_bytes: u64,
-    /// The age that the newest listing had at a time, of those that were loaded completely.
+    /// The age in milliseconds of the newest completely loaded listing, and the time at which that age was measured.
     loaded: Option<(u64, Instant)>,
-    /// Of the last pass that ran to its end.
+    /// The error of the last pass that ran to its end.
     error: Option<String>,
 }
 
@@ -70,13 +72,13 @@ impl Holding {
         self.wake.notify_one();
     }
 
-    /// The last turn, with the age that its listing has now.
+    /// Returns the last turn, with the age that its listing has now.
     pub(super) fn turn(&self) -> Turn {
         let state = self.state();
         Turn { age_ms: age_ms((state.turn.age_ms, state.received_at)), ..state.turn.clone() }
     }
 
-    /// Whether its leader has been silent for too long.
+    /// Returns whether the rule's leader has been silent for too long.
     pub(super) fn is_abandoned(&self) -> bool {
         let state = self.state();
         state.received_at.elapsed() > GRACE + state.turn.rule.every * if state.turn.is_configured { 3 } else { 0 }
@@ -86,7 +88,7 @@ impl Holding {
         self.created_at.elapsed()
     }
 
-    /// Looks at every chunk, so it runs on a blocking thread.
+    /// Returns the rule's statistics on this node. This inspects every chunk, so call it on a blocking thread.
     pub(super) fn figures(&self, store: &Store) -> WarmFigures {
         let state = self.state();
         let items = Arc::clone(&state.items);
@@ -105,15 +107,15 @@ fn age_ms((age_ms, at): (u64, Instant)) -> u64 {
     age_ms.saturating_add(at.elapsed().as_millis() as u64)
 }
 
-/// The task of a holding.
+/// The task that runs the passes of one `Holding`.
 pub(super) struct Holder {
     warmer: Arc<Warmer>,
     holding: Arc<Holding>,
     throttle: Arc<Throttle>,
     pins: HashMap<(RecordKey, Tier), Pin>,
-    /// Accounts for the pins.
+    /// The charge for the pins' bookkeeping against the memory budget.
     charge: Option<Charge>,
-    /// The listing that was placed last, and the one whose metadata was loaded last.
+    /// The id of the listing that was placed last. `opened` is the id of the listing whose table metadata was loaded last.
     placed: Option<u64>,
     opened: Option<u64>,
 }
@@ -138,7 +140,7 @@ impl Holder {
             let me = self.warmer.cluster().node_id();
             let stays = |map: &SlotMap| !map.nodes().iter().any(|node| node.id == me && node.state == NodeState::Draining);
             let now = self.warmer.cluster().until(stays).await.epoch();
-            // Row groups that have moved here may have deletes.
+            // After a change of the slot map, load the metadata again: row groups that have moved here may have deletes.
             self.opened = self.opened.filter(|_| epoch == Some(now));
             epoch = Some(now);
             let turn = self.holding.turn();
@@ -161,11 +163,12 @@ impl Holder {
         }
     }
 
-    /// `None` if some items are not in place for a reason that the next pass ends.
+    /// Runs one pass. Returns `None` if some items are not in place for a temporary reason, which the next pass resolves.
     async fn pass(&mut self, turn: &Turn, epoch: u64) -> Result<Option<()>> {
         let id = turn.listing.as_ref().map(|listing| listing.id);
         if self.placed != id && turn.leader != self.warmer.cluster().node_id() {
-            // Or readers here would ask for released files until their own listing is due. The leader reports a table that cannot be found.
+            // Expire this node's listing, or its readers would request released files until that listing expires by itself.
+            // Errors are ignored, because the leader reports a table that cannot be found.
             let _unknown = self.warmer.catalog.tables().expire(&turn.rule.table, &caller()).await;
         }
         let (items, quota_bytes) = self.place(turn).await;
@@ -224,7 +227,7 @@ impl Holder {
         Ok(is_complete.then_some(()))
     }
 
-    /// Decides where the items go, and exchanges the pins. Also returns the rule's quota of memory.
+    /// Assigns the items to tiers, and updates the pins. Returns the items, and the rule's quota of memory in bytes.
     async fn place(&mut self, turn: &Turn) -> (Arc<Vec<Item>>, u64) {
         let store = Arc::clone(&self.warmer.store);
         let cluster = self.warmer.cluster();
@@ -262,7 +265,7 @@ impl Holder {
             }
         }
         self.placed = turn.listing.as_ref().map(|listing| listing.id);
-        // Where room is short, other rules make way for this one, or take what it has released.
+        // If memory is short, wake the other rules, so that they make room for this rule or take what it has released.
         let is_short = needs.iter().copied().fold(need_bytes, u64::saturating_add) > self.room_bytes(Tier::Memory, turn.rule.pin);
         if turn.rule.pin && is_short && (has_other_need || has_released) {
             for rival in &rivals {
@@ -272,7 +275,9 @@ impl Holder {
         (items, quota_bytes)
     }
 
-    /// What all rules with pins may take of a tier, or all without. The latter leave room for other work, which would evict them otherwise.
+    /// Returns the bytes of a tier that all pinned rules together may take, or all unpinned rules.
+    ///
+    /// Unpinned rules leave room for other work, which would otherwise evict their data.
     fn room_bytes(&self, tier: Tier, is_pinned: bool) -> u64 {
         let memory = self.warmer.store.memory();
         let disk_bytes = self.warmer.store.disk().capacity_bytes();

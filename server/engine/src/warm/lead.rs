@@ -1,4 +1,4 @@
-//! One node lists a rule's table for all.
+//! Leads a warm rule: one node lists the rule's table for the whole cluster.
 //!
 //! The leader is the best-ranked node for the rule's name among those that know the rule. So nodes need not have the same configuration file.
 //! Each turn sends the whole result to every node, and a lost message costs one turn at most. While slot maps differ, two nodes may lead.
@@ -14,9 +14,9 @@ use super::listing::Turn;
 use super::{PeerMessage, Warmer, is_refusal};
 use crate::store::peers::STALL;
 
-/// The time until a turn is sent again that a node did not get.
+/// Time after which a turn is sent again if a node did not receive it.
 const RESEND: Duration = Duration::from_secs(2);
-/// A failed listing is repeated after this time at the latest.
+/// Maximum time until a failed listing is retried.
 const RETRY: Duration = Duration::from_mins(1);
 
 impl Warmer {
@@ -49,7 +49,7 @@ impl Warmer {
             let changed = async {
                 while self.rule(&name).as_ref() == Some(&known) {
                     tokio::select! {
-                        // The senders live as long as this does.
+                        // These cannot fail, because `self` keeps the senders alive.
                         _ = configured.changed() => {}
                         _ = created.changed() => {}
                     }
@@ -63,12 +63,14 @@ impl Warmer {
         }
         if due.is_some() {
             self.release(&name);
-            // A node that misses this releases the rule once it has not heard of it for a while.
+            // A node that misses this message releases the rule after its grace period.
             self.store.peers().act_on_all(action::WARMING, &PeerMessage::Release(name).body(), STALL).await;
         }
     }
 
-    /// A better-ranked node that does not respond counts as the leader, until the cluster has lost it.
+    /// Returns whether this node leads the rule `name`.
+    ///
+    /// A better-ranked node that does not respond counts as the leader, until it is removed from the slot map.
     async fn is_leader(&self, name: &str, map: &SlotMap) -> bool {
         let me = self.cluster().node_id();
         let better: Vec<_> = map.ranked(Slot::of(name, Part::Footer)).take_while(|node| node.id != me).collect();
@@ -85,7 +87,7 @@ impl Warmer {
         true
     }
 
-    /// The turn with the newest listing that another node has of a rule's table.
+    /// Returns the turn with the newest listing of a rule's table that any other node has.
     async fn last_turn_elsewhere(&self, rule: &WarmRule) -> Option<Turn> {
         let body = PeerMessage::LastTurn(rule.name.clone()).body();
         let responses = self.store.peers().act_on_all(action::WARMING, &body, STALL).await;
@@ -94,9 +96,10 @@ impl Warmer {
         turns.filter(|turn| turn.listing.is_some() && turn.rule.table == rule.table).min_by_key(|turn| turn.age_ms)
     }
 
-    /// Lists the table if that is `due`, and sends the last result to all nodes. Returns whether all have it.
+    /// Lists the table if the time `due` has come, and sends the latest result to all nodes. Returns whether all nodes received
+    /// it.
     async fn take_turn(&self, rule: &WarmRule, is_configured: bool, due: &mut Instant) -> bool {
-        // It may be an earlier leader's.
+        // The last turn may come from an earlier leader.
         let last = self.holding(&rule.name).map(|holding| holding.turn()).filter(|last| last.rule.table == rule.table);
         let must_list = last.is_none() || *due <= Instant::now();
         let (listing, age_ms, error) = last.map_or((None, 0, None), |last| (last.listing, last.age_ms, last.error));
@@ -106,7 +109,7 @@ impl Warmer {
             let began = Instant::now();
             match self.list(rule, turn.listing.as_ref()).await {
                 Ok(listing) => {
-                    // Slow listings do not follow each other without a pause.
+                    // Even after a slow listing, pause for half an interval before the next listing.
                     *due = (began + rule.every).max(Instant::now() + rule.every / 2);
                     turn = Turn { listing: Some(listing), age_ms: 0, error: None, ..turn };
                 }
@@ -115,7 +118,8 @@ impl Warmer {
                         flightcache_base::log!(warn, rule = rule.name, %error, "a warm rule's table cannot be listed");
                     }
                     *due = Instant::now() + rule.every.min(RETRY);
-                    // An outage leaves the pins, also if this node has started during it. A table that is gone has no files.
+                    // If the table is gone, drop its listing. In an outage, keep the last listing and its pins, and fetch that
+                    // listing from another node if this node started during the outage.
                     if matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest) {
                         turn.listing = None;
                     } else if turn.listing.is_none()

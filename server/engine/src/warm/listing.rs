@@ -1,4 +1,4 @@
-//! What a rule selects of its table: the files and row groups of a plan, the newest first. Every node gets the same listing.
+//! Lists what a rule selects of its table: the files and row groups of a plan, newest first. Every node gets the same listing.
 
 use std::collections::HashSet;
 use std::hash::{Hash as _, Hasher as _};
@@ -18,9 +18,10 @@ use super::{Warmer, caller};
 use crate::plan::{ObjectPlan, OpenTable, Purpose, ScanPlan, restart_on_change};
 use crate::store::ChunkKey;
 
-/// A listing travels in one request, of which a server takes 16 MiB. Older files are left out beyond this.
+/// Maximum size of a listing, beyond which older files are left out. A listing is sent in one request, and servers accept at most
+/// 16 MiB.
 const MAX_LISTING_BYTES: usize = 12 << 20;
-/// And beyond this many chunks, which every node walks through in each turn.
+/// Maximum number of chunks in a listing, beyond which older files are left out. Every node walks all chunks in each turn.
 const MAX_CHUNKS: usize = 1 << 20;
 
 /// What a leader has found in one turn.
@@ -29,23 +30,24 @@ pub(super) struct Turn {
     pub(super) rule: WarmRule,
     pub(super) is_configured: bool,
     pub(super) leader: String,
-    /// After an error it is the last one that was made, unless the table is gone.
+    /// The table's listing. After an error, this is the last successful listing, unless the table is gone.
     pub(super) listing: Option<Arc<Listing>>,
-    /// How long ago the store was asked for it.
+    /// Time since the listing was requested from the store, in milliseconds.
     pub(super) age_ms: u64,
     pub(super) error: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Listing {
-    /// A hash of the snapshot, and of what is selected of it.
+    /// A hash of the snapshot and of the selected columns and row groups.
     pub(super) id: u64,
     /// The URL of the table's files.
     pub(super) location: String,
-    /// Of an Iceberg or Delta table: the ticket of a share without objects, by which a node opens the same snapshot.
+    /// For an Iceberg or Delta table, the ticket of a share without objects, by which a node opens the same snapshot.
     pub(super) share: Option<Vec<u8>>,
     pub(super) files: Vec<ListedFile>,
-    /// A directory's files that partition values rule out. Nothing of them is loaded, but SQL reads their footers for the table's schema.
+    /// A directory's files that partition values rule out. The rule loads nothing of them, but SQL reads their footers for the
+    /// table's schema.
     pub(super) unopened: Vec<Arc<str>>,
     /// The Parquet bytes of the files that the listing has no room for.
     pub(super) left_out_bytes: u64,
@@ -60,9 +62,11 @@ pub(super) struct ListedFile {
     pub(super) footer_bytes: u64,
     /// See `FooterCache::table_of`.
     pub(super) table: u64,
-    /// As in [`ChunkKey::column`].
+    /// The selected columns, encoded as in [`ChunkKey::column`].
     pub(super) columns: Arc<[u32]>,
-    /// Ascending, each with the Parquet bytes of these columns. A file that statistics rule out has none: readers still need its footer.
+    /// The selected row groups in ascending order, each with the Parquet bytes of the selected columns.
+    ///
+    /// A file that statistics rule out has no row groups, but is listed because readers still need its footer.
     pub(super) row_groups: Vec<(u32, u64)>,
 }
 
@@ -71,7 +75,7 @@ impl ListedFile {
         Some(ObjectId { url: Arc::clone(&self.url), version: self.version.parse().ok()?, footer: self.footer })
     }
 
-    /// As JSON, at most about.
+    /// Returns an approximate upper bound on the entry's size as JSON.
     fn message_bytes(&self) -> usize {
         160 + self.url.len() + self.version.len() + 11 * self.columns.len() + 24 * self.row_groups.len()
     }
@@ -109,7 +113,7 @@ impl Warmer {
                 async move {
                     let open = catalog.open_table(&ticket.request().url, caller, meter).await?;
                     let plan = catalog.plan_table(&open, ticket, Purpose::Describe).await?;
-                    // No listing states the version of a single object.
+                    // A single object has no listing that reports its version, so confirm the version with the store.
                     if plan.snapshot.is_one_object && catalog.is_unconfirmed(&plan, since) {
                         catalog.confirm(&plan, since, meter).await?;
                     }

@@ -1,4 +1,4 @@
-//! Loading the items of one pass: few at a time, within the rate, and after readers that wait for memory.
+//! Loads the items of one pass, with limits on concurrency and rate. Readers that wait for memory go first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use super::{Throttle, Warmer, caller};
 use crate::plan::{MAX_SHARE_OBJECTS, PackedFooter, PeerFooterSource as _};
 use crate::store::{ChunkKey, RowGroupRef, Tier};
 
-/// How often a load looks whether readers still wait for memory.
+/// Interval at which a load checks whether readers are still waiting for memory.
 const MEMORY_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct Loader<'a> {
@@ -22,18 +22,19 @@ pub(super) struct Loader<'a> {
     pub(super) turn: &'a Turn,
     pub(super) listing: &'a Listing,
     pub(super) meter: &'a Arc<ScanMeter>,
-    /// The disk has refused a write, so the rest of the pass loads for memory only.
+    /// Whether the disk has refused a write. If so, the rest of the pass loads into memory only.
     pub(super) is_disk_refusing: AtomicBool,
 }
 
 impl Loader<'_> {
-    /// Pins or uses what memory has of an item. Returns whether all of it is in place.
+    /// Pins or touches the parts of an item that are in memory. Returns whether the whole item is in its tiers.
     pub(super) fn keep(&self, item: &Item) -> bool {
         let store = &self.warmer.store;
         if item.row_group.is_none() {
             self.warmer.catalog.footers().adopt_table(&item.object, item.table);
         }
-        // Another number than the load's: a second use protects an entry from scans.
+        // Use a different request number than the load does, so that this counts as a second use, which protects an entry from
+        // scans.
         let request = !self.meter.number();
         for key in item.keys().filter(|_| item.tiers.contains(&Tier::Memory)) {
             store.keep_in_memory(&key, self.turn.rule.pin, request);
@@ -41,7 +42,7 @@ impl Loader<'_> {
         item.is_in_place(store, self.turn.rule.pin)
     }
 
-    /// Loads an item into its tiers. Returns whether it is in place then.
+    /// Loads an item into its tiers. Returns whether the whole item is in its tiers afterwards.
     pub(super) async fn load(&self, item: &Item) -> Result<bool> {
         let Warmer { catalog, store, .. } = self.warmer;
         let _permit = self.throttle.loads.acquire().await.map_err(|e| Error::internal(e.to_string()))?;
@@ -86,7 +87,7 @@ impl Loader<'_> {
         Ok(self.keep(item))
     }
 
-    /// A footer from memory, the disk, another node or the store.
+    /// Returns an object's footer from memory, the disk, another node or the store.
     async fn footer(&self, id: &Arc<ObjectId>) -> Result<Arc<PackedFooter>> {
         let Warmer { catalog, store, .. } = self.warmer;
         let resident = || catalog.footers().resident_of(&id.url).map(|(footer, _)| footer);
@@ -98,7 +99,8 @@ impl Loader<'_> {
             Ok(object) => {
                 let of_peers = |query| {
                     if self.turn.leader == self.warmer.cluster().node_id() {
-                        // A leader lacks the footers of a listing that it has adopted.
+                        // A leader lacks the footers of a listing that it has adopted from another node, so it requests them from
+                        // its peers.
                         Arc::clone(store.peers()).footer(Arc::clone(&id.url), 0, query, None)
                     } else {
                         store.peers().footer_of_node(&self.turn.leader, &id.url, query)

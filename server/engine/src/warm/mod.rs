@@ -40,21 +40,21 @@ use crate::plan::Catalog;
 use crate::store::Store;
 use crate::store::peers::Rate;
 
-/// Row groups and footers that all rules of a node load at a time.
+/// Maximum number of row groups and footers that all rules of a node load concurrently.
 const LOADS: usize = 8;
-/// How often tasks that have ended, and rules whose leader is silent, are looked for.
+/// Interval between checks for tasks that have ended, and for rules whose leader is silent.
 const SUPERVISION: Duration = Duration::from_secs(1);
-/// How long loads wait for the disks' indexes after a start. What is not found there is read from the store.
+/// Maximum time that loads wait for the disks' indexes after a start. Data that is not indexed by then is read from the store.
 const RESTORE_PATIENCE: Duration = Duration::from_secs(30);
 
-/// The bounds on what warm rules take of a node.
+/// Limits on the resources that warm rules may use on a node.
 #[derive(Clone, Copy, Debug)]
 pub struct WarmLimits {
-    /// The share of the memory's capacity for pins.
+    /// Fraction of the memory's capacity that may be pinned.
     pub pin_share: f64,
-    /// The share of the disks' capacity for pins.
+    /// Fraction of the disks' capacity that may be pinned.
     pub disk_pin_share: f64,
-    /// Of loads from the store and from other nodes.
+    /// Maximum rate of loads from the store and from other nodes, in bytes per second.
     pub bytes_per_second: u64,
 }
 
@@ -64,7 +64,7 @@ impl Default for WarmLimits {
     }
 }
 
-/// What all holders of a node share.
+/// The limits that all holders of a node share.
 struct Throttle {
     disk_pin_share: f64,
     rate: Rate,
@@ -81,24 +81,24 @@ enum PeerMessage {
     Hold(Box<Turn>),
     /// The leader no longer has the rule of this name.
     Release(String),
-    /// Asks for the node's figures, by rule.
+    /// Requests the node's statistics for each rule.
     Figures,
-    /// Asks for the last turn that the node has of the rule of this name.
+    /// Requests the node's last turn of the rule of this name.
     LastTurn(String),
 }
 
-/// The warm rules of a node, and its part of their tables.
+/// Runs the warm rules of a node, and keeps the node's part of their tables cached.
 pub struct Warmer {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
     ledger: Arc<Ledger>,
-    /// The rules of the configuration file, by name. They hide created ones.
+    /// The rules of the configuration file, by name. They take precedence over rules of the same name that users created.
     configured: watch::Sender<BTreeMap<String, WarmRule>>,
     holdings: Mutex<BTreeMap<String, Arc<Holding>>>,
     holdings_changed: Notify,
 }
 
-/// The user as which rules read. The rights of a rule's creator are checked when it is created.
+/// Returns the identity under which rules read. The rights of a rule's creator are checked when the rule is created.
 fn caller() -> Caller {
     let role = Role { weight: Some(Weight::BACKGROUND), ..Role::default() };
     Caller::new(CallerKind::Server, "(warm rules)".to_owned(), "", vec![Arc::new(role)], ())
@@ -116,18 +116,20 @@ impl Warmer {
         })
     }
 
-    /// Counts what one turn or one pass of a rule takes. Neither is a response.
+    /// Returns a meter for the cost of one turn or one pass of a rule. Neither counts as a response to a user.
     fn meter(&self) -> Arc<ScanMeter> {
         ScanMeter::charged_to(&self.ledger, &caller())
     }
 
-    /// Replaces the rules of the configuration file, which are checked and have distinct names.
+    /// Replaces the rules of the configuration file. `rules` must already be validated, and have distinct names.
     pub fn configure(&self, rules: &[WarmRule]) {
         self.configured.send_replace(rules.iter().map(|rule| (rule.name.clone(), rule.clone())).collect());
     }
 
-    /// Follows the rules' tables once `ready` completes, for as long as it is polled. A node that has yet to find its cluster would take all
-    /// slots for its own.
+    /// Keeps the rules' tables cached, for as long as it is polled.
+    ///
+    /// It waits for `ready` first, because a node that has not yet found its cluster would consider itself the owner of all
+    /// slots.
     pub async fn run(self: Arc<Self>, limits: WarmLimits, ready: impl Future<Output = ()>) {
         self.store.memory().set_pin_share(limits.pin_share);
         let throttle = Arc::new(Throttle {
@@ -163,7 +165,7 @@ impl Warmer {
                 });
             }
             tokio::select! {
-                // The senders live as long as this does.
+                // These cannot fail, because `self` keeps the senders alive.
                 _ = configured.changed() => {}
                 _ = created.changed() => {}
                 () = self.holdings_changed.notified() => {}
@@ -213,7 +215,7 @@ impl Warmer {
         self.holdings_changed.notify_one();
     }
 
-    /// A rule that this node knows, and whether it is configured.
+    /// Returns the rule `name` if this node knows it, and whether it comes from the configuration file.
     fn rule(&self, name: &str) -> Option<(WarmRule, bool)> {
         let configured = self.configured.borrow().get(name).map(|rule| (rule.clone(), true));
         configured.or_else(|| Some((self.names().warm_rule(name)?, false)))
@@ -247,12 +249,13 @@ impl Warmer {
 
 impl PeerMessage {
     fn body(&self) -> Vec<u8> {
-        // It has only strings, numbers and lists.
+        // Serializing cannot fail, because the message has only strings, numbers and lists.
         serde_json::to_vec(self).unwrap_or_default()
     }
 }
 
-/// Whether a node refuses `flightcache.warming`, as one of an earlier release does. It has no rules, and holds none.
+/// Returns whether a node refused `flightcache.warming`, as nodes of earlier releases do. Such a node has no rules, and holds
+/// none.
 fn is_refusal(error: &Error) -> bool {
     error.kind == ErrorKind::InvalidRequest
 }

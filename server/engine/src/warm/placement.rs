@@ -1,4 +1,4 @@
-//! Which part of a listing a node keeps in which tier.
+//! Decides which part of a listing a node keeps in which tier.
 //!
 //! 1. A node wants the footers of all files, since it may plan any scan, and the row groups that it owns. Of files that the rule
 //!    does not open, it wants only the footers that readers have loaded.
@@ -21,10 +21,10 @@ pub(super) struct Item {
     pub(super) object: Arc<ObjectId>,
     /// See [`ListedFile::table`].
     pub(super) table: u64,
-    /// `None` for the footer.
+    /// The row group, or `None` if the item is the footer.
     pub(super) row_group: Option<u32>,
     pub(super) columns: Arc<[u32]>,
-    /// As cached when it was placed, or else as it will be loaded.
+    /// The item's cached size in bytes when it was placed, or an estimate if it was not cached.
     pub(super) bytes: u64,
     pub(super) tiers: Vec<Tier>,
 }
@@ -39,7 +39,7 @@ impl Item {
         parts.map(|part| RecordKey { object: Arc::clone(&self.object), part })
     }
 
-    /// Its bytes as it is cached now. While any of it is not, they are at least its estimate.
+    /// Returns the item's cached size in bytes. While any part is not cached, the result is at least the estimate in `bytes`.
     pub(super) fn measure(&self, store: &Store) -> u64 {
         let mut least = 0;
         let mut bytes = 0;
@@ -53,7 +53,7 @@ impl Item {
         least.max(bytes)
     }
 
-    /// Whether all of it is in the tiers that it was placed in.
+    /// Returns whether the whole item is in the tiers that it was assigned to.
     pub(super) fn is_in_place(&self, store: &Store, is_pinned: bool) -> bool {
         let is_in = |key: &RecordKey, tier: Tier| match tier {
             Tier::Memory => store.residency(key).is_some_and(|(_, has_pin)| has_pin || !is_pinned),
@@ -63,7 +63,7 @@ impl Item {
     }
 }
 
-/// The items that a node wants of a listing, the newest first, in no tier yet.
+/// Returns the items of a listing that a node should cache, newest first, and not yet assigned to a tier.
 pub(super) async fn items(listing: &Listing, map: &SlotMap, node: &str, store: &Store, footers: &FooterCache) -> Vec<Item> {
     let mut items = Vec::new();
     for file in &listing.files {
@@ -89,7 +89,7 @@ pub(super) async fn items(listing: &Listing, map: &SlotMap, node: &str, store: &
     items
 }
 
-/// Places the newest items in a tier, as far as they fit. One that is larger than the whole quota is passed over.
+/// Assigns the newest items to a tier until the quota is full. An item that is larger than the whole quota is skipped.
 pub(super) fn fill(items: &mut [Item], tier: Tier, quota_bytes: u64) {
     let mut room = quota_bytes;
     for item in items.iter_mut().filter(|item| quota_bytes > 0 && item.bytes <= quota_bytes) {
@@ -103,7 +103,7 @@ pub(super) fn total_bytes<'a>(items: impl IntoIterator<Item = &'a Item>) -> u64 
     items.into_iter().map(|item| item.bytes).fold(0, u64::saturating_add)
 }
 
-/// What one more rule may take of the room, beside rules with these needs.
+/// Returns a rule's max-min fair share of `room_bytes`, given the `needs` of the other rules.
 pub(super) fn quota(mut room_bytes: u64, mut needs: Vec<u64>) -> u64 {
     needs.sort_unstable();
     for (at, &need) in needs.iter().enumerate() {
@@ -116,7 +116,8 @@ pub(super) fn quota(mut room_bytes: u64, mut needs: Vec<u64>) -> u64 {
     room_bytes
 }
 
-/// The chunks of placed items that a later listing no longer selects. Those whose slot has moved are not among them.
+/// Returns the chunks of placed items that a later listing no longer selects. Chunks whose slot has only moved to another node
+/// are not included.
 pub(super) fn dropped_keys(items: &[Item], listing: &Listing) -> Vec<RecordKey> {
     let files: HashMap<ObjectId, &ListedFile> = listing.files.iter().filter_map(|file| Some((file.id()?, file))).collect();
     let is_selected = |key: &RecordKey| {
@@ -127,7 +128,7 @@ pub(super) fn dropped_keys(items: &[Item], listing: &Listing) -> Vec<RecordKey> 
     items.iter().filter(|item| !item.tiers.is_empty()).flat_map(Item::keys).filter(|key| !is_selected(key)).collect()
 }
 
-/// Where the items are now.
+/// Returns statistics on where the items are cached now.
 pub(super) fn figures(items: &[Item], store: &Store, is_pinned: bool) -> WarmFigures {
     let mut figures = WarmFigures::default();
     for item in items {

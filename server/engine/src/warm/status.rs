@@ -13,7 +13,7 @@ use flightcache_table::TableDefinition;
 
 use super::{PeerMessage, Warmer, is_refusal};
 
-/// How long other nodes may take to tell their figures, or to store a rule.
+/// Maximum time to wait for other nodes to report their statistics, or to store a rule.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 impl Warmer {
@@ -32,7 +32,7 @@ impl Warmer {
         };
         if self.cluster().all_zones_map().nodes().len() > 1 {
             let version = *self.names().version().borrow();
-            // Nodes that are not reached in time get it later.
+            // Nodes that are not reached in time receive the change later.
             let mut replicated = self.names().replicated();
             let _ = tokio::time::timeout(PATIENCE, replicated.wait_for(|known| *known >= version)).await;
         }
@@ -42,7 +42,7 @@ impl Warmer {
     async fn follow(&self, rule: WarmRule, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<WarmRuleStatus> {
         caller.check_manage()?;
         let rule = rule.checked()?;
-        // This checks the right to read, the columns and the filter.
+        // Planning validates the caller's right to read, the columns and the filter.
         self.plan(&rule, caller, meter).await?;
         match self.status(&rule.name) {
             Some(known) if !self.may_see(&known.rule, caller) => {
@@ -70,14 +70,14 @@ impl Warmer {
         Ok(status)
     }
 
-    /// The created rules, each with whether the caller may see it.
+    /// Returns the rules that users created, each with whether the caller may see it.
     #[doc(hidden)]
     pub fn created_rules(&self, caller: &Caller) -> Vec<(WarmRule, bool)> {
         let rules = self.rule_names().into_iter().filter_map(|name| self.rule(&name));
         rules.filter(|(_, is_configured)| !is_configured).map(|(rule, _)| (rule.clone(), self.may_see(&rule, caller))).collect()
     }
 
-    /// The rules on tables whose files the caller may read, with the figures of all nodes.
+    /// Returns the rules on tables whose files the caller may read, with the statistics of all nodes.
     pub async fn rules(self: &Arc<Self>, caller: &Caller) -> Vec<WarmRuleStatus> {
         let mut names = self.rule_names();
         names.extend(self.all_holdings().into_keys());
@@ -93,7 +93,7 @@ impl Warmer {
             let name = &status.rule.name;
             status.figures = own.remove(name).unwrap_or_default();
             let turn = self.holding(name).map(|holding| holding.turn()).filter(|turn| turn.rule == status.rule);
-            // A rule that has changed is loading until its next turn.
+            // A rule that has changed is reported as loading until its next turn.
             status.figures.behind_ms.take_if(|_| turn.is_none());
             let left_out_bytes = turn.and_then(|turn| turn.listing).map_or(0, |listing| listing.left_out_bytes);
             status.figures.wanted_bytes = status.figures.wanted_bytes.saturating_add(left_out_bytes);
@@ -115,7 +115,7 @@ impl Warmer {
         rules
     }
 
-    /// A rule that this node knows, or that another one has in its configuration file, without figures.
+    /// Returns the status, without statistics, of a rule that this node knows or that its leader has in its configuration file.
     fn status(&self, name: &str) -> Option<WarmRuleStatus> {
         let of_leader = || Some(self.holding(name)?.turn()).filter(|turn| turn.is_configured).map(|turn| (turn.rule, true));
         self.rule(name).or_else(of_leader).map(|(rule, is_configured)| self.status_of(rule, is_configured))
@@ -127,7 +127,9 @@ impl Warmer {
         WarmRuleStatus { rule, is_configured, state: figures.state().to_owned(), leader, figures }
     }
 
-    /// Whether the caller may read the files of a rule's table. Where those are not known, it has to read all sources. No I/O.
+    /// Returns whether the caller may read the files of a rule's table, without any I/O.
+    ///
+    /// If the files' location is unknown, the caller needs the rights to manage and to read all sources.
     fn may_see(&self, rule: &WarmRule, caller: &Caller) -> bool {
         let named =
             TableDefinition::parse(&rule.table).ok().and_then(|table| self.names().find(table.url(), &super::caller()).ok()?);
@@ -142,7 +144,7 @@ impl Warmer {
         }
     }
 
-    /// This node's figures, by rule.
+    /// Returns this node's statistics for each rule.
     pub(super) async fn local_figures(self: &Arc<Self>) -> BTreeMap<String, WarmFigures> {
         let holdings = self.all_holdings();
         if holdings.is_empty() {
@@ -153,9 +155,10 @@ impl Warmer {
         tokio::task::spawn_blocking(measure).await.unwrap_or_default()
     }
 
-    /// Sets the gauges to this node's figures. A rule that is gone leaves no label.
+    /// Sets the gauges to this node's statistics. The labels of removed rules are dropped.
     ///
-    /// Metrics need no credentials. So unless the server `is_open`, a rule that is named like its table is labelled with a number.
+    /// Metrics can be read without credentials. So unless the server `is_open`, a rule whose name reveals its table is labelled
+    /// with a number.
     pub async fn publish_gauges(self: &Arc<Self>, is_open: bool) {
         let rules = self.local_figures().await;
         let metrics = self.store.metrics();
